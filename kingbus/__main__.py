@@ -15,7 +15,7 @@ from contextlib import suppress
 
 _M_ARENA_MAX = -8
 """The parameter of mallopt(3) that limits the number of heaps (arenas)."""
-_CLI_GC_THRESHOLD = 100_000
+_CLI_GARBAGE_COLLECTION_THRESHOLD = 100_000
 """The garbage collector's threshold for client commands such as `kingbus status`. The high value
 avoids collections during imports, which speeds up the commands that an operator runs during a
 failover.
@@ -50,7 +50,7 @@ def main() -> None:
         _use_single_malloc_arena()
         import trio  # noqa: F401 - before httpcore, or the webhook would have none
     else:
-        gc.set_threshold(_CLI_GC_THRESHOLD)
+        gc.set_threshold(_CLI_GARBAGE_COLLECTION_THRESHOLD)
     from kingbus.cli.main import main as command
 
     command()

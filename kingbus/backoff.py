@@ -1,7 +1,7 @@
 """Exponential backoff. It only computes delays: callers wait, and add jitter if they need it."""
 
 
-class Backoff:
+class ExponentialBackoff:
     """A delay in seconds that starts at `first` and doubles up to `longest`."""
 
     def __init__(self, first: float, longest: float) -> None:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 
-def replace_file(path: Path, data: bytes, *, mode: int) -> None:
+def replace_file_atomically(path: Path, data: bytes, *, mode: int) -> None:
     """Atomically replace the file at `path` with `data`, and fsync the file and its directory. Does
     blocking I/O.
 
@@ -32,7 +32,7 @@ def replace_file(path: Path, data: bytes, *, mode: int) -> None:
         raise
 
 
-def make_directory(path: Path, *, mode: int = 0o750) -> None:
+def make_directory_durably(path: Path, *, mode: int = 0o750) -> None:
     """Create a directory and any missing parents so that they survive a crash. Does blocking I/O,
     and raises OSError on failure.
 

@@ -9,7 +9,7 @@ state.
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-EXPLANATION_CHARACTERS_MAX = 8192
+ERROR_MESSAGE_CHARACTERS_MAX = 8192
 """Error messages are truncated to this many characters, because some quote a very long GTID set or
 server reply.
 """
@@ -42,7 +42,7 @@ class KingbusError(Exception):
         # module, can be used without the rest of kingbus.
         from kingbus.texts import escape_and_truncate
 
-        message = escape_and_truncate(str(self), EXPLANATION_CHARACTERS_MAX)
+        message = escape_and_truncate(str(self), ERROR_MESSAGE_CHARACTERS_MAX)
         return f"{message} ({self.hint})" if self.hint else message
 
 

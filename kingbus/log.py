@@ -1,8 +1,8 @@
 """Structured logging: one `key=value` line per event, to stderr or to `log-dir/kingbus.log`.
 
 `get_logger("transport")` returns a logger bound to its layer; callers bind `peer`, `term` and so
-on. Every line passes `drop_secrets`, so a value whose name looks like a password is never logged,
-even by mistake. Loggers of libraries are formatted in the same way.
+on. Every line passes `mask_secret_log_fields`, so a value whose name looks like a password is never
+logged, even by mistake. Loggers of libraries are formatted in the same way.
 
 Built on structlog's standard-library integration
 (https://www.structlog.org/en/stable/standard-library.html).
@@ -29,15 +29,15 @@ LOG_LEVELS = {
     "error": logging.ERROR,
     "fatal": logging.CRITICAL,
 }
-_SECRET_WORDS = ("password", "passwd", "secret", "token", "private_key", "authorization")
-REPEATS_PER_MINUTE_MAX = 1000
+_SECRET_FIELD_NAME_WORDS = ("password", "passwd", "secret", "token", "private_key", "authorization")
+SAME_MESSAGE_PER_MINUTE_MAX = 1000
 """The same log message is written at most this many times per minute. The limit is high enough to
 log every replica when many reconnect after a failure.
 """
 _REPEAT_WINDOW_SECONDS = 60.0
 _TRACKED_MESSAGES_MAX = 1000
 # Logged values are cut at this length, so that a long GTID set cannot flood the log.
-_LINE_CHARACTERS_MAX = 8192
+_LOG_VALUE_CHARACTERS_MAX = 8192
 
 Logger = structlog.stdlib.BoundLogger
 
@@ -49,7 +49,7 @@ def get_logger(layer: str) -> Logger:
     return cast("Logger", structlog.get_logger(f"kingbus.{layer}", layer=layer))
 
 
-def drop_secrets(
+def mask_secret_log_fields(
     _logger: object, _method: str, event: MutableMapping[str, Any]
 ) -> MutableMapping[str, Any]:
     """Replace the value of each log field whose name suggests a secret, such as `password` or
@@ -59,27 +59,27 @@ def drop_secrets(
         if _is_secret_field(key):
             event[key] = "***"
         elif isinstance(found, dict):
-            event[key] = drop_secrets(_logger, _method, dict(found))
+            event[key] = mask_secret_log_fields(_logger, _method, dict(found))
     return event
 
 
 def _is_secret_field(key: str) -> bool:
     name = str(key).lower().replace("-", "_")
-    return any(word in name for word in _SECRET_WORDS) and not name.endswith("_file")
+    return any(word in name for word in _SECRET_FIELD_NAME_WORDS) and not name.endswith("_file")
 
 
 def _truncate_long_values(
     _logger: object, _method: str, event: MutableMapping[str, Any]
 ) -> MutableMapping[str, Any]:
     for key, found in event.items():
-        if isinstance(found, str) and len(found) > _LINE_CHARACTERS_MAX:
-            event[key] = f"{found[:_LINE_CHARACTERS_MAX]}... ({len(found)} characters)"
+        if isinstance(found, str) and len(found) > _LOG_VALUE_CHARACTERS_MAX:
+            event[key] = f"{found[:_LOG_VALUE_CHARACTERS_MAX]}... ({len(found)} characters)"
     return event
 
 
-class _RepeatLimiter:
-    """A structlog processor that drops a log message once it exceeds `REPEATS_PER_MINUTE_MAX`, so
-    that reconnecting clients cannot fill the disk.
+class _RepeatedLogMessageLimiter:
+    """A structlog processor that drops a log message once it exceeds `SAME_MESSAGE_PER_MINUTE_MAX`,
+    so that reconnecting clients cannot fill the disk.
 
     The next occurrence that is logged has a `left_out` field with the number of dropped lines.
     """
@@ -93,13 +93,13 @@ class _RepeatLimiter:
         key, now = (event.get("layer"), event.get("event")), time.monotonic()
         since, count = self._said.get(key, (now, 0))
         if now - since >= _REPEAT_WINDOW_SECONDS:
-            if count > REPEATS_PER_MINUTE_MAX:
-                event["left_out"] = count - REPEATS_PER_MINUTE_MAX
+            if count > SAME_MESSAGE_PER_MINUTE_MAX:
+                event["left_out"] = count - SAME_MESSAGE_PER_MINUTE_MAX
             since, count = now, 0
         if len(self._said) >= _TRACKED_MESSAGES_MAX:
             self._said.clear()
         self._said[key] = since, count + 1
-        if count >= REPEATS_PER_MINUTE_MAX:
+        if count >= SAME_MESSAGE_PER_MINUTE_MAX:
             raise structlog.DropEvent
         return event
 
@@ -123,7 +123,7 @@ _SHARED_LOG_PROCESSORS: list[structlog.typing.Processor] = [
     structlog.contextvars.merge_contextvars,
     structlog.stdlib.add_log_level,
     structlog.processors.TimeStamper(fmt="iso", utc=True),
-    drop_secrets,
+    mask_secret_log_fields,
     _truncate_long_values,
     structlog.processors.format_exc_info,
     _escape_control_characters,
@@ -173,7 +173,7 @@ def _configure_structlog() -> None:
     structlog.configure(
         processors=[
             structlog.stdlib.filter_by_level,
-            _RepeatLimiter(),
+            _RepeatedLogMessageLimiter(),
             *_SHARED_LOG_PROCESSORS,
             structlog.stdlib.ProcessorFormatter.wrap_for_formatter,
         ],

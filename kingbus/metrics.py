@@ -11,14 +11,14 @@ from collections.abc import Callable, Iterable
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, Metric, generate_latest
 from prometheus_client.process_collector import ProcessCollector
 
-REGISTRY = CollectorRegistry()
-ProcessCollector(registry=REGISTRY)
+PROMETHEUS_REGISTRY = CollectorRegistry()
+ProcessCollector(registry=PROMETHEUS_REGISTRY)
 
-CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+PROMETHEUS_CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 
 def _register_counter(name: str, text: str, labels: tuple[str, ...] = ()) -> Counter:
-    return Counter(name, text, labels, registry=REGISTRY)
+    return Counter(name, text, labels, registry=PROMETHEUS_REGISTRY)
 
 
 class LockFreeCounter(Counter):
@@ -27,21 +27,21 @@ class LockFreeCounter(Counter):
     """
 
     total = 0
-    _collected = 0
+    _total_at_last_scrape = 0
 
     def collect(self) -> Iterable[Metric]:
         total = self.total
-        added, self._collected = total - self._collected, total
+        added, self._total_at_last_scrape = total - self._total_at_last_scrape, total
         self.inc(added)
         return super().collect()
 
 
 def _register_lock_free_counter(name: str, text: str) -> LockFreeCounter:
-    return LockFreeCounter(name, text, registry=REGISTRY)
+    return LockFreeCounter(name, text, registry=PROMETHEUS_REGISTRY)
 
 
 def _register_gauge(name: str, text: str, labels: tuple[str, ...] = ()) -> Gauge:
-    return Gauge(name, text, labels, registry=REGISTRY)
+    return Gauge(name, text, labels, registry=PROMETHEUS_REGISTRY)
 
 
 # The following metrics describe the node's version, readiness, health problems and event loop
@@ -69,7 +69,7 @@ LOOP_ITERATION_SECONDS = Histogram(
     "Duration of event loop iterations that took 5 ms or more, during which the node handles "
     "nothing else.",
     buckets=(0.01, 0.02, 0.03, 0.04, 0.05, 0.075, 0.1, 0.15, 0.25, 0.5, 1),
-    registry=REGISTRY,
+    registry=PROMETHEUS_REGISTRY,
 )
 LOOP_ITERATION_LONGEST_SECONDS = _register_gauge(
     "kingbus_loop_turn_longest_seconds",
@@ -78,10 +78,18 @@ LOOP_ITERATION_LONGEST_SECONDS = _register_gauge(
 
 # The following metrics describe the receiver, the task on the Raft leader that replicates binlog
 # events from the source MySQL server.
-RECEIVER_EVENTS = _register_counter("kingbus_receiver_events_total", "Events read from the source.")
-RECEIVER_BYTES = _register_counter("kingbus_receiver_bytes_total", "Bytes read from the source.")
-RECEIVER_BATCHES = _register_counter("kingbus_receiver_batches_total", "Batches proposed.")
-RECEIVER_SESSIONS = _register_counter("kingbus_receiver_sessions_total", "Sessions begun.")
+SOURCE_EVENTS_RECEIVED_TOTAL = _register_counter(
+    "kingbus_receiver_events_total", "Events read from the source."
+)
+SOURCE_BYTES_RECEIVED_TOTAL = _register_counter(
+    "kingbus_receiver_bytes_total", "Bytes read from the source."
+)
+RECEIVER_BATCHES_PROPOSED_TOTAL = _register_counter(
+    "kingbus_receiver_batches_total", "Batches proposed."
+)
+RECEIVER_SESSIONS_STARTED_TOTAL = _register_counter(
+    "kingbus_receiver_sessions_total", "Sessions begun."
+)
 RECEIVER_CHECKSUM_MISMATCHES = _register_counter(
     "kingbus_receiver_checksum_mismatches_total",
     "Binlog events from the source whose CRC32 was wrong on arrival.",
@@ -119,7 +127,7 @@ RECEIVER_SPARE_CONNECTIONS = _register_gauge(
     "Idle connections that this node keeps to the source in case it becomes leader; with "
     "semi-sync, a voter keeps two.",
 )
-RECEIVER_SEMI_SYNC_ASKED = _register_counter(
+RECEIVER_SEMI_SYNC_ACK_REQUESTS = _register_counter(
     "kingbus_receiver_semi_sync_asked_total",
     "Transactions for which the source asked for an acknowledgement.",
 )
@@ -178,7 +186,7 @@ CHANNEL_RECEIVER_SEMI_SYNC_ACTIVE = _register_gauge(
     ("channel",),
 )
 
-CHANNEL_RECEIVER_SEMI_SYNC_ASKED = _register_counter(
+CHANNEL_SEMI_SYNC_ACK_REQUESTS = _register_counter(
     "kingbus_channel_receiver_semi_sync_asked_total",
     "Transactions for which the source of a named channel asked for an acknowledgement.",
     ("channel",),
@@ -211,8 +219,8 @@ COMMIT_STEPS_BY_PATH = _register_counter(
 
 # The following metrics describe the disk usage and write latency of the Raft log's files and the
 # index database.
-STORAGE_BYTES = _register_gauge("kingbus_storage_bytes", "Bytes held by log segments.")
-STORAGE_RESERVE_BYTES = _register_gauge(
+RAFT_LOG_SEGMENTS_BYTES = _register_gauge("kingbus_storage_bytes", "Bytes held by log segments.")
+CONFIGURED_RESERVE_DATA_SIZE_BYTES = _register_gauge(
     "kingbus_storage_reserve_bytes", "Configured reserve-data-size."
 )
 STORAGE_DISK_FULL = _register_gauge(
@@ -223,22 +231,22 @@ STORAGE_FSYNC_SECONDS = Histogram(
     "kingbus_storage_fsync_seconds",
     "Duration of one batched write to the Raft log, including its fdatasync.",
     buckets=(0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 2.5),
-    registry=REGISTRY,
+    registry=PROMETHEUS_REGISTRY,
 )
 
-STORAGE_INDEX_BYTES = _register_gauge(
+INDEX_DATABASE_BYTES = _register_gauge(
     "kingbus_storage_index_bytes",
     "Bytes of reserve-data-size used by the index database, or set aside for it if that is more.",
 )
 
 # These metrics describe the stored binlog files, and how soon they will be purged.
-BINLOG_FILES = _register_gauge("kingbus_binlog_files", "Binlog files held.")
-BINLOG_FIRST_FILE = _register_gauge(
+STORED_BINLOG_FILE_COUNT = _register_gauge("kingbus_binlog_files", "Binlog files held.")
+OLDEST_BINLOG_FILE_INFO = _register_gauge(
     "kingbus_binlog_first_file",
     "Always 1; the label `file` names the oldest stored binlog file.",
     ("file",),
 )
-BINLOG_FIRST_INDEX = _register_gauge(
+OLDEST_BINLOG_FILE_RAFT_INDEX = _register_gauge(
     "kingbus_binlog_first_index", "Raft log index at which the oldest stored binlog file begins."
 )
 BINLOG_OLDEST_FILE_AGE_SECONDS = _register_gauge(
@@ -260,7 +268,7 @@ REPLICA_BYTES_UNTIL_CUT_OFF = _register_gauge(
     "purged.",
     ("replica",),
 )
-REPLICA_REFUSED = _register_gauge(
+REPLICA_LAST_DUMP_REFUSED = _register_gauge(
     "kingbus_replica_refused",
     "1 for a replica whose last dump ended with error 1236.",
     ("channel", "replica", "host", "reason"),
@@ -298,7 +306,7 @@ CHANNEL_REPLICA_UNACKNOWLEDGED_BYTES = _register_gauge(
 
 # The following metrics count the binlog data that this node has taken over from committed Raft log
 # entries.
-RELAY_BYTES = _register_lock_free_counter(
+APPLIED_BINLOG_BYTES_TOTAL = _register_lock_free_counter(
     "kingbus_relay_bytes_total", "Bytes of binlog data applied from the Raft log."
 )
 UNSUMMARIZED_BINLOG_BYTES = _register_gauge(
@@ -308,8 +316,10 @@ UNSUMMARIZED_BINLOG_BYTES = _register_gauge(
 )
 
 # These metrics describe the binlog dumps that are sent to replicas.
-DUMP_CLIENTS = _register_gauge("kingbus_dump_clients", "Binlog dumps running.")
-DUMP_BYTES = _register_lock_free_counter("kingbus_dump_bytes_total", "Bytes sent by binlog dumps.")
+RUNNING_BINLOG_DUMP_COUNT = _register_gauge("kingbus_dump_clients", "Binlog dumps running.")
+BINLOG_DUMP_SENT_BYTES_TOTAL = _register_lock_free_counter(
+    "kingbus_dump_bytes_total", "Bytes sent by binlog dumps."
+)
 DUMP_FILE_BYTES = _register_counter(
     "kingbus_dump_file_bytes_total",
     "The part of kingbus_dump_bytes_total that was sent to replicas unchanged from the log's "
@@ -322,7 +332,7 @@ DUMP_SEMI_SYNC_CLIENTS = _register_gauge(
 DUMP_SEMI_SYNC_ACKS = _register_counter(
     "kingbus_dump_semi_sync_acks_total", "Acknowledgements received from replicas."
 )
-DUMP_REFUSED = _register_counter(
+BINLOG_DUMPS_REFUSED_TOTAL = _register_counter(
     "kingbus_dump_refused_total",
     "Binlog dump requests of replicas that were refused with an error.",
 )
@@ -336,7 +346,7 @@ _register_counter(
     "kingbus_dump_worker_ends_total",
     "Always 0: binlog dumps no longer use worker processes. Kept for old dashboards.",
 )
-SERVER_CONNECTIONS = _register_gauge(
+OPEN_REPLICA_PORT_CONNECTIONS = _register_gauge(
     "kingbus_server_connections", "Open replica-facing connections."
 )
 CONNECTIONS_REFUSED = _register_counter(
@@ -344,7 +354,7 @@ CONNECTIONS_REFUSED = _register_counter(
     "Connections refused because too many were open.",
     ("port",),
 )
-TLS_REFUSED = _register_counter(
+HTTP_TLS_CONNECTIONS_REFUSED = _register_counter(
     "kingbus_tls_refused_total",
     "Connections to the admin API and the metrics that ended without a TLS handshake.",
     ("port",),
@@ -358,7 +368,7 @@ SERVER_LOGINS_DELAYED = _register_counter(
 # The following metrics describe this node's connections to other cluster members. The `peer` label
 # is the other member's name or id.
 PEER_RTT_SECONDS = _register_gauge("kingbus_peer_rtt_seconds", "Round trip to a peer.", ("peer",))
-PEER_DROPPED = _register_counter(
+PEER_MESSAGES_DROPPED_TOTAL = _register_counter(
     "kingbus_peer_dropped_total",
     "Messages to a peer that were dropped because the send queue was full or the connection was "
     "lost.",
@@ -376,10 +386,10 @@ PEER_CONNECTED = _register_gauge(
 
 # The following metrics describe the binlog archive, a copy of the binlog files in S3 or in a
 # directory outside the cluster.
-ARCHIVE_FILES_BEHIND = _register_gauge(
+ARCHIVE_FILES_AWAITING_UPLOAD = _register_gauge(
     "kingbus_archive_files_behind", "Completed binlog files that are stored but not archived yet."
 )
-ARCHIVE_LAST_SUCCESS = _register_gauge(
+ARCHIVE_LAST_SUCCESS_TIMESTAMP = _register_gauge(
     "kingbus_archive_last_success_timestamp_seconds", "When this node last archived a file."
 )
 ARCHIVE_RECOVERABLE_UNTIL = _register_gauge(
@@ -389,7 +399,9 @@ ARCHIVE_RECOVERABLE_UNTIL = _register_gauge(
 ARCHIVE_ERRORS = _register_counter(
     "kingbus_archive_errors_total", "Failed attempts to use the archive."
 )
-ARCHIVE_BYTES = _register_counter("kingbus_archive_bytes_total", "Bytes sent to the archive.")
+ARCHIVE_UPLOADED_BYTES_TOTAL = _register_counter(
+    "kingbus_archive_bytes_total", "Bytes sent to the archive."
+)
 ARCHIVE_DELETED_FILES = _register_counter(
     "kingbus_archive_deleted_files_total",
     "Binlog files deleted from the archive because of its age or size limit.",
@@ -433,14 +445,17 @@ class ReceiverMetrics:
             for each in RECEIVER_STATES
         }
         if not channel:
-            self.events, self.bytes = RECEIVER_EVENTS, RECEIVER_BYTES
-            self.batches, self.sessions = RECEIVER_BATCHES, RECEIVER_SESSIONS
+            self.events, self.bytes = SOURCE_EVENTS_RECEIVED_TOTAL, SOURCE_BYTES_RECEIVED_TOTAL
+            self.batches, self.sessions = (
+                RECEIVER_BATCHES_PROPOSED_TOTAL,
+                RECEIVER_SESSIONS_STARTED_TOTAL,
+            )
             self.checksum_mismatches = RECEIVER_CHECKSUM_MISMATCHES
             self.open_transaction_bytes = RECEIVER_OPEN_TRANSACTION_BYTES
             self.last_event_time = RECEIVER_LAST_EVENT_TIME
             self.semi_sync_active = RECEIVER_SEMI_SYNC_ACTIVE
             self.spare_connections = RECEIVER_SPARE_CONNECTIONS
-            self.semi_sync_asked = RECEIVER_SEMI_SYNC_ASKED
+            self.semi_sync_asked = RECEIVER_SEMI_SYNC_ACK_REQUESTS
             self.semi_sync_acks = RECEIVER_SEMI_SYNC_ACKS
             return
         self.events = CHANNEL_RECEIVER_EVENTS.labels(channel)
@@ -452,7 +467,7 @@ class ReceiverMetrics:
         self.last_event_time = CHANNEL_RECEIVER_LAST_EVENT_TIME.labels(channel)
         self.semi_sync_active = CHANNEL_RECEIVER_SEMI_SYNC_ACTIVE.labels(channel)
         self.spare_connections = CHANNEL_RECEIVER_SPARE_CONNECTIONS.labels(channel)
-        self.semi_sync_asked = CHANNEL_RECEIVER_SEMI_SYNC_ASKED.labels(channel)
+        self.semi_sync_asked = CHANNEL_SEMI_SYNC_ACK_REQUESTS.labels(channel)
         self.semi_sync_acks = CHANNEL_RECEIVER_SEMI_SYNC_ACKS.labels(channel)
 
     def status(self, status: str) -> Gauge:
@@ -510,7 +525,7 @@ def remove_channel_metrics(channel: str) -> None:
         CHANNEL_RECEIVER_LAST_EVENT_TIME,
         CHANNEL_RECEIVER_SEMI_SYNC_ACTIVE,
         CHANNEL_RECEIVER_SPARE_CONNECTIONS,
-        CHANNEL_RECEIVER_SEMI_SYNC_ASKED,
+        CHANNEL_SEMI_SYNC_ACK_REQUESTS,
         CHANNEL_RECEIVER_SEMI_SYNC_ACKS,
         CHANNEL_BINLOG_FILES,
         CHANNEL_REPLICA_BYTES_UNTIL_CUT_OFF,
@@ -527,15 +542,15 @@ def semi_sync_is_active(channel: str = "") -> bool:
 
 
 def render_prometheus_text() -> bytes:
-    """Render all metrics in Prometheus's text format, whose type is `CONTENT_TYPE`."""
-    return generate_latest(REGISTRY)
+    """Render all metrics in Prometheus's text format, whose type is `PROMETHEUS_CONTENT_TYPE`."""
+    return generate_latest(PROMETHEUS_REGISTRY)
 
 
 def value(name: str, **labels: str) -> float:
     """Return the current value of the Prometheus metric `name` with these `labels`, or 0.0 if no
     such time series exists.
     """
-    return REGISTRY.get_sample_value(name, labels) or 0.0
+    return PROMETHEUS_REGISTRY.get_sample_value(name, labels) or 0.0
 
 
 def histogram_bucket_counts(of: Histogram) -> dict[float, int]:
@@ -552,6 +567,6 @@ def list_metric_names() -> list[str]:
     """Return the exported names of kingbus's own metrics. Counters end in `_total`."""
     return [
         family.name + ("_total" if family.type == "counter" else "")
-        for family in REGISTRY.collect()
+        for family in PROMETHEUS_REGISTRY.collect()
         if family.name.startswith("kingbus_")
     ]

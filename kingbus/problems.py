@@ -1,5 +1,5 @@
-"""Defines `Problem`, with which any component of a node reports a fault or warning for `kingbus
-status`. The problem codes are listed in `health.table`.
+"""Defines `HealthProblem`, with which any component of a node reports a fault or warning for
+`kingbus status`. The problem codes are listed in `health.table`.
 
 This module is at the top level because every package reports problems.
 """
@@ -11,19 +11,21 @@ DISK_RESERVE_FULL_TEXT: Final = "reserve full"
 """The error text shown when replication from the source is paused because the disk space allowed by
 `reserve-data-size` is used up.
 """
-NEXT_LOGIN_FAILS_TEXT: Final = "the next connection to the source will fail"
+NEXT_LOGIN_FAILS_WARNING_PREFIX: Final = "the next connection to the source will fail"
 """The beginning of the warning that the source server now rejects kingbus's login, although the
 existing replication connection still works.
 """
-LOGIN_REFUSAL_CODES: Final = frozenset({"source-password", "source-privilege", "source-error"})
+SOURCE_LOGIN_REFUSED_PROBLEM_CODES: Final = frozenset(
+    {"source-password", "source-privilege", "source-error"}
+)
 """The problem codes which mean that the MySQL source refused kingbus's login. No other failure of
 the connection to the source uses these codes.
 """
-TAKEOVER_UNREADY_CODE: Final = "takeover-unready"
+NO_STANDBY_CONNECTION_PROBLEM_CODE: Final = "takeover-unready"
 """The problem code for a Raft voter that has no standby connections open to the semi-sync source.
 The voter needs those connections to take over quickly when the leader fails.
 """
-LOCKOUT_RISK_CODE: Final = "lockout-risk"
+SOURCE_LOCKOUT_RISK_PROBLEM_CODE: Final = "lockout-risk"
 """The problem code for a semi-sync source at which kingbus's MySQL user may not use the extra
 connection reserved for administrators. kingbus would be locked out once waiting commits fill
 max_connections.
@@ -45,7 +47,7 @@ Severity: TypeAlias = Literal["warning", "degraded", "down"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Problem:
+class HealthProblem:
     """A fault or warning that a node reports to the operator, such as a full disk. `health.table`
     maps each `code` to a severity and a default remedy.
     """

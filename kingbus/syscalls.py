@@ -18,7 +18,7 @@ class _Iovec(ctypes.Structure):
 
 def create_memory_file(name: str) -> int:
     """Create a file that exists only in memory, and return its descriptor. Raises OSError."""
-    return _raise_on_error(_libc.memfd_create(name.encode(), _MFD_CLOEXEC))
+    return _raise_os_error_if_negative(_libc.memfd_create(name.encode(), _MFD_CLOEXEC))
 
 
 def read_from_page_cache(descriptor: int, buffer: bytearray | memoryview, offset: int) -> int:
@@ -32,12 +32,12 @@ def read_from_page_cache(descriptor: int, buffer: bytearray | memoryview, offset
         return os.preadv(descriptor, [buffer], offset, os.RWF_NOWAIT)
     room = (ctypes.c_char * len(buffer)).from_buffer(buffer)
     vector = ctypes.byref(_Iovec(ctypes.addressof(room), len(buffer)))
-    return _raise_on_error(
+    return _raise_os_error_if_negative(
         _libc.preadv2(descriptor, vector, 1, ctypes.c_int64(offset), _RWF_NOWAIT)
     )
 
 
-def _raise_on_error(result: int) -> int:
+def _raise_os_error_if_negative(result: int) -> int:
     if result < 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))

@@ -13,13 +13,15 @@ from collections.abc import Callable, Iterable
 from pathlib import PurePath
 from typing import Final
 
-NAME_CHARACTERS_MAX = 255
+DISPLAYED_TEXT_CHARS_MAX = 255
 """The default length in characters to which untrusted text is cut for display. It fits any MySQL
 host name (255 characters), user name (32) or UUID (36).
 """
 
 
-def escape_and_truncate(text: str, longest: int = NAME_CHARACTERS_MAX, *, keep: str = "") -> str:
+def escape_and_truncate(
+    text: str, longest: int = DISPLAYED_TEXT_CHARS_MAX, *, keep: str = ""
+) -> str:
     """Cut `text` to `longest` characters, and escape unprintable characters not in `keep`."""
     is_longer = len(text) > longest
     text = text[:longest]
@@ -31,7 +33,7 @@ def escape_and_truncate(text: str, longest: int = NAME_CHARACTERS_MAX, *, keep: 
     return f"{text[: longest - 3]}..." if is_longer else text
 
 
-_UNSAFE_CHARACTERS: Final = re.compile(
+_UNSAFE_DISPLAY_CHAR_PATTERN: Final = re.compile(
     r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
 )
 """Matches characters that end a line, act on a terminal, reorder text, or cannot be encoded. Tabs,
@@ -44,7 +46,7 @@ def format_count_with_noun(number: int, noun: str) -> str:
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
-def and_more_suffix(number: int) -> str:
+def format_and_n_more_suffix(number: int) -> str:
     """Return " and N more" for a list from which `number` items were left out, or "" for none."""
     return f" and {number:,} more" if number > 0 else ""
 
@@ -54,7 +56,7 @@ def escape_to_one_line(text: str) -> str:
     return (
         text
         if text.isprintable()
-        else _UNSAFE_CHARACTERS.sub(lambda found: ascii(found[0])[1:-1], text)
+        else _UNSAFE_DISPLAY_CHAR_PATTERN.sub(lambda found: ascii(found[0])[1:-1], text)
     )
 
 
@@ -192,14 +194,14 @@ _CHANNEL_COMMAND_REGEX: Final = re.compile(
 )
 
 
-def add_channel_option(text: str, channel: str) -> str:
+def add_channel_option_to_commands(text: str, channel: str) -> str:
     """Add `--channel` to every `kingbus source` and `kingbus instance` command in `text`."""
     if not channel:
         return text
     return _CHANNEL_COMMAND_REGEX.sub(lambda command: f"{command[0]} --channel {channel}", text)
 
 
-def without_backticks(advice: str) -> str:
+def remove_backticks(advice: str) -> str:
     """Remove all backticks from a hint for the operator, so that the commands in it appear as plain
     text.
     """

@@ -16,10 +16,10 @@ _U = TypeVar("_U")
 
 CONSECUTIVE_SLOW_LOG_WRITES_MAX = 3
 """The event loop normally blocks briefly for each small Raft log write, to save a task switch.
-After this many writes in a row have exceeded `WRITE_WAIT_SECONDS_MAX`, the loop stops blocking
-until a write is fast again.
+After this many writes in a row have exceeded `LOOP_BLOCK_FOR_WRITE_SECONDS_MAX`, the loop stops
+blocking until a write is fast again.
 """
-WRITE_WAIT_SECONDS_MAX = 0.002
+LOOP_BLOCK_FOR_WRITE_SECONDS_MAX = 0.002
 """The longest time in seconds for which the event loop blocks until the writer thread has written a
 small Raft log entry. After that, the loop continues with other tasks and is notified when the write
 ends.
@@ -45,7 +45,7 @@ class BlockingCallRunner:
         )
 
 
-class WriterThread:
+class RaftLogWriterThread:
     """A dedicated thread that writes single small entries to the Raft log with little latency.
     Implements `node.machine.LogWriterThread`.
 
@@ -57,7 +57,8 @@ class WriterThread:
         self.seconds = 0.0
         self._job: tuple[Callable[..., None], object, object] | None = None
         self._error: Exception | None = None
-        # The number of consecutive Raft log writes that took longer than `WRITE_WAIT_SECONDS_MAX`.
+        # The number of consecutive Raft log writes that took longer than
+        # `LOOP_BLOCK_FOR_WRITE_SECONDS_MAX`.
         self._slow_writes = 0
         self._begun, self._ended = threading.Lock(), threading.Lock()
         self._begun.acquire()
@@ -75,15 +76,15 @@ class WriterThread:
         self._job, self._is_writing = (write, first, second), True
         waits = self._slow_writes < CONSECUTIVE_SLOW_LOG_WRITES_MAX
         self._begun.release()
-        self._has_ended = waits and self._ended.acquire(timeout=WRITE_WAIT_SECONDS_MAX)
+        self._has_ended = waits and self._ended.acquire(timeout=LOOP_BLOCK_FOR_WRITE_SECONDS_MAX)
         return self._has_ended and self._error is None
 
     def call_when_write_ends(self, callback: Callable[[], None]) -> None:
         self._listeners.append((trio.lowlevel.current_trio_token(), callback))
         if not self._is_writing:
-            self._notify_listener()
+            self._schedule_write_end_callback()
 
-    def _notify_listener(self) -> None:
+    def _schedule_write_end_callback(self) -> None:
         """Tell the event loop that the writer thread has finished its Raft log write, by scheduling
         the callback registered with `call_when_write_ends`.
 
@@ -119,12 +120,12 @@ class WriterThread:
                 self._error = error
             self.seconds = perf_counter() - began
             self._slow_writes = (
-                self._slow_writes + 1 if self.seconds > WRITE_WAIT_SECONDS_MAX else 0
+                self._slow_writes + 1 if self.seconds > LOOP_BLOCK_FOR_WRITE_SECONDS_MAX else 0
             )
             self._is_writing = False
             # Call the waiting callback before signalling that the write has ended. After that
             # signal the event loop may start the next write and register a new callback, which must
             # not be called yet.
             if self._listeners:
-                self._notify_listener()
+                self._schedule_write_end_callback()
             self._ended.release()

@@ -10,14 +10,14 @@ from typing import Final
 
 from zstandard import ZstdCompressor, ZstdDecompressor
 
-__all__ = ["compress", "decompress"]
+__all__ = ["compress_to_zstd_frame", "decompress"]
 
 _idle_compressors: Final[dict[int, list[ZstdCompressor]]] = {}
 """The zstd compressors that are not in use and can be reused, by compression level."""
 _idle_decompressors: Final[list[ZstdDecompressor]] = []
 
 
-def compress(data: bytes | bytearray | memoryview, level: int) -> bytes:
+def compress_to_zstd_frame(data: bytes | bytearray | memoryview, level: int) -> bytes:
     """Compress `data` at the zstd `level` into one zstd frame, whose header records the
     uncompressed size.
     """

@@ -12,7 +12,7 @@ from typing import Final
 
 from kingbus.state.accounts import ANY_HOST
 
-HOST_CHARS_MAX: Final = 255
+ACCOUNT_HOST_CHARS_MAX: Final = 255
 """The maximum length of the host in a 'user'@'host' account name, as in MySQL."""
 
 _LOOPBACK_HOST_NAME: Final = "localhost"
@@ -23,7 +23,7 @@ _IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 _IpNetwork = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
-class HostError(ValueError):
+class InvalidAccountHostError(ValueError):
     """The host in a 'user'@'host' account name is invalid, or can match no client. The message says
     why, and what to write instead.
     """
@@ -31,14 +31,16 @@ class HostError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class AccountHostPattern:
-    """The parsed host part of an account. Sorting by `rank` puts the most specific host first."""
+    """The parsed host part of an account. Sorting by `specificity_rank` puts the most specific host
+    first.
+    """
 
     text: str
-    rank: tuple[int, int, str] = field(compare=False)
-    _network: _IpNetwork | None = field(default=None, compare=False)
-    _pattern: re.Pattern[str] | None = field(default=None, compare=False)
+    specificity_rank: tuple[int, int, str] = field(compare=False)
+    _ip_network: _IpNetwork | None = field(default=None, compare=False)
+    _wildcard_regex: re.Pattern[str] | None = field(default=None, compare=False)
 
-    def matches(self, address: str) -> bool:
+    def matches_ip_address(self, address: str) -> bool:
         """Return whether a client's numeric IP address matches this host part."""
         if self.text == ANY_HOST:
             return True
@@ -46,17 +48,17 @@ class AccountHostPattern:
             found = ipaddress.ip_address(address)
         except ValueError:
             return False
-        if self._pattern is not None:
-            return self._pattern.fullmatch(str(found)) is not None
-        if self._network is not None:
-            return found in self._network
+        if self._wildcard_regex is not None:
+            return self._wildcard_regex.fullmatch(str(found)) is not None
+        if self._ip_network is not None:
+            return found in self._ip_network
         return found.is_loopback
 
 
 @lru_cache(maxsize=4096)
 def parse_account_host(text: str) -> AccountHostPattern:
-    """Parse the host part of a 'user'@'host' account name. Raises HostError if the text can match
-    no IP address.
+    """Parse the host part of a 'user'@'host' account name. Raises InvalidAccountHostError if the
+    text can match no IP address.
     """
     text = text.lower() or ANY_HOST
     if text == ANY_HOST:
@@ -64,19 +66,19 @@ def parse_account_host(text: str) -> AccountHostPattern:
     if text == _LOOPBACK_HOST_NAME:
         return AccountHostPattern(text, (3, 0, text))
     if "/" in text:
-        return _network(text)
+        return _parse_network_host(text)
     if "%" in text or "_" in text:
-        return _pattern(text)
+        return _parse_wildcard_host(text)
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
-        raise HostError(
+        raise InvalidAccountHostError(
             f"'{text[:80]}' is not an address, and kingbus does not look up names"
         ) from None
     return AccountHostPattern(str(address), (0, 0, text), ipaddress.ip_network(address))
 
 
-def split_account(text: str) -> tuple[str, str] | None:
+def split_user_and_host(text: str) -> tuple[str, str] | None:
     """Split `app@10.1.%` or `'app'@'10.1.%'` into name and host, or return None if there is no host
     part.
     """
@@ -91,25 +93,29 @@ def _strip_quotes(text: str) -> str:
     return text
 
 
-def _network(text: str) -> AccountHostPattern:
+def _parse_network_host(text: str) -> AccountHostPattern:
     """Parse a host part of the form ADDRESS/BITS or ADDRESS/MASK."""
     mask = text.partition("/")[2]
     try:
         network = ipaddress.ip_network(text, strict=False)
     except ValueError:
-        raise HostError(f"'{text[:80]}' is not a network; write 10.1.0.0/16") from None
+        raise InvalidAccountHostError(
+            f"'{text[:80]}' is not a network; write 10.1.0.0/16"
+        ) from None
     if not mask.isdecimal() and mask != str(network.netmask):
-        raise HostError(f"'{text[:80]}' has no netmask; write 10.1.0.0/255.255.0.0")
+        raise InvalidAccountHostError(f"'{text[:80]}' has no netmask; write 10.1.0.0/255.255.0.0")
     if text.partition("/")[0] != str(network.network_address):
         # Refuse a network address with host bits set. MySQL accepts such an address, but then
         # nobody can log in.
-        raise HostError(f"'{text[:80]}' is not a network; write {network.network_address}/{mask}")
+        raise InvalidAccountHostError(
+            f"'{text[:80]}' is not a network; write {network.network_address}/{mask}"
+        )
     return AccountHostPattern(
         text, (1 if mask.isdecimal() else 2, -network.prefixlen, text), network
     )
 
 
-def _pattern(text: str) -> AccountHostPattern:
+def _parse_wildcard_host(text: str) -> AccountHostPattern:
     """Parse a host pattern, in which % matches anything and _ matches one character."""
     parts, first = [""], -1
     for match in _HOST_PATTERN_TOKEN.finditer(text):
@@ -122,7 +128,7 @@ def _pattern(text: str) -> AccountHostPattern:
         else:
             sign = match["kept"] or match["plain"]
             if sign not in _IP_ADDRESS_CHARACTERS:
-                raise HostError(
+                raise InvalidAccountHostError(
                     f"'{text[:80]}' matches no address, and kingbus does not look up names"
                 )
             parts[-1] += re.escape(sign)

@@ -12,7 +12,7 @@ from typing import Final
 from kingbus.accounts.users import ADMIN, OPERATE, REPLICATION, RIGHT_MONITOR
 
 
-class Role(IntEnum):
+class AdminApiRole(IntEnum):
     """The access level of a caller of the admin API or the SQL prompt. Each level includes the
     lower ones.
     """
@@ -41,24 +41,26 @@ class Role(IntEnum):
 
 
 _RIGHT_BY_ROLE: Final = {
-    Role.ADMIN: ADMIN,
-    Role.OPERATE: OPERATE,
-    Role.REPLICATION: REPLICATION,
-    Role.READ: RIGHT_MONITOR,
+    AdminApiRole.ADMIN: ADMIN,
+    AdminApiRole.OPERATE: OPERATE,
+    AdminApiRole.REPLICATION: REPLICATION,
+    AdminApiRole.READ: RIGHT_MONITOR,
 }
 """For each admin API role, the account right that grants it, ordered from the highest role to the
 lowest.
 """
 
 
-def highest_role_for_rights(rights: Collection[str]) -> Role:
+def highest_role_for_rights(rights: Collection[str]) -> AdminApiRole:
     """Return the highest admin API role (read, replication, operate or admin) that an account with
-    these privileges has, or `Role.NONE`.
+    these privileges has, or `AdminApiRole.NONE`.
     """
-    return next((role for role, right in _RIGHT_BY_ROLE.items() if right in rights), Role.NONE)
+    return next(
+        (role for role, right in _RIGHT_BY_ROLE.items() if right in rights), AdminApiRole.NONE
+    )
 
 
-def right_required_for_role(role: Role) -> str:
+def right_required_for_role(role: AdminApiRole) -> str:
     """Return the name of the account privilege, such as `monitor`, that an account needs in order
     to have `role` in the admin API.
     """
@@ -66,15 +68,15 @@ def right_required_for_role(role: Role) -> str:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Caller:
+class AdminApiCaller:
     """The authenticated sender of an admin API request, and the sender's role.
 
-    `account` is the user name; it is empty if a token was used or no credentials are needed.
+    `user_name` is the user name; it is empty if a token was used or no credentials are needed.
     `channel` is set if the account is restricted to one replication channel.
     """
 
-    role: Role
-    account: str = ""
+    role: AdminApiRole
+    user_name: str = ""
     by: str = ""
     """The label, such as `(token)`, that messages and the audit log show for a caller who has no
     account name.
@@ -86,14 +88,14 @@ class Caller:
     @property
     def name(self) -> str:
         """The caller's name for messages and the audit log."""
-        return self.account or self.by
+        return self.user_name or self.by
 
 
-CALLER_WITHOUT_AUTH: Final = Caller(role=Role.ADMIN, by="(no token is set)")
+CALLER_WITHOUT_AUTH: Final = AdminApiCaller(role=AdminApiRole.ADMIN, by="(no token is set)")
 """The identity, with the admin role, that every admin API request gets if no authentication is
 configured.
 """
-ANONYMOUS_CALLER: Final = Caller(role=Role.NONE, by="(anybody)")
+ANONYMOUS_CALLER: Final = AdminApiCaller(role=AdminApiRole.NONE, by="(anybody)")
 """The caller that is assumed for a route which needs no credentials, such as a health check."""
-ADMIN_TOKEN_CALLER: Final = Caller(role=Role.ADMIN, by="(token)")
-READ_TOKEN_CALLER: Final = Caller(role=Role.REPLICATION, by="(read token)")
+ADMIN_TOKEN_CALLER: Final = AdminApiCaller(role=AdminApiRole.ADMIN, by="(token)")
+READ_TOKEN_CALLER: Final = AdminApiCaller(role=AdminApiRole.REPLICATION, by="(read token)")

@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from kingbus.accounts.roles import ADMIN_TOKEN_CALLER, READ_TOKEN_CALLER, Caller
+from kingbus.accounts.roles import ADMIN_TOKEN_CALLER, READ_TOKEN_CALLER, AdminApiCaller
 from kingbus.pb.command_pb2 import TokenVerifier
 
 _PBKDF2_ITERATIONS: Final = 100_000
@@ -48,7 +48,7 @@ class TokenAuthenticator:
 
     async def authenticate_token(
         self, token: bytes, verifiers: Sequence[TokenVerifier]
-    ) -> Caller | None:
+    ) -> AdminApiCaller | None:
         """Authenticate an admin API token against the stored hashes. Return the admin or read-only
         caller that it stands for, or None if no hash matches.
         """

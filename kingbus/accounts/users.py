@@ -16,9 +16,9 @@ from typing import Final
 from kingbus.accounts.hosts import MATCH_ANY_HOST, AccountHostPattern, parse_account_host
 from kingbus.mysql import auth
 from kingbus.mysql.constants import SALT_SIZE
-from kingbus.net.connection_limits import address_group
+from kingbus.net.connection_limits import per_address_limit_key
 from kingbus.pb import command_pb2
-from kingbus.relay.log_end import LogEnd
+from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.security.requirement import REQUIRE_NONE, AccountTlsRequirement
 from kingbus.state.accounts import account_key
 
@@ -66,7 +66,7 @@ def has_any_right(rights: Collection[str], *needed: str) -> bool:
     )
 
 
-RIGHTS_OF_PRIVILEGE: Mapping[str, frozenset[str]] = {
+RIGHTS_BY_MYSQL_PRIVILEGE: Mapping[str, frozenset[str]] = {
     "ALL": ALL_RIGHTS,
     "BINLOG_ADMIN": frozenset({OPERATE}),
     "CONNECTION_ADMIN": frozenset({OPERATE}),
@@ -87,7 +87,7 @@ privileges such as SELECT are accepted but give no right, so that the GRANT stat
 manuals of change-data-capture tools work unchanged.
 """
 
-_SHOW_GRANTS_PRIVILEGES: Mapping[str, tuple[str, ...]] = {
+_RIGHTS_BY_SHOW_GRANTS_PRIVILEGE: Mapping[str, tuple[str, ...]] = {
     "PROCESS": (RIGHT_PROCESS,),
     "SUPER": (ADMIN,),
     "REPLICATION SLAVE": (REPLICATION,),
@@ -106,7 +106,7 @@ def rights_from_privileges(privileges: Iterable[str]) -> frozenset[str]:
     """Convert the MySQL privilege names of a GRANT statement, such as REPLICATION SLAVE, to the set
     of kingbus account rights that they give.
     """
-    return _NO_RIGHTS.union(*(RIGHTS_OF_PRIVILEGE[name] for name in privileges))
+    return _NO_RIGHTS.union(*(RIGHTS_BY_MYSQL_PRIVILEGE[name] for name in privileges))
 
 
 DYNAMIC_PRIVILEGES: Final = frozenset(
@@ -120,7 +120,9 @@ def privileges_from_rights(rights: Collection[str]) -> list[str]:
     account without rights gets USAGE.
     """
     return [
-        name for name, needed in _SHOW_GRANTS_PRIVILEGES.items() if has_any_right(rights, *needed)
+        name
+        for name, needed in _RIGHTS_BY_SHOW_GRANTS_PRIVILEGE.items()
+        if has_any_right(rights, *needed)
     ] or ["USAGE"]
 
 
@@ -133,7 +135,7 @@ FAILED_LOGIN_HOSTS_MAX = 1024
 the address that failed longest ago is dropped.
 """
 
-UNDELAYED_LOGIN_FAILURES = 3
+LOGIN_FAILURES_BEFORE_DELAY = 3
 """How many failed logins are answered without a delay, to allow for typing errors."""
 
 LOGIN_DELAY_SECONDS_MAX = 4.0
@@ -149,7 +151,7 @@ meanwhile, and because a container gives its next process the same id.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SourceAccount:
+class QueryForwardingAccount:
     """The MySQL account (`--queries-as`) with which kingbus logs in to the source server to run the
     SQL queries that it forwards for a user.
 
@@ -158,18 +160,18 @@ class SourceAccount:
     """
 
     user: str
-    sealed_password: command_pb2.Sealed = field(repr=False, compare=False)
+    encrypted_password: command_pb2.Sealed = field(repr=False, compare=False)
     id: bytes = b""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ServerUser:
+class RelayUserAccount:
     """A user account that may log in to the relay, with its password hash, privileges, and
     restrictions by host, TLS, replication channel and table.
     """
 
     name: str
-    verifier: auth.Verifier
+    password_verifier: auth.Verifier
     rights: frozenset[str]
     host: AccountHostPattern = MATCH_ANY_HOST
     require: AccountTlsRequirement = REQUIRE_NONE
@@ -177,7 +179,7 @@ class ServerUser:
     """The number of the only replication channel that this account may access. With 0, the account
     uses the channel that is served on the port to which it connects.
     """
-    end: LogEnd | None = None
+    end: BinlogStopPosition | None = None
     """For the temporary user of a point-in-time recovery: the position at which the binary log
     appears to end.
     """
@@ -185,17 +187,17 @@ class ServerUser:
     """For the temporary user of a point-in-time recovery: the encoded GTID set of the transactions
     that are replaced by empty transactions.
     """
-    fast_digest: bytes | None = field(default=None, repr=False)
+    sha2_fast_auth_digest: bytes | None = field(default=None, repr=False)
     """The stored digest for the fast authentication path of `caching_sha2_password`, or None if the
     user must complete a full authentication first.
     """
-    retained: "ServerUser | None" = field(default=None, repr=False)
+    retained: "RelayUserAccount | None" = field(default=None, repr=False)
     """The same user with the secondary password that RETAIN CURRENT PASSWORD has kept, if any."""
     tables: tuple[str, ...] = ()
     """The name patterns of the tables whose changes this user may receive. An empty tuple allows
     all tables.
     """
-    query_forwarding_account: SourceAccount | None = None
+    query_forwarding_account: QueryForwardingAccount | None = None
     """The MySQL account (`--queries-as`) under which this user's SQL queries are forwarded to the
     source server, or None if they are not forwarded.
     """
@@ -205,41 +207,47 @@ class ServerUser:
         """The key, made of user name and host, under which the cluster stores this account."""
         return account_key(self.name, self.host.text)
 
-    def accepts_same_passwords_as(self, other: "ServerUser") -> bool:
+    def accepts_same_passwords_as(self, other: "RelayUserAccount") -> bool:
         """Return whether this account and `other` have identical password hashes, for both the
         current and the secondary password (RETAIN CURRENT PASSWORD).
         """
         retained, others = self.retained, other.retained
         if retained is None or others is None:
-            return retained is others and self.verifier == other.verifier
-        return (self.verifier, retained.verifier) == (other.verifier, others.verifier)
+            return retained is others and self.password_verifier == other.password_verifier
+        return (self.password_verifier, retained.password_verifier) == (
+            other.password_verifier,
+            others.password_verifier,
+        )
 
-    def has_password_of(self, other: "ServerUser") -> bool:
+    def shares_any_password_with(self, other: "RelayUserAccount") -> bool:
         """Return whether `other` has this user's current or secondary password (RETAIN CURRENT
         PASSWORD).
 
         Only the stored hashes can be compared, so equal passwords with different salts are
         recognized only if both users have an unsalted fast-login digest.
         """
-        if self.retained is not None and self.retained.has_password_of(other):
+        if self.retained is not None and self.retained.shares_any_password_with(other):
             return True
-        if self.verifier == other.verifier:
+        if self.password_verifier == other.password_verifier:
             return True
-        return self.fast_digest is not None and self.fast_digest == other.fast_digest
+        return (
+            self.sha2_fast_auth_digest is not None
+            and self.sha2_fast_auth_digest == other.sha2_fast_auth_digest
+        )
 
 
-def new_user(
+def build_user_record(
     name: str, password: str, rights: Iterable[str] = (REPLICATION,), *, native: bool = True
 ) -> command_pb2.User:
     """Hash a password and build the user record for the Raft log. Hashing takes 50 ms. Raises
-    VerifierError for an invalid password.
+    PasswordHashError for an invalid password.
 
     With `native`, the unsalted digests for `mysql_native_password` and for the fast path of
     `caching_sha2_password` are stored too. A replica can then log in with either plugin without TLS
     or the server's public key, even after a restart.
     """
-    salt = auth.make_salt(secrets.token_bytes(SALT_SIZE))
-    verifier = auth.make_verifier(password.encode(), salt=salt, native=native)
+    salt = auth.make_handshake_salt(secrets.token_bytes(SALT_SIZE))
+    verifier = auth.hash_password_for_storage(password.encode(), salt=salt, native=native)
     user = command_pb2.User(
         name=name,
         native_verifier=verifier.native or b"",
@@ -247,7 +255,7 @@ def new_user(
         rights=list(rights),
     )
     if native:
-        user.sha2_digest = auth.sha2_fast_digest(password.encode())
+        user.sha2_digest = auth.caching_sha2_fast_auth_digest(password.encode())
         user.sha2_digest_of = verifier.encoded_scrypt_hash
     return user
 
@@ -264,30 +272,31 @@ def long_password_warning(name: str, password: str) -> str:
     )
 
 
-def user_from_stored_record(user: command_pb2.User) -> ServerUser:
-    """Convert the protobuf account record from the Raft log to a `ServerUser`. Raises VerifierError
-    for an invalid password hash, and HostError for an invalid host pattern.
+def user_from_stored_record(user: command_pb2.User) -> RelayUserAccount:
+    """Convert the protobuf account record from the Raft log to a `RelayUserAccount`. Raises
+    PasswordHashError for an invalid password hash, and InvalidAccountHostError for an invalid host
+    pattern.
     """
     return _parse_serialized_user(user.SerializeToString())
 
 
 @lru_cache(maxsize=CACHED_USERS_MAX)
-def _parse_serialized_user(data: bytes) -> ServerUser:
+def _parse_serialized_user(data: bytes) -> RelayUserAccount:
     """Parse a serialized protobuf `User`. The result is cached, because all users are parsed again
     whenever one of them changes.
     """
     user = command_pb2.User.FromString(data)
     verifier = auth.Verifier.stored(sha2=user.sha2_verifier, native=user.native_verifier)
-    return ServerUser(
+    return RelayUserAccount(
         name=user.name,
-        verifier=verifier,
+        password_verifier=verifier,
         rights=frozenset(user.rights),
         host=parse_account_host(user.host),
         require=AccountTlsRequirement.stored(user.require),
         channel=user.channel,
-        end=LogEnd.from_record(user.end) if user.HasField("end") else None,
+        end=BinlogStopPosition.from_protobuf(user.end) if user.HasField("end") else None,
         gtids_sent_as_empty=user.left_out if user.empties else b"",
-        fast_digest=stored_fast_auth_digest(user),
+        sha2_fast_auth_digest=stored_fast_auth_digest(user),
         retained=user_from_stored_record(user.retained) if user.HasField("retained") else None,
         tables=tuple(user.tables),
         query_forwarding_account=_parse_source_account(user.queries)
@@ -296,15 +305,17 @@ def _parse_serialized_user(data: bytes) -> ServerUser:
     )
 
 
-def _parse_source_account(stored: command_pb2.SourceAccount) -> SourceAccount:
-    return SourceAccount(user=stored.user, sealed_password=stored.password, id=stored.id)
+def _parse_source_account(stored: command_pb2.SourceAccount) -> QueryForwardingAccount:
+    return QueryForwardingAccount(
+        user=stored.user, encrypted_password=stored.password, id=stored.id
+    )
 
 
 def stored_fast_auth_digest(user: command_pb2.User) -> bytes | None:
     """Return the user's stored digest for the fast path of `caching_sha2_password`, or None if
     there is none for the current password.
     """
-    if len(user.sha2_digest) != auth.SHA256_SIZE:
+    if len(user.sha2_digest) != auth.SHA256_DIGEST_BYTES:
         return None
     # Use the digest only if it belongs to the current password, because a node with an older
     # kingbus version may have changed the password without updating the digest.
@@ -318,11 +329,11 @@ def allows_native_password(user: command_pb2.User | None) -> bool:
     return user is None or bool(user.native_verifier)
 
 
-def has_password(user: command_pb2.User, password: str) -> bool:
-    """Check `password` against the account's stored hash, which takes 50 ms. Raises VerifierError
-    if the stored hash is invalid.
+def matches_stored_password(user: command_pb2.User, password: str) -> bool:
+    """Check `password` against the account's stored hash, which takes 50 ms. Raises
+    PasswordHashError if the stored hash is invalid.
     """
-    return user_from_stored_record(user).verifier.check_password(password.encode())
+    return user_from_stored_record(user).password_verifier.matches_password(password.encode())
 
 
 class UserDirectory:
@@ -331,9 +342,9 @@ class UserDirectory:
     """
 
     def __init__(self) -> None:
-        self._users: dict[str, ServerUser] = {}
+        self._users: dict[str, RelayUserAccount] = {}
         # Index the accounts by user name. Each list has the most specific host first.
-        self._named: dict[str, list[ServerUser]] = {}
+        self._named: dict[str, list[RelayUserAccount]] = {}
         self.need_certificates = False
         """Whether at least one account must present a TLS client certificate to log in."""
         self._fast_digests: dict[str, bytes] = {}
@@ -341,11 +352,11 @@ class UserDirectory:
         # as for real users and does not reveal which users exist.
         self._nobody = auth.Verifier(
             salt=secrets.token_bytes(SALT_SIZE),
-            scrypt_digest=secrets.token_bytes(auth.SHA256_SIZE),
+            scrypt_digest=secrets.token_bytes(auth.SHA256_DIGEST_BYTES),
             native=None,
         )
 
-    def replace(self, users: Collection[ServerUser]) -> None:
+    def replace(self, users: Collection[RelayUserAccount]) -> None:
         """Replace the set of accounts that may log in. If an account was dropped or its password
         has changed, discard its cached `caching_sha2_password` digest.
         """
@@ -354,16 +365,16 @@ class UserDirectory:
             if key not in new or not new[key].accepts_same_passwords_as(user):
                 self._fast_digests.pop(key, None)
         self._users = new
-        self.need_certificates = any(user.require.needs_certificate for user in users)
+        self.need_certificates = any(user.require.needs_client_certificate for user in users)
         self._named = {}
-        for user in sorted(users, key=lambda user: user.host.rank):
+        for user in sorted(users, key=lambda user: user.host.specificity_rank):
             self._named.setdefault(user.name, []).append(user)
 
     def has_user_named(self, name: str) -> bool:
         """Return whether there is an account with this name, for any host."""
         return name in self._named
 
-    def named(self, name: str) -> Collection[ServerUser]:
+    def named(self, name: str) -> Collection[RelayUserAccount]:
         """Return the accounts with this name, for all hosts."""
         return self._named.get(name, ())
 
@@ -371,57 +382,61 @@ class UserDirectory:
         """Return whether any user has this right."""
         return any(right in user.rights for user in self._users.values())
 
-    def find(self, name: str, address: str) -> ServerUser | None:
+    def find_account_for_login(self, name: str, address: str) -> RelayUserAccount | None:
         """Return the account for a login with this name and address, preferring the most specific
         host.
         """
-        fitting = (user for user in self._named.get(name, ()) if user.host.matches(address))
+        fitting = (
+            user for user in self._named.get(name, ()) if user.host.matches_ip_address(address)
+        )
         return next(fitting, None)
 
-    def find_current_user_record(self, login: ServerUser) -> ServerUser | None:
+    def find_current_user_record(self, login: RelayUserAccount) -> RelayUserAccount | None:
         """Return the up-to-date account record for a user who logged in earlier, or None if the
         account has since been dropped.
         """
         return self._users.get(login.key)
 
-    def build_auth_account(self, name: str, user: ServerUser | None) -> auth.Account:
+    def build_auth_account(self, name: str, user: RelayUserAccount | None) -> auth.LoginAccount:
         """Build the password hashes against which the MySQL handshake checks a login as `name`. For
         an unknown user (`user` is None), the result rejects every password.
         """
         if user is None:
-            return auth.Account(user=name, verifier=None)
+            return auth.LoginAccount(user=name, password_hashes=None)
         retained = user.retained
-        return auth.Account(
+        return auth.LoginAccount(
             user=name,
-            verifier=user.verifier,
-            fast_digest=user.fast_digest or self._fast_digests.get(user.key),
-            previous_password_account=auth.Account(
-                user=name, verifier=retained.verifier, fast_digest=retained.fast_digest
+            password_hashes=user.password_verifier,
+            cached_fast_auth_digest=user.sha2_fast_auth_digest or self._fast_digests.get(user.key),
+            previous_password_account=auth.LoginAccount(
+                user=name,
+                password_hashes=retained.password_verifier,
+                cached_fast_auth_digest=retained.sha2_fast_auth_digest,
             )
             if retained is not None
             else None,
         )
 
-    def check_password(self, account: auth.Account, password: bytes) -> bool:
+    def is_password_correct(self, account: auth.LoginAccount, password: bytes) -> bool:
         """Return whether `password` is the account's current or secondary password. The check takes
         50 ms even for an unknown user, so that timing does not reveal which users exist.
         """
-        if account.verifier is None:
-            self._nobody.check_password(password)
+        if account.password_hashes is None:
+            self._nobody.matches_password(password)
             return False
-        verifiers = (each.verifier for each in account.current_and_retained)
-        return any(each is not None and each.check_password(password) for each in verifiers)
+        verifiers = (each.password_hashes for each in account.current_and_retained_passwords)
+        return any(each is not None and each.matches_password(password) for each in verifiers)
 
-    def cache_fast_auth_digest(self, login: ServerUser, password: bytes) -> None:
+    def cache_fast_auth_digest(self, login: RelayUserAccount, password: bytes) -> None:
         """Cache the digest of a password that has passed full authentication, so that the user's
         next login can take the fast path of `caching_sha2_password`.
         """
         user = self.find_current_user_record(login)
         if user is not None and user.accepts_same_passwords_as(login):
-            self._fast_digests[user.key] = auth.sha2_fast_digest(password)
+            self._fast_digests[user.key] = auth.caching_sha2_fast_auth_digest(password)
 
 
-class FailedLogins:
+class FailedLoginThrottle:
     """Slows down password guessing by counting failed logins per client address (per /64 for IPv6)
     and delaying the replies.
 
@@ -461,13 +476,13 @@ class FailedLogins:
         """Return the seconds by which a login from `host` is delayed because of that address's
         earlier failed logins.
         """
-        return _delay_after_failures(self._failures.get(address_group(host), 0))
+        return _delay_after_failures(self._failures.get(per_address_limit_key(host), 0))
 
     def record_failure_get_delay(self, host: str) -> float:
         """Count a failed login from this address, and return the seconds to wait before the client
         gets its error.
         """
-        place = address_group(host)
+        place = per_address_limit_key(host)
         failures = self._failures.pop(place, 0) + 1
         self._failures[place] = failures
         if len(self._failures) > FAILED_LOGIN_HOSTS_MAX:
@@ -478,7 +493,7 @@ class FailedLogins:
         """Reset an address's count of failed logins after a successful login. Return the seconds to
         wait anyway, so that the timing does not reveal a correct guess.
         """
-        return _delay_after_failures(self._failures.pop(address_group(host), 0))
+        return _delay_after_failures(self._failures.pop(per_address_limit_key(host), 0))
 
 
 def _refused_login_cache_key(host: str, user: str, process: str) -> bytes:
@@ -489,6 +504,8 @@ def _refused_login_cache_key(host: str, user: str, process: str) -> bytes:
 
 
 def _delay_after_failures(failures: int) -> float:
-    if failures <= UNDELAYED_LOGIN_FAILURES:
+    if failures <= LOGIN_FAILURES_BEFORE_DELAY:
         return 0.0
-    return min(0.125 * 2.0 ** min(failures - UNDELAYED_LOGIN_FAILURES, 10), LOGIN_DELAY_SECONDS_MAX)
+    return min(
+        0.125 * 2.0 ** min(failures - LOGIN_FAILURES_BEFORE_DELAY, 10), LOGIN_DELAY_SECONDS_MAX
+    )

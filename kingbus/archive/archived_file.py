@@ -14,24 +14,24 @@ from typing import Any, Final, Self
 
 from kingbus.archive.chunks import (
     CHUNK_BYTES,
-    COMPRESSION_SUFFIXES,
+    FILE_SUFFIX_BY_COMPRESSION,
     decompress_chunk,
     read_with_retry_on_damage,
 )
 from kingbus.archive.errors import DamagedObjectError
-from kingbus.archive.file_notes import decode_search_notes
+from kingbus.archive.file_notes import decode_search_summary
 from kingbus.archive.origin import RestoreMetadata
 from kingbus.archive.pieces import (
-    PIECE_OBJECT_BYTES_MAX,
+    PARTIAL_UPLOAD_OBJECT_BYTES_MAX,
     BinlogPiece,
     BinlogPieceSet,
-    decode_piece_object,
-    encode_piece_object,
-    read_piece_header,
+    decode_partial_upload_object,
+    encode_partial_upload_object,
+    read_partial_upload_header,
 )
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.mariadb_gtid import MalformedPositionError, MariadbGtidPosition
+from kingbus.binlog.mariadb_gtid import MalformedGtidPositionError, MariadbGtidPosition
 from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import FileStart
 from kingbus.pb.record_pb2 import FileRow
@@ -39,17 +39,17 @@ from kingbus.relay.contents import BinlogContentSummary
 from kingbus.state.gaps import missing_before
 from kingbus.texts import describe_json_error
 
-ENTRY_FORMAT_VERSION: Final = 1
-CATALOGUE_KEY_PREFIX: Final = "catalogue/"
-FILES_KEY_PREFIX: Final = "files/"
-ENTRY_BYTES_MAX: Final = 64 << 20
+CATALOGUE_ENTRY_FORMAT_VERSION: Final = 1
+CATALOGUE_OBJECT_KEY_PREFIX: Final = "catalogue/"
+BINLOG_FILES_OBJECT_KEY_PREFIX: Final = "files/"
+CATALOGUE_ENTRY_BYTES_MAX: Final = 64 << 20
 """The size limit for the JSON metadata object of one archived binlog file. Even a GTID set of a
 million intervals is only about 40 MB of text.
 """
-ENTRY_PARSE_ERRORS: Final = (
+CATALOGUE_ENTRY_PARSE_ERRORS: Final = (
     *(ValueError, LookupError, TypeError, AttributeError, ArithmeticError, RecursionError),
     MalformedGtidSetError,
-    MalformedPositionError,
+    MalformedGtidPositionError,
 )
 """The exceptions that parsing can raise if a JSON document was not written by kingbus."""
 
@@ -60,8 +60,8 @@ class ArchivedFile:
 
     `row` has the file's name, positions and times, and `size` is the number of bytes that the relay
     received. The file is stored in chunks: `stored_chunk_sizes` has the stored size of each, and
-    `crcs` the CRC32 of its uncompressed bytes. `gtids_before` and `after` are the executed GTID
-    sets at the file's start and end.
+    `chunk_crcs` the CRC32 of its uncompressed bytes. `gtids_before` and `after` are the executed
+    GTID sets at the file's start and end.
 
     A file that is still being written is uploaded in small parts (`open_file_pieces`), and has no
     catalogue entry until it is uploaded whole. It is described up to its last complete transaction.
@@ -76,7 +76,7 @@ class ArchivedFile:
     after: GtidSet
     compression: str
     stored_chunk_sizes: Sequence[int]
-    crcs: Sequence[int]
+    chunk_crcs: Sequence[int]
     open_file_pieces: BinlogPieceSet | None = None
     origin: RestoreMetadata = field(default=RestoreMetadata(), compare=False)
     """The cluster and source that the file came from, which a restore needs. Comparisons ignore
@@ -91,7 +91,7 @@ class ArchivedFile:
         """Return the GTID set that this archived binlog file contains, and the summary of its
         tables and statements, or None if there is no summary.
         """
-        return self.after.subtract(self.gtids_before), decode_search_notes(self.notes)
+        return self.after.subtract(self.gtids_before), decode_search_summary(self.notes)
 
     @property
     def has_no_gaps(self) -> bool:
@@ -113,11 +113,11 @@ class ArchivedFile:
         """
         if self.open_file_pieces is not None and self.open_file_pieces.last is not None:
             return self.open_file_pieces.object_key(self.open_file_pieces.last)
-        return file_key(self.row.served_name, self.compression)
+        return object_key_for_binlog_file(self.row.served_name, self.compression)
 
     @property
     def catalogue_entry_key(self) -> str:
-        return entry_key(self.row)
+        return object_key_for_catalogue_entry(self.row)
 
     def object_key_of_chunk(self, number: int) -> str:
         """Return the archive key of the object that holds this binlog file's chunk (an
@@ -127,7 +127,7 @@ class ArchivedFile:
             return self.open_file_pieces.object_key(self.open_file_pieces.parts[number][0])
         return self.key
 
-    def chunk_size(self, number: int) -> int:
+    def uncompressed_chunk_size(self, number: int) -> int:
         """Return the uncompressed size of the chunk with this number."""
         if self.open_file_pieces is not None:
             return self.stored_chunk_sizes[number]
@@ -135,12 +135,14 @@ class ArchivedFile:
 
     def read_chunk(self, store: Store, number: int) -> bytes:
         """Download and decompress one chunk (a part of up to 4 MiB) of this archived binlog file.
-        Blocks, and raises StoreError or DamagedObjectError.
+        Blocks, and raises ArchiveStorageError or DamagedObjectError.
         """
         if self.open_file_pieces is not None:
             key, part = self.object_key_of_chunk(number), self.open_file_pieces.parts[number][1]
-            read = partial(store.get, key, 0, PIECE_OBJECT_BYTES_MAX)
-            return read_with_retry_on_damage(read, partial(decode_piece_object, key=key))[part]
+            read = partial(store.get, key, 0, PARTIAL_UPLOAD_OBJECT_BYTES_MAX)
+            return read_with_retry_on_damage(read, partial(decode_partial_upload_object, key=key))[
+                part
+            ]
         at, stored = sum(self.stored_chunk_sizes[:number]), self.stored_chunk_sizes[number]
         return read_with_retry_on_damage(
             lambda: store.get(self.key, at, stored),
@@ -155,10 +157,10 @@ class ArchivedFile:
                 f"bytes, not {stored}"
             )
         try:
-            chunk = decompress_chunk(data, self.compression, self.chunk_size(number))
+            chunk = decompress_chunk(data, self.compression, self.uncompressed_chunk_size(number))
         except DamagedObjectError as error:
             raise DamagedObjectError(f"{self.key}: {error}") from error
-        if crc32(chunk) != self.crcs[number]:
+        if crc32(chunk) != self.chunk_crcs[number]:
             raise DamagedObjectError(
                 f"{self.key}: chunk {number} is not what was archived (its CRC32 checksum differs)"
             )
@@ -170,7 +172,7 @@ class ArchivedFile:
     def _catalogue_entry_fields(self) -> dict[str, Any]:
         row = self.row
         return {
-            "version": ENTRY_FORMAT_VERSION,
+            "version": CATALOGUE_ENTRY_FORMAT_VERSION,
             "name": row.served_name,
             "source_name": row.name,
             "epoch": row.epoch,
@@ -198,7 +200,7 @@ class ArchivedFile:
             "stored_size": sum(self.stored_chunk_sizes),
             "chunk_bytes": CHUNK_BYTES,
             "chunks": list(self.stored_chunk_sizes),
-            "chunk_crc32": list(self.crcs),
+            "chunk_crc32": list(self.chunk_crcs),
             **({"gtids_missing_before": str(missing_before(row))} if row.missing_before else {}),
             **({"fallen_before": row.fallen} if row.fallen else {}),
             **({"notes": self.notes} if self.notes else {}),
@@ -212,7 +214,10 @@ class ArchivedFile:
         """
         try:
             fields: dict[str, Any] = json.loads(data)
-            if fields["version"] != ENTRY_FORMAT_VERSION or fields["chunk_bytes"] != CHUNK_BYTES:
+            if (
+                fields["version"] != CATALOGUE_ENTRY_FORMAT_VERSION
+                or fields["chunk_bytes"] != CHUNK_BYTES
+            ):
                 raise DamagedObjectError(
                     f"the archive's catalogue entry {key} has a format that this version of "
                     "kingbus does not know"
@@ -225,24 +230,24 @@ class ArchivedFile:
                 after=GtidSet.parse(fields["gtids_after"]),
                 compression=str(fields["compression"]),
                 stored_chunk_sizes=tuple(int(each) for each in fields["chunks"]),
-                crcs=tuple(int(each) for each in fields["chunk_crc32"]),
+                chunk_crcs=tuple(int(each) for each in fields["chunk_crc32"]),
                 origin=RestoreMetadata.decode(fields),
                 notes=str(fields.get("notes", "")),
             )
-        except ENTRY_PARSE_ERRORS as error:
+        except CATALOGUE_ENTRY_PARSE_ERRORS as error:
             raise DamagedObjectError(
                 f"{key} is not a catalogue entry: {describe_json_error(error)}"
             ) from error
         count = -(-file.size // CHUNK_BYTES)
-        if file.compression not in COMPRESSION_SUFFIXES or file.size < 1:
+        if file.compression not in FILE_SUFFIX_BY_COMPRESSION or file.size < 1:
             raise DamagedObjectError(f"{key} is inconsistent: its size or compression is invalid")
-        if not len(file.stored_chunk_sizes) == len(file.crcs) == count:
+        if not len(file.stored_chunk_sizes) == len(file.chunk_crcs) == count:
             raise DamagedObjectError(
                 f"{key} is inconsistent: its chunks do not match the file's size"
             )
         return file
 
-    def encode_piece(self, piece: BinlogPiece, data: bytes, compression: str) -> bytes:
+    def encode_partial_upload(self, piece: BinlogPiece, data: bytes, compression: str) -> bytes:
         """Encode one uploaded part (piece) of a binlog file that is still open as an archive
         object. The object's header holds the file's metadata up to the end of this piece.
         """
@@ -254,24 +259,24 @@ class ArchivedFile:
             # Store the binlog file's starting GTID set only in the first uploaded part of the file,
             # because the set can be large.
             del fields["gtids_before"]
-        return encode_piece_object(fields, data, compression)
+        return encode_partial_upload_object(fields, data, compression)
 
     @classmethod
-    def load_from_pieces(
+    def load_from_partial_uploads(
         cls, store: Store, pieces: BinlogPieceSet, known: Self | None = None
     ) -> Self | None:
         """Build the metadata of a not yet fully archived binlog file from the parts that were
         uploaded while it was being written. Return None if they hold no complete transaction.
 
         `known` is earlier metadata of the same file, which saves reading the first part again.
-        Blocks, and raises StoreError or DamagedObjectError.
+        Blocks, and raises ArchiveStorageError or DamagedObjectError.
         """
         if pieces.last is None:
             return None
         key = pieces.object_key(pieces.last)
-        fields = read_piece_header(store, key)
+        fields = read_partial_upload_header(store, key)
         try:
-            if fields["version"] != ENTRY_FORMAT_VERSION:
+            if fields["version"] != CATALOGUE_ENTRY_FORMAT_VERSION:
                 raise DamagedObjectError(
                     f"the archive object {key} has a format that this version of kingbus does not "
                     "know"
@@ -279,7 +284,7 @@ class ArchivedFile:
             if known is not None and known.row.served_name == pieces.name:
                 before = known.gtids_before
             elif pieces.last.start:
-                first = read_piece_header(store, pieces.object_key(pieces.parts[0][0]))
+                first = read_partial_upload_header(store, pieces.object_key(pieces.parts[0][0]))
                 before = GtidSet.parse(first["gtids_before"])
             else:
                 before = GtidSet.parse(fields["gtids_before"])
@@ -288,7 +293,7 @@ class ArchivedFile:
             row.closed = bool(fields["closed"])
             after = before.union(GtidSet.parse(fields["gtids"]))
             origin = RestoreMetadata.decode(fields)
-        except ENTRY_PARSE_ERRORS as error:
+        except CATALOGUE_ENTRY_PARSE_ERRORS as error:
             raise DamagedObjectError(
                 f"{key} is not a piece of a file: {describe_json_error(error)}"
             ) from error
@@ -315,7 +320,7 @@ class ArchivedFile:
             after=after,
             compression="none",
             stored_chunk_sizes=tuple(part.stop - part.start for _, part in pieces.parts),
-            crcs=(),
+            chunk_crcs=(),
             open_file_pieces=pieces,
             origin=origin,
         )
@@ -364,15 +369,15 @@ def _file_row_from_fields(fields: Mapping[str, Any]) -> FileRow:
     return row
 
 
-def file_key(served_name: str, compression: str) -> str:
+def object_key_for_binlog_file(served_name: str, compression: str) -> str:
     """Return the key under which the archive stores a binlog file. `served_name` is the file name
     that replicas see, which the relay never uses twice.
     """
-    return f"{FILES_KEY_PREFIX}{served_name}{COMPRESSION_SUFFIXES[compression]}"
+    return f"{BINLOG_FILES_OBJECT_KEY_PREFIX}{served_name}{FILE_SUFFIX_BY_COMPRESSION[compression]}"
 
 
-def entry_key(row: FileRow) -> str:
+def object_key_for_catalogue_entry(row: FileRow) -> str:
     """Return the archive key of a binlog file's JSON metadata object. The key begins with the
     file's zero-padded sequence number, so keys sort oldest first.
     """
-    return f"{CATALOGUE_KEY_PREFIX}{row.ordinal:010}-{row.served_name}.json"
+    return f"{CATALOGUE_OBJECT_KEY_PREFIX}{row.ordinal:010}-{row.served_name}.json"

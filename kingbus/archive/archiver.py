@@ -16,21 +16,30 @@ from typing import Final
 import trio
 
 from kingbus import metrics
-from kingbus.archive.archived_file import ENTRY_BYTES_MAX, ArchivedFile, entry_key
-from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.errors import ArchiveError, ArchiveKeyError, ConflictError, StoreError
-from kingbus.archive.file_notes import collect_file_contents, encode_search_notes
+from kingbus.archive.archived_file import (
+    CATALOGUE_ENTRY_BYTES_MAX,
+    ArchivedFile,
+    object_key_for_catalogue_entry,
+)
+from kingbus.archive.catalogue import ArchivedFileCatalogue
+from kingbus.archive.errors import (
+    ArchiveEncryptionKeyError,
+    ArchiveError,
+    ArchiveObjectConflictError,
+    ArchiveStorageError,
+)
+from kingbus.archive.file_notes import encode_search_summary, summarize_tables_and_statements
 from kingbus.archive.file_upload import FileUpload
 from kingbus.archive.origin import RestoreMetadata
-from kingbus.archive.piece_writer import PieceWriter
+from kingbus.archive.piece_writer import OpenBinlogFileUploader
 from kingbus.archive.store import Store
-from kingbus.backoff import Backoff
+from kingbus.backoff import ExponentialBackoff
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.node.machine import ThreadRunner
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.file_content import count_stored_bytes, read_chunk
 from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.state.gaps import get_gtids_at_end_of_file
@@ -41,8 +50,8 @@ CATALOGUE_REFRESH_SECONDS: Final = 30.0
 """How often a node reloads the list of archived binlog files, to see the files that another node
 has uploaded.
 """
-RETRY_SECONDS_MIN: Final = 1.0
-RETRY_SECONDS_MAX: Final = 60.0
+ARCHIVE_RETRY_DELAY_SECONDS_MIN: Final = 1.0
+ARCHIVE_RETRY_DELAY_SECONDS_MAX: Final = 60.0
 
 _log = get_logger("archive")
 
@@ -78,8 +87,8 @@ class Archiver:
     def __init__(
         self,
         *,
-        log: ChannelLog,
-        catalogue: Catalogue,
+        log: ChannelBinlogReader,
+        catalogue: ArchivedFileCatalogue,
         runner: ThreadRunner,
         leads: Callable[[], bool],
         compression: str = "none",
@@ -110,7 +119,7 @@ class Archiver:
         self._errors = 0
         self._reading = trio.Lock()
         self._readings_begun = self._readings_ended = 0
-        self._not_read: StoreError | None = None
+        self._not_read: ArchiveStorageError | None = None
         """The error of the last attempt to load the list of archived binlog files, or None if that
         attempt succeeded.
         """
@@ -130,19 +139,19 @@ class Archiver:
         that the source had written, and the latest Unix time at which that was true. This lets the
         recoverable time advance while the source is idle.
         """
-        self.pieces = PieceWriter(
+        self.pieces = OpenBinlogFileUploader(
             log=log,
             catalogue=catalogue,
             runner=runner,
             leads=leads,
             has=self._has_catalogue_entry,
-            refresh=self.refresh,
+            refresh=self.reload_catalogue,
             compression=compression,
             every=open_every,
         )
 
     @property
-    def catalogue(self) -> Catalogue:
+    def catalogue(self) -> ArchivedFileCatalogue:
         return self._catalogue
 
     @property
@@ -187,7 +196,10 @@ class Archiver:
         the file need not be uploaded. An entry counts even if this node lacks the key to decrypt
         it.
         """
-        return self.is_file_archived(row) or entry_key(row) in self._catalogue.locked
+        return (
+            self.is_file_archived(row)
+            or object_key_for_catalogue_entry(row) in self._catalogue.locked
+        )
 
     def _files_to_upload(self) -> list[FileRow]:
         return [row for row in self.unarchived_closed_files() if not self._has_catalogue_entry(row)]
@@ -209,7 +221,7 @@ class Archiver:
             last_success=self._last_success,
             error="; ".join(dict.fromkeys(self._failures.values())),
             error_count=self._errors,
-            files_missing=self._count_missing_files(),
+            files_missing=self._count_files_missing_from_archive(),
             damage_messages=[*self._catalogue.damaged.values(), *self._catalogue.corrupt.values()],
         )
 
@@ -221,7 +233,7 @@ class Archiver:
         since, the last time at which the archive was known to be complete. The time is None if
         nothing is archived.
         """
-        end = self._catalogue.recoverable_until()
+        end = self._catalogue.last_archived_position()
         if end is None:
             return None, GtidSet()
         place, until = self._quiet_since
@@ -229,7 +241,7 @@ class Archiver:
         return max(float(end.time), until if is_there else 0.0) or None, end.executed
 
     def _note_end(self) -> None:
-        end, files = self._catalogue.recoverable_until(), self._log.state.files
+        end, files = self._catalogue.last_archived_position(), self._log.state.files
         quiet_at = self._quiet_at()
         if quiet_at is not None and end is not None and files:
             newest = files[-1]
@@ -241,7 +253,7 @@ class Archiver:
                 self._quiet_since = (end.ordinal, end.position), quiet_at
         metrics.ARCHIVE_RECOVERABLE_UNTIL.set(self.latest_recoverable_point()[0] or 0)
 
-    def _count_missing_files(self) -> int:
+    def _count_files_missing_from_archive(self) -> int:
         """Count the binlog files that form a hole in the history: newer than the oldest archived
         file, but neither in the archive nor on this node.
         """
@@ -261,7 +273,9 @@ class Archiver:
                 nursery.start_soon(self._repeat_task_forever, what, step)
 
     async def _repeat_task_forever(self, what: str, step: Callable[[], Awaitable[object]]) -> None:
-        backoff = Backoff(RETRY_SECONDS_MIN, RETRY_SECONDS_MAX)
+        backoff = ExponentialBackoff(
+            ARCHIVE_RETRY_DELAY_SECONDS_MIN, ARCHIVE_RETRY_DELAY_SECONDS_MAX
+        )
         while True:
             is_there_more: object = False
             try:
@@ -276,7 +290,7 @@ class Archiver:
             # Update the backlog metrics only occasionally. Both need a pass over all binlog files,
             # which is too slow to repeat after each upload.
             if not is_there_more or trio.current_time() - self._measured_at >= POLL_SECONDS:
-                metrics.ARCHIVE_FILES_BEHIND.set(len(self.unarchived_closed_files()))
+                metrics.ARCHIVE_FILES_AWAITING_UPLOAD.set(len(self.unarchived_closed_files()))
                 self._note_end()
                 self._measured_at = trio.current_time()
 
@@ -289,9 +303,11 @@ class Archiver:
         last, self._last_step = self._last_step, None
         at = self._catalogue.read_at
         if at is None or trio.current_time() - at >= CATALOGUE_REFRESH_SECONDS:
-            await self.refresh()
+            await self.reload_catalogue()
         following = (
-            await self._next_backlog_file(*last) if last is not None and self._leads() else None
+            await self._next_file_awaiting_upload(*last)
+            if last is not None and self._leads()
+            else None
         )
         if following is not None:
             await self._upload_binlog_file(following)
@@ -302,13 +318,13 @@ class Archiver:
         if at is not None:
             # Reload the list of archived files before uploading, because a previous Raft leader may
             # have archived this binlog file meanwhile.
-            await self.refresh()
+            await self.reload_catalogue()
             behind = self._files_to_upload()
         if behind:
             await self._upload_binlog_file(behind[0])
         return bool(behind)
 
-    async def _next_backlog_file(self, ordinal: int, readings: int) -> FileRow | None:
+    async def _next_file_awaiting_upload(self, ordinal: int, readings: int) -> FileRow | None:
         """While many binlog files await upload, find the file to archive after the one numbered
         `ordinal`, without the cost of listing the whole archive.
 
@@ -325,7 +341,7 @@ class Archiver:
             return None
         if await self._runner(self._store.size, done.catalogue_entry_key) is None:
             return None
-        if await self._runner(self._store.size, entry_key(row)) is not None:
+        if await self._runner(self._store.size, object_key_for_catalogue_entry(row)) is not None:
             return None
         # Look the binlog file up again, because this node may have purged all or part of it while
         # we waited for the archive.
@@ -343,20 +359,21 @@ class Archiver:
             held = self._log.state.file(file.row.ordinal)
             is_left = held is None or held.cut_position
             if file.open_file_pieces is not None and file.row.closed and is_left:
-                read = _PieceReader(file, self._store, self._runner)
-                await self._upload_and_catalogue(file.row, file.size, file.after, read)
+                read = _PartialUploadReader(file, self._store, self._runner)
+                await self._upload_file_and_catalogue_entry(file.row, file.size, file.after, read)
                 return True
         return False
 
     def require_key(self) -> None:
-        """Raise ArchiveKeyError if the last attempt to list the archived binlog files failed
-        because of a wrong or missing encryption key.
+        """Raise ArchiveEncryptionKeyError if the last attempt to list the archived binlog files
+        failed because of a wrong or missing encryption key.
         """
-        if isinstance(error := self._not_read, ArchiveKeyError):
+        if isinstance(error := self._not_read, ArchiveEncryptionKeyError):
             raise error.with_traceback(None)
 
-    async def refresh(self) -> None:
-        """Reload the list of archived binlog files from the archive's storage. Raises StoreError.
+    async def reload_catalogue(self) -> None:
+        """Reload the list of archived binlog files from the archive's storage. Raises
+        ArchiveStorageError.
 
         Callers that arrive during a reload share the next one, because reading a large archive is
         slow and many replicas may be waiting for it.
@@ -372,7 +389,7 @@ class Archiver:
         self._readings_begun += 1
         try:
             found = await self._runner(self._catalogue.load)
-        except StoreError as error:
+        except ArchiveStorageError as error:
             self._not_read = error
         else:
             self._not_read = None
@@ -384,7 +401,7 @@ class Archiver:
         metrics.ARCHIVE_ERRORS.inc()
         self._errors += 1
         self._lacking_key.discard(what)
-        if isinstance(error, ArchiveKeyError):
+        if isinstance(error, ArchiveEncryptionKeyError):
             self._lacking_key.add(what)
         is_foreseen = isinstance(error, KingbusError)
         message = error.explain() if isinstance(error, KingbusError) else repr(error)
@@ -400,19 +417,19 @@ class Archiver:
     async def _upload_binlog_file(self, row: FileRow) -> None:
         readings = self._readings_ended
         held = FileRow()
-        held.CopyFrom(self._log.state.get_row_with_gtid_sets(row))
+        held.CopyFrom(self._log.state.get_file_row_with_gtid_sets(row))
         after = get_gtids_at_end_of_file(self._log.state, row)
         known = self._catalogue.get_whole_file(row.ordinal)
         if known is not None:
-            raise ConflictError(
+            raise ArchiveObjectConflictError(
                 f"the catalogue entry {known.catalogue_entry_key} in "
                 f"the archive {self._store.display_location} "
                 f"belongs to another file than this node's {held.served_name}"
             )
         try:
-            read = _LogReader(self._log, held.served_name)
-            notes = await self._build_search_notes(held)
-            await self._upload_and_catalogue(
+            read = _ThrottledLocalFileReader(self._log, held.served_name)
+            notes = await self._build_search_summary(held)
+            await self._upload_file_and_catalogue_entry(
                 held, count_stored_bytes(held), after, read, notes=notes
             )
         except PurgedWhileReadingError:
@@ -420,11 +437,11 @@ class Archiver:
                 _log.error("a file was purged before it was archived", file=held.served_name)
         self._last_step = held.ordinal, readings
 
-    async def _build_search_notes(self, row: FileRow) -> str:
+    async def _build_search_summary(self, row: FileRow) -> str:
         with _translate_log_read_errors(row.served_name):
-            return encode_search_notes(await collect_file_contents(self._log, row))
+            return encode_search_summary(await summarize_tables_and_statements(self._log, row))
 
-    async def _upload_and_catalogue(
+    async def _upload_file_and_catalogue_entry(
         self,
         row: FileRow,
         size: int,
@@ -442,7 +459,7 @@ class Archiver:
         )
         await self._write_catalogue_entry(file)
         self._last_success = time.time()
-        metrics.ARCHIVE_LAST_SUCCESS.set(self._last_success)
+        metrics.ARCHIVE_LAST_SUCCESS_TIMESTAMP.set(self._last_success)
         _log.info("archived a file", file=file.row.served_name, bytes=file.size)
 
     async def _write_catalogue_entry(self, file: ArchivedFile) -> None:
@@ -452,12 +469,12 @@ class Archiver:
         file = ArchivedFile.decode(entry, file.catalogue_entry_key)
         try:
             await self._runner(self._store.put, file.catalogue_entry_key, entry)
-        except ConflictError:
+        except ArchiveObjectConflictError:
             # The catalogue entry already exists, because an earlier leader wrote it or the reply to
             # our own earlier attempt was lost. Accept it if the binlog file's SHA-256 matches;
             # other fields may differ with the kingbus version or compression.
             stored = await self._runner(
-                self._store.get, file.catalogue_entry_key, 0, ENTRY_BYTES_MAX
+                self._store.get, file.catalogue_entry_key, 0, CATALOGUE_ENTRY_BYTES_MAX
             )
             found = ArchivedFile.decode(stored, file.catalogue_entry_key)
             if found.sha256 != file.sha256:
@@ -483,21 +500,23 @@ def _is_same_file(file: ArchivedFile, row: FileRow) -> bool:
 
 @contextmanager
 def _translate_log_read_errors(name: str) -> Iterator[None]:
-    """Convert errors from reading the log into StoreError, which the archive's status shows."""
+    """Convert errors from reading the log into ArchiveStorageError, which the archive's status
+    shows.
+    """
     try:
         yield
     except (ArchiveError, PurgedWhileReadingError):
         raise
     except KingbusError as error:
-        raise StoreError(f"{name} cannot be read: {error}") from error
+        raise ArchiveStorageError(f"{name} cannot be read: {error}") from error
 
 
-class _LogReader:
+class _ThrottledLocalFileReader:
     """Reads a binlog file from the node's log, chunk by chunk, and pauses between chunks to limit
     the load.
     """
 
-    def __init__(self, log: ChannelLog, name: str) -> None:
+    def __init__(self, log: ChannelBinlogReader, name: str) -> None:
         self._log = log
         self._name = name
         self._at = 0
@@ -517,7 +536,7 @@ class _LogReader:
         return found.data
 
 
-class _PieceReader:
+class _PartialUploadReader:
     """Reads a binlog file from the parts (pieces) that were uploaded to the archive while the file
     was open.
     """

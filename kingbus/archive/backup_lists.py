@@ -13,23 +13,23 @@ from dataclasses import dataclass
 from typing import Any, Final, Self
 from zlib import crc32
 
-from kingbus.archive.archived_file import ENTRY_PARSE_ERRORS
+from kingbus.archive.archived_file import CATALOGUE_ENTRY_PARSE_ERRORS
 from kingbus.archive.chunks import read_with_retry_on_damage
-from kingbus.archive.errors import DamagedObjectError, FormerKeyError, StoreError
+from kingbus.archive.errors import ArchiveStorageError, DamagedObjectError, MissingFormerKeyError
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import FilteredReplica
-from kingbus.state.backups import BACKUPS_BYTES_MAX, Backup
+from kingbus.state.backups import BACKUPS_BYTES_MAX, RegisteredBackup
 from kingbus.state.choice import decode_optional_gtid_set, encode_optional_gtid_set
 
 BACKUPS_KEY_PREFIX: Final = "backups/"
-UNKNOWN_BACKUPS_NAME: Final = "unknown-before-restore"
+PLACEHOLDER_BACKUP_NAME: Final = "unknown-before-restore"
 """The name of a placeholder backup that is registered when a cluster is restored from an archive
 without a reliable list of backups. While it exists, no archived binlog file is deleted.
 """
 UNKNOWN_BACKUPS_WARNING: Final = (
     "the archive did not say which backups need its files, so none is deleted: register them again "
-    f"with kingbus backup note, then run kingbus backup forget {UNKNOWN_BACKUPS_NAME}"
+    f"with kingbus backup note, then run kingbus backup forget {PLACEHOLDER_BACKUP_NAME}"
 )
 BACKUP_LIST_BYTES_MAX: Final = 8 * BACKUPS_BYTES_MAX
 """The size limit for the archive's list of registered backups. The limit is higher than in the Raft
@@ -44,7 +44,7 @@ class BackupList:
     learns which binlog files it must keep.
     """
 
-    backups: Mapping[str, Backup]
+    backups_by_name: Mapping[str, RegisteredBackup]
     writer_cluster_identity: int
     """The random id of the cluster that wrote this list of backups. It keeps one cluster from
     overwriting another cluster's list.
@@ -63,12 +63,12 @@ class BackupList:
             "kept_current": self.all_members_update_list,
             "backups": {
                 name: {"gtids": str(each.gtids), "time": each.time}
-                for name, each in sorted(self.backups.items())
+                for name, each in sorted(self.backups_by_name.items())
             },
         }
         if self.table_filtered_replicas:
             fields["filtered_replicas"] = [
-                _replica_to_json(each) for each in self.table_filtered_replicas
+                _filtered_replica_to_json(each) for each in self.table_filtered_replicas
             ]
         return (
             json.dumps({**fields, "crc": _compute_json_checksum(fields)}, indent=1) + "\n"
@@ -84,21 +84,21 @@ class BackupList:
             if fields.pop("crc") != _compute_json_checksum(fields):
                 raise ValueError("the checksum of the backup list is wrong")
             return cls(
-                backups={
-                    name: Backup(GtidSet.parse(each["gtids"]), int(each["time"]))
+                backups_by_name={
+                    name: RegisteredBackup(GtidSet.parse(each["gtids"]), int(each["time"]))
                     for name, each in fields["backups"].items()
                 },
                 writer_cluster_identity=int(fields["identity"], 16),
                 all_members_update_list=bool(fields["kept_current"]),
                 table_filtered_replicas=tuple(
-                    map(_replica_from_json, fields.get("filtered_replicas", ()))
+                    map(_filtered_replica_from_json, fields.get("filtered_replicas", ()))
                 ),
             )
-        except ENTRY_PARSE_ERRORS as error:
+        except CATALOGUE_ENTRY_PARSE_ERRORS as error:
             raise DamagedObjectError(f"{key}: not a list of backups: {error}") from None
 
 
-def _replica_to_json(replica: FilteredReplica) -> dict[str, object]:
+def _filtered_replica_to_json(replica: FilteredReplica) -> dict[str, object]:
     return {
         "server": replica.server_uuid,
         "user": replica.user,
@@ -107,7 +107,7 @@ def _replica_to_json(replica: FilteredReplica) -> dict[str, object]:
     }
 
 
-def _replica_from_json(fields: Mapping[str, Any]) -> FilteredReplica:
+def _filtered_replica_from_json(fields: Mapping[str, Any]) -> FilteredReplica:
     return FilteredReplica(
         server_uuid=fields["server"],
         user=fields["user"],
@@ -122,7 +122,7 @@ def _compute_json_checksum(fields: Mapping[str, object]) -> str:
 
 def find_backup_list_keys(store: Store) -> list[str]:
     """Return the object keys of all versions of the archive's list of registered backups, oldest
-    first. Raises StoreError.
+    first. Raises ArchiveStorageError.
     """
     return [
         key for key in store.names(BACKUPS_KEY_PREFIX) if _BACKUP_LIST_KEY_PATTERN.fullmatch(key)
@@ -136,7 +136,7 @@ def next_backup_list_key(keys: list[str]) -> str:
 
 def read_backup_list(store: Store, key: str) -> BackupList | DamagedObjectError:
     """Read one version of the archive's list of registered backups. If it is corrupt or cannot be
-    decrypted, return a DamagedObjectError instead of raising it. Raises StoreError.
+    decrypted, return a DamagedObjectError instead of raising it. Raises ArchiveStorageError.
     """
     try:
         return read_with_retry_on_damage(
@@ -145,7 +145,7 @@ def read_backup_list(store: Store, key: str) -> BackupList | DamagedObjectError:
         )
     except DamagedObjectError as error:
         return error
-    except FormerKeyError as error:
+    except MissingFormerKeyError as error:
         # The backup list is encrypted with a key that this node no longer has. Report it as
         # damaged, so that the leader rewrites it from the Raft log with the current key.
         return DamagedObjectError(f"{key}: {error}")
@@ -153,12 +153,12 @@ def read_backup_list(store: Store, key: str) -> BackupList | DamagedObjectError:
 
 def read_newest_backup_list(store: Store) -> BackupList | DamagedObjectError | None:
     """Read the current version of the archive's list of registered backups, or return None if there
-    is none. A corrupt list is returned as a DamagedObjectError. Raises StoreError.
+    is none. A corrupt list is returned as a DamagedObjectError. Raises ArchiveStorageError.
     """
     keys = find_backup_list_keys(store)
     try:
         return read_backup_list(store, keys[-1]) if keys else None
-    except StoreError:
+    except ArchiveStorageError:
         # List the keys again, because a running cluster may have replaced the backup list
         # meanwhile.
         newer = find_backup_list_keys(store)[-1:]

@@ -21,21 +21,26 @@ from kingbus.archive.backup_lists import (
     next_backup_list_key,
     read_backup_list,
 )
-from kingbus.archive.errors import ArchiveError, ConflictError, DamagedObjectError, StoreError
+from kingbus.archive.errors import (
+    ArchiveError,
+    ArchiveObjectConflictError,
+    ArchiveStorageError,
+    DamagedObjectError,
+)
 from kingbus.archive.store import Store
 from kingbus.log import get_logger
 from kingbus.node.machine import ThreadRunner
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 
-BACKUP_LISTS_LOG_VERSION: Final = 11
+MIN_VERSION_FOR_BACKUP_LISTS: Final = 11
 """The first version of the Raft log format whose cluster members copy the list of registered
 backups to the archive.
 """
-LIST_WRITE_WAIT_SECONDS_MAX: Final = 3.0
+BACKUP_LIST_WRITE_WAIT_SECONDS_MAX: Final = 3.0
 """How long a request that registers or unregisters a backup waits for the updated list of backups
 to be written to the archive.
 """
-OLD_LIST_DELETIONS_MAX: Final = 10
+OLD_BACKUP_LIST_DELETIONS_MAX: Final = 10
 """The most outdated versions of the backup list that are deleted from the archive each time a new
 version is written.
 """
@@ -43,7 +48,7 @@ version is written.
 _log = get_logger("archive")
 
 
-class BackupMirror:
+class BackupListArchiver:
     """Copies the list of registered database backups from the Raft log to the binlog archive.
 
     `lowest_version` returns the newest Raft log format that all nodes support. `has_former_key` is
@@ -53,7 +58,7 @@ class BackupMirror:
     def __init__(
         self,
         *,
-        log: ChannelLog,
+        log: ChannelBinlogReader,
         store: Store,
         runner: ThreadRunner,
         leads: Callable[[], bool],
@@ -80,7 +85,10 @@ class BackupMirror:
         """
         if not self._leads():
             self._compare_at = -math.inf
-        elif trio.current_time() >= self._compare_at or self._written != self._build_current_list():
+        elif (
+            trio.current_time() >= self._compare_at
+            or self._written != self._build_current_backup_list()
+        ):
             await self.step()
 
     async def sync_list_after_change(self) -> str:
@@ -91,7 +99,7 @@ class BackupMirror:
         later.
         """
         reason = "the store does not answer"
-        with trio.move_on_after(LIST_WRITE_WAIT_SECONDS_MAX):
+        with trio.move_on_after(BACKUP_LIST_WRITE_WAIT_SECONDS_MAX):
             try:
                 await self.step()
             except ArchiveError as error:
@@ -107,16 +115,16 @@ class BackupMirror:
         archive's copy is up to date. Raises ArchiveError.
         """
         async with self._lock:
-            if not self._log.state.has_identity:
+            if not self._log.state.has_final_server_ids:
                 return
             self._compare_at = -math.inf
             keys, found = await self._read_newest_backup_list()
-            current = self._build_current_list()
+            current = self._build_current_backup_list()
             is_due = found != current or await self._runner(self._has_former_key, keys[-1])
             if is_due and self._leads():
                 try:
                     await self._runner(self._write_backup_list, current, keys)
-                except ConflictError:
+                except ArchiveObjectConflictError:
                     # Another writer has just taken the next list number, probably a former leader
                     # whose write arrived late. Reread the lists and try once more;
                     # `_read_newest_backup_list` raises an error if the writer was another cluster.
@@ -134,12 +142,12 @@ class BackupMirror:
         async with self._lock:
             await self._read_newest_backup_list()
 
-    def _build_current_list(self) -> BackupList:
+    def _build_current_backup_list(self) -> BackupList:
         state = self._log.state
         return BackupList(
-            backups=state.backups,
+            backups_by_name=state.backups,
             writer_cluster_identity=state.drawn_identity,
-            all_members_update_list=self._lowest_version() >= BACKUP_LISTS_LOG_VERSION,
+            all_members_update_list=self._lowest_version() >= MIN_VERSION_FOR_BACKUP_LISTS,
             table_filtered_replicas=tuple(state.choice.filtered)
             if state.choice is not None
             else (),
@@ -157,7 +165,7 @@ class BackupMirror:
         if isinstance(found, DamagedObjectError):
             return keys, None
         if found.writer_cluster_identity != self._log.state.drawn_identity:
-            raise ConflictError(
+            raise ArchiveObjectConflictError(
                 f"{keys[-1]} in the archive {self._store.display_location} "
                 "lists the backups of another "
                 "cluster, so this cluster deletes no archived files there"
@@ -168,6 +176,6 @@ class BackupMirror:
         self._store.put(next_backup_list_key(earlier), current.encode())
         # Ignore failures to delete old lists, because deleting may be forbidden and old lists do no
         # harm.
-        with suppress(StoreError):
-            for each in earlier[:OLD_LIST_DELETIONS_MAX]:
+        with suppress(ArchiveStorageError):
+            for each in earlier[:OLD_BACKUP_LIST_DELETIONS_MAX]:
                 self._store.delete(each)

@@ -9,19 +9,23 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from kingbus.archive.archived_file import CATALOGUE_KEY_PREFIX, ENTRY_BYTES_MAX, ArchivedFile
+from kingbus.archive.archived_file import (
+    CATALOGUE_ENTRY_BYTES_MAX,
+    CATALOGUE_OBJECT_KEY_PREFIX,
+    ArchivedFile,
+)
 from kingbus.archive.chunks import read_with_retry_on_damage
-from kingbus.archive.errors import DamagedObjectError, FormerKeyError, StoreError
+from kingbus.archive.errors import ArchiveStorageError, DamagedObjectError, MissingFormerKeyError
 from kingbus.archive.pieces import (
-    PIECES_KEY_PREFIX,
+    PARTIAL_UPLOADS_KEY_PREFIX,
     BinlogPieceSet,
-    find_pieces,
-    key_after_file_pieces,
+    group_partial_uploads_by_file,
+    key_after_partial_uploads,
 )
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.log_end import LogEnd, last_commit_second
+from kingbus.relay.log_end import BinlogStopPosition, get_last_commit_timestamp
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,14 +41,14 @@ class PartialFileLoadResult:
 
 
 LoadedObject = tuple[
-    str, ArchivedFile | PartialFileLoadResult | DamagedObjectError | FormerKeyError | None
+    str, ArchivedFile | PartialFileLoadResult | DamagedObjectError | MissingFormerKeyError | None
 ]
-"""One result of `Catalogue.load`: an object's key with its decoded content, its error, or None if
-the object was removed.
+"""One result of `ArchivedFileCatalogue.load`: an object's key with its decoded content, its error,
+or None if the object was removed.
 """
 
 
-class Catalogue:
+class ArchivedFileCatalogue:
     """A node's cached index of the binlog files in the archive. `load` blocks, so it is called in a
     thread.
     """
@@ -63,7 +67,7 @@ class Catalogue:
         """The archived binlog files whose content failed `kingbus archive verify` on this node:
         maps the key of each file's metadata object to the error message.
         """
-        self.locked: dict[str, FormerKeyError] = {}
+        self.locked: dict[str, MissingFormerKeyError] = {}
         """The catalogue entries that this node cannot decrypt because it lacks a former archive
         key, by object key. Their binlog files are reported as neither damaged nor deleted.
         """
@@ -80,17 +84,17 @@ class Catalogue:
     def load(self) -> list[LoadedObject]:
         """Compare the archive's storage with this cached index, and return the metadata of the
         binlog files that are new, changed or removed, for `update_cache`. Metadata that was
-        unreadable before is tried again. Raises StoreError.
+        unreadable before is tried again. Raises ArchiveStorageError.
         """
         found: list[LoadedObject] = []
         used = set(self._keys)
         locked = dict(self.locked)
         known = used.union(self.damaged, locked)
-        listed = self.store.names(CATALOGUE_KEY_PREFIX)
+        listed = self.store.names(CATALOGUE_OBJECT_KEY_PREFIX)
         if len(used) > 1 and used.isdisjoint(listed) and self.store.size(max(used)) is None:
             # Report an archive that is suddenly empty as unavailable. Otherwise replicas would be
             # told that their files are purged, and would not reconnect.
-            raise StoreError(
+            raise ArchiveStorageError(
                 f"the archive {self.store.display_location} is empty, "
                 f"but it had {len(used)} files when this "
                 "node last read it",
@@ -113,20 +117,20 @@ class Catalogue:
                 found.append((key, self.read_entry(key)))
             except DamagedObjectError as error:
                 found.append((key, error))
-            except FormerKeyError as error:
+            except MissingFormerKeyError as error:
                 missing_keys.add(error.key_id)
                 found.append((key, error.with_traceback(None)))
         entered = {file.row.ordinal for _, file in found if isinstance(file, ArchivedFile)}
-        return found + self._load_pieces(entered.union(self._files))
+        return found + self._load_partly_uploaded_files(entered.union(self._files))
 
     def read_entry(self, key: str) -> ArchivedFile:
         """Download and parse the JSON metadata of one archived binlog file, bypassing the cache.
-        Raises DamagedObjectError or StoreError.
+        Raises DamagedObjectError or ArchiveStorageError.
         """
-        read = partial(self.store.get, key, 0, ENTRY_BYTES_MAX)
+        read = partial(self.store.get, key, 0, CATALOGUE_ENTRY_BYTES_MAX)
         return read_with_retry_on_damage(read, partial(ArchivedFile.decode, key=key))
 
-    def _load_pieces(self, entered: Collection[int]) -> list[LoadedObject]:
+    def _load_partly_uploaded_files(self, entered: Collection[int]) -> list[LoadedObject]:
         """Load the metadata of the binlog files that are so far only partly uploaded. `entered`
         holds the sequence numbers of the completely archived files, which are skipped.
         """
@@ -134,18 +138,24 @@ class Catalogue:
         while last + 1 in entered:
             last += 1
         before = dict(self._in_pieces)
-        listed = find_pieces(self.store.names(PIECES_KEY_PREFIX, key_after_file_pieces(last)))
+        listed = group_partial_uploads_by_file(
+            self.store.names(PARTIAL_UPLOADS_KEY_PREFIX, key_after_partial_uploads(last))
+        )
         now = {pieces.ordinal: pieces for pieces in listed}
         found: list[LoadedObject] = []
         for ordinal in sorted({*before, *now}):
             known, pieces = before.get(ordinal), now.get(ordinal)
             if known is not None and known.open_file_pieces is not None and ordinal > last:
-                pieces = self._add_unlisted_pieces(pieces, known.open_file_pieces)
+                pieces = self._add_uploads_missing_from_listing(pieces, known.open_file_pieces)
                 if pieces == known.open_file_pieces:
                     continue
-            key = f"{PIECES_KEY_PREFIX}{ordinal:010}"
+            key = f"{PARTIAL_UPLOADS_KEY_PREFIX}{ordinal:010}"
             try:
-                file = ArchivedFile.load_from_pieces(self.store, pieces, known) if pieces else None
+                file = (
+                    ArchivedFile.load_from_partial_uploads(self.store, pieces, known)
+                    if pieces
+                    else None
+                )
                 found.append(
                     (
                         key,
@@ -154,11 +164,11 @@ class Catalogue:
                         ),
                     )
                 )
-            except (DamagedObjectError, FormerKeyError) as error:
+            except (DamagedObjectError, MissingFormerKeyError) as error:
                 found.append((key, error))
         return found
 
-    def _add_unlisted_pieces(
+    def _add_uploads_missing_from_listing(
         self, listed: BinlogPieceSet | None, known: BinlogPieceSet
     ) -> BinlogPieceSet:
         """Return the uploaded parts (pieces) of an open binlog file. Previously known parts that
@@ -178,7 +188,7 @@ class Catalogue:
         read, or that this node has just uploaded.
         """
         for key, file in found:
-            if isinstance(file, FormerKeyError):
+            if isinstance(file, MissingFormerKeyError):
                 self.locked[key] = file
                 continue
             self.locked.pop(key, None)
@@ -191,7 +201,7 @@ class Catalogue:
                 # Discard the loaded result if this node uploaded more of the file during the load,
                 # because the result is then stale.
                 if self._in_pieces.get(file.ordinal) is file.previously_cached_file:
-                    self.update_cached_pieces(file.ordinal, file.file)
+                    self.update_partly_uploaded_file(file.ordinal, file.file)
             elif file is not None:
                 self._keys[key] = file.row.ordinal
                 self._files[file.row.ordinal] = file
@@ -203,9 +213,9 @@ class Catalogue:
                 if ordinal in self._files and self._files[ordinal].catalogue_entry_key == key:
                     del self._files[ordinal]
 
-    def require_keys(self) -> None:
-        """Raise FormerKeyError if some archived binlog files are encrypted with a key that this
-        node lacks.
+    def require_all_encryption_keys(self) -> None:
+        """Raise MissingFormerKeyError if some archived binlog files are encrypted with a key that
+        this node lacks.
 
         Call this before reporting an old file as purged, because the file may merely be unreadable.
         """
@@ -213,13 +223,13 @@ class Catalogue:
             return
         error, files = self.locked[max(self.locked)], self.files()
         readable = f"; {files[0].row.served_name} is the oldest that it can read" if files else ""
-        raise FormerKeyError(
+        raise MissingFormerKeyError(
             f"{error}, so this node cannot read its oldest files in the archive{readable}",
             error.key_id,
             hint="add that key to the key file, or ask only for later transactions",
         )
 
-    def update_cached_pieces(self, ordinal: int, file: ArchivedFile | None) -> None:
+    def update_partly_uploaded_file(self, ordinal: int, file: ArchivedFile | None) -> None:
         """Replace the cached metadata of a partly uploaded binlog file, or remove it if `file` is
         None.
         """
@@ -264,7 +274,7 @@ class Catalogue:
         last = max(files, default=0)
         return [files[at] for at in sorted(files) if files[at].row.closed or at == last]
 
-    def recoverable_until(self) -> LogEnd | None:
+    def last_archived_position(self) -> BinlogStopPosition | None:
         """Return the position, GTID set and time of the last archived transaction; None if the
         archive is empty.
         """
@@ -277,12 +287,12 @@ class Catalogue:
         while file is not None and not file.row.last_time:
             at -= 1
             file = self.file(at)
-        return LogEnd(
+        return BinlogStopPosition(
             ordinal=last.row.ordinal,
             file=last.row.served_name,
             position=last.row.end_position,
             executed=last.after,
-            time=last_commit_second(file.row) if file is not None else 0,
+            time=get_last_commit_timestamp(file.row) if file is not None else 0,
         )
 
     def iter_preceding_files(self, row: FileRow) -> Iterator[ArchivedFile]:

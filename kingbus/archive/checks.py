@@ -13,9 +13,9 @@ from typing import Final
 import trio
 
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.errors import DamagedObjectError, StoreError
-from kingbus.archive.extended_log import StateWithArchive
+from kingbus.archive.catalogue import ArchivedFileCatalogue
+from kingbus.archive.errors import ArchiveStorageError, DamagedObjectError
+from kingbus.archive.extended_log import BinlogStateWithArchive
 from kingbus.archive.verify import (
     ArchivedFileVerifier,
     ArchiveFault,
@@ -26,7 +26,7 @@ from kingbus.archive.verify import (
 )
 from kingbus.binlog.gtid import GtidSet
 from kingbus.node.machine import ThreadRunner
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 
 PART_SECONDS: Final = 5.0
 """How long one `kingbus archive verify` request keeps checking an archived file before it replies.
@@ -46,7 +46,7 @@ class ChunkVerificationResult:
     problem: str = ""
 
 
-class ArchiveChecks:
+class ArchiveVerifier:
     """Verifies the archived binlog files, and the catalogue that lists them with their checksums.
 
     `refresh` is a callback that reloads the catalogue from the archive's storage (S3 or a
@@ -56,13 +56,13 @@ class ArchiveChecks:
     def __init__(
         self,
         *,
-        log: ChannelLog,
-        catalogue: Catalogue,
+        log: ChannelBinlogReader,
+        catalogue: ArchivedFileCatalogue,
         runner: ThreadRunner,
         refresh: Callable[[], Awaitable[None]],
     ) -> None:
         self._log = log
-        self._state = StateWithArchive(lambda: log.state, catalogue)
+        self._state = BinlogStateWithArchive(lambda: log.state, catalogue)
         self._catalogue = catalogue
         self._runner = runner
         self._refresh = refresh
@@ -75,7 +75,7 @@ class ArchiveChecks:
         """
         return self._state.purged
 
-    def backup_covering_purged(self) -> str | None:
+    def find_backup_with_purged_gtids(self) -> str | None:
         """Return the name of a registered backup that contains all transactions that have been
         purged from both the relay and the archive.
 
@@ -83,12 +83,14 @@ class ArchiveChecks:
         empty, because without GTIDs the completeness of a backup cannot be determined.
         """
         purged, backups = self.purged(), self._log.state.backups
-        complete = (name for name, each in backups.items() if purged and each.contains(purged))
+        complete = (
+            name for name, each in backups.items() if purged and each.contains_gtids(purged)
+        )
         return next(complete, None)
 
     async def files(self) -> tuple[list[ArchivedFile], list[ArchiveFault]]:
         """Reload the archive's index, and return the archived binlog files together with the faults
-        that their metadata reveals, such as missing files. Raises StoreError.
+        that their metadata reveals, such as missing files. Raises ArchiveStorageError.
         """
         async with self._one:
             await self._refresh()
@@ -99,7 +101,7 @@ class ArchiveChecks:
     async def check(self, name: str, chunk: int) -> ChunkVerificationResult | None:
         """Verify the checksums of the archived binlog file `name` for a few seconds, starting at
         the chunk numbered `chunk`. Return None if the file or chunk does not exist. Raises
-        StoreError.
+        ArchiveStorageError.
         """
         async with self._one:
             file = index_files_by_name(self._catalogue.files()).get(name)
@@ -115,7 +117,7 @@ class ArchiveChecks:
         try:
             while not running.is_done and (not size or trio.current_time() < end):
                 size += await self._runner(running.read, self._catalogue)
-        except (DamagedObjectError, StoreError) as error:
+        except (DamagedObjectError, ArchiveStorageError) as error:
             self._running = None
             await self._refresh()
             if was_deleted_or_replaced(self._catalogue, running.file):
@@ -123,7 +125,7 @@ class ArchiveChecks:
                     self._catalogue.files()
                 )
                 return ChunkVerificationResult(size=size, next_chunk=0 if is_there else None)
-            if isinstance(error, StoreError):
+            if isinstance(error, ArchiveStorageError):
                 raise
             # Remember the damage only for a binlog file that is archived as a single object. A file
             # that is still open is archived as small temporary objects, which are soon replaced.

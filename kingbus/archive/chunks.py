@@ -10,14 +10,14 @@ from typing import Final, TypeVar
 
 import zstandard
 
-from kingbus.archive.errors import DamagedObjectError, StoreError
+from kingbus.archive.errors import ArchiveStorageError, DamagedObjectError
 
 CHUNK_BYTES: Final = 4 << 20
 """Archived binlog files are split into chunks of this uncompressed size. Each chunk is compressed
 separately, so that reading can begin in the middle of a file.
 """
 ZSTD_LEVEL: Final = 3
-COMPRESSION_SUFFIXES: Final = {"none": "", "zstd": ".zst"}
+FILE_SUFFIX_BY_COMPRESSION: Final = {"none": "", "zstd": ".zst"}
 _T = TypeVar("_T")
 
 
@@ -55,8 +55,9 @@ def read_with_retry_on_damage(read: Callable[[], bytes], use: Callable[[bytes], 
     """Read archive data with `read` and return `use(data)`. If `use` raises DamagedObjectError,
     read the data once more.
 
-    Raises DamagedObjectError if both reads return the same bytes. Raises StoreError if they differ
-    and both are unusable, because the transfer is then at fault rather than the stored object.
+    Raises DamagedObjectError if both reads return the same bytes. Raises ArchiveStorageError if
+    they differ and both are unusable, because the transfer is then at fault rather than the stored
+    object.
     """
     data = read()
     try:
@@ -68,7 +69,7 @@ def read_with_retry_on_damage(read: Callable[[], bytes], use: Callable[[bytes], 
         try:
             return use(again)
         except DamagedObjectError:
-            raise StoreError(
+            raise ArchiveStorageError(
                 "two readings of the same archive object returned different bytes, so the "
                 f"transfer is faulty: {error}"
             ) from error

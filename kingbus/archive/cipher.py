@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from kingbus.archive.errors import DamagedObjectError
 from kingbus.crc import crc32
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 
 ENCRYPTED_OBJECT_MAGIC: Final = b"\x89KBARC1\n"
 ENCRYPTION_HEADER_BYTES: Final = 36
@@ -24,11 +24,11 @@ PLAINTEXT_BLOCK_BYTES: Final = 64 << 10
 """Archive objects are encrypted in blocks of this many plaintext bytes. An object's last block is
 always shorter, and may be empty.
 """
-_BLOCK_OVERHEAD_BYTES: Final = 17
+_ENCRYPTED_BLOCK_OVERHEAD_BYTES: Final = 17
 """The extra bytes in each encrypted block: the 16-byte AES-SIV authentication tag, and one byte
 that says whether this is the last block.
 """
-STORED_BLOCK_BYTES: Final = PLAINTEXT_BLOCK_BYTES + _BLOCK_OVERHEAD_BYTES
+ENCRYPTED_BLOCK_BYTES: Final = PLAINTEXT_BLOCK_BYTES + _ENCRYPTED_BLOCK_OVERHEAD_BYTES
 _HEADER_KEY_ID_SLICE: Final = slice(8, 16)
 _HEADER_CRC_OFFSET: Final = 32
 
@@ -42,7 +42,7 @@ def is_encrypted(start: bytes) -> bool:
     )
 
 
-def read_key_id(start: bytes, name: str) -> str:
+def read_encryption_key_id(start: bytes, name: str) -> str:
     """Return the id of the encryption key from an object's header.
 
     Raises DamagedObjectError if the header's checksum is wrong, so that damage is not mistaken for
@@ -57,8 +57,8 @@ def read_key_id(start: bytes, name: str) -> str:
 
 def plaintext_size(stored: int) -> int:
     """Return the plaintext size of an encrypted object that occupies `stored` bytes."""
-    blocks, rest = divmod(max(0, stored - ENCRYPTION_HEADER_BYTES), STORED_BLOCK_BYTES)
-    return blocks * PLAINTEXT_BLOCK_BYTES + max(0, rest - _BLOCK_OVERHEAD_BYTES)
+    blocks, rest = divmod(max(0, stored - ENCRYPTION_HEADER_BYTES), ENCRYPTED_BLOCK_BYTES)
+    return blocks * PLAINTEXT_BLOCK_BYTES + max(0, rest - _ENCRYPTED_BLOCK_OVERHEAD_BYTES)
 
 
 def _has_valid_header_crc(start: bytes) -> bool:
@@ -67,7 +67,7 @@ def _has_valid_header_crc(start: bytes) -> bool:
     ).to_bytes(4)
 
 
-def _derive_key(key: ClusterSecret, purpose: bytes, size: int) -> bytes:
+def _derive_key(key: ClusterKeyring, purpose: bytes, size: int) -> bytes:
     return HKDF(SHA256(), size, salt=None, info=b"kingbus archive " + purpose).derive(key.key)
 
 
@@ -76,13 +76,13 @@ class ObjectCipher:
     the object's name, header and block number, so blocks cannot be swapped.
     """
 
-    def __init__(self, key: ClusterSecret, name: str, header: bytes) -> None:
+    def __init__(self, key: ClusterKeyring, name: str, header: bytes) -> None:
         self.header = header
         self._name = name
         self._siv = AESSIV(_derive_key(key, b"blocks " + header, 64))
 
     @classmethod
-    def for_new_object(cls, key: ClusterSecret, name: str, start: bytes) -> Self:
+    def for_new_object(cls, key: ClusterKeyring, name: str, start: bytes) -> Self:
         """Create the cipher and header for a new archive object. `start` must contain at least the
         first block's plaintext, from which the object's id is derived.
         """
@@ -91,21 +91,21 @@ class ObjectCipher:
         fields = ENCRYPTED_OBJECT_MAGIC + bytes.fromhex(key.key_id) + object_id
         return cls(key, name, fields + crc32(fields).to_bytes(4))
 
-    def encrypt(self, number: int, content: bytes) -> bytes:
+    def encrypt_block(self, number: int, content: bytes) -> bytes:
         """Encrypt one block. A block shorter than `PLAINTEXT_BLOCK_BYTES` is marked as the object's
         last.
         """
         is_last = len(content) < PLAINTEXT_BLOCK_BYTES
         return self._siv.encrypt(bytes([is_last]) + content, self._associated_data(number))
 
-    def decrypt(self, numbers: range, stored: bytes) -> bytes:
+    def decrypt_blocks(self, numbers: range, stored: bytes) -> bytes:
         """Decrypt the blocks with these numbers, stopping after the object's last block. Raises
         DamagedObjectError.
         """
         found, left = [], memoryview(stored)
         for number in numbers:
-            block, left = left[:STORED_BLOCK_BYTES], left[STORED_BLOCK_BYTES:]
-            if len(block) < _BLOCK_OVERHEAD_BYTES:
+            block, left = left[:ENCRYPTED_BLOCK_BYTES], left[ENCRYPTED_BLOCK_BYTES:]
+            if len(block) < _ENCRYPTED_BLOCK_OVERHEAD_BYTES:
                 raise DamagedObjectError(f"{self._name} is cut off before block {number}")
             try:
                 opened = self._siv.decrypt(block, self._associated_data(number))
@@ -126,7 +126,7 @@ class ObjectCipher:
 class ObjectEncryptor:
     """Encrypts one object incrementally. The plaintext may be passed in parts of any size."""
 
-    def __init__(self, key: ClusterSecret, name: str) -> None:
+    def __init__(self, key: ClusterKeyring, name: str) -> None:
         self._key = key
         self._name = name
         self._cipher: ObjectCipher | None = None
@@ -142,7 +142,7 @@ class ObjectEncryptor:
                 self._cipher = ObjectCipher.for_new_object(self._key, self._name, content)
                 stored.append(self._cipher.header)
             stored.append(
-                self._cipher.encrypt(self._number, content[at : at + PLAINTEXT_BLOCK_BYTES])
+                self._cipher.encrypt_block(self._number, content[at : at + PLAINTEXT_BLOCK_BYTES])
             )
             self._number += 1
         self._rest = content[end:]

@@ -18,27 +18,27 @@ import trio
 
 from kingbus import metrics
 from kingbus.archive.archived_file import (
-    CATALOGUE_KEY_PREFIX,
-    FILES_KEY_PREFIX,
+    BINLOG_FILES_OBJECT_KEY_PREFIX,
+    CATALOGUE_OBJECT_KEY_PREFIX,
     ArchivedFile,
-    entry_key,
+    object_key_for_catalogue_entry,
 )
 from kingbus.archive.archiver import CATALOGUE_REFRESH_SECONDS
-from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, UNKNOWN_BACKUPS_WARNING
-from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.chunks import COMPRESSION_SUFFIXES
+from kingbus.archive.backup_lists import PLACEHOLDER_BACKUP_NAME, UNKNOWN_BACKUPS_WARNING
+from kingbus.archive.catalogue import ArchivedFileCatalogue
+from kingbus.archive.chunks import FILE_SUFFIX_BY_COMPRESSION
 from kingbus.archive.keep_policy import (
-    OverLimitReport,
+    RetentionLimitExceededReport,
     RetentionLimits,
     RetentionReason,
-    explain_over_limit,
+    explain_undeletable_excess_files,
     select_files_to_delete,
 )
-from kingbus.archive.pieces import PIECES_KEY_PREFIX, find_pieces
+from kingbus.archive.pieces import PARTIAL_UPLOADS_KEY_PREFIX, group_partial_uploads_by_file
 from kingbus.log import get_logger
 from kingbus.node.machine import ThreadRunner
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.state.recoveries import iter_files_needed_by_recoveries
 from kingbus.state.retention import RetentionClock
 
@@ -51,11 +51,11 @@ ORPHAN_SEARCH_PAUSE_SECONDS: Final = CATALOGUE_REFRESH_SECONDS
 """The minimum pause between two searches for leftover data of deleted binlog files, because each
 search lists every object in the archive.
 """
-OVER_LIMIT_REPORT_SECONDS: Final = 60.0
+OVER_LIMIT_REPORT_DELAY_SECONDS: Final = 60.0
 """How long the binlog archive must exceed its configured age or size limit before `kingbus status`
 reports that.
 """
-ENTRY_DELETIONS_PER_ROUND: Final = 100
+CATALOGUE_DELETIONS_PER_ROUND: Final = 100
 """The maximum number of binlog files that are removed from the archive's catalogue before the
 leader checks again which files the cluster members are reading.
 """
@@ -116,8 +116,8 @@ class ArchiveCleaner:
     def __init__(
         self,
         *,
-        log: ChannelLog,
-        catalogue: Catalogue,
+        log: ChannelBinlogReader,
+        catalogue: ArchivedFileCatalogue,
         runner: ThreadRunner,
         leads: Callable[[], bool],
         refresh: Callable[[], Awaitable[None]],
@@ -138,7 +138,7 @@ class ArchiveCleaner:
         self._clock = clock
         self._calendar = RetentionClock()
         self._has_warned_of_unknown = False
-        self._excess: OverLimitReport | None = None
+        self._excess: RetentionLimitExceededReport | None = None
         self._excess_since = 0.0
         self._next_poll_at = 0.0
         self._next_abort_at = 0.0
@@ -150,20 +150,20 @@ class ArchiveCleaner:
         self._swept_at = -math.inf
 
     @property
-    def persistent_over_limit_report(self) -> OverLimitReport | None:
+    def persistent_over_limit_report(self) -> RetentionLimitExceededReport | None:
         """The reason why the archive exceeds its age or size limit, once the excess has lasted
-        `OVER_LIMIT_REPORT_SECONDS`; otherwise None. Always None on a Raft follower, because only
-        the leader deletes files.
+        `OVER_LIMIT_REPORT_DELAY_SECONDS`; otherwise None. Always None on a Raft follower, because
+        only the leader deletes files.
         """
         if self._excess is None or not self._leads():
             return None
         return (
             self._excess
-            if trio.current_time() >= self._excess_since + OVER_LIMIT_REPORT_SECONDS
+            if trio.current_time() >= self._excess_since + OVER_LIMIT_REPORT_DELAY_SECONDS
             else None
         )
 
-    async def poll(self) -> None:
+    async def delete_expired_files_if_due(self) -> None:
         """Delete expired files from the archive if the poll interval has passed. If the deletion is
         blocked because a file is being read, wait longer before the next attempt.
         """
@@ -180,18 +180,18 @@ class ArchiveCleaner:
         """
         now = self._calendar.now(self._clock(), trio.current_time())
         is_known = self._catalogue.read_at is not None and bool(self._log.state.files)
-        if is_known and not self._keep.keeps_everything:
+        if is_known and not self._keep.has_no_limits:
             # Raft followers also track how long ago files were removed from the archive's
             # catalogue. A follower that becomes the leader can then delete the files' data without
             # waiting out the delay again.
-            self._update_grace_periods()
+            self._start_deletion_grace_periods()
         if not is_known or not self._leads():
             self._swept_before, self._swept_at, self._excess = 0, -math.inf, None
             return False
-        await self._abort_uploads()
-        if self._keep.keeps_everything:
+        await self._abort_abandoned_uploads()
+        if self._keep.has_no_limits:
             return False
-        has_unknown_backups = UNKNOWN_BACKUPS_NAME in self._log.state.backups
+        has_unknown_backups = PLACEHOLDER_BACKUP_NAME in self._log.state.backups
         if has_unknown_backups and not self._has_warned_of_unknown:
             _log.warning(UNKNOWN_BACKUPS_WARNING)
         self._has_warned_of_unknown = has_unknown_backups
@@ -215,8 +215,8 @@ class ArchiveCleaner:
             await self._refresh()
             names = await self._files_being_read()
             files = await self._find_deletable_files(now, names) if names is not None else []
-            await self._delete_entries(files)
-            self._update_grace_periods()
+            await self._delete_catalogue_entries(files)
+            self._start_deletion_grace_periods()
             is_held_up = not files
         await self._record_over_limit_reason(now, names)
         is_due = self._grace.over_before > self._swept_before
@@ -225,11 +225,15 @@ class ArchiveCleaner:
             await self._delete_orphaned_objects()
         return is_held_up
 
-    async def _abort_uploads(self) -> None:
+    async def _abort_abandoned_uploads(self) -> None:
         if trio.current_time() < self._next_abort_at:
             return
         dropped = 0
-        for prefix in (FILES_KEY_PREFIX, PIECES_KEY_PREFIX, CATALOGUE_KEY_PREFIX):
+        for prefix in (
+            BINLOG_FILES_OBJECT_KEY_PREFIX,
+            PARTIAL_UPLOADS_KEY_PREFIX,
+            CATALOGUE_OBJECT_KEY_PREFIX,
+        ):
             dropped += await self._runner(
                 self._store.abort_stale_uploads, prefix, ABANDONED_UPLOAD_AGE_SECONDS
             )
@@ -248,7 +252,7 @@ class ArchiveCleaner:
         self, now: float, read: Collection[str] = ()
     ) -> list[ArchivedFile]:
         state, files = self._log.state, self._catalogue.entries()
-        if self._recovery_needing_oldest(files):
+        if self._find_recovery_needing_oldest_file(files):
             return []
         decide = partial(
             select_files_to_delete,
@@ -262,7 +266,7 @@ class ArchiveCleaner:
         )
         return await self._runner(decide)
 
-    def _recovery_needing_oldest(self, files: list[ArchivedFile]) -> str:
+    def _find_recovery_needing_oldest_file(self, files: list[ArchivedFile]) -> str:
         """Return the name of an active point-in-time recovery that needs the oldest archived binlog
         file, which must therefore not be deleted. Return "" if there is no such recovery.
         """
@@ -282,12 +286,12 @@ class ArchiveCleaner:
         obstacle: tuple[RetentionReason, str] | None = None
         if self._catalogue.locked:
             obstacle = "key", ""
-        elif recovery := self._recovery_needing_oldest(files):
+        elif recovery := self._find_recovery_needing_oldest_file(files):
             obstacle = "recovery", recovery
         elif read is None:
             obstacle = "member", ""
         decide = partial(
-            explain_over_limit,
+            explain_undeletable_excess_files,
             files,
             self._keep,
             first_held=state.files[0].ordinal,
@@ -302,8 +306,8 @@ class ArchiveCleaner:
             self._excess_since = trio.current_time()
         self._excess = found
 
-    async def _delete_entries(self, files: list[ArchivedFile]) -> None:
-        for file in files[:ENTRY_DELETIONS_PER_ROUND]:
+    async def _delete_catalogue_entries(self, files: list[ArchivedFile]) -> None:
+        for file in files[:CATALOGUE_DELETIONS_PER_ROUND]:
             if not self._leads():
                 return
             await self._runner(self._store.delete, file.catalogue_entry_key)
@@ -311,7 +315,7 @@ class ArchiveCleaner:
             metrics.ARCHIVE_DELETED_FILES.inc()
             _log.info("deleted a file from the archive", file=file.row.served_name)
 
-    def _update_grace_periods(self) -> None:
+    def _start_deletion_grace_periods(self) -> None:
         """Start the waiting period for binlog files that were just removed from the archive's
         index. Their data is deleted only afterwards, when no node can begin reading them any more.
         """
@@ -326,9 +330,9 @@ class ArchiveCleaner:
         if names is None:
             return
         objects = await self._runner(self._list_stored_objects)
-        self._update_grace_periods()
+        self._start_deletion_grace_periods()
         swept_before = self._grace.over_before
-        for key, row in self._orphaned_objects(objects):
+        for key, row in self._find_deletable_orphaned_objects(objects):
             if not self._leads():
                 return
             if row.served_name in names:
@@ -336,7 +340,7 @@ class ArchiveCleaner:
             # Before deleting a binlog file's data, check directly that its metadata object is gone.
             # The cached index may lack a file because of an incomplete listing or an unknown
             # metadata format.
-            elif await self._runner(self._store.size, entry_key(row)) is None:
+            elif await self._runner(self._store.size, object_key_for_catalogue_entry(row)) is None:
                 await self._runner(self._store.delete, key)
         self._swept_before, self._swept_at = swept_before, trio.current_time()
 
@@ -344,12 +348,17 @@ class ArchiveCleaner:
         """Map the key of every archive object that holds binlog data, whether a whole file or a
         partial upload, to the binlog file's name.
         """
-        found = {key: _binlog_name_from_key(key) for key in self._store.names(FILES_KEY_PREFIX)}
-        for pieces in find_pieces(self._store.names(PIECES_KEY_PREFIX)):
+        found = {
+            key: _binlog_name_from_key(key)
+            for key in self._store.names(BINLOG_FILES_OBJECT_KEY_PREFIX)
+        }
+        for pieces in group_partial_uploads_by_file(self._store.names(PARTIAL_UPLOADS_KEY_PREFIX)):
             found |= {pieces.object_key(piece): pieces.name for piece in pieces.all}
         return found
 
-    def _orphaned_objects(self, objects: Mapping[str, str]) -> Iterator[tuple[str, FileRow]]:
+    def _find_deletable_orphaned_objects(
+        self, objects: Mapping[str, str]
+    ) -> Iterator[tuple[str, FileRow]]:
         """Yield the archive objects that may be deleted because their binlog file was removed from
         the catalogue long enough ago.
 
@@ -364,6 +373,8 @@ class ArchiveCleaner:
 
 def _binlog_name_from_key(read: str) -> str:
     """Return a binlog file's name, given either that name or the key of the file's object."""
-    if not read.startswith(FILES_KEY_PREFIX):
+    if not read.startswith(BINLOG_FILES_OBJECT_KEY_PREFIX):
         return read
-    return read.removeprefix(FILES_KEY_PREFIX).removesuffix(COMPRESSION_SUFFIXES["zstd"])
+    return read.removeprefix(BINLOG_FILES_OBJECT_KEY_PREFIX).removesuffix(
+        FILE_SUFFIX_BY_COMPRESSION["zstd"]
+    )

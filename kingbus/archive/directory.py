@@ -10,8 +10,8 @@ import time
 from pathlib import Path
 from typing import IO
 
-from kingbus.archive.errors import ConflictError, StoreError
-from kingbus.durable_files import make_directory, open_with_mode_0640, sync_directory
+from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
+from kingbus.durable_files import make_directory_durably, open_with_mode_0640, sync_directory
 
 _PARTIAL_FILE_SUFFIX = ".partial"
 _NO_HARD_LINK_ERRNOS = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK})
@@ -56,21 +56,23 @@ class DirectoryStore:
         except OSError as error:
             raise _store_error(path, error) from error
         if len(data) < expected:
-            raise StoreError(f"{path}: reading ended after {len(data)} of {expected} bytes")
+            raise ArchiveStorageError(
+                f"{path}: reading ended after {len(data)} of {expected} bytes"
+            )
         return data
 
     def put(self, key: str, data: bytes) -> None:
-        upload = self.upload(key)
+        upload = self.start_upload(key)
         upload.put(data)
         upload.finish()
 
-    def upload(self, key: str) -> "DirectoryUpload":
+    def start_upload(self, key: str) -> "DirectoryUpload":
         path = self._path_for_key(key)
         try:
             self._require_mounted()
             # Make the folder group-writable, because nodes that share the archive directory may run
             # as different OS users.
-            make_directory(path.parent, mode=0o770)
+            make_directory_durably(path.parent, mode=0o770)
             return DirectoryUpload(path, path.with_name(path.name + self._suffix))
         except OSError as error:
             raise _store_error(path, error) from error
@@ -112,17 +114,18 @@ class DirectoryStore:
         return dropped
 
     def _require_mounted(self) -> None:
-        """Raise StoreError if the archive's directory or a known folder in it has disappeared.
+        """Raise ArchiveStorageError if the archive's directory or a known folder in it has
+        disappeared.
 
         They are not created again: if the archive's disk is not mounted, that would write to the
         underlying disk.
         """
         if not self._path.is_dir():
-            raise StoreError(f"{self._path} does not exist")
+            raise ArchiveStorageError(f"{self._path} does not exist")
         # Iterate over a copy, because other threads add to the set.
         for prefix in tuple(self._seen):
             if not self._path_for_key(prefix).is_dir():
-                raise StoreError(
+                raise ArchiveStorageError(
                     f"{self._path_for_key(prefix)} is no longer there",
                     hint="Check that the archive's disk is mounted; if the directory was "
                     "deleted on purpose, create it again.",
@@ -148,7 +151,7 @@ class DirectoryUpload:
         try:
             mode = "r+b" if self._present else "w+b"
             with open(self._partial, mode, opener=open_with_mode_0640) as opened:
-                is_there = self._already_contains(opened, data)
+                is_there = self._partial_file_already_contains(opened, data)
                 # When resuming an upload, always rewrite the last part that the `.partial` file
                 # already has. Earlier parts were fsynced, but after a failed fsync the last part
                 # may exist only in the page cache, although the kernel considers it written.
@@ -164,7 +167,7 @@ class DirectoryUpload:
         self._present = max(self._present, end) if is_there else end
         return not is_there
 
-    def _already_contains(self, opened: IO[bytes], data: bytes) -> bool:
+    def _partial_file_already_contains(self, opened: IO[bytes], data: bytes) -> bool:
         if self._present < self._at + len(data):
             return False
         opened.seek(self._at)
@@ -179,7 +182,7 @@ class DirectoryUpload:
             sync_directory(self._path.parent)
         except FileExistsError:
             self._partial.unlink(missing_ok=True)
-            raise ConflictError(f"{self._path} exists already") from None
+            raise ArchiveObjectConflictError(f"{self._path} exists already") from None
         except OSError as error:
             raise _store_error(self._path, error) from error
 
@@ -197,5 +200,5 @@ class DirectoryUpload:
             self._partial.unlink()
 
 
-def _store_error(path: Path, error: OSError) -> StoreError:
-    return StoreError(f"{path}: {error.strerror or error}")
+def _store_error(path: Path, error: OSError) -> ArchiveStorageError:
+    return ArchiveStorageError(f"{path}: {error.strerror or error}")

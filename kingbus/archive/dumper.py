@@ -18,29 +18,29 @@ import trio
 
 from kingbus import metrics
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.errors import DamagedObjectError, StoreError
-from kingbus.archive.extended_log import LogWithArchive, StateWithArchive
-from kingbus.backoff import Backoff
+from kingbus.archive.catalogue import ArchivedFileCatalogue
+from kingbus.archive.errors import ArchiveStorageError, DamagedObjectError
+from kingbus.archive.extended_log import BinlogReaderWithArchive, BinlogStateWithArchive
+from kingbus.backoff import ExponentialBackoff
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.log import get_logger
 from kingbus.mysql import errors
 from kingbus.node.machine import ThreadRunner
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.ended_log import PointInTimeState
-from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.dump import run_binlog_dump
 from kingbus.replicas.dump.mariadb_start import needs_events_before_file
 from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest, refused
 from kingbus.replicas.dump.session import DumpSession
-from kingbus.replicas.dump.start import DumpStart
-from kingbus.replicas.dump.start_search import ServedIdentity
+from kingbus.replicas.dump.start import DumpStartPosition
+from kingbus.replicas.dump.start_search import ServerIdProvider
 from kingbus.replicas.server.context import BinlogDumpRunner
-from kingbus.replicas.wire.streams import SendingSink
-from kingbus.state.gaps import purged_before_first_file
+from kingbus.replicas.wire.streams import ReplicaStreamWriter
+from kingbus.state.gaps import gtids_purged_before_first_file
 
-ARCHIVE_DUMPS_MAX: Final = 16
+REPLICAS_SERVED_FROM_ARCHIVE_MAX: Final = 16
 """The maximum number of replicas that a node serves from the archive at the same time. Each such
 replica takes about 20 MB of memory in the node's own process.
 """
@@ -48,12 +48,12 @@ STORE_RETRY_TIMEOUT_SECONDS: Final = 30.0
 """How long reads from an unavailable archive are retried while a replica waits for events. The
 replica receives nothing meanwhile, so its heartbeat period also caps this time.
 """
-RETRY_SECONDS_MIN: Final = 0.1
+READ_RETRY_DELAY_SECONDS_MIN: Final = 0.1
 """The first delay before retrying a failed read from the archive. It is short so that a retry fits
 even into a replica's short heartbeat period.
 """
-RETRY_SECONDS_MAX: Final = 1.0
-CATALOGUE_FRESH_SECONDS: Final = 5.0
+READ_RETRY_DELAY_SECONDS_MAX: Final = 1.0
+CATALOGUE_CACHE_SECONDS: Final = 5.0
 """If a replica asks for a binlog file that is not in the cached list of archived files, the list is
 reloaded, unless it was loaded less than this many seconds ago.
 """
@@ -62,23 +62,23 @@ _T = TypeVar("_T")
 _log = get_logger("archive")
 
 
-class ArchiveDumper:
+class ArchiveAwareBinlogDumper:
     """Streams binlog events to replicas, from the archive if the node has already purged the
     requested files, and otherwise from the local files.
 
-    `refresh` reloads the list of archived files, and may raise StoreError.
+    `refresh` reloads the list of archived files, and may raise ArchiveStorageError.
     """
 
     def __init__(
         self,
         *,
-        log: ChannelLog,
-        catalogue: Catalogue,
+        log: ChannelBinlogReader,
+        catalogue: ArchivedFileCatalogue,
         runner: ThreadRunner,
         refresh: Callable[[], Awaitable[None]],
         dumper: BinlogDumpRunner,
-        identity: ServedIdentity,
-        dumps_max: int = ARCHIVE_DUMPS_MAX,
+        identity: ServerIdProvider,
+        dumps_max: int = REPLICAS_SERVED_FROM_ARCHIVE_MAX,
         retry_for_seconds: float = STORE_RETRY_TIMEOUT_SECONDS,
     ) -> None:
         self._log = log
@@ -89,7 +89,7 @@ class ArchiveDumper:
         self._identity = identity
         self._free = dumps_max
         self._retry_for_seconds = retry_for_seconds
-        self.state = StateWithArchive(lambda: log.state, catalogue)
+        self.state = BinlogStateWithArchive(lambda: log.state, catalogue)
         """The binlog files and GTID sets that are offered to replicas: the node's local files plus
         the archived files before them.
         """
@@ -107,7 +107,7 @@ class ArchiveDumper:
         return self.state.purged
 
     async def __call__(
-        self, request: DumpRequest, *, sink: SendingSink, progress: DumpProgress
+        self, request: DumpRequest, *, sink: ReplicaStreamWriter, progress: DumpProgress
     ) -> None:
         if request.tables is not None:
             request = replace(
@@ -118,7 +118,7 @@ class ArchiveDumper:
                 await self._dumper(request, sink=sink, progress=progress)
             return
         if not self._free:
-            raise _build_retryable_error(
+            raise _build_retryable_dump_refusal(
                 "this node already serves the maximum number of replicas from the archive"
             )
         self._free -= 1
@@ -128,7 +128,7 @@ class ArchiveDumper:
             self._free += 1
 
     async def _serve_from_archive(
-        self, request: DumpRequest, *, sink: SendingSink, progress: DumpProgress
+        self, request: DumpRequest, *, sink: ReplicaStreamWriter, progress: DumpProgress
     ) -> None:
         def passed() -> None:
             progress.needs_no_local_log_file = False
@@ -136,15 +136,17 @@ class ArchiveDumper:
         progress.needs_no_local_log_file = True
         log = self._open_log_with_archive(request, passed)
         with self._translate_archive_errors():
-            await run_dump(log, request, sink=sink, identity=self._identity, progress=progress)
+            await run_binlog_dump(
+                log, request, sink=sink, identity=self._identity, progress=progress
+            )
 
     def _open_log_with_archive(
         self, request: DumpRequest, passed: Callable[[], None] = lambda: None
-    ) -> LogWithArchive:
-        return LogWithArchive(
+    ) -> BinlogReaderWithArchive:
+        return BinlogReaderWithArchive(
             self._log,
             self._catalogue,
-            refresh=partial(self._with_retries, self._refresh, request),
+            refresh=partial(self._read_archive_with_retries, self._refresh, request),
             fetch=partial(self._fetch_archived_chunk, request),
             passed=passed,
         )
@@ -153,8 +155,10 @@ class ArchiveDumper:
     def _translate_archive_errors(self) -> Iterator[None]:
         try:
             yield
-        except StoreError as error:
-            raise _build_retryable_error(f"the archive cannot be reached: {error}") from error
+        except ArchiveStorageError as error:
+            raise _build_retryable_dump_refusal(
+                f"the archive cannot be reached: {error}"
+            ) from error
         except DamagedObjectError as error:
             _log.error("the archive is damaged", error=error.explain())
             raise refused(errors.fatal_dump_error(f"the archive is damaged: {error}")) from error
@@ -173,7 +177,7 @@ class ArchiveDumper:
             return error
         if self._catalogue.file(self._log.state.files[0].ordinal - 1) is None:
             return error
-        return _build_retryable_error(
+        return _build_retryable_dump_refusal(
             "the binlog file being sent was purged from this node, but the replica can continue "
             "from the archive"
         )
@@ -190,14 +194,16 @@ class ArchiveDumper:
         # reporting a binlog file as purged would stop the replica permanently.
         for _ in range(0 if self._is_catalogue_fresh() else 2):
             try:
-                await self._with_retries(self._refresh, request)
-            except StoreError as error:
-                raise _build_retryable_error(f"the archive cannot be reached: {error}") from error
+                await self._read_archive_with_retries(self._refresh, request)
+            except ArchiveStorageError as error:
+                raise _build_retryable_dump_refusal(
+                    f"the archive cannot be reached: {error}"
+                ) from error
             if self._starts_in_archive(request):
                 return True
         if request.file_name or request.gtid_set is not None:
             with self._translate_archive_errors():
-                self._catalogue.require_keys()
+                self._catalogue.require_all_encryption_keys()
         return False
 
     def _starts_before_local_log(self, request: DumpRequest) -> bool:
@@ -221,11 +227,13 @@ class ArchiveDumper:
         given_up = state.accepted_lost_gtids if request.end is None else GtidSet()
         if isinstance(request.gtid_set, MariadbGtidPosition):
             return needs_events_before_file(request.gtid_set, state.files[0], state, given_up)
-        return not request.gtid_set.contains(purged_before_first_file(state).subtract(given_up))
+        return not request.gtid_set.contains(
+            gtids_purged_before_first_file(state).subtract(given_up)
+        )
 
     def _is_catalogue_fresh(self) -> bool:
         at = self._catalogue.read_at
-        return at is not None and trio.current_time() - at < CATALOGUE_FRESH_SECONDS
+        return at is not None and trio.current_time() - at < CATALOGUE_CACHE_SECONDS
 
     def _starts_in_archive(self, request: DumpRequest) -> bool:
         session = DumpSession(request, server_id=self._identity.server_id)
@@ -240,7 +248,7 @@ class ArchiveDumper:
             # then can the replica's error name the gap.
             return error.stop is errors.DumpStopReason.GAP_REACHED
         held = self._log.state.files
-        return isinstance(found, DumpStart) and found.file.ordinal < held[0].ordinal
+        return isinstance(found, DumpStartPosition) and found.file.ordinal < held[0].ordinal
 
     async def _fetch_archived_chunk(
         self, request: DumpRequest, file: ArchivedFile, number: int
@@ -248,26 +256,28 @@ class ArchiveDumper:
         async def once() -> bytes:
             return await self._runner(file.read_chunk, self._catalogue.store, number)
 
-        return await self._with_retries(once, request)
+        return await self._read_archive_with_retries(once, request)
 
-    async def _with_retries(self, call: Callable[[], Awaitable[_T]], request: DumpRequest) -> _T:
-        """Run an archive read for a replica, retrying after each StoreError. Re-raise the error
-        once the retry timeout or the replica's heartbeat period would be exceeded.
+    async def _read_archive_with_retries(
+        self, call: Callable[[], Awaitable[_T]], request: DumpRequest
+    ) -> _T:
+        """Run an archive read for a replica, retrying after each ArchiveStorageError. Re-raise the
+        error once the retry timeout or the replica's heartbeat period would be exceeded.
         """
         timeout = min(self._retry_for_seconds, request.heartbeat_period_s or math.inf)
         give_up_at = trio.current_time() + timeout
-        backoff = Backoff(RETRY_SECONDS_MIN, RETRY_SECONDS_MAX)
+        backoff = ExponentialBackoff(READ_RETRY_DELAY_SECONDS_MIN, READ_RETRY_DELAY_SECONDS_MAX)
         while True:
             try:
                 return await call()
-            except StoreError:
+            except ArchiveStorageError:
                 metrics.ARCHIVE_ERRORS.inc()
                 if trio.current_time() + backoff.delay > give_up_at:
                     raise
             await trio.sleep(backoff.next_delay())
 
 
-def _build_retryable_error(why: str) -> DumpRefusedError:
+def _build_retryable_dump_refusal(why: str) -> DumpRefusedError:
     """Build a refusal with error 1105 instead of 1236, so that the replica reconnects after its
     retry interval.
     """

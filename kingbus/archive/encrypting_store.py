@@ -12,42 +12,49 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from kingbus.archive.archived_file import CATALOGUE_KEY_PREFIX, FILES_KEY_PREFIX
+from kingbus.archive.archived_file import (
+    BINLOG_FILES_OBJECT_KEY_PREFIX,
+    CATALOGUE_OBJECT_KEY_PREFIX,
+)
 from kingbus.archive.backup_lists import BACKUPS_KEY_PREFIX
 from kingbus.archive.chunks import read_with_retry_on_damage
 from kingbus.archive.cipher import (
+    ENCRYPTED_BLOCK_BYTES,
     ENCRYPTION_HEADER_BYTES,
     PLAINTEXT_BLOCK_BYTES,
-    STORED_BLOCK_BYTES,
     ObjectCipher,
     ObjectEncryptor,
     is_encrypted,
     plaintext_size,
-    read_key_id,
+    read_encryption_key_id,
 )
 from kingbus.archive.errors import (
-    ArchiveKeyError,
-    ConflictError,
+    ArchiveEncryptionKeyError,
+    ArchiveObjectConflictError,
+    ArchiveStorageError,
     DamagedObjectError,
-    FormerKeyError,
-    StoreError,
+    MissingFormerKeyError,
 )
 from kingbus.archive.file_upload import PART_BYTES
-from kingbus.archive.pieces import PIECES_KEY_PREFIX
+from kingbus.archive.pieces import PARTIAL_UPLOADS_KEY_PREFIX
 from kingbus.archive.store import Store, Upload
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 
-KEY_MARKERS_PREFIX: Final = "keys/"
+ENCRYPTION_KEY_MARKERS_PREFIX: Final = "keys/"
 KEY_FILE_SETTING_NAME: Final = "archive.encrypt.key-file"
-_KEY_MARKER_PATTERN: Final = re.compile(rf"{KEY_MARKERS_PREFIX}(\d{{10}})-([0-9a-f]{{16}})")
-_MARKER_TEXT: Final = b"This archive is encrypted. The name of this object has the id of a key.\n"
+_KEY_MARKER_PATTERN: Final = re.compile(
+    rf"{ENCRYPTION_KEY_MARKERS_PREFIX}(\d{{10}})-([0-9a-f]{{16}})"
+)
+_KEY_MARKER_OBJECT_TEXT: Final = (
+    b"This archive is encrypted. The name of this object has the id of a key.\n"
+)
 _CONTENT_KEY_PREFIXES: Final = (
-    CATALOGUE_KEY_PREFIX,
-    FILES_KEY_PREFIX,
-    PIECES_KEY_PREFIX,
+    CATALOGUE_OBJECT_KEY_PREFIX,
+    BINLOG_FILES_OBJECT_KEY_PREFIX,
+    PARTIAL_UPLOADS_KEY_PREFIX,
     BACKUPS_KEY_PREFIX,
 )
-_ALWAYS_ENCRYPTED_MARKER: Final = f"{KEY_MARKERS_PREFIX}never-clear"
+_ALWAYS_ENCRYPTED_MARKER: Final = f"{ENCRYPTION_KEY_MARKERS_PREFIX}never-clear"
 _ALWAYS_ENCRYPTED_TEXT: Final = b"This archive was empty when it got its first key.\n"
 
 
@@ -64,7 +71,7 @@ class EncryptingStore:
     def __init__(
         self,
         store: Store,
-        keys: ClusterSecret | None = None,
+        keys: ClusterKeyring | None = None,
         *,
         reads_clear: bool | None = None,
         origin: str = KEY_FILE_SETTING_NAME,
@@ -80,7 +87,7 @@ class EncryptingStore:
         self._origin = origin
 
     def _list_key_markers(self) -> list[tuple[int, str]]:
-        found = map(_KEY_MARKER_PATTERN.fullmatch, self._store.names(KEY_MARKERS_PREFIX))
+        found = map(_KEY_MARKER_PATTERN.fullmatch, self._store.names(ENCRYPTION_KEY_MARKERS_PREFIX))
         return [(int(each[1]), each[2]) for each in found if each is not None]
 
     def used_key_ids(self) -> list[str]:
@@ -91,24 +98,27 @@ class EncryptingStore:
         """Return the id of the key that writers must use; empty for an unencrypted archive."""
         return max(self._list_key_markers(), default=(0, ""))[1]
 
-    def key_id_of(self, key: str) -> str | None:
+    def read_object_encryption_key_id(self, key: str) -> str | None:
         """Return the id of an object's encryption key: empty if the object is unencrypted, None if
         it does not exist. Raises DamagedObjectError.
         """
         header = self._read_object_header(key)
         if header is None:
             return None
-        return read_key_id(header, key) if is_encrypted(header) else ""
+        return read_encryption_key_id(header, key) if is_encrypted(header) else ""
 
     def is_not_under_current_key(self, key: str) -> bool:
         """Return whether the archive object `key` needs re-encrypting, because it is unencrypted or
         uses an older encryption key. Always false if this node has no encryption keys.
         """
-        return self.keys is not None and self.key_id_of(key) != self.current_key_id()
+        return (
+            self.keys is not None
+            and self.read_object_encryption_key_id(key) != self.current_key_id()
+        )
 
-    def check_keys(self) -> None:
-        """Raise ArchiveKeyError if the archive needs a key that this node lacks. The check writes
-        nothing.
+    def require_needed_encryption_keys(self) -> None:
+        """Raise ArchiveEncryptionKeyError if the archive needs a key that this node lacks. The
+        check writes nothing.
         """
         if not (current := self.current_key_id()):
             return
@@ -117,7 +127,7 @@ class EncryptingStore:
         self._was_always_encrypted()
         held, names = (
             self._require_encryption_key(current).key_ids,
-            self._store.names(CATALOGUE_KEY_PREFIX),
+            self._store.names(CATALOGUE_OBJECT_KEY_PREFIX),
         )
         if set(self.used_key_ids()).issubset(held):
             # This node has every encryption key, so only unencrypted objects can be a problem.
@@ -125,17 +135,17 @@ class EncryptingStore:
             # of the oldest archived file.
             del names[1:]
         else:
-            names += self._store.names(PIECES_KEY_PREFIX)
+            names += self._store.names(PARTIAL_UPLOADS_KEY_PREFIX)
         for name in names:
             # Skip an object whose encryption header is damaged. That is not a key problem, and it
             # is reported when the archive's index is loaded.
             with suppress(DamagedObjectError):
-                if key_id := self.key_id_of(name):
+                if key_id := self.read_object_encryption_key_id(name):
                     self._require_encryption_key(key_id)
                 elif key_id is not None:
                     self._require_plaintext_allowed(name)
 
-    def key_for_writing(self) -> ClusterSecret | None:
+    def encryption_key_for_new_objects(self) -> ClusterKeyring | None:
         """Return the encryption key for new archive objects, or None for an unencrypted archive.
 
         If the first configured key is new to the archive, record its id there, which makes it the
@@ -147,11 +157,14 @@ class EncryptingStore:
         if keys is None or any(key_id == keys.key_id for _, key_id in markers):
             return current
         if current is None and (obstacle := self.obstacle()):
-            raise StoreError(obstacle)
+            raise ArchiveStorageError(obstacle)
         # Ignore a conflict, which only means that another node has already recorded the new
         # encryption key in the archive.
-        with suppress(ConflictError):
-            self._store.put(f"{KEY_MARKERS_PREFIX}{number + 1:010}-{keys.key_id}", _MARKER_TEXT)
+        with suppress(ArchiveObjectConflictError):
+            self._store.put(
+                f"{ENCRYPTION_KEY_MARKERS_PREFIX}{number + 1:010}-{keys.key_id}",
+                _KEY_MARKER_OBJECT_TEXT,
+            )
             # Record that the archive was empty when encryption began, so that it never held
             # plaintext. Check that only after writing the key's marker object, because the marker
             # stops members without the key from writing plaintext.
@@ -161,19 +174,19 @@ class EncryptingStore:
         # may continue.
         return self._require_encryption_key(self.current_key_id() or keys.key_id)
 
-    def _require_encryption_key(self, key_id: str) -> ClusterSecret:
+    def _require_encryption_key(self, key_id: str) -> ClusterKeyring:
         keys = self.keys
         if keys is not None and (found := keys.with_current_key(key_id)) is not None:
             return found
         if keys is not None and self.current_key_id() in keys.key_ids:
-            raise FormerKeyError(str(self.missing_key_error(key_id)), key_id)
+            raise MissingFormerKeyError(str(self.missing_key_error(key_id)), key_id)
         raise self.missing_key_error(key_id)
 
-    def missing_key_error(self, key_id: str) -> ArchiveKeyError:
+    def missing_key_error(self, key_id: str) -> ArchiveEncryptionKeyError:
         """Build the error for an encryption key that is not among `keys`."""
         keys = self.keys
         has = "is not set" if keys is None else f"has only {', '.join(keys.key_ids)}"
-        return ArchiveKeyError(
+        return ArchiveEncryptionKeyError(
             f"the archive {self.display_location} is encrypted "
             f"with key {key_id}, but {self._origin} {has}"
         )
@@ -186,13 +199,13 @@ class EncryptingStore:
 
     def _require_plaintext_allowed(self, key: str) -> None:
         if self._reads_clear is None and self._was_always_encrypted():
-            raise ArchiveKeyError(
+            raise ArchiveEncryptionKeyError(
                 f"{key} in {self.display_location} is not encrypted, "
                 "although the archive was from its start",
                 hint="find out who wrote it; if you trust it, set archive.encrypt.read-clear: true",
             )
         if self._reads_clear is False:
-            raise ArchiveKeyError(
+            raise ArchiveEncryptionKeyError(
                 f"{key} in {self.display_location} is not encrypted, "
                 "and archive.encrypt.read-clear is false"
             )
@@ -200,7 +213,7 @@ class EncryptingStore:
     def _read_object_header(self, key: str) -> bytes | None:
         try:
             return self._store.get(key, 0, ENCRYPTION_HEADER_BYTES)
-        except StoreError:
+        except ArchiveStorageError:
             if self._store.size(key) is None:
                 return None
             raise
@@ -224,22 +237,22 @@ class EncryptingStore:
                 return found
         # Read the object's encryption header every time instead of caching it, because the object
         # may have been deleted and uploaded again.
-        read = partial(self._read_stored_range, key, start, size_max)
+        read = partial(self._read_header_and_encrypted_blocks, key, start, size_max)
         return read_with_retry_on_damage(read, partial(self._decrypt_range, key, start, size_max))
 
-    def _read_stored_range(self, key: str, start: int, size_max: int) -> bytes:
+    def _read_header_and_encrypted_blocks(self, key: str, start: int, size_max: int) -> bytes:
         """Read an archive object's encryption header, followed by the encrypted blocks that hold
         `size_max` plaintext bytes from offset `start`.
         """
         blocks = _blocks_covering_range(start, size_max)
-        size = len(blocks) * STORED_BLOCK_BYTES
+        size = len(blocks) * ENCRYPTED_BLOCK_BYTES
         if not blocks.start:
             return self._store.get(key, 0, ENCRYPTION_HEADER_BYTES + size)
         header = self._store.get(key, 0, ENCRYPTION_HEADER_BYTES)
         if not is_encrypted(header):
             return header + self._store.get(key, start, size_max)
         return header + self._store.get(
-            key, ENCRYPTION_HEADER_BYTES + blocks.start * STORED_BLOCK_BYTES, size
+            key, ENCRYPTION_HEADER_BYTES + blocks.start * ENCRYPTED_BLOCK_BYTES, size
         )
 
     def _decrypt_range(self, key: str, start: int, size_max: int, stored: bytes) -> bytes:
@@ -248,32 +261,38 @@ class EncryptingStore:
             self._require_plaintext_allowed(key)
             at = ENCRYPTION_HEADER_BYTES if blocks.start else start
             return stored[at : at + size_max]
-        cipher = ObjectCipher(self._require_encryption_key(read_key_id(header, key)), key, header)
+        cipher = ObjectCipher(
+            self._require_encryption_key(read_encryption_key_id(header, key)), key, header
+        )
         if blocks.start and len(stored) == ENCRYPTION_HEADER_BYTES:
             # The range lies beyond the stored bytes. Decrypt the last block to verify that the
             # object is not truncated.
             last = (self.size(key) or 0) // PLAINTEXT_BLOCK_BYTES
-            at = ENCRYPTION_HEADER_BYTES + last * STORED_BLOCK_BYTES
-            cipher.decrypt(range(last, last + 1), self._store.get(key, at, STORED_BLOCK_BYTES))
+            at = ENCRYPTION_HEADER_BYTES + last * ENCRYPTED_BLOCK_BYTES
+            cipher.decrypt_blocks(
+                range(last, last + 1), self._store.get(key, at, ENCRYPTED_BLOCK_BYTES)
+            )
             return b""
         at = start % PLAINTEXT_BLOCK_BYTES
-        return cipher.decrypt(blocks, stored[ENCRYPTION_HEADER_BYTES:])[at : at + size_max]
+        return cipher.decrypt_blocks(blocks, stored[ENCRYPTION_HEADER_BYTES:])[at : at + size_max]
 
     def put(self, key: str, data: bytes) -> None:
-        secret = self.key_for_writing()
+        secret = self.encryption_key_for_new_objects()
         if secret is not None:
             data = ObjectEncryptor(secret, key).encrypt_next_part(data, is_end=True)
         self._store.put(key, data)
 
-    def upload(self, key: str) -> Upload:
-        secret = self.key_for_writing()
-        upload = self._store.upload(key)
+    def start_upload(self, key: str) -> Upload:
+        secret = self.encryption_key_for_new_objects()
+        upload = self._store.start_upload(key)
 
         def check_key() -> None:
             # Restart the upload if the archive's encryption key has changed meanwhile. Otherwise a
             # slow upload could add plaintext, or an object under a key already reported as unused.
-            if self.key_for_writing() != secret:
-                raise StoreError(f"{key}: the archive's key has changed; restarting the upload")
+            if self.encryption_key_for_new_objects() != secret:
+                raise ArchiveStorageError(
+                    f"{key}: the archive's key has changed; restarting the upload"
+                )
 
         checked = _UploadWithFinalCheck(upload, check_key)
         return (

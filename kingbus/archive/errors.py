@@ -7,13 +7,13 @@ class ArchiveError(KingbusError):
     """Base class of the archive's errors."""
 
 
-class StoreError(ArchiveError):
+class ArchiveStorageError(ArchiveError):
     """The archive's storage (S3 or a directory) is unavailable or full, or refused the request. The
     caller should retry later.
     """
 
 
-class ConflictError(ArchiveError):
+class ArchiveObjectConflictError(ArchiveError):
     """The archive already has an object with this key but different content. Archive objects are
     never overwritten.
     """
@@ -30,13 +30,13 @@ class DamagedObjectError(ArchiveError):
     """
 
 
-class ArchiveKeyError(StoreError):
+class ArchiveEncryptionKeyError(ArchiveStorageError):
     """The archive's encryption key is wrong or missing on this node. The affected objects must not
     be treated as corrupt or deleted.
     """
 
 
-class FormerKeyError(ArchiveKeyError):
+class MissingFormerKeyError(ArchiveEncryptionKeyError):
     """An object is encrypted with a former key that this node lacks. Objects under the current key
     can still be read.
     """

@@ -15,10 +15,10 @@ from typing import Final, TypeVar
 
 from kingbus import metrics
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.catalogue import Catalogue
+from kingbus.archive.catalogue import ArchivedFileCatalogue
 from kingbus.archive.file_stream import (
-    FileStream,
-    copy_with_archive_indexes,
+    ArchivedFileBatchParser,
+    copy_with_synthetic_raft_indexes,
     file_ordinal_for_index,
 )
 from kingbus.binlog.gtid import GtidSet, ReplicaGtids
@@ -27,36 +27,38 @@ from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.pacing import BinlogReadThrottler
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import (
-    ARCHIVED_ROW_INDEX_BASE,
+    ARCHIVED_BATCH_INDEX_BASE,
     FileSummaryLoader,
     IndexedBatchMetadata,
-    PacketFile,
+    OnDiskPacketRange,
     PurgedWhileReadingError,
     ReadableBinlog,
-    ServedState,
+    ReadOnlyChannelState,
 )
 from kingbus.state.by_position import all_transactions_have_gtids
 from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.gaps import missing_before
 from kingbus.state.rising_names import MonotonicFileNames
 
-ROWS_PER_READ_MIN: Final = 2
+EVENT_BATCHES_PER_READ_MIN: Final = 2
 """The minimum number of event batches that `read_rows` lists if that many exist. The code that
 streams to a replica rereads its current batch, so it needs two to make progress.
 """
 
 _T = TypeVar("_T")
-_IndexedBatchQueue = deque[tuple[IndexedBatchMetadata, ServedBatch]]
+_IndexedBatchQueue = deque[tuple[IndexedBatchMetadata, DecodedEventBatch]]
 
 
-class StateWithArchive:
+class BinlogStateWithArchive:
     """A live view of a node's binlog files and GTID sets that also includes the archived binlog
     files, as if the node had never purged them.
     """
 
-    def __init__(self, live: Callable[[], ServedState], catalogue: Catalogue) -> None:
+    def __init__(
+        self, live: Callable[[], ReadOnlyChannelState], catalogue: ArchivedFileCatalogue
+    ) -> None:
         self._live = live
         self._catalogue = catalogue
 
@@ -70,7 +72,10 @@ class StateWithArchive:
     @property
     def files(self) -> Sequence[FileRow]:
         return [
-            *(copy_with_archive_indexes(file.row) for file in self.contiguous_archived_files()),
+            *(
+                copy_with_synthetic_raft_indexes(file.row)
+                for file in self.contiguous_archived_files()
+            ),
             *self._live().files,
         ]
 
@@ -128,7 +133,9 @@ class StateWithArchive:
         held, archived = self._live().files, self._catalogue.file(ordinal)
         is_before = bool(held) and ordinal < held[0].ordinal
         return (
-            copy_with_archive_indexes(archived.row) if archived is not None and is_before else None
+            copy_with_synthetic_raft_indexes(archived.row)
+            if archived is not None and is_before
+            else None
         )
 
     def find_file_by_name(self, served_name: str) -> FileRow | None:
@@ -138,7 +145,7 @@ class StateWithArchive:
         ordinal = self._live().monotonic_file_names.ordinal(served_name)
         for file in self.contiguous_archived_files():
             if file.row.served_name == served_name or file.row.ordinal == ordinal:
-                return copy_with_archive_indexes(file.row)
+                return copy_with_synthetic_raft_indexes(file.row)
         return None
 
     def previous_gtids(self, row: FileRow) -> bytes:
@@ -153,7 +160,7 @@ class StateWithArchive:
                 lambda file: gtids.contains(file.gtids_before), self.contiguous_archived_files()
             )
         )
-        return copy_with_archive_indexes(earlier[-1].row) if earlier else None
+        return copy_with_synthetic_raft_indexes(earlier[-1].row) if earlier else None
 
     def get_next_served_file_name(self, file: FileRow, name: str) -> str:
         following = self.file(file.ordinal + 1)
@@ -162,7 +169,7 @@ class StateWithArchive:
         return self._live().get_next_served_file_name(file, name)
 
 
-class LogWithArchive:
+class BinlogReaderWithArchive:
     """A reader, for one replica's binlog stream, that returns events from the archived binlog files
     and then continues with the node's local files.
     """
@@ -170,7 +177,7 @@ class LogWithArchive:
     def __init__(
         self,
         live: ReadableBinlog,
-        catalogue: Catalogue,
+        catalogue: ArchivedFileCatalogue,
         *,
         refresh: Callable[[], Awaitable[None]],
         fetch: Callable[[ArchivedFile, int], Awaitable[bytes]],
@@ -187,17 +194,17 @@ class LogWithArchive:
         self._catalogue = catalogue
         self._refresh = refresh
         self._fetch = fetch
-        self._state = StateWithArchive(lambda: live.state, catalogue)
+        self._state = BinlogStateWithArchive(lambda: live.state, catalogue)
         # This is the archived file that is currently being read.
         self._file: ArchivedFile | None = None
-        self._stream: FileStream | None = None
+        self._stream: ArchivedFileBatchParser | None = None
         self._next_chunk = 0
         # The batches of binlog events that are currently in memory. The first is the batch being
         # sent to the replica, and may belong to the previous file.
         self._window: _IndexedBatchQueue = deque()
 
     @property
-    def state(self) -> StateWithArchive:
+    def state(self) -> BinlogStateWithArchive:
         return self._state
 
     @property
@@ -210,11 +217,11 @@ class LogWithArchive:
     async def wait_for_new_events(self, visible: ReadableBinlogEnd) -> None:
         await self._live.wait_for_new_events(visible)
 
-    def stored(self, row: IndexedBatchMetadata) -> PacketFile | None:
+    def stored(self, row: IndexedBatchMetadata) -> OnDiskPacketRange | None:
         """Return where a batch of events is stored on the local disk, or None if the batch comes
         from the archive.
         """
-        return self._live.stored(row) if row.index < ARCHIVED_ROW_INDEX_BASE else None
+        return self._live.stored(row) if row.index < ARCHIVED_BATCH_INDEX_BASE else None
 
     def get_file_summary(self, file: FileRow) -> FileSummaryLoader | None:
         """Return the function that builds a summary of an archived binlog file from the archive's
@@ -222,7 +229,7 @@ class LogWithArchive:
         """
         archived = (
             self._catalogue.file(file.ordinal)
-            if file.first_index >= ARCHIVED_ROW_INDEX_BASE
+            if file.first_index >= ARCHIVED_BATCH_INDEX_BASE
             else None
         )
         return None if archived is None else archived.gtids_and_contents
@@ -230,7 +237,7 @@ class LogWithArchive:
     async def in_thread(self, function: Callable[[], _T]) -> _T:
         return await self._live.in_thread(function)
 
-    def _is_in_log(self, ordinal: int) -> bool:
+    def _is_file_stored_locally(self, ordinal: int) -> bool:
         return self._live.state.file(ordinal) is not None
 
     async def read_rows(
@@ -244,7 +251,7 @@ class LogWithArchive:
         events into different batches, so the indexes do not carry over.
         """
         index = after_index + 1
-        if index < ARCHIVED_ROW_INDEX_BASE:
+        if index < ARCHIVED_BATCH_INDEX_BASE:
             held = self._live.state.files
             if not held or index < held[0].first_index:
                 raise PurgedWhileReadingError(
@@ -256,18 +263,18 @@ class LogWithArchive:
             self._open_file_at_index(index)
         self._drop_batches_before(index)
         while True:
-            await self._fill_batch_window()
+            await self._load_batches_into_memory()
             rows = [row for row, _ in self._window][:limit]
             # Most callers read their current batch of events again, and so need two index rows to
             # advance. A caller that passes `join_after == after_index` does not, so return a single
             # row instead of fetching the next archived file.
-            if len(rows) >= ROWS_PER_READ_MIN or (rows and join_after == after_index):
+            if len(rows) >= EVENT_BATCHES_PER_READ_MIN or (rows and join_after == after_index):
                 return rows
             following = await self._next_archived_file()
             if following is not None:
                 self._switch_to_file(following)
                 continue
-            held_rows = await self._first_rows_in_log(limit)
+            held_rows = await self._first_local_batch_index_rows(limit)
             if held_rows:
                 return rows + held_rows
 
@@ -278,7 +285,7 @@ class LogWithArchive:
         assert self._file is not None
         ordinal = self._file.row.ordinal + 1
         for fresh in (False, True):
-            if self._is_in_log(ordinal):
+            if self._is_file_stored_locally(ordinal):
                 return None
             if fresh:
                 await self._refresh()
@@ -290,7 +297,7 @@ class LogWithArchive:
             "nor in the archive"
         )
 
-    async def _first_rows_in_log(self, limit: int) -> list[IndexedBatchMetadata]:
+    async def _first_local_batch_index_rows(self, limit: int) -> list[IndexedBatchMetadata]:
         """Return the first index rows (one per batch of events) of the local binlog file that
         follows the last archived file. Return an empty list if that local file is being purged.
         """
@@ -304,7 +311,7 @@ class LogWithArchive:
     async def find_row(
         self, file: FileRow, position: int, *, joined: bool = False
     ) -> IndexedBatchMetadata | None:
-        if self._is_in_log(file.ordinal):
+        if self._is_file_stored_locally(file.ordinal):
             return await self._live.find_row(file, position, joined=joined)
         archived = self._catalogue.file(file.ordinal)
         if archived is None:
@@ -323,13 +330,13 @@ class LogWithArchive:
                     return best
             if best is not None:
                 self._drop_batches_before(best.index)
-            if not await self._load_next_chunk():
+            if not await self._load_next_archived_chunk():
                 return best
 
-    async def read_batch(self, row: IndexedBatchMetadata) -> ServedBatch:
-        if row.index < ARCHIVED_ROW_INDEX_BASE:
+    async def read_batch(self, row: IndexedBatchMetadata) -> DecodedEventBatch:
+        if row.index < ARCHIVED_BATCH_INDEX_BASE:
             return await self._live.read_batch(row)
-        found = self._batch_in_window(row.index)
+        found = self._find_batch_in_memory(row.index)
         if found is None:
             assert row.batch_row.start_position == FIRST_EVENT_POSITION, (
                 "rows of the window are asked for"
@@ -337,19 +344,19 @@ class LogWithArchive:
             found = await self._read_first_batch(row.index)
         return found
 
-    async def read_start(self, file: FileRow) -> ServedBatch:
-        if file.first_index < ARCHIVED_ROW_INDEX_BASE:
+    async def read_start(self, file: FileRow) -> DecodedEventBatch:
+        if file.first_index < ARCHIVED_BATCH_INDEX_BASE:
             return await self._live.read_start(file)
-        return self._batch_in_window(file.first_index) or await self._read_first_batch(
+        return self._find_batch_in_memory(file.first_index) or await self._read_first_batch(
             file.first_index
         )
 
-    async def _read_first_batch(self, index: int) -> ServedBatch:
+    async def _read_first_batch(self, index: int) -> DecodedEventBatch:
         self._open_file_at_index(index)
-        await self._fill_batch_window()
+        await self._load_batches_into_memory()
         return self._window[0][1]
 
-    def _batch_in_window(self, index: int) -> ServedBatch | None:
+    def _find_batch_in_memory(self, index: int) -> DecodedEventBatch | None:
         return next((batch for row, batch in self._window if row.index == index), None)
 
     def _open_file_at_index(self, index: int) -> None:
@@ -361,27 +368,32 @@ class LogWithArchive:
         """Start reading an archived file from its beginning, unless the events in memory already
         start there.
         """
-        if self._window and _is_first_row(self._window[0][0], file):
+        if self._window and _is_first_batch_of_file(self._window[0][0], file):
             return
         self._window.clear()
         self._switch_to_file(file)
 
     def _switch_to_file(self, file: ArchivedFile) -> None:
-        stream = FileStream(file, gtid_mode=all_transactions_have_gtids(self._live.state.source))
+        stream = ArchivedFileBatchParser(
+            file, gtid_mode=all_transactions_have_gtids(self._live.state.source)
+        )
         self._file, self._stream, self._next_chunk = file, stream, 0
 
-    async def _fill_batch_window(self) -> None:
-        """Load events from the archived file until `ROWS_PER_READ_MIN` batches are in memory or the
-        file ends.
+    async def _load_batches_into_memory(self) -> None:
+        """Load events from the archived file until `EVENT_BATCHES_PER_READ_MIN` batches are in
+        memory or the file ends.
         """
-        while len(self._window) < ROWS_PER_READ_MIN and await self._load_next_chunk():
+        while (
+            len(self._window) < EVENT_BATCHES_PER_READ_MIN
+            and await self._load_next_archived_chunk()
+        ):
             pass
 
     def _drop_batches_before(self, index: int) -> None:
         while self._window and self._window[0][0].index < index:
             self._window.popleft()
 
-    async def _load_next_chunk(self) -> bool:
+    async def _load_next_archived_chunk(self) -> bool:
         """Fetch the next chunk of the current archived file and keep its events in memory. Return
         False at the end of the file.
         """
@@ -400,7 +412,7 @@ class LogWithArchive:
         return True
 
 
-def _is_first_row(row: IndexedBatchMetadata, file: ArchivedFile) -> bool:
+def _is_first_batch_of_file(row: IndexedBatchMetadata, file: ArchivedFile) -> bool:
     """Return whether `row` describes the batch of events at the very start (position 4) of the
     archived binlog file.
     """

@@ -14,18 +14,18 @@ import zstandard
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.contents import BinlogContentSummary, summarize_batch_contents
 from kingbus.relay.served_rows import IndexedBatchMetadata, ReadableBinlog
-from kingbus.relay.walk import FileWalk
+from kingbus.relay.walk import BinlogFileBatchIterator
 
 _DECOMPRESSED_BYTES_MAX: Final = 1 << 20
 
 
-def encode_search_notes(contents: BinlogContentSummary) -> str:
+def encode_search_summary(contents: BinlogContentSummary) -> str:
     return b64encode(
         zstandard.ZstdCompressor(write_checksum=True).compress(contents.encode())
     ).decode()
 
 
-def decode_search_notes(notes: str) -> BinlogContentSummary | None:
+def decode_search_summary(notes: str) -> BinlogContentSummary | None:
     """Decode the list of tables and statements that is stored with an archived file. Return None if
     the list is missing or unreadable, in which case a search has to read the file itself.
     """
@@ -38,14 +38,16 @@ def decode_search_notes(notes: str) -> BinlogContentSummary | None:
         return None
 
 
-async def collect_file_contents(log: ReadableBinlog, file: FileRow) -> BinlogContentSummary:
+async def summarize_tables_and_statements(
+    log: ReadableBinlog, file: FileRow
+) -> BinlogContentSummary:
     """Collect the tables and statements of a local binlog file, so that searches can later skip the
     archived file.
 
     Summaries in the relay's index are used where they exist, and the other events are read and
     parsed. Errors from reading the log are passed on.
     """
-    walk, whole = FileWalk(log, file), BinlogContentSummary()
+    walk, whole = BinlogFileBatchIterator(log, file), BinlogContentSummary()
     of_batch = partial(summarize_batch_contents, has_checksums=bool(file.start.checksum_algorithm))
     while rows := await walk.rows():
         whole, unnoted = await log.in_thread(partial(_merge_indexed_summaries, whole, list(rows)))

@@ -12,22 +12,27 @@ from typing import Final
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.errors import DamagedObjectError
 from kingbus.binlog.artificial import build_fake_rotate_event, build_heartbeat_v2_event
-from kingbus.binlog.errors import SourceError
+from kingbus.binlog.errors import SourceStreamError
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import EVENT_SIZE_OFFSET, FILE_MAGIC, FIRST_EVENT_POSITION, HEADER_BYTES
+from kingbus.binlog.header import (
+    BINLOG_FILE_MAGIC,
+    EVENT_HEADER_BYTES,
+    EVENT_SIZE_OFFSET,
+    FIRST_EVENT_POSITION,
+)
 from kingbus.binlog.ingest import BinlogStreamParser, IngestedBatch, ResumePoint
 from kingbus.binlog.mariadb_order import mariadb_position_at_end
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_batch import PACKET_PAYLOAD_MAX, ServedBatch
-from kingbus.relay.served_rows import ARCHIVED_ROW_INDEX_BASE, IndexedBatchMetadata
-from kingbus.state.batch_rows import build_batch_row
+from kingbus.relay.served_batch import PACKET_PAYLOAD_MAX, DecodedEventBatch
+from kingbus.relay.served_rows import ARCHIVED_BATCH_INDEX_BASE, IndexedBatchMetadata
+from kingbus.state.batch_rows import build_batch_metadata_row
 
-ROW_NUMBER_BITS: Final = 24
+BATCH_NUMBER_INDEX_BITS: Final = 24
 """Archived binlog files have no Raft log indexes, so their batches of events get synthetic indexes.
 This many low bits of such an index number the batches within one file, which allows sixteen million
 batches of a megabyte.
 """
-_SEQUENCE_AFTER_FIRST_EVENT: Final = 3
+_PACKET_SEQUENCE_AFTER_FILE_HEADER: Final = 3
 """The MySQL packet sequence number that follows the first two packets of a binlog stream, which
 hold the ROTATE and FORMAT_DESCRIPTION events.
 """
@@ -38,7 +43,7 @@ def first_synthetic_index(ordinal: int) -> int:
     Archived files have no Raft log indexes, so each gets a reserved range of artificial ones. A
     file's final batch always gets `last_synthetic_index`, even if it is the only batch.
     """
-    return ARCHIVED_ROW_INDEX_BASE + (ordinal << ROW_NUMBER_BITS)
+    return ARCHIVED_BATCH_INDEX_BASE + (ordinal << BATCH_NUMBER_INDEX_BITS)
 
 
 def last_synthetic_index(ordinal: int) -> int:
@@ -52,10 +57,10 @@ def file_ordinal_for_index(index: int) -> int:
     """Return the sequence number of the archived binlog file whose reserved range of artificial
     Raft log indexes contains `index`.
     """
-    return (index - ARCHIVED_ROW_INDEX_BASE) >> ROW_NUMBER_BITS
+    return (index - ARCHIVED_BATCH_INDEX_BASE) >> BATCH_NUMBER_INDEX_BITS
 
 
-def copy_with_archive_indexes(row: FileRow) -> FileRow:
+def copy_with_synthetic_raft_indexes(row: FileRow) -> FileRow:
     """Copy an archived binlog file's metadata, replacing its first and last Raft log index by the
     range of artificial indexes under which the file is served. The whole reserved range is used,
     because the number of event batches is unknown.
@@ -69,9 +74,12 @@ def copy_with_archive_indexes(row: FileRow) -> FileRow:
     return served
 
 
-def create_ingest_stream(row: FileRow, executed: GtidSet, *, gtid_mode: bool) -> BinlogStreamParser:
-    """Create a parser that splits a binlog file, converted to MySQL packets by `FilePackets`, into
-    batches of events. The parser adds the GTIDs of the file's transactions to `executed`.
+def create_binlog_file_parser(
+    row: FileRow, executed: GtidSet, *, gtid_mode: bool
+) -> BinlogStreamParser:
+    """Create a parser that splits a binlog file, converted to MySQL packets by
+    `BinlogFileToPacketConverter`, into batches of events. The parser adds the GTIDs of the file's
+    transactions to `executed`.
     """
     return BinlogStreamParser(
         ResumePoint(
@@ -93,7 +101,7 @@ def create_ingest_stream(row: FileRow, executed: GtidSet, *, gtid_mode: bool) ->
     )
 
 
-class FileStream:
+class ArchivedFileBatchParser:
     """Converts the bytes of an archived binlog file, passed to `feed`, into the batches of events
     that are sent to replicas. It does no I/O, so it may run in any thread.
 
@@ -104,12 +112,16 @@ class FileStream:
 
     def __init__(self, file: ArchivedFile, *, gtid_mode: bool = True) -> None:
         self._file = file
-        self._packets = FilePackets(file.row, f"{file.row.served_name} in the archive")
+        self._packets = BinlogFileToPacketConverter(
+            file.row, f"{file.row.served_name} in the archive"
+        )
         self._count = 0
         self._held: IngestedBatch | None = None
-        self._stream = create_ingest_stream(file.row, file.gtids_before.copy(), gtid_mode=gtid_mode)
+        self._stream = create_binlog_file_parser(
+            file.row, file.gtids_before.copy(), gtid_mode=gtid_mode
+        )
 
-    def feed(self, data: bytes) -> list[tuple[IndexedBatchMetadata, ServedBatch]]:
+    def feed(self, data: bytes) -> list[tuple[IndexedBatchMetadata, DecodedEventBatch]]:
         """Parse the next bytes of the archived binlog file, and return the batches of events that
         are now complete. Raises DamagedObjectError for invalid events.
         """
@@ -117,42 +129,44 @@ class FileStream:
             for packets in self._packets.feed(data):
                 self._stream.receive(packets)
             return self._assign_index_rows(self._stream.take(idle=False), is_last=False)
-        except SourceError as error:
-            raise self._damage_error(str(error)) from error
+        except SourceStreamError as error:
+            raise self._build_damaged_file_error(str(error)) from error
 
-    def finish(self) -> list[tuple[IndexedBatchMetadata, ServedBatch]]:
+    def finish(self) -> list[tuple[IndexedBatchMetadata, DecodedEventBatch]]:
         """Return the last batches of events after the whole archived binlog file was passed to
         `feed`. Raises DamagedObjectError if the file is truncated.
         """
         try:
             if self._packets.ends_inside_event:
-                raise self._damage_error("the archived binlog file ends inside an event")
+                raise self._build_damaged_file_error(
+                    "the archived binlog file ends inside an event"
+                )
             self._stream.receive(self._packets.final_rotate_packet())
             rows = self._assign_index_rows(self._stream.take(idle=True), is_last=True)
-        except SourceError as error:
-            raise self._damage_error(str(error)) from error
+        except SourceStreamError as error:
+            raise self._build_damaged_file_error(str(error)) from error
         if not rows or rows[-1][0].batch_row.end_position + self._packets.remaining_gap_bytes != (
             self._file.row.end_position
         ):
-            raise self._damage_error(
+            raise self._build_damaged_file_error(
                 "the archived binlog file does not end at the position that its catalogue entry "
                 "records"
             )
         return rows
 
-    def _damage_error(self, why: str) -> DamagedObjectError:
+    def _build_damaged_file_error(self, why: str) -> DamagedObjectError:
         return DamagedObjectError(f"{self._file.key}: {why}")
 
     def _assign_index_rows(
         self, batches: list[IngestedBatch], *, is_last: bool
-    ) -> list[tuple[IndexedBatchMetadata, ServedBatch]]:
+    ) -> list[tuple[IndexedBatchMetadata, DecodedEventBatch]]:
         """Pair each batch of events from the archived file with an index row that holds the batch's
         synthetic index.
 
         The newest batch is held back until the next call, because it may be the file's last batch,
         which must get the last index of the file's range.
         """
-        found: list[tuple[IndexedBatchMetadata, ServedBatch]] = []
+        found: list[tuple[IndexedBatchMetadata, DecodedEventBatch]] = []
         if self._held is not None:
             batches = [self._held, *batches]
         self._held = None if is_last or not batches else batches.pop()
@@ -166,15 +180,15 @@ class FileStream:
                 index = last
             assert index <= last
             self._count += 1
-            row = build_batch_row(batch.meta, self._file.row.ordinal, len(batch.packets))
-            served = ServedBatch.from_decoded_entry(
+            row = build_batch_metadata_row(batch.meta, self._file.row.ordinal, len(batch.packets))
+            served = DecodedEventBatch.from_decoded_entry(
                 batch.packets, batch.meta, memoryview(batch.packets)
             )
             found.append((IndexedBatchMetadata(index, row), served))
         return found
 
 
-class FilePackets:
+class BinlogFileToPacketConverter:
     """Converts a binlog file into the MySQL packets that a source would send for it: a ROTATE
     event, the file's events, and a heartbeat wherever a range of positions was skipped.
     """
@@ -214,8 +228,8 @@ class FilePackets:
         unread += data
         at = 0
         if self._position < 0:
-            if unread[:FIRST_EVENT_POSITION] != FILE_MAGIC:
-                raise self._damage_error("is not a binlog file")
+            if unread[:FIRST_EVENT_POSITION] != BINLOG_FILE_MAGIC:
+                raise self._build_damaged_file_error("is not a binlog file")
             at = self._position = FIRST_EVENT_POSITION
             yield self._wrap_event_in_packet(
                 build_fake_rotate_event(
@@ -226,7 +240,7 @@ class FilePackets:
             while self._packet_left and at < len(unread):
                 piece = bytes(unread[at : at + self._packet_left])
                 at += len(piece)
-                yield piece + self._advance_in_packet(len(piece))
+                yield piece + self._count_sent_packet_bytes(len(piece))
             gathered: list[bytes] = []
             at = self._packetize_whole_events(at, gathered)
             yield b"".join(gathered)
@@ -241,14 +255,14 @@ class FilePackets:
         Without it, the parser would keep waiting for a PREVIOUS_GTIDS event, which MySQL 5.6 does
         not write when GTIDs are off.
         """
-        if self._sequence != _SEQUENCE_AFTER_FIRST_EVENT:
+        if self._sequence != _PACKET_SEQUENCE_AFTER_FILE_HEADER:
             return b""
         following = f"after {self._row.name}"
         return self._wrap_event_in_packet(
             build_fake_rotate_event(following, FIRST_EVENT_POSITION, server_id=1, crc=self._crc)
         )
 
-    def _damage_error(self, why: str) -> DamagedObjectError:
+    def _build_damaged_file_error(self, why: str) -> DamagedObjectError:
         return DamagedObjectError(f"{self._shown} {why}")
 
     def _packetize_whole_events(self, at: int, gathered: list[bytes]) -> int:
@@ -256,12 +270,12 @@ class FilePackets:
         offset. Stop at an event that is incomplete or needs several packets.
         """
         unread = self._unread
-        while not self._packet_left and len(unread) - at >= HEADER_BYTES:
+        while not self._packet_left and len(unread) - at >= EVENT_HEADER_BYTES:
             size = int.from_bytes(
                 unread[at + EVENT_SIZE_OFFSET : at + EVENT_SIZE_OFFSET + 4], "little"
             )
-            if size < HEADER_BYTES:
-                raise self._damage_error(
+            if size < EVENT_HEADER_BYTES:
+                raise self._build_damaged_file_error(
                     f"has an event with the impossible size of {size} bytes at position "
                     f"{self._position}"
                 )
@@ -299,7 +313,7 @@ class FilePackets:
         self._sequence += 1
         return size.to_bytes(3, "little") + bytes(((self._sequence - 1) & 0xFF,))
 
-    def _advance_in_packet(self, size: int) -> bytes:
+    def _count_sent_packet_bytes(self, size: int) -> bytes:
         """Count `size` bytes of the current packet as sent, and return the next packet's header if
         one is due.
 

@@ -9,9 +9,13 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from kingbus import metrics
-from kingbus.archive.archived_file import ArchivedFile, file_key
+from kingbus.archive.archived_file import ArchivedFile, object_key_for_binlog_file
 from kingbus.archive.chunks import CHUNK_BYTES, compress_chunk
-from kingbus.archive.errors import ConflictError, DamagedObjectError, StoreError
+from kingbus.archive.errors import (
+    ArchiveObjectConflictError,
+    ArchiveStorageError,
+    DamagedObjectError,
+)
 from kingbus.archive.store import Store, Upload
 from kingbus.binlog.gtid import GtidSet
 from kingbus.crc import crc32
@@ -53,12 +57,12 @@ class FileUpload:
         archive's catalogue. `may_go_on` is called before each chunk; if it returns False, stop and
         return None.
         """
-        key = file_key(self._row.served_name, compression)
+        key = object_key_for_binlog_file(self._row.served_name, compression)
         there = await self._runner(self._store.size, key)
         target: Upload = (
             _ExistingObjectComparison(self._store, key)
             if there is not None
-            else await self._runner(self._store.upload, key)
+            else await self._runner(self._store.start_upload, key)
         )
         for at in range(0, self._size, CHUNK_BYTES):
             if not may_go_on():
@@ -77,11 +81,11 @@ class FileUpload:
             after=after,
             compression=compression,
             stored_chunk_sizes=tuple(self._chunks),
-            crcs=tuple(self._crcs),
+            chunk_crcs=tuple(self._crcs),
         )
         try:
             await self._runner(target.finish)
-        except ConflictError:
+        except ArchiveObjectConflictError:
             # The object appeared during this upload, perhaps because a previous Raft leader
             # finished uploading the same file. That is no error if the content is identical.
             if there is not None or not await self._matches_stored_object(file):
@@ -112,9 +116,9 @@ class FileUpload:
         self._unsent.append(packed)
 
     async def _upload_part_in_thread(self, target: Upload) -> None:
-        metrics.ARCHIVE_BYTES.inc(await self._runner(self._put_part, target))
+        metrics.ARCHIVE_UPLOADED_BYTES_TOTAL.inc(await self._runner(self._upload_next_part, target))
 
-    def _put_part(self, target: Upload) -> int:
+    def _upload_next_part(self, target: Upload) -> int:
         """Upload the next part, copying its data only once. Return the number of bytes sent, which
         is 0 if the store already had the part.
         """
@@ -146,7 +150,7 @@ class _ExistingObjectComparison:
         found = self._store.get(self._key, self._at, len(data))
         if found != data:
             if self._store.get(self._key, self._at, len(data)) != found:
-                raise StoreError(
+                raise ArchiveStorageError(
                     f"{self._key} in {self._store.display_location}: "
                     "two readings of this archive object "
                     "returned different bytes"
@@ -159,8 +163,8 @@ class _ExistingObjectComparison:
         if self._store.size(self._key) != self._at:
             raise self._build_conflict_error()
 
-    def _build_conflict_error(self) -> ConflictError:
-        return ConflictError(
+    def _build_conflict_error(self) -> ArchiveObjectConflictError:
+        return ArchiveObjectConflictError(
             f"{self._key} in {self._store.display_location} exists "
             "already, with other content than the file "
             "to archive"

@@ -20,7 +20,7 @@ from kingbus.archive.archived_file import ArchivedFile
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.binlog.mariadb_order import domains_past_position, mariadb_position_at_end
-from kingbus.state.backups import Backup
+from kingbus.state.backups import RegisteredBackup
 from kingbus.state.retention import estimate_file_receive_times
 
 RetentionReason: TypeAlias = Literal["log", "backup", "reader", "recovery", "member", "key"]
@@ -43,7 +43,7 @@ class RetentionLimits:
     size: int | None = None
 
     @property
-    def keeps_everything(self) -> bool:
+    def has_no_limits(self) -> bool:
         return self.age_seconds_max is None and self.size is None
 
 
@@ -53,7 +53,7 @@ def select_files_to_delete(
     *,
     first_held: int,
     read: Collection[str] = (),
-    backups: Iterable[Backup] = (),
+    backups: Iterable[RegisteredBackup] = (),
     given_up: GtidSet | None = None,
     now: float,
 ) -> list[ArchivedFile]:
@@ -83,7 +83,7 @@ def select_files_to_delete(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class OverLimitReport:
+class RetentionLimitExceededReport:
     """Describes an archive that exceeds its age or size limit: how many binlog files are in excess,
     and why they cannot all be deleted.
     """
@@ -100,17 +100,17 @@ class OverLimitReport:
     """
 
 
-def explain_over_limit(
+def explain_undeletable_excess_files(
     files: Sequence[ArchivedFile],
     keep: RetentionLimits,
     *,
     first_held: int,
     read: Collection[str] = (),
-    backups: Mapping[str, Backup],
+    backups: Mapping[str, RegisteredBackup],
     given_up: GtidSet | None = None,
     obstacle: tuple[RetentionReason, str] | None = None,
     now: float,
-) -> OverLimitReport | None:
+) -> RetentionLimitExceededReport | None:
     """Explain why archived binlog files that exceed the age or size limit cannot be deleted. Return
     None if there are no such files, or if all of them can be deleted.
 
@@ -133,7 +133,7 @@ def explain_over_limit(
 
     if not beyond or (found := obstacle or first_obstacle()) is None:
         return None
-    return OverLimitReport(
+    return RetentionLimitExceededReport(
         excess_file_count=len(beyond),
         oldest_file_within_limit=closed[len(beyond)].row.served_name,
         reason=found[0],
@@ -146,7 +146,10 @@ def stored_bytes(file: ArchivedFile) -> int:
 
 
 def _is_in_all_backups(
-    file: ArchivedFile, following: ArchivedFile, backups: Iterable[Backup], given_up: GtidSet | None
+    file: ArchivedFile,
+    following: ArchivedFile,
+    backups: Iterable[RegisteredBackup],
+    given_up: GtidSet | None,
 ) -> bool:
     """Return whether every registered database backup already contains all transactions of this
     archived binlog file, so that no backup needs the file to be rolled forward.
@@ -157,7 +160,7 @@ def _is_in_all_backups(
     # positions as well.
     last = mariadb_position_at_end(own, following.row.fallen)
     return all(
-        backup.contains(own)
+        backup.contains_gtids(own)
         and not (
             last.last
             and domains_past_position(

@@ -9,9 +9,9 @@ where the keys come from.
 from collections.abc import Callable, Sequence
 
 from kingbus.archive.encrypting_store import EncryptingStore
-from kingbus.archive.errors import ArchiveKeyError
+from kingbus.archive.errors import ArchiveEncryptionKeyError
 from kingbus.node.machine import ThreadRunner
-from kingbus.security.secrets import ClusterSecret, SecretError
+from kingbus.security.secrets import ClusterKeyring, SecretError
 
 
 class ArchiveKeyFileWatcher:
@@ -28,7 +28,7 @@ class ArchiveKeyFileWatcher:
         store: EncryptingStore,
         runner: ThreadRunner,
         *,
-        load: Callable[[], ClusterSecret],
+        load: Callable[[], ClusterKeyring],
         too_old: Callable[[], Sequence[str]],
         knows_versions: Callable[[], bool],
     ) -> None:
@@ -73,11 +73,11 @@ class ArchiveKeyFileWatcher:
         try:
             keys = self._store.keys = self._load()
         except SecretError as error:
-            raise ArchiveKeyError(str(error), hint=error.hint) from None
+            raise ArchiveEncryptionKeyError(str(error), hint=error.hint) from None
         if keys.key_ids != self._checked:
-            self._store.check_keys()
+            self._store.require_needed_encryption_keys()
             self._checked = keys.key_ids
         if may_mark and not self._is_marked:
             if not self._store.current_key_id():
-                self._store.key_for_writing()
+                self._store.encryption_key_for_new_objects()
             self._is_marked = True

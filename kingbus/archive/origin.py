@@ -89,7 +89,7 @@ class RestoreMetadata:
     @classmethod
     def decode(cls, fields: Mapping[str, Any]) -> Self:
         """Build the restore metadata from the JSON description of an archived binlog file. Raises
-        one of `archived_file.ENTRY_PARSE_ERRORS` if the JSON is damaged.
+        one of `archived_file.CATALOGUE_ENTRY_PARSE_ERRORS` if the JSON is damaged.
         """
         names = tuple(
             (str(n), int(count), int(e)) for n, count, e in fields.get("names_before", ())
@@ -127,7 +127,7 @@ def _strip_session_fields(session: ReceiverSession) -> ReceiverSession:
     return bare
 
 
-def pack_name_runs(
+def compress_file_names_to_ranges(
     names: Iterable[tuple[str, int]], before: Iterable[FileNameRange] = ()
 ) -> tuple[FileNameRange, ...]:
     """Compress ordered (binlog file name, epoch) pairs into (first name, count, epoch) ranges, and

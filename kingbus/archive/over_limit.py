@@ -4,8 +4,8 @@ with advice for each cause. Does no I/O.
 
 from typing import Final
 
-from kingbus.archive.keep_policy import OverLimitReport
-from kingbus.problems import Problem
+from kingbus.archive.keep_policy import RetentionLimitExceededReport
+from kingbus.problems import HealthProblem
 from kingbus.texts import format_count_with_noun, quote_shell_word
 
 _RAISE_LIMIT_ADVICE: Final = (
@@ -14,12 +14,12 @@ _RAISE_LIMIT_ADVICE: Final = (
 )
 
 
-def build_over_limit_problem(excess: OverLimitReport) -> Problem:
+def build_over_limit_problem(excess: RetentionLimitExceededReport) -> HealthProblem:
     """Build the `kingbus status` warning for an archive that exceeds its age or size limit. The
     warning says why the old binlog files are not deleted, and what the operator can do.
     """
     cause, action, advice = _describe_cause_and_action(excess)
-    return Problem(
+    return HealthProblem(
         code="archive-over-limit",
         text=f"the archive is {format_count_with_noun(excess.excess_file_count, 'file')} "
         f"over its limit, because {cause}",
@@ -28,7 +28,7 @@ def build_over_limit_problem(excess: OverLimitReport) -> Problem:
     )
 
 
-def _describe_cause_and_action(excess: OverLimitReport) -> tuple[str, str, str]:
+def _describe_cause_and_action(excess: RetentionLimitExceededReport) -> tuple[str, str, str]:
     """Return why the archive is over its retention limit, what the operator should do, and longer
     advice if there is any.
     """

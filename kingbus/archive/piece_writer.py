@@ -17,18 +17,18 @@ import trio
 
 from kingbus import metrics
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.catalogue import Catalogue
+from kingbus.archive.catalogue import ArchivedFileCatalogue
 from kingbus.archive.chunks import CHUNK_BYTES
-from kingbus.archive.errors import ConflictError, StoreError
+from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
 from kingbus.archive.origin import RestoreMetadata
 from kingbus.archive.pieces import (
     MID_TRANSACTION_MERGE_LEVEL,
-    PIECE_OBJECT_BYTES_MAX,
-    PIECES_KEY_PREFIX,
+    PARTIAL_UPLOAD_OBJECT_BYTES_MAX,
+    PARTIAL_UPLOADS_KEY_PREFIX,
     BinlogPiece,
     BinlogPieceSet,
-    decode_piece_object,
-    find_pieces,
+    decode_partial_upload_object,
+    group_partial_uploads_by_file,
 )
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FIRST_EVENT_POSITION
@@ -36,13 +36,13 @@ from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.node.machine import ThreadRunner
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.file_content import count_stored_bytes, read_chunk
 from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.state.gaps import get_gtids_at_end_of_file
 from kingbus.state.relay_state import RelayState
 
-IMMEDIATE_UPLOAD_BYTES: Final = 16 << 20
+IMMEDIATE_UPLOAD_THRESHOLD_BYTES: Final = 16 << 20
 """Once this many bytes of the open binlog file are not archived, they are uploaded without waiting
 for the next interval.
 """
@@ -50,7 +50,7 @@ CLOSED_FILE_BACKLOG_BYTES_MAX: Final = 64 << 20
 """If a binlog file is closed while more than this many of its bytes are not archived yet, the
 incremental upload stops, and the file is uploaded as a single object instead.
 """
-SUPERSEDED_PIECE_KEEP_SECONDS: Final = 600.0
+REPLACED_UPLOAD_KEEP_SECONDS: Final = 600.0
 """How long small uploaded parts (pieces) of a binlog file are kept after a larger object has
 replaced them, because a reader may still be using them.
 """
@@ -59,7 +59,7 @@ _log = get_logger("archive")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _FileSnapshot:
+class _BinlogFileMetadataSnapshot:
     """An immutable copy of a local binlog file's metadata, up to the last complete transaction. It
     stays consistent during an upload while the file keeps growing.
     """
@@ -76,7 +76,7 @@ class _FileSnapshot:
         of the file that is already archived, or is None.
         """
         held = FileRow()
-        held.CopyFrom(state.get_row_with_gtid_sets(row))
+        held.CopyFrom(state.get_file_row_with_gtid_sets(row))
         if held.cut_position and known is not None:
             # The beginning of this binlog file was purged locally, so the local PREVIOUS_GTIDS set
             # describes a later position. Take the file's original set from the archive.
@@ -113,7 +113,7 @@ def _first_stored_offset(row: FileRow) -> int:
     return cut + FIRST_EVENT_POSITION if row.cut_position else 0
 
 
-class PieceWriter:
+class OpenBinlogFileUploader:
     """Uploads the binlog file that the source is still writing to the archive, as a series of small
     byte ranges (pieces).
 
@@ -124,8 +124,8 @@ class PieceWriter:
     def __init__(
         self,
         *,
-        log: ChannelLog,
-        catalogue: Catalogue,
+        log: ChannelBinlogReader,
+        catalogue: ArchivedFileCatalogue,
         runner: ThreadRunner,
         leads: Callable[[], bool],
         has: Callable[[FileRow], bool],
@@ -175,7 +175,7 @@ class PieceWriter:
             self._is_current = True
         if self._every is not None:
             await self._upload_due_pieces(self._every)
-        await self._delete_superseded_pieces()
+        await self._delete_replaced_partial_uploads()
 
     async def _upload_due_pieces(self, every: float) -> None:
         follows = False
@@ -202,7 +202,7 @@ class PieceWriter:
         """Upload the bytes of a binlog file that are not archived yet, if an upload is due. Return
         whether the archive now has all received bytes of the file.
         """
-        if known is not None and not await self._pieces_match_log(known, row):
+        if known is not None and not await self._archived_part_matches_local_file(known, row):
             return False
         pieces = BinlogPieceSet(row.ordinal, row.served_name)
         if known is not None and known.open_file_pieces is not None:
@@ -214,20 +214,20 @@ class PieceWriter:
         if not self._is_upload_due(row, missing):
             return False
         began = trio.current_time()
-        held = _FileSnapshot.from_relay_state(self._log.state, row, known)
+        held = _BinlogFileMetadataSnapshot.from_relay_state(self._log.state, row, known)
         # Continue the upload at the end of the last completely archived transaction. If the archive
         # already has parts of the next transaction, those parts are compared with the local binlog
         # file.
-        written = await self._upload_pieces_from(there, held, pieces)
+        written = await self._upload_bytes_from_offset(there, held, pieces)
         if written is None:
             return False
         if not row.closed:
             self._next_at = began + every
         self._compared.add(row.ordinal)
-        self._catalogue.update_cached_pieces(row.ordinal, held.to_archived_file(written))
+        self._catalogue.update_partly_uploaded_file(row.ordinal, held.to_archived_file(written))
         return True
 
-    async def _pieces_match_log(self, known: ArchivedFile, row: FileRow) -> bool:
+    async def _archived_part_matches_local_file(self, known: ArchivedFile, row: FileRow) -> bool:
         """Return whether the already archived part of a binlog file, perhaps uploaded by a previous
         leader, matches this node's copy.
 
@@ -251,7 +251,7 @@ class PieceWriter:
             own = await self._read_local_file_range(row, start, known.size)
             is_same = there.endswith(own)
         if not is_same:
-            raise ConflictError(
+            raise ArchiveObjectConflictError(
                 f"{known.key} in {self._store.display_location} belongs "
                 "to another file: its content differs "
                 f"from this node's {row.served_name}"
@@ -262,10 +262,10 @@ class PieceWriter:
     def _is_upload_due(self, row: FileRow, missing: int) -> bool:
         if row.closed:
             return missing <= CLOSED_FILE_BACKLOG_BYTES_MAX
-        return missing >= IMMEDIATE_UPLOAD_BYTES or trio.current_time() >= self._next_at
+        return missing >= IMMEDIATE_UPLOAD_THRESHOLD_BYTES or trio.current_time() >= self._next_at
 
-    async def _upload_pieces_from(
-        self, start: int, held: _FileSnapshot, pieces: BinlogPieceSet
+    async def _upload_bytes_from_offset(
+        self, start: int, held: _BinlogFileMetadataSnapshot, pieces: BinlogPieceSet
     ) -> BinlogPieceSet | None:
         """Upload a binlog file's bytes from offset `start` on as small objects (pieces), and return
         all pieces of the file.
@@ -280,24 +280,24 @@ class PieceWriter:
             end = min(start + CHUNK_BYTES, held.size)
             piece = BinlogPiece(start, end, 0 if end == held.size else MID_TRANSACTION_MERGE_LEVEL)
             is_new = await self._upload_piece(piece, held, pieces)
-            pieces, start = pieces.with_piece(piece), end
+            pieces, start = pieces.copy_with_partial_upload(piece), end
         if held.file_metadata.closed and not is_new:
             # Upload an empty object whose metadata says that the binlog file is closed, because the
             # objects uploaded so far may describe the file as open.
             piece = BinlogPiece(held.size, held.size)
             await self._upload_piece(piece, held, pieces)
-            return pieces.with_piece(piece)
+            return pieces.copy_with_partial_upload(piece)
         first = _first_stored_offset(
             self._log.state.file(held.file_metadata.ordinal) or held.file_metadata
         )
         while (
-            joined := pieces.plan_merged_piece(CHUNK_BYTES)
+            joined := pieces.plan_merge_of_partial_uploads(CHUNK_BYTES)
         ) is not None and joined.start >= first:
             await self._upload_piece(joined, held, pieces)
-            pieces = pieces.with_piece(joined)
+            pieces = pieces.copy_with_partial_upload(joined)
         return pieces
 
-    def _should_keep_uploading(self, held: _FileSnapshot, missing: int) -> bool:
+    def _should_keep_uploading(self, held: _BinlogFileMetadataSnapshot, missing: int) -> bool:
         """Return whether to continue the incremental upload of a binlog file. Stop if this node is
         no longer the leader, or if the file was closed with more than
         `CLOSED_FILE_BACKLOG_BYTES_MAX` bytes left to upload.
@@ -306,24 +306,24 @@ class PieceWriter:
         return self._leads() and not (has_closed and missing > CLOSED_FILE_BACKLOG_BYTES_MAX)
 
     async def _upload_piece(
-        self, piece: BinlogPiece, held: _FileSnapshot, pieces: BinlogPieceSet
+        self, piece: BinlogPiece, held: _BinlogFileMetadataSnapshot, pieces: BinlogPieceSet
     ) -> bool:
         """Upload one byte range (piece) of a binlog file to the archive. Return False if an
         identical piece already existed.
         """
         key, file = pieces.object_key(piece), held.to_archived_file(pieces)
         data = await self._read_local_file_range(held.file_metadata, piece.start, piece.end)
-        packed = await self._runner(file.encode_piece, piece, data, self._compression)
+        packed = await self._runner(file.encode_partial_upload, piece, data, self._compression)
         try:
             await self._runner(self._store.put, key, packed)
-        except ConflictError:
+        except ArchiveObjectConflictError:
             # The object already exists: a previous leader uploaded it, or an earlier attempt
             # succeeded but its reply was lost. Accept the object if its content is identical.
-            found = await self._runner(self._store.get, key, 0, PIECE_OBJECT_BYTES_MAX)
-            if await self._runner(decode_piece_object, found, key) != data:
+            found = await self._runner(self._store.get, key, 0, PARTIAL_UPLOAD_OBJECT_BYTES_MAX)
+            if await self._runner(decode_partial_upload_object, found, key) != data:
                 raise
             return False
-        metrics.ARCHIVE_BYTES.inc(len(packed))
+        metrics.ARCHIVE_UPLOADED_BYTES_TOTAL.inc(len(packed))
         return True
 
     async def _read_local_file_range(self, row: FileRow, start: int, end: int) -> bytes:
@@ -342,21 +342,23 @@ class PieceWriter:
         except PurgedWhileReadingError:
             raise
         except KingbusError as error:
-            raise StoreError(f"{row.served_name} cannot be read: {error}") from error
+            raise ArchiveStorageError(f"{row.served_name} cannot be read: {error}") from error
         if found is None or len(found.data) < end - start:
             raise purged
         return found.data
 
-    async def _delete_superseded_pieces(self) -> None:
+    async def _delete_replaced_partial_uploads(self) -> None:
         """Delete the partial uploads of binlog files from the archive once a larger object contains
         the same bytes. An object is deleted only when two consecutive cleanups find it obsolete, so
         that current readers can finish.
         """
         if trio.current_time() < self._next_tidying_at:
             return
-        self._next_tidying_at = trio.current_time() + SUPERSEDED_PIECE_KEEP_SECONDS
+        self._next_tidying_at = trio.current_time() + REPLACED_UPLOAD_KEEP_SECONDS
         not_needed: set[str] = set()
-        for pieces in find_pieces(await self._runner(self._store.names, PIECES_KEY_PREFIX)):
+        for pieces in group_partial_uploads_by_file(
+            await self._runner(self._store.names, PARTIAL_UPLOADS_KEY_PREFIX)
+        ):
             entry = self._catalogue.get_whole_file(pieces.ordinal)
             is_archived = entry is not None and entry.row.served_name == pieces.name
             gone = pieces.all if is_archived else pieces.list_superseded_pieces()
@@ -365,7 +367,7 @@ class PieceWriter:
             for key in sorted(not_needed & self._not_needed):
                 await self._runner(self._store.delete, key)
                 not_needed.remove(key)
-        except StoreError as error:
+        except ArchiveStorageError as error:
             if not self._has_warned:
                 _log.info(
                     "cannot delete obsolete partial uploads (pieces) of binlog files from the "

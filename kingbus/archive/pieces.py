@@ -26,21 +26,21 @@ from kingbus.archive.store import Store
 from kingbus.crc import crc32
 from kingbus.texts import describe_json_error
 
-PIECES_KEY_PREFIX: Final = "open/"
-HEADER_LINE_READ_BYTES: Final = 64 << 10
+PARTIAL_UPLOADS_KEY_PREFIX: Final = "open/"
+HEADER_LINE_FIRST_READ_BYTES: Final = 64 << 10
 """The size of the first request for the JSON header line of a partial upload (piece) of a binlog
 file. Only a large GTID set makes the line longer, which takes a second request.
 """
 HEADER_LINE_BYTES_MAX: Final = 64 << 20
-PIECE_OBJECT_BYTES_MAX: Final = HEADER_LINE_BYTES_MAX + 2 * CHUNK_BYTES
+PARTIAL_UPLOAD_OBJECT_BYTES_MAX: Final = HEADER_LINE_BYTES_MAX + 2 * CHUNK_BYTES
 MID_TRANSACTION_MERGE_LEVEL: Final = -1
-PIECES_PER_JOIN: Final = 16
+PARTIAL_UPLOADS_PER_MERGE: Final = 16
 """How many consecutive small uploads of a growing binlog file are merged into one larger archive
 object. Merged objects are merged again in the same way, and each round uploads every byte again:
 with an upload every 30 s, three times in a day and a half.
 """
 
-_PIECE_KEY_PATTERN: Final = re.compile(
+_PARTIAL_UPLOAD_KEY_PATTERN: Final = re.compile(
     r"open/(\d{10,18})-(.+)-(\d{12,18})-(\d{12,18})-(\d{1,3}|part)"
 )
 
@@ -90,15 +90,18 @@ class BinlogPieceSet:
                 break
             reach = max(reach, piece.end)
             if piece.ends_at_transaction_end and (
-                self.last is None or _last_piece_sort_key(piece) > _last_piece_sort_key(self.last)
+                self.last is None
+                or _furthest_upload_sort_key(piece) > _furthest_upload_sort_key(self.last)
             ):
                 self.last = piece
-        self.parts = self._choose_covering_pieces(self.last.end if self.last is not None else 0)
+        self.parts = self._choose_covering_byte_ranges(
+            self.last.end if self.last is not None else 0
+        )
         """The uploaded byte ranges from which the binlog file is reassembled, in order, each with
         the slice of its bytes that is needed.
         """
 
-    def _choose_covering_pieces(self, end: int) -> Sequence[tuple[BinlogPiece, slice]]:
+    def _choose_covering_byte_ranges(self, end: int) -> Sequence[tuple[BinlogPiece, slice]]:
         """Choose a small set of the uploaded byte ranges (pieces) that together cover the binlog
         file from its start to offset `end`. Every byte before `end` must be in some piece.
 
@@ -132,23 +135,23 @@ class BinlogPieceSet:
     def object_key(self, piece: BinlogPiece) -> str:
         level = piece.merge_level if piece.ends_at_transaction_end else "part"
         return (
-            f"{PIECES_KEY_PREFIX}"
+            f"{PARTIAL_UPLOADS_KEY_PREFIX}"
             f"{self.ordinal:010}-{self.name}-{piece.start:012}-{piece.end:012}-{level}"
         )
 
-    def with_piece(self, piece: BinlogPiece) -> "BinlogPieceSet":
+    def copy_with_partial_upload(self, piece: BinlogPiece) -> "BinlogPieceSet":
         return BinlogPieceSet(self.ordinal, self.name, {*self.all, piece})
 
-    def plan_merged_piece(self, bytes_max: int) -> BinlogPiece | None:
-        """Plan the merge of a binlog file's last `PIECES_PER_JOIN` uploaded byte ranges (pieces)
-        into one larger object, and return the merged range.
+    def plan_merge_of_partial_uploads(self, bytes_max: int) -> BinlogPiece | None:
+        """Plan the merge of a binlog file's last `PARTIAL_UPLOADS_PER_MERGE` uploaded byte ranges
+        (pieces) into one larger object, and return the merged range.
 
         Return None if there are too few pieces, if the result would exceed `bytes_max`, or if the
         pieces have gone through different numbers of merges.
         """
-        last = [piece for piece, _ in self.parts[-PIECES_PER_JOIN:]]
+        last = [piece for piece, _ in self.parts[-PARTIAL_UPLOADS_PER_MERGE:]]
         if (
-            len(last) < PIECES_PER_JOIN
+            len(last) < PARTIAL_UPLOADS_PER_MERGE
             or len({piece.merge_level for piece in last}) > 1
             or not last[0].ends_at_transaction_end
         ):
@@ -170,7 +173,7 @@ class BinlogPieceSet:
         return found
 
 
-def _last_piece_sort_key(piece: BinlogPiece) -> tuple[int, bool, int]:
+def _furthest_upload_sort_key(piece: BinlogPiece) -> tuple[int, bool, int]:
     """Return a sort key that is highest for the uploaded byte range (piece) that reaches furthest
     into a binlog file.
 
@@ -180,13 +183,13 @@ def _last_piece_sort_key(piece: BinlogPiece) -> tuple[int, bool, int]:
     return piece.end, not piece.size, piece.size
 
 
-def find_pieces(keys: Iterable[str]) -> list[BinlogPieceSet]:
+def group_partial_uploads_by_file(keys: Iterable[str]) -> list[BinlogPieceSet]:
     """Parse the object keys of partial binlog uploads (pieces), and return one set of pieces for
     each binlog file, oldest file first. Other keys are ignored.
     """
     found: dict[tuple[int, str], list[BinlogPiece]] = defaultdict(list)
     for key in keys:
-        if (match := _PIECE_KEY_PATTERN.fullmatch(key)) is None:
+        if (match := _PARTIAL_UPLOAD_KEY_PATTERN.fullmatch(key)) is None:
             continue
         ordinal, name, start, end, level = match.groups()
         piece = BinlogPiece(
@@ -197,14 +200,14 @@ def find_pieces(keys: Iterable[str]) -> list[BinlogPieceSet]:
     return [BinlogPieceSet(ordinal, name, found[ordinal, name]) for ordinal, name in sorted(found)]
 
 
-def key_after_file_pieces(ordinal: int) -> str:
+def key_after_partial_uploads(ordinal: int) -> str:
     """Return an object key that sorts after all partial uploads (pieces) of the binlog files up to
     sequence number `ordinal`. A listing that starts after this key shows only later files.
     """
-    return f"{PIECES_KEY_PREFIX}{ordinal:010}~"
+    return f"{PARTIAL_UPLOADS_KEY_PREFIX}{ordinal:010}~"
 
 
-def encode_piece_object(fields: Mapping[str, Any], data: bytes, compression: str) -> bytes:
+def encode_partial_upload_object(fields: Mapping[str, Any], data: bytes, compression: str) -> bytes:
     """Build the archive object for one byte range (piece) of a binlog file: a JSON line with the
     file's metadata and a checksum, followed by the compressed bytes.
     """
@@ -213,13 +216,13 @@ def encode_piece_object(fields: Mapping[str, Any], data: bytes, compression: str
     return line + b"\n" + compress_chunk(data, compression)
 
 
-def read_piece_header(store: Store, key: str) -> dict[str, Any]:
+def read_partial_upload_header(store: Store, key: str) -> dict[str, Any]:
     """Read the JSON line with the binlog file's metadata from the start of a partial upload (piece)
-    in the archive. Blocks, and raises StoreError or DamagedObjectError.
+    in the archive. Blocks, and raises ArchiveStorageError or DamagedObjectError.
     """
 
     def read() -> bytes:
-        line, is_all, _ = store.get(key, 0, HEADER_LINE_READ_BYTES).partition(b"\n")
+        line, is_all, _ = store.get(key, 0, HEADER_LINE_FIRST_READ_BYTES).partition(b"\n")
         return line if is_all else store.get(key, 0, HEADER_LINE_BYTES_MAX).partition(b"\n")[0]
 
     def fields_in(line: bytes) -> dict[str, Any]:
@@ -234,7 +237,7 @@ def read_piece_header(store: Store, key: str) -> dict[str, Any]:
     return read_with_retry_on_damage(read, fields_in)
 
 
-def decode_piece_object(found: bytes, key: str) -> bytes:
+def decode_partial_upload_object(found: bytes, key: str) -> bytes:
     """Decompress the binlog bytes in a partial upload (piece) from the archive, and verify their
     CRC32. Raises DamagedObjectError.
     """

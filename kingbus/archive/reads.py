@@ -13,20 +13,20 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.archive.archived_file import FILES_KEY_PREFIX
+from kingbus.archive.archived_file import BINLOG_FILES_OBJECT_KEY_PREFIX
 from kingbus.archive.store import Store, Upload
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
-from kingbus.retention.protocols import MemberCalls
+from kingbus.retention.protocols import MemberRpcClient
 from kingbus.transport.errors import PeerUnreachableError
 
 ARCHIVE_READS_RPC_METHOD: Final = "archive-reads"
 RPC_TIMEOUT_SECONDS_MAX: Final = 5.0
-RECENT_READ_SECONDS: Final = 30.0
+READ_FILE_PROTECTION_SECONDS: Final = 30.0
 """How long an archived binlog file stays protected from deletion after the last request for its
 bytes.
 """
-MEMBER_SILENCE_SECONDS: Final = 3600.0
+SILENT_MEMBER_TIMEOUT_SECONDS: Final = 3600.0
 """Before deleting archived binlog files, the leader asks every member which files it is reading. A
 member that has not answered for this long, or that is not running, is assumed to read none.
 """
@@ -45,13 +45,15 @@ class ReadTrackingStore:
         self._read_at: dict[str, float] = {}
 
     def read(self) -> list[str]:
-        """Return the keys of the files that were read in the last `RECENT_READ_SECONDS`."""
-        oldest = self._clock() - RECENT_READ_SECONDS
+        """Return the keys of the files that were read in the last
+        `READ_FILE_PROTECTION_SECONDS`.
+        """
+        oldest = self._clock() - READ_FILE_PROTECTION_SECONDS
         self._read_at = {key: at for key, at in list(self._read_at.items()) if at >= oldest}
         return sorted(self._read_at)
 
     def get(self, key: str, start: int, size_max: int) -> bytes:
-        if key.startswith(FILES_KEY_PREFIX):
+        if key.startswith(BINLOG_FILES_OBJECT_KEY_PREFIX):
             self._read_at[key] = self._clock()
         return self._store.get(key, start, size_max)
 
@@ -65,8 +67,8 @@ class ReadTrackingStore:
     def put(self, key: str, data: bytes) -> None:
         self._store.put(key, data)
 
-    def upload(self, key: str) -> Upload:
-        return self._store.upload(key)
+    def start_upload(self, key: str) -> Upload:
+        return self._store.start_upload(key)
 
     def names(self, prefix: str, after: str = "") -> list[str]:
         return self._store.names(prefix, after)
@@ -91,7 +93,7 @@ class ArchiveReaderTracker:
         *,
         store: ReadTrackingStore,
         dumped: Callable[[], Iterable[str]],
-        transport: MemberCalls,
+        transport: MemberRpcClient,
         others: Callable[[], Sequence[int]],
     ) -> None:
         self._store = store
@@ -106,7 +108,7 @@ class ArchiveReaderTracker:
         """
         return {*self._store.read(), *self._dumped()}
 
-    async def handle_call(self, _caller: int, _body: bytes) -> bytes:
+    async def report_files_being_read(self, _caller: int, _body: bytes) -> bytes:
         """Answer the Raft leader's request for the archived binlog files that this node is reading,
         which the leader must not delete.
         """
@@ -148,4 +150,4 @@ class ArchiveReaderTracker:
                 why=error,
             )
         silent_since = self._answered_at.setdefault(member, now)
-        return set() if now - silent_since > MEMBER_SILENCE_SECONDS else None
+        return set() if now - silent_since > SILENT_MEMBER_TIMEOUT_SECONDS else None

@@ -13,12 +13,12 @@ from typing import Final
 
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.backup_lists import (
-    UNKNOWN_BACKUPS_NAME,
+    PLACEHOLDER_BACKUP_NAME,
     BackupList,
     find_backup_list_keys,
     read_newest_backup_list,
 )
-from kingbus.archive.catalogue import Catalogue
+from kingbus.archive.catalogue import ArchivedFileCatalogue
 from kingbus.archive.errors import ArchiveError
 from kingbus.archive.origin import expand_file_name_ranges, offset_binlog_name
 from kingbus.binlog.gtid import GtidSet
@@ -26,11 +26,11 @@ from kingbus.inputs.units import format_size
 from kingbus.mysql.versions import server_flavor_of
 from kingbus.pb.command_pb2 import FilteredReplica, ReceiverSession
 from kingbus.servers.server_info import GTID_MODE
-from kingbus.state.backups import Backup
+from kingbus.state.backups import RegisteredBackup
 from kingbus.state.by_position import all_transactions_have_gtids, settings_for_next_connection
 from kingbus.texts import format_count_with_noun, quote_shell_word
 
-LOG_SIZE_OVERHEAD_FACTOR: Final = 1.2
+RAFT_LOG_SIZE_OVERHEAD_FACTOR: Final = 1.2
 """The maximum factor by which a binlog file grows when it is stored in the Raft log. Each event
 gets a packet header and an offset, which adds 15 % for the smallest events.
 """
@@ -70,10 +70,10 @@ class RestorePlan:
     """The random number from which the restored relay derives its `server_id` and `server_uuid`, so
     that both are the same as in the lost cluster.
     """
-    backups: Mapping[str, Backup]
+    registered_backups: Mapping[str, RegisteredBackup]
     """The database backups that were registered with the lost cluster, by name. If the archive's
-    record of these backups is missing or may be incomplete, the placeholder `UNKNOWN_BACKUPS_NAME`
-    is added, which stands for a backup that needs all archived files.
+    record of these backups is missing or may be incomplete, the placeholder
+    `PLACEHOLDER_BACKUP_NAME` is added, which stands for a backup that needs all archived files.
     """
     filtered_replicas: Sequence[FilteredReplica] | None = None
     """The replicas that receive only some tables; None if the archive does not record them."""
@@ -96,30 +96,37 @@ class RestorePlan:
 
 
 def plan_restore(
-    catalogue: Catalogue, *, room: int, mode: str = GTID_MODE, first: str = "", last: str = ""
+    catalogue: ArchivedFileCatalogue,
+    *,
+    room: int,
+    mode: str = GTID_MODE,
+    first: str = "",
+    last: str = "",
 ) -> RestorePlan:
     """Choose the archived binlog files to restore onto a node that has `room` bytes of space for
     them.
 
     `first` and `last` name the files to begin and end with; the defaults are the oldest and the
     newest file. `mode` says whether to replicate by GTID or by position if the archive does not
-    record that. Blocks, and raises RestoreError or StoreError.
+    record that. Blocks, and raises RestoreError or ArchiveStorageError.
     """
     shown, files = catalogue.store.display_location, catalogue.files()
-    chosen = _files_in_range(files, shown, first=first, last=last)
-    _refuse_damaged_entries(catalogue, chosen, begins=bool(first), ends=bool(last))
+    chosen = _select_files_in_name_range(files, shown, first=first, last=last)
+    _reject_damaged_catalogue_entries(catalogue, chosen, begins=bool(first), ends=bool(last))
     if not chosen:
         raise RestoreError(
             f"{shown} has no archived file, so there is no binlog to restore",
             hint="Check that this archive location is the one in the lost cluster's "
             "archive.to setting.",
         )
-    _check_no_gaps(chosen, shown)
+    _require_no_gaps_between_files(chosen, shown)
     fitting = _newest_files_that_fit(chosen, room)
-    listed = _read_own_backup_list(catalogue)
-    backups = dict(listed.backups) if listed is not None else {}
+    listed = _read_matching_backup_list(catalogue)
+    backups = dict(listed.backups_by_name) if listed is not None else {}
     if listed is None or not listed.all_members_update_list:
-        backups[UNKNOWN_BACKUPS_NAME] = Backup(files[0].gtids_before.copy(), int(time.time()))
+        backups[PLACEHOLDER_BACKUP_NAME] = RegisteredBackup(
+            files[0].gtids_before.copy(), int(time.time())
+        )
     return RestorePlan(
         files_to_restore=fitting,
         files_left_in_archive=chosen[: len(chosen) - len(fitting)],
@@ -129,7 +136,7 @@ def plan_restore(
         relay_identity_seed=listed.writer_cluster_identity
         if listed is not None
         else fitting[-1].origin.relay_identity_seed,
-        backups=backups,
+        registered_backups=backups,
         filtered_replicas=listed.table_filtered_replicas
         if listed is not None
         else _infer_filtered_replicas(catalogue, files[-1]),
@@ -137,7 +144,7 @@ def plan_restore(
 
 
 def _infer_filtered_replicas(
-    catalogue: Catalogue, newest: ArchivedFile
+    catalogue: ArchivedFileCatalogue, newest: ArchivedFile
 ) -> Sequence[FilteredReplica] | None:
     """Decide what a restore assumes about replicas that receive only some tables, when the archive
     has no readable record of such replicas.
@@ -151,7 +158,7 @@ def _infer_filtered_replicas(
     return () if is_expected and not find_backup_list_keys(catalogue.store) else None
 
 
-def _read_own_backup_list(catalogue: Catalogue) -> BackupList | None:
+def _read_matching_backup_list(catalogue: ArchivedFileCatalogue) -> BackupList | None:
     """Read the list of registered database backups from the archive. Return None if the list is
     missing or unreadable, or if a different cluster archived the newest binlog file.
     """
@@ -165,12 +172,12 @@ def _read_own_backup_list(catalogue: Catalogue) -> BackupList | None:
     )
 
 
-def reload_file_description(catalogue: Catalogue, file: ArchivedFile) -> ArchivedFile:
+def reload_file_description(catalogue: ArchivedFileCatalogue, file: ArchivedFile) -> ArchivedFile:
     """During a restore, look up again which archive objects hold a binlog file that was only partly
     uploaded when the restore was planned.
 
     A cluster that is still running merges the partial uploads, later replaces them by the whole
-    file, and soon deletes the old objects. Blocks, and raises StoreError.
+    file, and soon deletes the old objects. Blocks, and raises ArchiveStorageError.
     """
     if file.open_file_pieces is None:
         return file
@@ -185,7 +192,7 @@ def reload_file_description(catalogue: Catalogue, file: ArchivedFile) -> Archive
     return found if found.size >= file.size else file
 
 
-def _files_in_range(
+def _select_files_in_name_range(
     files: Sequence[ArchivedFile], shown: str, *, first: str, last: str
 ) -> Sequence[ArchivedFile]:
     names = [file.row.served_name for file in files]
@@ -199,8 +206,8 @@ def _files_in_range(
     return files[begin:end]
 
 
-def _refuse_damaged_entries(
-    catalogue: Catalogue, chosen: Sequence[ArchivedFile], *, begins: bool, ends: bool
+def _reject_damaged_catalogue_entries(
+    catalogue: ArchivedFileCatalogue, chosen: Sequence[ArchivedFile], *, begins: bool, ends: bool
 ) -> None:
     """Raise RestoreError if the archive's metadata for a binlog file is damaged or cannot be
     decrypted, unless --first-file or --last-file excludes that file from the restore.
@@ -218,14 +225,14 @@ def _refuse_damaged_entries(
             continue
         raise RestoreError(
             f"an entry in {catalogue.store.display_location} cannot be read: {why}",
-            hint=_gap_hint(
+            hint=_hint_for_restoring_around_gap(
                 [file for file in chosen if file.row.ordinal < ordinal],
                 [file for file in chosen if file.row.ordinal > ordinal],
             ),
         )
 
 
-def _check_no_gaps(files: Sequence[ArchivedFile], shown: str) -> None:
+def _require_no_gaps_between_files(files: Sequence[ArchivedFile], shown: str) -> None:
     """Raise RestoreError if files or transactions are missing between two neighbouring archived
     binlog files. If that happens in several places, the error names the newest.
     """
@@ -242,10 +249,14 @@ def _check_no_gaps(files: Sequence[ArchivedFile], shown: str) -> None:
             what = f"the transactions {gtids} between {names}"
         else:
             continue
-        raise RestoreError(f"{shown} lacks {what}", hint=_gap_hint(files[:at], files[at:]))
+        raise RestoreError(
+            f"{shown} lacks {what}", hint=_hint_for_restoring_around_gap(files[:at], files[at:])
+        )
 
 
-def _gap_hint(before: Sequence[ArchivedFile], after: Sequence[ArchivedFile]) -> str:
+def _hint_for_restoring_around_gap(
+    before: Sequence[ArchivedFile], after: Sequence[ArchivedFile]
+) -> str:
     """Return a hint for an archive with a missing or damaged binlog file: which `--first-file`
     restores only the later files, and which `--last-file` restores only the earlier files.
     """
@@ -269,7 +280,7 @@ def build_damaged_file_hint(plan: RestorePlan, file: ArchivedFile) -> str:
     """
     at = file.row.ordinal
     every = [*plan.files_left_in_archive, *plan.files_to_restore]
-    return _gap_hint(
+    return _hint_for_restoring_around_gap(
         [each for each in every if each.row.ordinal < at],
         [each for each in every if each.row.ordinal > at],
     )
@@ -281,7 +292,7 @@ def _newest_files_that_fit(files: Sequence[ArchivedFile], room: int) -> Sequence
     """
     taken, count = 0.0, 0
     for file in reversed(files):
-        taken += file.size * LOG_SIZE_OVERHEAD_FACTOR
+        taken += file.size * RAFT_LOG_SIZE_OVERHEAD_FACTOR
         if taken > room:
             break
         count += 1

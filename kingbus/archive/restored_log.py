@@ -17,14 +17,18 @@ from threading import Event
 from typing import Final, TypeVar, TypeVarTuple
 
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.errors import ArchiveKeyError, DamagedObjectError, StoreError
-from kingbus.archive.file_stream import FileStream
+from kingbus.archive.errors import (
+    ArchiveEncryptionKeyError,
+    ArchiveStorageError,
+    DamagedObjectError,
+)
+from kingbus.archive.file_stream import ArchivedFileBatchParser
 from kingbus.archive.restore_plan import RestoreError, RestorePlan, build_damaged_file_hint
 from kingbus.archive.store import Store
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.membership.cluster import Cluster
 from kingbus.node.core import to_raft_conf_state
-from kingbus.node.machine import AppliedBatch
+from kingbus.node.machine import CommittedEntryBatch
 from kingbus.pb.command_pb2 import (
     AcceptGap,
     Command,
@@ -35,15 +39,15 @@ from kingbus.pb.command_pb2 import (
 )
 from kingbus.raft.types import Entry, EntryType, HardState, Snapshot
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import IndexedBatchMetadata
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from kingbus.state.gaps import missing_before
 from kingbus.state.relay_state import RelayState
 from kingbus.state.used_names import UsedBinlogNames
 from kingbus.storage.directory import DataDirectory
-from kingbus.storage.log import LogStore, LogWrite
-from kingbus.storage.snapshot_files import pack_snapshot, write_start_file
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
+from kingbus.storage.snapshot_files import encode_snapshot_payload, write_log_start_snapshot_file
 from kingbus.storage.state_store import StateStore
 
 RESTORED_RAFT_TERM: Final = 1
@@ -56,13 +60,13 @@ RETRY_DELAYS: Final = (1.0, 2.0, 4.0, 8.0, 15.0, 30.0, *([60.0] * 9))
 """The pauses in seconds between attempts to download a chunk of an archived binlog file during a
 restore. They add up to ten minutes, because giving up means repeating the whole restore.
 """
-REPORTED_RETRY_SECONDS_MIN: Final = 15.0
+REPORTED_RETRY_DELAY_SECONDS_MIN: Final = 15.0
 """During a restore, a failed download from the archive is reported to the user only if the pause
 before the next attempt is at least this many seconds.
 """
 
 _FileChunk = tuple[ArchivedFile, bytes]
-_RetryWaitCallback = Callable[[float, StoreError], object]
+_RetryWaitCallback = Callable[[float, ArchiveStorageError], object]
 _Ts = TypeVarTuple("_Ts")
 _T = TypeVar("_T")
 
@@ -77,7 +81,7 @@ class RestoredLogWriter:
         *,
         directory: DataDirectory,
         database: StateStore,
-        log: LogStore,
+        log: RaftLogStore,
     ) -> None:
         """Prepare the restore of archived binlog files by writing the Raft snapshot with which the
         new log begins. `cluster` is the new cluster, with this node as its only member. Blocks.
@@ -102,7 +106,7 @@ class RestoredLogWriter:
         state = RelayState()
         state.skip_log_entry(index)
         state.drawn_identity = self._plan.relay_identity_seed
-        state.backups = self._plan.backups
+        state.backups = self._plan.registered_backups
         state.names_used = UsedBinlogNames(self._plan.names)
         # Store a long list of used binlog file names in the compact format. Older kingbus versions
         # cannot read that format, but the new cluster has no other member yet.
@@ -123,15 +127,15 @@ class RestoredLogWriter:
             index=index,
             term=RESTORED_RAFT_TERM,
             conf_state=to_raft_conf_state(cluster),
-            data=pack_snapshot(cluster.to_record(), record.SerializeToString()),
+            data=encode_snapshot_payload(cluster.to_record(), record.SerializeToString()),
             conf_index=index,
         )
-        write = LogWrite(
+        write = RaftLogWriteRequest(
             snapshot=snapshot, hard_state=HardState(RESTORED_RAFT_TERM, self._member.id, index)
         )
         self._log.write(write)
         self._log.publish(write)
-        write_start_file(directory, snapshot)
+        write_log_start_snapshot_file(directory, snapshot)
         self._database.finish_snapshot_install(snapshot, state=record, members=cluster.to_record())
 
     def restore_files(
@@ -148,23 +152,23 @@ class RestoredLogWriter:
         `pause` waits before a failed download is retried, and returns early if the restore has
         ended. `renewed` returns a file's current metadata just before the file is read. `report`
         receives progress messages, from other threads, while the archive is unavailable. Raises
-        RestoreError, StoreError and storage errors.
+        RestoreError, ArchiveStorageError and storage errors.
         """
         has_ended = Event()
 
-        def wait(seconds: float, error: StoreError) -> object:
-            if seconds >= REPORTED_RETRY_SECONDS_MIN:
+        def wait(seconds: float, error: ArchiveStorageError) -> object:
+            if seconds >= REPORTED_RETRY_DELAY_SECONDS_MIN:
                 report(f"{error}; trying again in {seconds:.0f} s")
             return (pause or has_ended.wait)(seconds)
 
         with ThreadPoolExecutor(READ_AHEAD_CHUNKS) as threads:
             try:
                 files = (
-                    _with_retries(partial(renewed, file), wait)
+                    _download_with_retries(partial(renewed, file), wait)
                     for file in self._plan.files_to_restore
                 )
-                chunks = _read_ahead(threads, store, files, wait)
-                yield from self._write_files(chunks, store.display_location)
+                chunks = _iter_chunks_with_prefetch(threads, store, files, wait)
+                yield from self._write_binlog_files_to_raft_log(chunks, store.display_location)
             finally:
                 has_ended.set()
                 threads.shutdown(wait=False, cancel_futures=True)
@@ -173,22 +177,24 @@ class RestoredLogWriter:
         # events only from the selected server.
         if self._plan.filtered_replicas:
             choice = SourceChoice(number=1, filtered=self._plan.filtered_replicas)
-            self._append_raft_entries([encode(Command(source_choice=choice))])
+            self._append_raft_entries([encode_command(Command(source_choice=choice))])
         self._log.note_idle()
         self._database.sync()
 
-    def _write_files(self, chunks: Iterator[_FileChunk], shown: str) -> Iterator[int]:
+    def _write_binlog_files_to_raft_log(
+        self, chunks: Iterator[_FileChunk], shown: str
+    ) -> Iterator[int]:
         epoch = -1
         for file in self._plan.files_to_restore:
             if file.row.missing_before and not self.relays.state.is_empty:
                 gap = AcceptGap(gtids=file.row.missing_before, keeps_files=True)
-                self._append_raft_entries([encode(Command(accept_gap=gap))])
+                self._append_raft_entries([encode_command(Command(accept_gap=gap))])
             if file.row.epoch != epoch:
                 epoch = file.row.epoch
                 self._append_source_session_entry(epoch)
             try:
                 file, data = next(chunks)  # noqa: PLW2901 - as it is now
-                stream = FileStream(file, gtid_mode=self._plan.gtid_mode)
+                stream = ArchivedFileBatchParser(file, gtid_mode=self._plan.gtid_mode)
                 for left in range(len(file.stored_chunk_sizes) - 1, -1, -1):
                     self._append_event_batches(stream.feed(data))
                     yield len(data)
@@ -210,11 +216,11 @@ class RestoredLogWriter:
         session.epoch = epoch
         if self.relays.state.is_empty:
             session.start_set = self._plan.files_to_restore[0].gtids_before.encode()
-        self._append_raft_entries([encode(Command(receiver_session=session))])
+        self._append_raft_entries([encode_command(Command(receiver_session=session))])
         self._next_sequence = 0
 
     def _append_event_batches(
-        self, batches: Sequence[tuple[IndexedBatchMetadata, ServedBatch]]
+        self, batches: Sequence[tuple[IndexedBatchMetadata, DecodedEventBatch]]
     ) -> None:
         state = self.relays.state
         data = []
@@ -223,7 +229,7 @@ class RestoredLogWriter:
             meta.CopyFrom(batch.batch_metadata)
             meta.session, meta.sequence = state.session, self._next_sequence
             self._next_sequence += 1
-            data.append(encode(Command(event_batch=meta), batch.packets))
+            data.append(encode_command(Command(event_batch=meta), batch.packets))
         if data:
             self._append_raft_entries(data)
 
@@ -243,7 +249,7 @@ class RestoredLogWriter:
                 end_position=file.row.end_position,
             )
             self._next_sequence += 1
-            self._append_raft_entries([encode(Command(source_skip=skip))])
+            self._append_raft_entries([encode_command(Command(source_skip=skip))])
 
     def _append_raft_entries(self, data: Sequence[bytes]) -> None:
         """Append entries to the restored Raft log, mark them as committed, and apply them. For
@@ -255,14 +261,14 @@ class RestoredLogWriter:
             for at, each in enumerate(data)
         ]
         last = entries[-1].index
-        write = LogWrite(
+        write = RaftLogWriteRequest(
             entries=entries,
             hard_state=HardState(RESTORED_RAFT_TERM, self._member.id, last),
             must_sync=False,
         )
         self._log.write(write)
         self._log.publish(write)
-        self.relays.apply(AppliedBatch(entries=entries))
+        self.relays.apply(CommittedEntryBatch(entries=entries))
 
     def _verify_restored_file(self, file: ArchivedFile) -> None:
         """Check a binlog file after restoring it from the archive. Raises RestoreError unless it is
@@ -289,7 +295,7 @@ class RestoredLogWriter:
             )
 
 
-def _read_ahead(
+def _iter_chunks_with_prefetch(
     threads: ThreadPoolExecutor,
     store: Store,
     files: Iterable[ArchivedFile],
@@ -307,20 +313,20 @@ def _read_ahead(
     for file in files:
         for number in range(len(file.stored_chunk_sizes)):
             read = partial(_read_chunk, store, file, number)
-            reading.append((file, threads.submit(_with_retries, read, pause)))
+            reading.append((file, threads.submit(_download_with_retries, read, pause)))
             if len(reading) > READ_AHEAD_CHUNKS:
                 yield next_read()
     while reading:
         yield next_read()
 
 
-def _with_retries(read: Callable[[], _T], pause: _RetryWaitCallback) -> _T:
+def _download_with_retries(read: Callable[[], _T], pause: _RetryWaitCallback) -> _T:
     for seconds in RETRY_DELAYS:
         try:
             return read()
-        except ArchiveKeyError:
+        except ArchiveEncryptionKeyError:
             raise  # Do not retry, because waiting does not fix a wrong or missing encryption key.
-        except StoreError as error:
+        except ArchiveStorageError as error:
             if pause(seconds, error):
                 raise
     return read()
@@ -329,7 +335,7 @@ def _with_retries(read: Callable[[], _T], pause: _RetryWaitCallback) -> _T:
 def _read_chunk(store: Store, file: ArchivedFile, number: int) -> bytes:
     try:
         return file.read_chunk(store, number)
-    except StoreError:
+    except ArchiveStorageError:
         if _is_object_missing(store, file):
             raise DamagedObjectError(f"{file.key} is missing") from None
         raise
@@ -342,7 +348,7 @@ def _is_object_missing(store: Store, file: ArchivedFile) -> bool:
     """
     try:
         return file.row.closed and store.size(file.key) is None
-    except StoreError:
+    except ArchiveStorageError:
         return False
 
 

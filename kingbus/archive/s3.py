@@ -25,7 +25,7 @@ from typing import Any, Final
 from botocore.exceptions import BotoCoreError, ClientError, HTTPClientError, NoCredentialsError
 from botocore.exceptions import ConnectionError as NoConnectionError
 
-from kingbus.archive.errors import ConflictError, StoreError
+from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
 from kingbus.archive.s3_connection import READ_SECONDS_MAX, S3ClientProvider
 from kingbus.inputs.reasons import describe_connection_failure
 from kingbus.log import get_logger
@@ -80,7 +80,7 @@ class S3Store:
             except (BotoCoreError, ValueError) as error:
                 # The SDK raises these errors for an invalid endpoint or invalid settings in the
                 # environment.
-                raise StoreError(f"s3://{bucket}: {error}") from None
+                raise ArchiveStorageError(f"s3://{bucket}: {error}") from None
 
     @property
     def display_location(self) -> str:
@@ -95,7 +95,7 @@ class S3Store:
         return self._connection.get_upload_client()
 
     def size(self, key: str) -> int | None:
-        with self._as_store_errors("HEAD", key):
+        with self._translate_s3_errors("HEAD", key):
             try:
                 return int(self._client.head_object(**self._bucket_and_key(key))["ContentLength"])
             except ClientError as error:
@@ -109,7 +109,7 @@ class S3Store:
 
     def get(self, key: str, start: int, size_max: int) -> bytes:
         data, deadline = bytearray(), time.monotonic() + READ_SECONDS_MAX
-        with self._as_store_errors("GET", key):
+        with self._translate_s3_errors("GET", key):
             for left in reversed(range(READ_ATTEMPTS_MAX)):
                 try:
                     self._read_remaining_range(key, start, size_max, data)
@@ -145,7 +145,7 @@ class S3Store:
                 )
 
     def put(self, key: str, data: bytes) -> None:
-        with self._as_store_errors("PUT", key):
+        with self._translate_s3_errors("PUT", key):
             for left in reversed(range(PUT_ATTEMPTS_MAX)):
                 try:
                     self._write_if_absent(
@@ -161,7 +161,7 @@ class S3Store:
                     time.sleep(PUT_PAUSE_SECONDS)
 
     def names(self, prefix: str, after: str = "") -> list[str]:
-        with self._as_store_errors("LIST", prefix):
+        with self._translate_s3_errors("LIST", prefix):
             return self._list_keys(prefix, after)
 
     def _list_keys(self, prefix: str, after: str = "") -> list[str]:
@@ -175,11 +175,11 @@ class S3Store:
         return sorted(key for each in found if (key := each.removeprefix(self._prefix)) > after)
 
     def delete(self, key: str) -> None:
-        with self._as_store_errors("DELETE", key):
+        with self._translate_s3_errors("DELETE", key):
             self._client.delete_object(**self._bucket_and_key(key))
 
-    def upload(self, key: str) -> "S3Upload":
-        with self._as_store_errors("upload", key):
+    def start_upload(self, key: str) -> "S3Upload":
+        with self._translate_s3_errors("upload", key):
             known = self._unfinished.get(key) or self._find_unfinished_upload(key)
             if known is None:
                 begun = self._client.create_multipart_upload(**self._bucket_and_key(key))
@@ -251,7 +251,7 @@ class S3Store:
         `older_than_seconds` ago, and return how many there were.
         """
         dropped = 0
-        with self._as_store_errors("abort uploads in", prefix):
+        with self._translate_s3_errors("abort uploads in", prefix):
             oldest = time.time() - older_than_seconds
             for each in self._list_multipart_uploads(prefix):
                 begun = each.get("Initiated")
@@ -274,7 +274,7 @@ class S3Store:
 
     def send_part(self, key: str, known: "_UnfinishedUpload", number: int, data: bytes) -> str:
         """Send one part of an S3 multipart upload, and return the part's ETag."""
-        with self._as_store_errors("upload", key):
+        with self._translate_s3_errors("upload", key):
             try:
                 reply = self._upload_client.upload_part(
                     **self._bucket_and_key(key),
@@ -287,7 +287,7 @@ class S3Store:
                 if _s3_error_code(error) in _NOT_FOUND_ERROR_CODES or number in known.parts:
                     # Start the multipart upload over: either the store has removed the upload, or
                     # the store refuses to overwrite a part that was already sent.
-                    self._abort_and_raise_restart(key, known, error)
+                    self._abort_upload_and_raise(key, known, error)
                 raise
             return str(reply["ETag"])
 
@@ -296,7 +296,7 @@ class S3Store:
     ) -> None:
         """Complete a multipart upload for `S3Upload`, from the parts with these ETags."""
         parts = [{"PartNumber": at, "ETag": tag} for at, tag in enumerate(tags, start=1)]
-        with self._as_store_errors("upload", key):
+        with self._translate_s3_errors("upload", key):
             try:
                 self._write_if_absent(
                     self._upload_client.complete_multipart_upload,
@@ -304,20 +304,20 @@ class S3Store:
                     UploadId=known.upload_id,
                     MultipartUpload={"Parts": parts},
                 )
-            except ConflictError:
+            except ArchiveObjectConflictError:
                 self._abort_multipart_upload(key, known.upload_id)
                 raise
             except ClientError as error:
                 if _s3_error_code(error) in _NOT_FOUND_ERROR_CODES | _WRITE_CONFLICT_ERROR_CODES:
-                    self._abort_and_raise_restart(key, known, error)
+                    self._abort_upload_and_raise(key, known, error)
                 raise
         self._unfinished.pop(key, None)
 
-    def _abort_and_raise_restart(
+    def _abort_upload_and_raise(
         self, key: str, known: "_UnfinishedUpload", error: ClientError
     ) -> None:
         self._abort_multipart_upload(key, known.upload_id)
-        raise StoreError(
+        raise ArchiveStorageError(
             f"{self.display_location}{key}: {_error_text(error)}; restarting the upload"
         ) from None
 
@@ -329,38 +329,40 @@ class S3Store:
         not every store supports If-None-Match.
         """
         if self.size(key) is not None:
-            raise ConflictError(f"{self.display_location}{key} exists already")
+            raise ArchiveObjectConflictError(f"{self.display_location}{key} exists already")
         try:
             call(**self._bucket_and_key(key), **options, IfNoneMatch="*")
         except ClientError as error:
             if _s3_error_code(error) in _OBJECT_EXISTS_ERROR_CODES:
-                raise ConflictError(f"{self.display_location}{key} exists already") from None
+                raise ArchiveObjectConflictError(
+                    f"{self.display_location}{key} exists already"
+                ) from None
             if _s3_error_code(error) not in _NOT_IMPLEMENTED_ERROR_CODES:
                 raise
             call(**self._bucket_and_key(key), **options)
 
     @contextmanager
-    def _as_store_errors(self, what: str, key: str) -> Iterator[None]:
+    def _translate_s3_errors(self, what: str, key: str) -> Iterator[None]:
         place = f"{what} {self.display_location}{key}"
         try:
             yield
         except NoCredentialsError:
-            raise StoreError(
+            raise ArchiveStorageError(
                 f"{place}: no credentials",
                 hint="set archive.access-key-file and archive.secret-key-file, or give this "
                 "node an IAM role with access to the bucket",
             ) from None
         except ClientError as error:
-            raise StoreError(f"{place}: {_error_text(error)}") from None
+            raise ArchiveStorageError(f"{place}: {_error_text(error)}") from None
         except (NoConnectionError, HTTPClientError) as error:
-            raise StoreError(f"{place}: {describe_connection_failure(error)}") from None
+            raise ArchiveStorageError(f"{place}: {describe_connection_failure(error)}") from None
         except (BotoCoreError, OSError, ValueError) as error:
-            raise StoreError(f"{place}: {type(error).__name__}: {error}") from None
+            raise ArchiveStorageError(f"{place}: {type(error).__name__}: {error}") from None
         except RuntimeError as error:
             # botocore raises a plain RuntimeError if credentials are already expired when it
             # fetches them.
             hint = "renew the credentials where they come from, and check this machine's clock"
-            raise StoreError(
+            raise ArchiveStorageError(
                 f"{place}: {error}", hint=hint if "expired" in str(error) else ""
             ) from None
 
@@ -379,7 +381,7 @@ class S3Upload:
     def put(self, data: bytes) -> bool:
         number = len(self._tags) + 1
         if number > MULTIPART_PARTS_MAX:
-            raise StoreError(
+            raise ArchiveStorageError(
                 f"{self._store.display_location}{self._key}: more than {MULTIPART_PARTS_MAX} parts"
             )
         md5 = hashlib.md5(data, usedforsecurity=False).hexdigest()

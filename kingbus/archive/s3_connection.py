@@ -24,7 +24,7 @@ READ_SECONDS_MAX: Final = 60.0
 """The S3 socket read timeout: the longest allowed pause between two received network packets. It
 does not limit the duration of a whole download.
 """
-SEND_SECONDS_MAX: Final = 60.0
+UPLOAD_STALL_SECONDS_MAX: Final = 60.0
 """How long an upload to S3 may make no progress before the request fails."""
 SDK_REQUEST_ATTEMPTS: Final = 2
 REREAD_SECONDS: Final = 30.0
@@ -71,7 +71,7 @@ class S3ClientProvider:
         """Return the boto3 S3 client for requests that upload no data, which has a short connect
         timeout. Raises BotoCoreError or ValueError.
         """
-        return self._client(CONNECT_SECONDS_MAX)
+        return self._get_cached_client(CONNECT_SECONDS_MAX)
 
     def get_upload_client(self) -> Any:
         """Return the client for requests that upload data. Raises BotoCoreError or ValueError.
@@ -79,22 +79,22 @@ class S3ClientProvider:
         urllib3 applies the connect timeout to sending as well. Uploads need a long timeout, while
         all other requests should quickly notice an unreachable store.
         """
-        return self._client(SEND_SECONDS_MAX)
+        return self._get_cached_client(UPLOAD_STALL_SECONDS_MAX)
 
-    def _client(self, connect_seconds: float) -> Any:
+    def _get_cached_client(self, connect_seconds: float) -> Any:
         with self._lock:
-            self._update_session()
+            self._renew_session_if_config_changed()
             if connect_seconds not in self._clients:
                 self._clients[connect_seconds] = self._new_client(connect_seconds)
             return self._clients[connect_seconds]
 
-    def _update_session(self) -> None:
+    def _renew_session_if_config_changed(self) -> None:
         """Create a boto3 session if there is none yet, or if the AWS credentials or config file has
         changed.
         """
         # Check the AWS credentials and config files for changes before boto3 reads them. If a file
         # changes in between, the next request then notices the change.
-        files = [] if self._access_key else _sdk_file_versions()
+        files = [] if self._access_key else _stat_aws_config_files()
         is_current = files == self._files_read and time.monotonic() < self._reread_at
         if self._session is not None and is_current:
             return
@@ -150,7 +150,7 @@ class S3ClientProvider:
         )
 
 
-def _sdk_file_versions() -> list[tuple[int, ...]]:
+def _stat_aws_config_files() -> list[tuple[int, ...]]:
     """Return the inode, size and change time of the AWS credentials and config files, so that the
     caller can detect when a file is written, replaced or removed.
     """

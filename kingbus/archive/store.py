@@ -1,8 +1,8 @@
 """Defines the interface that an archive needs from an object store.
 
 All calls block, so they are made in threads. An object becomes visible only when it is complete,
-and is never replaced. The parts of a key are separated by `/`. All calls may raise StoreError;
-`put` and `finish` also raise ConflictError if the object already exists.
+and is never replaced. The parts of a key are separated by `/`. All calls may raise
+ArchiveStorageError; `put` and `finish` also raise ConflictError if the object already exists.
 """
 
 from typing import Protocol
@@ -18,8 +18,8 @@ class Upload(Protocol):
         stored this part, and True if the part was sent. All parts but the last must have the same
         size.
 
-        If the interrupted upload had different data for this part, StoreError may be raised, and
-        the upload then starts again.
+        If the interrupted upload had different data for this part, ArchiveStorageError may be
+        raised, and the upload then starts again.
         """
         ...
 
@@ -52,7 +52,7 @@ class Store(Protocol):
         """
         ...
 
-    def upload(self, key: str) -> Upload:
+    def start_upload(self, key: str) -> Upload:
         """Start the upload of a large object, or resume an interrupted upload."""
         ...
 

@@ -11,11 +11,15 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final
 
-from kingbus.archive.archived_file import FILES_KEY_PREFIX, ArchivedFile
+from kingbus.archive.archived_file import BINLOG_FILES_OBJECT_KEY_PREFIX, ArchivedFile
 from kingbus.archive.backup_lists import BACKUPS_KEY_PREFIX, read_newest_backup_list
-from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.errors import ArchiveKeyError, DamagedObjectError, StoreError
-from kingbus.archive.file_notes import decode_search_notes
+from kingbus.archive.catalogue import ArchivedFileCatalogue
+from kingbus.archive.errors import (
+    ArchiveEncryptionKeyError,
+    ArchiveStorageError,
+    DamagedObjectError,
+)
+from kingbus.archive.file_notes import decode_search_summary
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
@@ -39,11 +43,11 @@ class ArchiveFault:
     problem: str
 
 
-def find_catalogue_faults(catalogue: Catalogue) -> Iterator[ArchiveFault]:
+def find_catalogue_faults(catalogue: ArchivedFileCatalogue) -> Iterator[ArchiveFault]:
     """Yield the archive's problems that show without reading any binlog file: unreadable metadata,
-    missing objects, gaps between files, and a damaged list of backups. Raises StoreError.
+    missing objects, gaps between files, and a damaged list of backups. Raises ArchiveStorageError.
     """
-    objects = set(catalogue.store.names(FILES_KEY_PREFIX))
+    objects = set(catalogue.store.names(BINLOG_FILES_OBJECT_KEY_PREFIX))
     for key, why in sorted(catalogue.damaged.items()):
         yield ArchiveFault(file=key, problem=why.removeprefix(key).lstrip(": "))
     for key, error in sorted(catalogue.locked.items()):
@@ -123,9 +127,9 @@ class ArchivedFileVerifier:
     def is_done(self) -> bool:
         return self.next_chunk >= len(self.file.stored_chunk_sizes)
 
-    def read(self, catalogue: Catalogue) -> int:
+    def read(self, catalogue: ArchivedFileCatalogue) -> int:
         """Download the next chunk of the archived binlog file, verify its checksum, and return its
-        size. Raises DamagedObjectError or StoreError.
+        size. Raises DamagedObjectError or ArchiveStorageError.
         """
         data = self._read_chunk_with_retries(catalogue.store)
         if self._sum is not None:
@@ -140,12 +144,12 @@ class ArchivedFileVerifier:
         for pause in (*PAUSES_SECONDS, None):
             try:
                 return self.file.read_chunk(store, self.next_chunk)
-            except ArchiveKeyError:
+            except ArchiveEncryptionKeyError:
                 raise
-            except StoreError as error:
+            except ArchiveStorageError as error:
                 # Ask for the object's size to tell an outage from damage: if the whole store is
-                # unavailable, `size` raises StoreError. If the call succeeds, only this object is
-                # unreadable.
+                # unavailable, `size` raises ArchiveStorageError. If the call succeeds, only this
+                # object is unreadable.
                 if store.size(key) is None:
                     raise DamagedObjectError(f"{key} is missing") from error
                 if pause is None:
@@ -155,7 +159,7 @@ class ArchivedFileVerifier:
             "unreachable: the last attempt to read the chunk must have returned or raised"
         )
 
-    def _verify_whole_file(self, catalogue: Catalogue) -> None:
+    def _verify_whole_file(self, catalogue: ArchivedFileCatalogue) -> None:
         if self._sum is not None and self._sum.hexdigest() != self.file.sha256:
             raise DamagedObjectError(
                 f"the SHA-256 of {self.file.key} differs from the checksum recorded in the "
@@ -167,20 +171,20 @@ class ArchivedFileVerifier:
         # Read the archived file's metadata from the store again, because the stored copy may have
         # been damaged since it was cached.
         entry = catalogue.read_entry(self.file.catalogue_entry_key)
-        if (entry.sha256, entry.crcs) != (self.file.sha256, self.file.crcs):
+        if (entry.sha256, entry.chunk_crcs) != (self.file.sha256, self.file.chunk_crcs):
             raise DamagedObjectError(
                 f"the catalogue entry {self.file.catalogue_entry_key} "
                 "no longer has the checksums of the "
                 "archived binlog file"
             )
-        if entry.notes and decode_search_notes(entry.notes) is None:
+        if entry.notes and decode_search_summary(entry.notes) is None:
             raise DamagedObjectError(
                 "the search notes (tables and statements) in the file's catalogue entry are "
                 "damaged, which only slows searches: the file is intact"
             )
 
 
-def was_deleted_or_replaced(catalogue: Catalogue, file: ArchivedFile) -> bool:
+def was_deleted_or_replaced(catalogue: ArchivedFileCatalogue, file: ArchivedFile) -> bool:
     """Return whether a binlog file has been deleted from the archive, or moved into different
     objects, since its description `file` was loaded.
 

@@ -11,10 +11,16 @@ from typing import Final
 from kingbus.binlog.checksum import CRC_BYTES, append_crc
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import CREATED_TIMESTAMP_OFFSET, FormatDescription
-from kingbus.binlog.header import FLAG_ARTIFICIAL, FLAG_IN_USE, HEADER_BYTES, BytesLike, EventHeader
+from kingbus.binlog.header import (
+    EVENT_HEADER_BYTES,
+    FLAG_ARTIFICIAL_EVENT,
+    FLAG_BINLOG_IN_USE,
+    BytesLike,
+    EventHeader,
+)
 
-_U32: Final = Struct("<I")
-_U64: Final = Struct("<Q")
+_UINT32_STRUCT: Final = Struct("<I")
+_UINT64_STRUCT: Final = Struct("<Q")
 _LOG_POS_OFFSET: Final = 13
 _HEADER_FLAGS_OFFSET: Final = 17
 _U32_MASK: Final = 0xFFFF_FFFF
@@ -31,7 +37,7 @@ def build_event(
     flags: int = 0,
 ) -> bytes:
     """Build an event with this type and body, the correct size, and optionally a CRC32."""
-    size = HEADER_BYTES + len(body) + (CRC_BYTES if crc else 0)
+    size = EVENT_HEADER_BYTES + len(body) + (CRC_BYTES if crc else 0)
     header = EventHeader(
         timestamp=timestamp,
         type=type_,
@@ -53,14 +59,14 @@ def build_fake_rotate_event(file_name: str, position: int, *, server_id: int, cr
     """
     return build_event(
         EventType.ROTATE,
-        _U64.pack(position) + file_name.encode("utf-8"),
+        _UINT64_STRUCT.pack(position) + file_name.encode("utf-8"),
         server_id=server_id,
         crc=crc,
-        flags=FLAG_ARTIFICIAL,
+        flags=FLAG_ARTIFICIAL_EVENT,
     )
 
 
-def format_description_for_dump(
+def rewrite_format_description_for_dump(
     event: BytesLike, *, from_start: bool, log_pos: int | None = None
 ) -> bytes:
     """Return a stored FORMAT_DESCRIPTION in the form in which a source sends it.
@@ -73,20 +79,20 @@ def format_description_for_dump(
     changed = bytearray(event)
     flags = (
         int.from_bytes(changed[_HEADER_FLAGS_OFFSET : _HEADER_FLAGS_OFFSET + 2], "little")
-        & ~FLAG_IN_USE
+        & ~FLAG_BINLOG_IN_USE
     )
     changed[_HEADER_FLAGS_OFFSET : _HEADER_FLAGS_OFFSET + 2] = flags.to_bytes(2, "little")
     if not from_start:
-        _U32.pack_into(changed, CREATED_TIMESTAMP_OFFSET, 0)
-        _U32.pack_into(changed, _LOG_POS_OFFSET, log_pos or 0)
-    if _has_crc(event):
+        _UINT32_STRUCT.pack_into(changed, CREATED_TIMESTAMP_OFFSET, 0)
+        _UINT32_STRUCT.pack_into(changed, _LOG_POS_OFFSET, log_pos or 0)
+    if _format_description_has_crc(event):
         return append_crc(memoryview(changed)[:-CRC_BYTES])
     return bytes(changed)
 
 
-def _has_crc(event: BytesLike) -> bool:
+def _format_description_has_crc(event: BytesLike) -> bool:
     described = FormatDescription.decode(event)
-    return len(event) > HEADER_BYTES + 57 + described.event_types
+    return len(event) > EVENT_HEADER_BYTES + 57 + described.event_types
 
 
 def build_heartbeat_v1_event(file_name: str, position: int, *, server_id: int, crc: bool) -> bytes:

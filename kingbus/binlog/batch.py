@@ -64,14 +64,14 @@ class BatchBuilder:
     last_transaction: LastTransaction | None = None
     visible: CompletedBatchPrefix = field(default_factory=CompletedBatchPrefix)
     runs: list[GtidRange] = field(default_factory=list)
-    _offsets: list[NDArray[np.uint32]] = field(default_factory=list)
-    _transaction_packets: list[NDArray[np.uint32]] = field(default_factory=list)
+    _packet_offsets: list[NDArray[np.uint32]] = field(default_factory=list)
+    _transaction_first_packet_indexes: list[NDArray[np.uint32]] = field(default_factory=list)
 
     def add_packets(self, offsets: NDArray[np.int64], byte_count: int) -> None:
         """Add MySQL packets to this batch of binlog events. `offsets` are their start offsets from
         the batch's first byte, and `byte_count` is their total size.
         """
-        self._offsets.append(offsets.astype(np.uint32))
+        self._packet_offsets.append(offsets.astype(np.uint32))
         self.packets += len(offsets)
         self.bytes += byte_count
 
@@ -83,7 +83,7 @@ class BatchBuilder:
         """Record the transactions that start in this batch of binlog events. `packets` has the
         index of each transaction's first packet, and `runs` has their GTID ranges.
         """
-        self._transaction_packets.append(packets.astype(np.uint32))
+        self._transaction_first_packet_indexes.append(packets.astype(np.uint32))
         self.started += len(packets)
         for run in runs:
             last = self.runs[-1] if self.runs else None
@@ -148,11 +148,13 @@ class BatchBuilder:
         runs = self.completed_gtid_ranges() if visible_only else self.runs
         return EventBatch(
             start_position=self.start_position,
-            packet_offsets=_concatenate_u32(self._offsets, packets),
+            packet_offsets=_pack_arrays_as_uint32(self._packet_offsets, packets),
             gtid_runs=[
                 GtidRun(uuid=run.uuid, tag=run.tag, first=run.first, last=run.last) for run in runs
             ],
-            transaction_packets=_concatenate_u32(self._transaction_packets, starts),
+            transaction_packets=_pack_arrays_as_uint32(
+                self._transaction_first_packet_indexes, starts
+            ),
             begins_in_transaction=self.begins_in_transaction,
             begins_in_event=self.begins_in_event,
             visible_packets=self.visible.packets,
@@ -167,7 +169,7 @@ class BatchBuilder:
         )
 
 
-def _concatenate_u32(parts: list[NDArray[np.uint32]], count: int) -> bytes:
+def _pack_arrays_as_uint32(parts: list[NDArray[np.uint32]], count: int) -> bytes:
     """Concatenate the arrays, and return the first `count` numbers as little-endian 32-bit
     words.
     """

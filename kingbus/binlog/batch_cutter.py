@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from kingbus.binlog.batch import BatchBuilder
 from kingbus.binlog.errors import MalformedStreamError
-from kingbus.binlog.stream_state import StreamState
+from kingbus.binlog.stream_state import SharedStreamParserState
 from kingbus.pb.command_pb2 import EventBatch, SourceSkip
 
 
@@ -29,7 +29,7 @@ class EventBatchAssembler:
     collected.
     """
 
-    def __init__(self, state: StreamState) -> None:
+    def __init__(self, state: SharedStreamParserState) -> None:
         self._state = state
         self._batch_sequence = 0
         self.builder = BatchBuilder(0)

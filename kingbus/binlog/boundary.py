@@ -25,7 +25,7 @@ EventCodeArray: TypeAlias = NDArray[np.uint8]
 IndexArray: TypeAlias = NDArray[np.int64]
 
 
-class EventClass(IntEnum):
+class EventBoundaryRole(IntEnum):
     """The role of a binlog event in delimiting transactions, such as BEGIN or END. The names follow
     MySQL's `Transaction_boundary_parser`.
     """
@@ -47,90 +47,98 @@ class EventClass(IntEnum):
     """A MariaDB GTID event that also starts the transaction, so that no BEGIN event follows."""
 
 
-_CLASS_OF_TYPE: Final = {
-    EventType.ROTATE: EventClass.FILE,
-    EventType.STOP: EventClass.FILE,
-    EventType.FORMAT_DESCRIPTION: EventClass.FILE,
-    EventType.PREVIOUS_GTIDS: EventClass.FILE,
-    EventType.GTID: EventClass.GTID,
-    EventType.ANONYMOUS_GTID: EventClass.GTID,
-    EventType.GTID_TAGGED: EventClass.GTID,
-    EventType.GTID_MARIADB: EventClass.GTID,
-    EventType.GTID_LIST: EventClass.FILE,
-    EventType.BINLOG_CHECKPOINT: EventClass.FILE,
-    EventType.START_ENCRYPTION: EventClass.FILE,
-    EventType.ANNOTATE_ROWS: EventClass.PRE_STATEMENT,
-    EventType.XID: EventClass.END,
-    EventType.XA_PREPARE: EventClass.END,
-    EventType.INTVAR: EventClass.PRE_STATEMENT,
-    EventType.RAND: EventClass.PRE_STATEMENT,
-    EventType.USER_VAR: EventClass.PRE_STATEMENT,
-    EventType.INCIDENT: EventClass.INCIDENT,
-    EventType.IGNORABLE: EventClass.IGNORE,
-    EventType.TRANSACTION_CONTEXT: EventClass.IGNORE,
-    EventType.HEARTBEAT: EventClass.IGNORE,
-    EventType.HEARTBEAT_V2: EventClass.IGNORE,
+_BOUNDARY_ROLE_BY_EVENT_TYPE: Final = {
+    EventType.ROTATE: EventBoundaryRole.FILE,
+    EventType.STOP: EventBoundaryRole.FILE,
+    EventType.FORMAT_DESCRIPTION: EventBoundaryRole.FILE,
+    EventType.PREVIOUS_GTIDS: EventBoundaryRole.FILE,
+    EventType.GTID: EventBoundaryRole.GTID,
+    EventType.ANONYMOUS_GTID: EventBoundaryRole.GTID,
+    EventType.GTID_TAGGED: EventBoundaryRole.GTID,
+    EventType.GTID_MARIADB: EventBoundaryRole.GTID,
+    EventType.GTID_LIST: EventBoundaryRole.FILE,
+    EventType.BINLOG_CHECKPOINT: EventBoundaryRole.FILE,
+    EventType.START_ENCRYPTION: EventBoundaryRole.FILE,
+    EventType.ANNOTATE_ROWS: EventBoundaryRole.PRE_STATEMENT,
+    EventType.XID: EventBoundaryRole.END,
+    EventType.XA_PREPARE: EventBoundaryRole.END,
+    EventType.INTVAR: EventBoundaryRole.PRE_STATEMENT,
+    EventType.RAND: EventBoundaryRole.PRE_STATEMENT,
+    EventType.USER_VAR: EventBoundaryRole.PRE_STATEMENT,
+    EventType.INCIDENT: EventBoundaryRole.INCIDENT,
+    EventType.IGNORABLE: EventBoundaryRole.IGNORE,
+    EventType.TRANSACTION_CONTEXT: EventBoundaryRole.IGNORE,
+    EventType.HEARTBEAT: EventBoundaryRole.IGNORE,
+    EventType.HEARTBEAT_V2: EventBoundaryRole.IGNORE,
 }
 
-EVENT_CLASS_BY_TYPE_CODE: Final[EventCodeArray] = np.full(256, EventClass.IGNORE, dtype=np.uint8)
+EVENT_CLASS_BY_TYPE_CODE: Final[EventCodeArray] = np.full(
+    256, EventBoundaryRole.IGNORE, dtype=np.uint8
+)
 """A lookup table from a binlog event's type code to its role in delimiting transactions
-(`EventClass`). Callers refine the role of a QUERY from its statement, and of a MariaDB GTID from
-its flags.
+(`EventBoundaryRole`). Callers refine the role of a QUERY from its statement, and of a MariaDB GTID
+from its flags.
 
 Unknown types from newer servers are allowed anywhere. If such a type starts transactions, the
 following events appear to be outside any transaction, which is an error.
 """
-EVENT_CLASS_BY_TYPE_CODE[list(EventType)] = EventClass.STATEMENT
-for _type, _class in _CLASS_OF_TYPE.items():
+EVENT_CLASS_BY_TYPE_CODE[list(EventType)] = EventBoundaryRole.STATEMENT
+for _type, _class in _BOUNDARY_ROLE_BY_EVENT_TYPE.items():
     EVENT_CLASS_BY_TYPE_CODE[_type] = _class
 EVENT_CLASS_BY_TYPE_CODE.setflags(write=False)
 
 
-def _make_class_lookup(*classes: EventClass) -> NDArray[np.bool_]:
+def _make_event_role_lookup_table(*classes: EventBoundaryRole) -> NDArray[np.bool_]:
     table = np.zeros(256, dtype=np.bool_)
     table[list(classes)] = True
     return table
 
 
-_DECIDES_TRANSACTION_KIND: Final = _make_class_lookup(
-    EventClass.BEGIN,
-    EventClass.END,
-    EventClass.END_XA,
-    EventClass.STATEMENT,
-    EventClass.INCIDENT,
-    EventClass.GTID_BEGIN,
+_DECIDES_TRANSACTION_KIND_LOOKUP: Final = _make_event_role_lookup_table(
+    EventBoundaryRole.BEGIN,
+    EventBoundaryRole.END,
+    EventBoundaryRole.END_XA,
+    EventBoundaryRole.STATEMENT,
+    EventBoundaryRole.INCIDENT,
+    EventBoundaryRole.GTID_BEGIN,
 )
-_IS_GTID_CLASS: Final = _make_class_lookup(EventClass.GTID, EventClass.GTID_BEGIN)
-_IS_BEGIN_CLASS: Final = _make_class_lookup(EventClass.BEGIN, EventClass.GTID_BEGIN)
-_IS_END_CLASS: Final = _make_class_lookup(EventClass.END, EventClass.END_XA)
-_ALLOWED_OUTSIDE_TRANSACTION: Final = _make_class_lookup(
-    EventClass.FILE, EventClass.INCIDENT, EventClass.IGNORE
+_IS_GTID_EVENT_LOOKUP: Final = _make_event_role_lookup_table(
+    EventBoundaryRole.GTID, EventBoundaryRole.GTID_BEGIN
 )
-_FORBIDDEN_IN_TRANSACTION: Final = _make_class_lookup(
-    EventClass.FILE, EventClass.GTID, EventClass.GTID_BEGIN
+_IS_BEGIN_EVENT_LOOKUP: Final = _make_event_role_lookup_table(
+    EventBoundaryRole.BEGIN, EventBoundaryRole.GTID_BEGIN
+)
+_IS_END_EVENT_LOOKUP: Final = _make_event_role_lookup_table(
+    EventBoundaryRole.END, EventBoundaryRole.END_XA
+)
+_ALLOWED_OUTSIDE_TRANSACTION: Final = _make_event_role_lookup_table(
+    EventBoundaryRole.FILE, EventBoundaryRole.INCIDENT, EventBoundaryRole.IGNORE
+)
+_FORBIDDEN_IN_TRANSACTION: Final = _make_event_role_lookup_table(
+    EventBoundaryRole.FILE, EventBoundaryRole.GTID, EventBoundaryRole.GTID_BEGIN
 )
 
 
-QUERY_PREFIX_BYTES: Final = 16
+BOUNDARY_QUERY_PREFIX_BYTES: Final = 16
 """How many leading bytes of a QUERY event's SQL text are needed to tell whether the statement
 begins or ends a transaction.
 """
 
 
-def classify_query(text: bytes) -> EventClass:
+def classify_query_boundary_role(text: bytes) -> EventBoundaryRole:
     """Return a QUERY event's role in a transaction, such as BEGIN or END, from its statement. The
-    first `QUERY_PREFIX_BYTES` bytes of the statement are enough.
+    first `BOUNDARY_QUERY_PREFIX_BYTES` bytes of the statement are enough.
     """
     if text.startswith((b"BEGIN", b"XA START")):
-        return EventClass.BEGIN
+        return EventBoundaryRole.BEGIN
     if text.startswith(b"COMMIT"):
-        return EventClass.END
-    head = text[:QUERY_PREFIX_BYTES].upper()
+        return EventBoundaryRole.END
+    head = text[:BOUNDARY_QUERY_PREFIX_BYTES].upper()
     if head.startswith(b"ROLLBACK") and not head.startswith(b"ROLLBACK TO "):
-        return EventClass.END
+        return EventBoundaryRole.END
     if head.startswith(b"XA ROLLBACK"):
-        return EventClass.END_XA
-    return EventClass.STATEMENT
+        return EventBoundaryRole.END_XA
+    return EventBoundaryRole.STATEMENT
 
 
 class TransactionPhase(IntEnum):
@@ -184,7 +192,7 @@ class TransactionBoundaries:
         return int(self.starts[-1]) if len(self.starts) > len(self.stops) else 0
 
 
-class OutsideTransactionError(InconsistentTransactionError):
+class EventOutsideTransactionError(InconsistentTransactionError):
     """A binlog event that must be part of a transaction, such as a row event, appeared between
     transactions. `event` is the event's index in the parsed sequence.
     """
@@ -208,11 +216,11 @@ def split_transactions_by_length(
     """Find the transaction boundaries in a sequence of binlog events, using the transaction length
     in each GTID event (MySQL 8.0.2 and later).
 
-    `codes` has each event's `EventClass`, `ends` has each event's end position, and `position` is
-    where the first event starts. `lengths` has one element per GTID event. Raises
+    `codes` has each event's `EventBoundaryRole`, `ends` has each event's end position, and
+    `position` is where the first event starts. `lengths` has one element per GTID event. Raises
     InconsistentTransactionError if the lengths do not match the events.
     """
-    starts = np.flatnonzero(_IS_GTID_CLASS[codes])
+    starts = np.flatnonzero(_IS_GTID_EVENT_LOOKUP[codes])
     begins = np.where(starts > 0, ends[starts - 1], position) if len(starts) else starts
     stop_positions = begins + lengths
     if carried is not None:
@@ -233,7 +241,9 @@ def split_transactions_by_length(
     open_after = None
     if closed < len(stop_positions):
         open_after = OpenTransaction(stop=int(stop_positions[-1]))
-    return _validated_split(codes, starts, stops, carried=carried, open_after=open_after)
+    return _validate_transaction_boundaries(
+        codes, starts, stops, carried=carried, open_after=open_after
+    )
 
 
 def split_transactions_by_rules(
@@ -245,17 +255,17 @@ def split_transactions_by_rules(
     Raises InconsistentTransactionError if the events do not form valid transactions.
     """
     size = len(codes)
-    starts = np.flatnonzero(_IS_GTID_CLASS[codes])
+    starts = np.flatnonzero(_IS_GTID_EVENT_LOOKUP[codes])
     # For each transaction, find the first BEGIN or statement event, which shows whether the
     # transaction is a single statement or runs until COMMIT. The search starts after a MySQL GTID
     # event, but at a MariaDB GTID event that replaces BEGIN.
-    begins = starts + (codes[starts] == EventClass.GTID)
+    begins = starts + (codes[starts] == EventBoundaryRole.GTID)
     if carried is not None:
         begins = np.concatenate(([0], begins))
-    deciders = np.append(np.flatnonzero(_DECIDES_TRANSACTION_KIND[codes]), size)
-    ends = np.append(np.flatnonzero(_IS_END_CLASS[codes]), size)
+    deciders = np.append(np.flatnonzero(_DECIDES_TRANSACTION_KIND_LOOKUP[codes]), size)
+    ends = np.append(np.flatnonzero(_IS_END_EVENT_LOOKUP[codes]), size)
     deciding = deciders[np.searchsorted(deciders, begins)]
-    is_begun = _IS_BEGIN_CLASS[np.append(codes, np.uint8(EventClass.FILE))[deciding]]
+    is_begun = _IS_BEGIN_EVENT_LOOKUP[np.append(codes, np.uint8(EventBoundaryRole.FILE))[deciding]]
     search = np.where(is_begun, deciding + 1, deciding)
     if carried is not None and carried.phase is TransactionPhase.INSIDE:
         search[0] = 0
@@ -271,10 +281,12 @@ def split_transactions_by_rules(
         open_after = OpenTransaction(
             phase=TransactionPhase.INSIDE if inside else TransactionPhase.BEFORE_STATEMENT
         )
-    return _validated_split(codes, starts, stops[:closed], carried=carried, open_after=open_after)
+    return _validate_transaction_boundaries(
+        codes, starts, stops[:closed], carried=carried, open_after=open_after
+    )
 
 
-def _validated_split(
+def _validate_transaction_boundaries(
     codes: EventCodeArray,
     starts: IndexArray,
     stops: IndexArray,
@@ -304,7 +316,7 @@ def _validated_split(
     outside = ~inside & ~_ALLOWED_OUTSIDE_TRANSACTION[codes]
     if outside.any():
         event = int(outside.argmax())
-        raise OutsideTransactionError(
+        raise EventOutsideTransactionError(
             event, behind_transaction=event > 0 and bool(inside[event - 1])
         )
     carried_stop = -1
@@ -324,7 +336,7 @@ class TransactionBoundaryParser:
         self.phase: TransactionPhase | None = None if carried is None else carried.phase
 
     def feed(self, code: int) -> tuple[bool, bool]:
-        """Take the `EventClass` of the next binlog event, and return (the event starts a
+        """Take the `EventBoundaryRole` of the next binlog event, and return (the event starts a
         transaction, the event ends a transaction).
 
         Raises InconsistentTransactionError if the event is not allowed here, such as a GTID event
@@ -332,39 +344,41 @@ class TransactionBoundaryParser:
         """
         before = self.phase
         match code:
-            case EventClass.IGNORE:
+            case EventBoundaryRole.IGNORE:
                 return False, False
-            case EventClass.FILE:
+            case EventBoundaryRole.FILE:
                 if before is not None:
                     raise InconsistentTransactionError(
                         "a transaction continues after the event that ends it"
                     )
                 return False, False
-            case EventClass.GTID | EventClass.GTID_BEGIN:
+            case EventBoundaryRole.GTID | EventBoundaryRole.GTID_BEGIN:
                 if before is not None:
                     raise InconsistentTransactionError("a transaction starts inside another one")
-                is_begun = code == EventClass.GTID_BEGIN
+                is_begun = code == EventBoundaryRole.GTID_BEGIN
                 self.phase = (
                     TransactionPhase.INSIDE if is_begun else TransactionPhase.BEFORE_STATEMENT
                 )
                 return True, False
-            case EventClass.BEGIN:
+            case EventBoundaryRole.BEGIN:
                 self.phase = TransactionPhase.INSIDE
                 return before is None, False
-            case EventClass.PRE_STATEMENT:
+            case EventBoundaryRole.PRE_STATEMENT:
                 if before is None:
                     self.phase = TransactionPhase.BEFORE_STATEMENT
                 return before is None, False
-            case EventClass.INCIDENT if before is None:
+            case EventBoundaryRole.INCIDENT if before is None:
                 return False, False
-            case EventClass.STATEMENT | EventClass.INCIDENT if before is TransactionPhase.INSIDE:
+            case EventBoundaryRole.STATEMENT | EventBoundaryRole.INCIDENT if (
+                before is TransactionPhase.INSIDE
+            ):
                 return False, False
             case _:
                 self.phase = None
                 return before is None, True
 
 
-def split_event_by_event(
+def find_boundaries_event_by_event(
     codes: EventCodeArray, *, carried: OpenTransaction | None
 ) -> TransactionBoundaries:
     """Find the transaction boundaries in a sequence of binlog events by examining each event in

@@ -78,7 +78,7 @@ def codec_for_collation(collation: int) -> str:
     return _UCA_1400_CODECS[group] if group < len(_UCA_1400_CODECS) else ""
 
 
-def decode(data: bytes, collation: int) -> str | None:
+def decode_in_collation_charset(data: bytes, collation: int) -> str | None:
     """Decode bytes in the character set of a MySQL collation id. Return None if the bytes are
     invalid in that character set, or if the collation is binary or unknown.
     """
@@ -96,5 +96,5 @@ def decode(data: bytes, collation: int) -> str | None:
 
 def decode_for_display(data: bytes, collation: int) -> str:
     """Decode text for display, falling back to UTF-8 with replacement characters."""
-    text = decode(data, collation)
+    text = decode_in_collation_charset(data, collation)
     return data.decode(errors="replace") if text is None else text

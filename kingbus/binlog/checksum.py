@@ -46,13 +46,13 @@ _BYTES_BEFORE_EVENT: Final = 5
 """The bytes before each event: the packet's length, its sequence number, and the OK byte, which is
 always 0 here.
 """
-_SINGLE_CRC_CHECKS_MAX: Final = 64
+_EVENTS_CHECKED_WITHOUT_NUMPY_MAX: Final = 64
 """Up to this many binlog events have their CRC32 verified one by one, at 0.2 us each. More events
 are verified together with numpy, which has a fixed cost of 20 us.
 """
 _ALL_32_BITS: Final = 0xFFFF_FFFF
 _CRC_REGISTER_AFTER_EVENT: Final = CRC32_RESIDUE ^ _ALL_32_BITS
-_FIVE_BYTE_CRC_TABLE: Final[NDArray[np.uint32]] = np.array(
+_PACKET_PREFIX_CRC_TABLE: Final[NDArray[np.uint32]] = np.array(
     [
         [
             crc32((value << 8 * place).to_bytes(_BYTES_BEFORE_EVENT, "little"), _ALL_32_BITS)
@@ -73,14 +73,14 @@ def _crc_register_after_header(words: NDArray[np.uint32], register: int) -> NDAr
     `register`. A prefix is the MySQL packet header, given in `words`, followed by the zero OK byte.
     """
     mixed = words ^ np.uint32(register)
-    found: NDArray[np.uint32] = _FIVE_BYTE_CRC_TABLE[0][mixed & 0xFF]
-    found ^= _FIVE_BYTE_CRC_TABLE[1][mixed >> 8 & 0xFF]
-    found ^= _FIVE_BYTE_CRC_TABLE[2][mixed >> 16 & 0xFF]
-    found ^= _FIVE_BYTE_CRC_TABLE[3][mixed >> 24]
+    found: NDArray[np.uint32] = _PACKET_PREFIX_CRC_TABLE[0][mixed & 0xFF]
+    found ^= _PACKET_PREFIX_CRC_TABLE[1][mixed >> 8 & 0xFF]
+    found ^= _PACKET_PREFIX_CRC_TABLE[2][mixed >> 16 & 0xFF]
+    found ^= _PACKET_PREFIX_CRC_TABLE[3][mixed >> 24]
     return found
 
 
-def all_have_valid_crc(
+def all_events_have_valid_crc(
     data: memoryview, words: NDArray[np.unsignedinteger], packets: NDArray[np.int64], stop: int
 ) -> bool:
     """Return whether all binlog events in a sequence of MySQL packets have a correct CRC32.
@@ -90,7 +90,7 @@ def all_have_valid_crc(
     offset, and is modified temporarily during the call. Every event must have at least four bytes
     before its checksum.
     """
-    if len(packets) <= _SINGLE_CRC_CHECKS_MAX:
+    if len(packets) <= _EVENTS_CHECKED_WITHOUT_NUMPY_MAX:
         ends = [*packets[1:].tolist(), stop]
         begins = (packets + _BYTES_BEFORE_EVENT).tolist()
         return all(has_valid_crc(data[begin:end]) for begin, end in zip(begins, ends, strict=True))

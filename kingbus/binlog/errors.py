@@ -1,8 +1,8 @@
 """Defines the exceptions for malformed binlog events and for failures of the replication stream
 from the source.
 
-After a `SourceError` the relay reconnects to the source, unless the error is `fatal`. Replication
-then stops with the status `error` until an operator acts.
+After a `SourceStreamError` the relay reconnects to the source, unless the error is `fatal`.
+Replication then stops with the status `error` until an operator acts.
 """
 
 from typing import ClassVar, Final
@@ -15,19 +15,19 @@ class MalformedEventError(KingbusError):
     """A binlog event cannot be decoded, because it is truncated or has an invalid field."""
 
 
-class SourceError(KingbusError):
+class SourceStreamError(KingbusError):
     """The base class of the errors that end the stream of events from the source."""
 
     fatal: ClassVar[bool] = False
 
 
-class StreamEndedError(SourceError):
+class ReplicationStreamEndedError(SourceStreamError):
     """The source ended the replication stream with an EOF packet. The relay reconnects, as after a
     lost connection.
     """
 
 
-class SourceErrorPacket(SourceError):  # noqa: N818 - it is the source's packet, not our error
+class SourceErrorPacket(SourceStreamError):  # noqa: N818 - it is the source's packet, not our error
     """The source ended the stream with an ERR packet."""
 
     def __init__(self, code: int, sqlstate: str, message: str) -> None:
@@ -45,7 +45,7 @@ class FatalSourceErrorPacket(SourceErrorPacket):
     fatal = True
 
 
-class ReplacedAtSourceError(SourceErrorPacket):
+class DuplicateReplicaIdError(SourceErrorPacket):
     """The source ended the relay's replication connection, because another replica connected with
     the same server UUID or server id.
     """
@@ -56,13 +56,13 @@ class ReplacedAtSourceError(SourceErrorPacket):
     )
 
 
-class UnknownFileError(SourceErrorPacket):
+class BinlogFileNotOnSourceError(SourceErrorPacket):
     """The source does not have the binlog file in which the relay wanted to resume, so the relay
     must ask by GTID set instead.
     """
 
 
-class BrokenFileError(FatalSourceErrorPacket):
+class DamagedSourceBinlogError(FatalSourceErrorPacket):
     """The source reports that it cannot read an event from its own binlog file at the requested
     position.
 
@@ -73,13 +73,13 @@ class BrokenFileError(FatalSourceErrorPacket):
     hint = "The source's binary log is damaged. Pull from a server that has a complete one."
 
 
-class UnusableFileTailError(SourceError):
+class UnusableFileTailError(SourceStreamError):
     """The rest of the source's current binlog file is unusable, so the relay must reconnect and
     request events by GTID set instead of by position.
     """
 
 
-class SourceLostTailError(SourceError):
+class SourceLostStoredEventsError(SourceStreamError):
     """The source has lost or changed events that the relay has already stored from it."""
 
     fatal = True
@@ -89,7 +89,7 @@ class SourceLostTailError(SourceError):
     )
 
 
-class DumpStartsMidFileError(SourceError):
+class DumpStartsMidFileError(SourceStreamError):
     """The source began sending in the middle of a binlog file of which the relay has no part yet.
 
     MariaDB 11.4 and later do this because of their GTID index. The relay must first request the
@@ -101,24 +101,24 @@ class DumpStartsMidFileError(SourceError):
         self.file_name = file_name
 
 
-class FirstEventsReceivedError(SourceError):
+class FirstEventsReceivedError(SourceStreamError):
     """Ends a replication stream that was opened only to fetch a binlog file's first events (up to
     PREVIOUS_GTIDS or GTID_LIST), once those events have arrived. This is not a failure.
     """
 
 
-class DifferentFileError(SourceError):
+class BinlogFileNameReusedError(SourceStreamError):
     """The source's binlog file has the same name as a file that the relay has stored, but is a
     different file, for example after RESET MASTER. The relay then stores the source's files as a
     new series (epoch).
     """
 
 
-class ChecksumMismatchError(SourceError):
+class ChecksumMismatchError(SourceStreamError):
     """An event's CRC32 is wrong. No part of the event was stored."""
 
 
-class PurgedTransactionsError(SourceError):
+class PurgedTransactionsError(SourceStreamError):
     """The source has purged transactions that the relay has not received yet, so continuing would
     leave a hole in the relayed binlog.
     """
@@ -134,20 +134,20 @@ class PurgedTransactionsError(SourceError):
         self.missing = missing
 
 
-class AnonymousTransactionError(SourceError):
+class AnonymousTransactionError(SourceStreamError):
     """The source sent a transaction without a GTID, although the relay replicates by GTID."""
 
     fatal = True
     hint = "Set gtid_mode=ON at the source, so that every transaction has a GTID."
 
 
-class MalformedStreamError(SourceError):
+class MalformedStreamError(SourceStreamError):
     """The replication stream from the source is malformed: it has an invalid packet, packet
     sequence number, binlog position or event.
     """
 
 
-class EventTooLargeError(SourceError):
+class EventTooLargeError(SourceStreamError):
     """The source sent a binlog event of 16 MiB or more whose type the relay must decode as a whole.
     Events that large are supported only if the relay can pass them on without decoding.
     """
@@ -155,7 +155,7 @@ class EventTooLargeError(SourceError):
     fatal = True
 
 
-class InconsistentTransactionError(SourceError):
+class InconsistentTransactionError(SourceStreamError):
     """The source's binlog events do not form valid transactions; for example, a transaction starts
     inside another transaction, or a GTID is repeated. The error is fatal, because a retry would
     receive the same events.
@@ -164,7 +164,7 @@ class InconsistentTransactionError(SourceError):
     fatal = True
 
 
-class SequenceOutOfOrderError(InconsistentTransactionError):
+class GtidSequenceOutOfOrderError(InconsistentTransactionError):
     """The MariaDB source sent a GTID with a lower sequence number than an earlier GTID of the same
     domain. The relay stops, because a cluster member runs an older kingbus version that would serve
     such a binlog wrongly.
@@ -180,7 +180,7 @@ class TruncatedTransactionError(InconsistentTransactionError):
 
 
 _DUPLICATE_SERVER_ID_CODE = 4052  # MariaDB sends this error code for a duplicate server id.
-_BROKEN_FILE_TEXTS = (
+_DAMAGED_BINLOG_ERROR_TEXTS = (
     "truncated in the middle of event",
     "bogus data in log event",
     "event entry exceeded max_allowed_packet",
@@ -269,7 +269,7 @@ def parse_err_packet(payload: bytes) -> tuple[int, str, str]:
     return code, state, text.decode("utf-8", "replace")
 
 
-def exception_for_err_packet(code: int, sqlstate: str, message: str) -> SourceError:
+def exception_for_err_packet(code: int, sqlstate: str, message: str) -> SourceStreamError:
     """Return the exception for an ERR packet that the source sent in the replication stream. The
     exception's class depends on the error code and message, and decides whether the relay
     reconnects.
@@ -277,20 +277,20 @@ def exception_for_err_packet(code: int, sqlstate: str, message: str) -> SourceEr
     if code == 1236:
         lowered = message.lower()
         if "same server_uuid" in lowered:
-            return ReplacedAtSourceError(code, sqlstate, message)
+            return DuplicateReplicaIdError(code, sqlstate, message)
         if "position > file size" in lowered or "from impossible position" in lowered:
-            return SourceLostTailError(
+            return SourceLostStoredEventsError(
                 "the relay has more of the file than the source: "
                 f"error {code} ({sqlstate}): {message}"
             )
         if "could not find first log file name" in lowered:
-            return UnknownFileError(code, sqlstate, message)
+            return BinlogFileNotOnSourceError(code, sqlstate, message)
         if "cannot replicate anonymous transaction" in lowered:
             hint = _GTID_MODE_TOO_EARLY_HINT if "gtid_mode = on" in lowered else ""
             return AnonymousTransactionError(f"error {code} ({sqlstate}): {message}", hint=hint)
-        if any(text in lowered for text in _BROKEN_FILE_TEXTS):
-            return BrokenFileError(code, sqlstate, message)
+        if any(text in lowered for text in _DAMAGED_BINLOG_ERROR_TEXTS):
+            return DamagedSourceBinlogError(code, sqlstate, message)
     if code == _DUPLICATE_SERVER_ID_CODE:
-        return ReplacedAtSourceError(code, sqlstate, message)
+        return DuplicateReplicaIdError(code, sqlstate, message)
     kind = FatalSourceErrorPacket if code in FATAL_SERVER_ERROR_CODES else SourceErrorPacket
     return kind(code, sqlstate, message)

@@ -11,11 +11,11 @@ from numpy.typing import NDArray
 
 from kingbus.binlog.batch import GtidRange
 from kingbus.binlog.boundary import (
-    QUERY_PREFIX_BYTES,
-    EventClass,
+    BOUNDARY_QUERY_PREFIX_BYTES,
+    EventBoundaryRole,
     EventCodeArray,
     IndexArray,
-    classify_query,
+    classify_query_boundary_role,
 )
 from kingbus.binlog.errors import AnonymousTransactionError, MalformedEventError
 from kingbus.binlog.event_types import EventType
@@ -28,7 +28,7 @@ from kingbus.binlog.events import (
     QUERY_SCHEMA_LENGTH_OFFSET,
     QUERY_STATUS_LENGTH_OFFSET,
     QUERY_STATUS_VARS_OFFSET,
-    Gtid,
+    GtidEvent,
 )
 from kingbus.binlog.gtid import GTID_NUMBER_MAX, is_valid_gtid_tag
 from kingbus.binlog.mariadb import (
@@ -39,10 +39,10 @@ from kingbus.binlog.mariadb import (
     GTID_SEQUENCE_OFFSET,
     GTID_SERVER_ID_OFFSET,
 )
-from kingbus.binlog.mariadb import GTID_BYTES_MIN as MARIADB_GTID_BYTES_MIN
+from kingbus.binlog.mariadb import GTID_EVENT_BYTES_MIN as MARIADB_GTID_BYTES_MIN
 from kingbus.binlog.mariadb_gtid import make_domain_server_key
 from kingbus.binlog.receive_buffer import ReceiveBuffer
-from kingbus.binlog.tagged_gtids import TAG_LENGTH_IN_WORDS, decode_tagged_gtids
+from kingbus.binlog.tagged_gtids import TAG_LENGTH_IN_UINT64S, decode_tagged_gtids
 
 TRANSACTION_LENGTH_MAX: Final = 1 << 62
 """The largest transaction length in bytes that is accepted from a GTID event. The limit ensures
@@ -55,8 +55,8 @@ in bytes. The invalid first bytes 0xFB and 0xFF map to a huge size, so that the 
 """
 _LENENC_SIZE_BY_FIRST_BYTE[[0xFB, 0xFC, 0xFD, 0xFE, 0xFF]] = 1 << 32, 3, 4, 9, 1 << 32
 
-_BEGIN_FIRST_WORD: Final = int.from_bytes(b"BEGI", "little")
-_COMMIT_FIRST_WORD: Final = int.from_bytes(b"COMM", "little")
+_BEGIN_FIRST_FOUR_BYTES: Final = int.from_bytes(b"BEGI", "little")
+_COMMIT_FIRST_FOUR_BYTES: Final = int.from_bytes(b"COMM", "little")
 _COMMIT_LAST_BYTES: Final = int.from_bytes(b"IT", "little")
 _IS_BOUNDARY_FIRST_LETTER: Final = np.zeros(256, dtype=np.bool_)
 _IS_BOUNDARY_FIRST_LETTER[list(b"BCRXbcrx")] = True
@@ -93,10 +93,12 @@ class EventReader:
                     raise MalformedEventError("a GTID event is too short")
                 anonymous = GtidRange(uuid=b"", tag="", first=1, last=len(places))
                 return self._read_transaction_lengths(places, stops), [anonymous]
-            found = self._gtids_with_tags(places, stops, types)
+            found = self._read_plain_and_tagged_gtids(places, stops, types)
             if found is not None:
                 return found
-            return self._gtids_one_by_one(places, stops, types, allow_anonymous=allow_anonymous)
+            return self._read_gtids_one_by_one(
+                places, stops, types, allow_anonymous=allow_anonymous
+            )
         if (stops - places < GTID_BYTES_MIN).any():
             raise MalformedEventError("a GTID event is too short")
         u64 = self._buffer.unaligned_int_view("<u8")
@@ -108,7 +110,7 @@ class EventReader:
             raise MalformedEventError("a GTID event has an invalid GTID")
         changes = (high[1:] != high[:-1]) | (low[1:] != low[:-1])
         changes |= numbers[1:] != numbers[:-1] + 1
-        firsts, lasts = _consecutive_range_bounds(changes)
+        firsts, lasts = _consecutive_gtid_range_indexes(changes)
         runs = [
             GtidRange(
                 uuid=bytes(self._buffer.view[place : place + 16]),
@@ -122,7 +124,7 @@ class EventReader:
         ]
         return self._read_transaction_lengths(places, stops), runs
 
-    def _gtids_with_tags(
+    def _read_plain_and_tagged_gtids(
         self, places: IndexArray, stops: IndexArray, types: EventCodeArray
     ) -> tuple[IndexArray, list[GtidRange]] | None:
         """Return the transaction lengths and GTID ranges from a mix of plain and tagged GTID
@@ -142,10 +144,10 @@ class EventReader:
         # Build one array row per GTID event: the server uuid, the tag and the tag's length,
         # followed by the transaction number. Neighbouring rows can then be compared to find ranges
         # of consecutive GTIDs.
-        rows = np.zeros((len(places), 2 + TAG_LENGTH_IN_WORDS + 2), dtype=np.uint64)
+        rows = np.zeros((len(places), 2 + TAG_LENGTH_IN_UINT64S + 2), dtype=np.uint64)
         rows[plain, 0], rows[plain, 1] = u64[at + GTID_UUID_OFFSET], u64[at + GTID_UUID_OFFSET + 8]
         rows[plain, -1] = u64[at + GTID_NUMBER_OFFSET]
-        rows[tagged, :2], rows[tagged, 2 : 2 + TAG_LENGTH_IN_WORDS] = found.uuids, found.tags
+        rows[tagged, :2], rows[tagged, 2 : 2 + TAG_LENGTH_IN_UINT64S] = found.uuids, found.tags
         rows[tagged, -2], rows[tagged, -1] = found.tag_lengths, found.numbers
         if (rows[:, -1] - np.uint64(1) > np.uint64(GTID_NUMBER_MAX - 1)).any():
             return None
@@ -154,7 +156,7 @@ class EventReader:
         lengths[tagged] = found.transaction_lengths.astype(np.int64)
         changes = (rows[1:, :-1] != rows[:-1, :-1]).any(axis=1)
         changes |= rows[1:, -1] != rows[:-1, -1] + np.uint64(1)
-        firsts, lasts = _consecutive_range_bounds(changes)
+        firsts, lasts = _consecutive_gtid_range_indexes(changes)
         names = [rows[first, :-1].tobytes() for first in firsts]
         runs = [
             GtidRange(
@@ -181,7 +183,7 @@ class EventReader:
             raise MalformedEventError("a GTID event has an invalid GTID")
         changes = (domains[1:] != domains[:-1]) | (servers[1:] != servers[:-1])
         changes |= numbers[1:] != numbers[:-1] + 1
-        firsts, lasts = _consecutive_range_bounds(changes)
+        firsts, lasts = _consecutive_gtid_range_indexes(changes)
         return [
             GtidRange(
                 uuid=make_domain_server_key(int(domains[first]), int(servers[first])),
@@ -193,20 +195,20 @@ class EventReader:
         ]
 
     def classify_gtid_events(self, places: IndexArray, types: EventCodeArray) -> EventCodeArray:
-        """Return `EventClass.GTID_BEGIN` for each MariaDB GTID event that also acts as its
-        transaction's BEGIN, and `EventClass.GTID` for every other GTID event.
+        """Return `EventBoundaryRole.GTID_BEGIN` for each MariaDB GTID event that also acts as its
+        transaction's BEGIN, and `EventBoundaryRole.GTID` for every other GTID event.
         """
-        classes = np.full(len(places), EventClass.GTID, dtype=np.uint8)
+        classes = np.full(len(places), EventBoundaryRole.GTID, dtype=np.uint8)
         if not len(places):
             return classes
         flags = self._buffer.bytes8[places + GTID_FLAGS_OFFSET]
         begins = (types == EventType.GTID_MARIADB) & (
             (flags & (FLAG_STANDALONE | FLAG_COMPLETED_XA)) == 0
         )
-        classes[begins] = EventClass.GTID_BEGIN
+        classes[begins] = EventBoundaryRole.GTID_BEGIN
         return classes
 
-    def _gtids_one_by_one(
+    def _read_gtids_one_by_one(
         self, places: IndexArray, stops: IndexArray, types: EventCodeArray, *, allow_anonymous: bool
     ) -> tuple[IndexArray, list[GtidRange]]:
         """Read GTID events in a Python loop, as the fallback for tagged or anonymous
@@ -218,7 +220,7 @@ class EventReader:
         if (types == EventType.GTID_MARIADB).any():
             raise MalformedEventError("GTID events of MySQL and of MariaDB are mixed in one file")
         for place, stop in zip(places.tolist(), stops.tolist(), strict=True):
-            gtid = Gtid.decode(view[place:stop], crc_bytes=0)
+            gtid = GtidEvent.decode(view[place:stop], crc_bytes=0)
             if not gtid.uuid and not allow_anonymous:
                 raise AnonymousTransactionError("the source sent a transaction without a GTID")
             last = (
@@ -262,9 +264,10 @@ class EventReader:
 
     def classify_query_events(self, places: IndexArray, stops: IndexArray) -> EventCodeArray:
         """Return for each QUERY event whether its SQL text begins a transaction, ends a
-        transaction, or is an ordinary statement, as an `EventClass`. Raises MalformedEventError.
+        transaction, or is an ordinary statement, as an `EventBoundaryRole`. Raises
+        MalformedEventError.
         """
-        classes = np.full(len(places), EventClass.STATEMENT, dtype=np.uint8)
+        classes = np.full(len(places), EventBoundaryRole.STATEMENT, dtype=np.uint8)
         if not len(places):
             return classes
         buffer = self._buffer
@@ -279,25 +282,29 @@ class EventReader:
         if (lengths < 0).any():
             raise MalformedEventError("the parts of a QUERY event are longer than the event")
         words = buffer.unaligned_int_view("<u4")[texts]
-        is_begin = (lengths == 5) & (words == _BEGIN_FIRST_WORD) & (bytes8[texts + 4] == ord("N"))
-        is_commit = (
-            (lengths == 6) & (words == _COMMIT_FIRST_WORD) & (u16[texts + 4] == _COMMIT_LAST_BYTES)
+        is_begin = (
+            (lengths == 5) & (words == _BEGIN_FIRST_FOUR_BYTES) & (bytes8[texts + 4] == ord("N"))
         )
-        classes[is_begin] = EventClass.BEGIN
-        classes[is_commit] = EventClass.END
+        is_commit = (
+            (lengths == 6)
+            & (words == _COMMIT_FIRST_FOUR_BYTES)
+            & (u16[texts + 4] == _COMMIT_LAST_BYTES)
+        )
+        classes[is_begin] = EventBoundaryRole.BEGIN
+        classes[is_commit] = EventBoundaryRole.END
         # Other statements that begin or end a transaction, such as ROLLBACK or XA START, start with
         # B, C, R or X in either case. Only statements with those first letters need the slower
         # check.
         rest = _IS_BOUNDARY_FIRST_LETTER[bytes8[texts]] & ~is_begin & ~is_commit
         for query in np.flatnonzero(rest).tolist():
             start, stop = int(texts[query]), int(stops[query])
-            classes[query] = classify_query(
-                bytes(buffer.view[start : min(stop, start + QUERY_PREFIX_BYTES)])
+            classes[query] = classify_query_boundary_role(
+                bytes(buffer.view[start : min(stop, start + BOUNDARY_QUERY_PREFIX_BYTES)])
             )
         return classes
 
 
-def _consecutive_range_bounds(changes: NDArray[np.bool_]) -> tuple[list[int], list[int]]:
+def _consecutive_gtid_range_indexes(changes: NDArray[np.bool_]) -> tuple[list[int], list[int]]:
     """Return the first and the last index of each range of consecutive GTIDs in a sequence.
     `changes[i]` is true if GTID i + 1 starts a new range.
     """

@@ -66,7 +66,7 @@ class EventType(IntEnum):
     DELETE_ROWS_COMPRESSED = 171
 
 
-ROW_EVENT_TYPES: Final = frozenset(
+MYSQL_ROW_EVENT_TYPES: Final = frozenset(
     {
         EventType.WRITE_ROWS_V1,
         EventType.UPDATE_ROWS_V1,
@@ -79,7 +79,7 @@ ROW_EVENT_TYPES: Final = frozenset(
 )
 """MySQL's event types that carry changed rows."""
 
-ALL_ROW_EVENT_TYPES: Final = ROW_EVENT_TYPES | {
+ALL_ROW_EVENT_TYPES: Final = MYSQL_ROW_EVENT_TYPES | {
     each for each in EventType if "ROWS_COMPRESSED" in each.name
 }
 """All event types that carry changed rows, including MariaDB's compressed ones."""
@@ -90,7 +90,7 @@ to a binlog file.
 """
 
 
-MARIADB_EVENT_TYPES_MIN: Final = EventType.GTID_LIST
+MARIADB_EVENT_TYPE_COUNT_MIN: Final = EventType.GTID_LIST
 """A FORMAT_DESCRIPTION with at least this many event types was written by MariaDB."""
 
 

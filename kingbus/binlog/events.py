@@ -15,28 +15,28 @@ from kingbus.binlog.checksum import CRC_BYTES, ChecksumAlgorithm
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType, event_type_name
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, is_valid_gtid_tag
-from kingbus.binlog.header import HEADER_BYTES, BytesLike
+from kingbus.binlog.header import EVENT_HEADER_BYTES, BytesLike
 
-_U32: Final = Struct("<I")
-_U64: Final = Struct("<Q")
+_UINT32_STRUCT: Final = Struct("<I")
+_UINT64_STRUCT: Final = Struct("<Q")
 # This limit is MySQL's `FN_REFLEN`, the maximum length of a file path.
 _FILE_NAME_BYTES_MAX: Final = 512
 _VERSION_NUMBER_PATTERN: Final = re.compile(r"(\d+)\.(\d+)\.(\d+)")
 
 # The body of a FORMAT_DESCRIPTION event has the binlog version (u16), the server version (50
 # bytes), the creation time (u32), the header length (u8), and a table of event types.
-_SERVER_VERSION_SLICE: Final = slice(HEADER_BYTES + 2, HEADER_BYTES + 52)
-CREATED_TIMESTAMP_OFFSET: Final = HEADER_BYTES + 52
-_EVENT_TYPE_TABLE_OFFSET: Final = HEADER_BYTES + 57
+_SERVER_VERSION_SLICE: Final = slice(EVENT_HEADER_BYTES + 2, EVENT_HEADER_BYTES + 52)
+CREATED_TIMESTAMP_OFFSET: Final = EVENT_HEADER_BYTES + 52
+_EVENT_TYPE_TABLE_OFFSET: Final = EVENT_HEADER_BYTES + 57
 _FIRST_VERSION_WITH_CHECKSUMS: Final = (5, 6, 1)
 
 # The body of a GTID event has flags (u8), the uuid (16 bytes) and the number (u64). MySQL 5.7 adds
 # the byte 02 and two logical clocks (u64). One or two timestamps of 7 bytes follow, and from 8.0.2
 # on the transaction length.
-GTID_UUID_OFFSET: Final = HEADER_BYTES + 1
-GTID_NUMBER_OFFSET: Final = HEADER_BYTES + 17
-GTID_BYTES_MIN: Final = HEADER_BYTES + 25
-GTID_TIMESTAMP_OFFSET: Final = HEADER_BYTES + 42
+GTID_UUID_OFFSET: Final = EVENT_HEADER_BYTES + 1
+GTID_NUMBER_OFFSET: Final = EVENT_HEADER_BYTES + 17
+GTID_BYTES_MIN: Final = EVENT_HEADER_BYTES + 25
+GTID_TIMESTAMP_OFFSET: Final = EVENT_HEADER_BYTES + 42
 GTID_TIMESTAMP_BYTES: Final = 7
 
 # The body of TABLE_MAP and row events begins with the table id, followed by flags (u16).
@@ -44,9 +44,9 @@ TABLE_ID_BYTES: Final = 6
 
 # The body of a QUERY event begins with the thread id (u32), the execution time (u32), the length of
 # the schema (u8), the error code (u16), and the length of the status variables (u16).
-QUERY_SCHEMA_LENGTH_OFFSET: Final = HEADER_BYTES + 8
-QUERY_STATUS_LENGTH_OFFSET: Final = HEADER_BYTES + 11
-QUERY_STATUS_VARS_OFFSET: Final = HEADER_BYTES + 13
+QUERY_SCHEMA_LENGTH_OFFSET: Final = EVENT_HEADER_BYTES + 8
+QUERY_STATUS_LENGTH_OFFSET: Final = EVENT_HEADER_BYTES + 11
+QUERY_STATUS_VARS_OFFSET: Final = EVENT_HEADER_BYTES + 13
 LOAD_QUERY_EXTRA_BYTES: Final = 13
 """The number of extra bytes that an EXECUTE_LOAD_QUERY event has before its status variables,
 compared with a QUERY event. These bytes hold the id of the LOAD DATA file, and the position of the
@@ -81,7 +81,10 @@ class FormatDescription:
         """
         if len(event) < _EVENT_TYPE_TABLE_OFFSET:
             raise MalformedEventError(f"a FORMAT_DESCRIPTION of {len(event)} bytes is too short")
-        if event[HEADER_BYTES] != 4 or event[_EVENT_TYPE_TABLE_OFFSET - 1] != HEADER_BYTES:
+        if (
+            event[EVENT_HEADER_BYTES] != 4
+            or event[_EVENT_TYPE_TABLE_OFFSET - 1] != EVENT_HEADER_BYTES
+        ):
             raise MalformedEventError("a FORMAT_DESCRIPTION whose binlog version is not 4")
         text = bytes(event[_SERVER_VERSION_SLICE]).split(b"\0", 1)[0].decode("utf-8", "replace")
         number = _VERSION_NUMBER_PATTERN.match(text)
@@ -100,7 +103,7 @@ class FormatDescription:
                 ) from None
         return cls(
             server_version=text,
-            created=_U32.unpack_from(event, CREATED_TIMESTAMP_OFFSET)[0],
+            created=_UINT32_STRUCT.unpack_from(event, CREATED_TIMESTAMP_OFFSET)[0],
             event_types=table_end - _EVENT_TYPE_TABLE_OFFSET,
             checksum=algorithm,
         )
@@ -117,26 +120,27 @@ def _decode_file_name(name: bytes) -> str:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rotate:
+class RotateEvent:
     """A ROTATE event: the next file, and the position at which the stream continues in it."""
 
     position: int
     file_name: str
 
     @classmethod
-    def decode(cls, event: BytesLike, *, crc_bytes: int) -> "Rotate":
+    def decode(cls, event: BytesLike, *, crc_bytes: int) -> "RotateEvent":
         """Decode a ROTATE event. Raises MalformedEventError."""
         end = len(event) - crc_bytes
-        if end <= HEADER_BYTES + 8:
+        if end <= EVENT_HEADER_BYTES + 8:
             raise MalformedEventError("a ROTATE event without a file name")
-        name = bytes(event[HEADER_BYTES + 8 : end])
+        name = bytes(event[EVENT_HEADER_BYTES + 8 : end])
         return cls(
-            position=_U64.unpack_from(event, HEADER_BYTES)[0], file_name=_decode_file_name(name)
+            position=_UINT64_STRUCT.unpack_from(event, EVENT_HEADER_BYTES)[0],
+            file_name=_decode_file_name(name),
         )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Gtid:
+class GtidEvent:
     """A plain, tagged or anonymous GTID event. An anonymous event has an empty uuid and number
     0.
     """
@@ -156,7 +160,7 @@ class Gtid:
     """
 
     @classmethod
-    def decode(cls, event: BytesLike, *, crc_bytes: int) -> "Gtid":
+    def decode(cls, event: BytesLike, *, crc_bytes: int) -> "GtidEvent":
         """Decode a plain, anonymous or tagged GTID event. Raises MalformedEventError."""
         type_, end = event[4], len(event) - crc_bytes
         if type_ == EventType.GTID_TAGGED:
@@ -171,7 +175,7 @@ class Gtid:
         return cls(
             uuid=bytes(event[GTID_UUID_OFFSET : GTID_UUID_OFFSET + 16]),
             tag="",
-            number=_U64.unpack_from(event, GTID_NUMBER_OFFSET)[0],
+            number=_UINT64_STRUCT.unpack_from(event, GTID_NUMBER_OFFSET)[0],
             transaction_length=length,
             original_commit_microseconds=_read_commit_time(event, end),
         )
@@ -244,12 +248,12 @@ class _VariableLengthReader:
         return bytes(self.data[self.at - length : self.at]).decode("ascii", "replace")
 
 
-def _decode_tagged_gtid(event: BytesLike, end: int) -> Gtid:
+def _decode_tagged_gtid(event: BytesLike, end: int) -> GtidEvent:
     """Decode a tagged GTID event (MySQL 8.3 and later), whose body is a sequence of numbered fields
     in ascending order. Parsing stops at the first unknown field, so that fields added by newer
     servers are ignored.
     """
-    reader = _VariableLengthReader(event, HEADER_BYTES, end)
+    reader = _VariableLengthReader(event, EVENT_HEADER_BYTES, end)
     version = reader.read_unsigned()
     if version != 1:
         raise MalformedEventError(f"a tagged GTID event has the unknown format {version}")
@@ -285,7 +289,7 @@ def _decode_tagged_gtid(event: BytesLike, end: int) -> Gtid:
         raise MalformedEventError("a tagged GTID event without a GTID")
     if tag and not is_valid_gtid_tag(tag):
         raise MalformedEventError(f"a tagged GTID event has the invalid tag {tag!r}")
-    return Gtid(
+    return GtidEvent(
         uuid=uuid,
         tag=tag,
         number=number,
@@ -297,7 +301,7 @@ def _decode_tagged_gtid(event: BytesLike, end: int) -> Gtid:
 
 def previous_gtids_body(event: BytesLike, *, crc_bytes: int) -> bytes:
     """Return the encoded GTID set in a PREVIOUS_GTIDS event."""
-    return bytes(event[HEADER_BYTES : len(event) - crc_bytes])
+    return bytes(event[EVENT_HEADER_BYTES : len(event) - crc_bytes])
 
 
 def decode_previous_gtids(event: BytesLike, *, crc_bytes: int) -> GtidSet:
@@ -312,10 +316,10 @@ def table_id(event: BytesLike) -> int:
     """Return the table id of a TABLE_MAP event or row event, which is stored in the first six bytes
     of the event's body.
     """
-    return int.from_bytes(event[HEADER_BYTES : HEADER_BYTES + TABLE_ID_BYTES], "little")
+    return int.from_bytes(event[EVENT_HEADER_BYTES : EVENT_HEADER_BYTES + TABLE_ID_BYTES], "little")
 
 
-def query_text(event: BytesLike, *, crc_bytes: int, size: int | None = None) -> bytes:
+def read_query_text(event: BytesLike, *, crc_bytes: int, size: int | None = None) -> bytes:
     """Return the SQL text of a QUERY event. Raises MalformedEventError.
 
     To read from an event that has only partly arrived, pass its beginning as `event` and its full
@@ -342,7 +346,7 @@ _STATUS_VAR_DDL_XID = 17
 _STATUS_VAR_UPDATED_DB_NAMES = 12
 _DB_NAMES_OMITTED_COUNT = 254
 _GTID_FLAGS, _COLLATIONS = 130, 131
-_ALTER_END_FLAGS = 4 | 8
+_TWO_PHASE_ALTER_END_FLAGS = 4 | 8
 """The bits in a QUERY event's GTID-flags status variable with which MariaDB marks the commit or
 rollback of a two-phase ALTER. If either bit is set, the sequence number of the ALTER's start
 follows.
@@ -361,7 +365,7 @@ _STATUS_VAR_STRING_LAYOUTS = {2: (1, 1), 5: (1, 0), 6: (1, 0), 11: (2, 0)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class QueryHead:
+class QueryEventContext:
     """The context that a QUERY event stores before its SQL text: the default schema, the DDL
     transaction id, and the client's collation.
     """
@@ -374,11 +378,11 @@ class QueryHead:
     """The client's collation, which gives the statement's character set; 0 if unknown."""
 
     @classmethod
-    def decode(cls, event: BytesLike, *, crc_bytes: int) -> "QueryHead":
+    def decode(cls, event: BytesLike, *, crc_bytes: int) -> "QueryEventContext":
         """Decode the default schema and the status variables of a QUERY event, without its SQL
         text. Raises MalformedEventError.
         """
-        statement = len(query_text(event, crc_bytes=crc_bytes))
+        statement = len(read_query_text(event, crc_bytes=crc_bytes))
         end = len(event) - crc_bytes - statement - 1
         begin = end - event[QUERY_SCHEMA_LENGTH_OFFSET]
         variables = bytes(event[QUERY_STATUS_VARS_OFFSET:begin])
@@ -413,7 +417,7 @@ def status_variable_offsets(variables: bytes) -> dict[int, int]:
                 at += 1 + (variables[at] if at < len(variables) else 0)
             at += more
         elif number == _GTID_FLAGS:
-            at += 9 if int.from_bytes(variables[at : at + 1]) & _ALTER_END_FLAGS else 1
+            at += 9 if int.from_bytes(variables[at : at + 1]) & _TWO_PHASE_ALTER_END_FLAGS else 1
         elif number == _COLLATIONS:
             at += 1 + 4 * int.from_bytes(variables[at : at + 1])
         elif number == _STATUS_VAR_UPDATED_DB_NAMES:
@@ -431,7 +435,7 @@ def status_variable_offsets(variables: bytes) -> dict[int, int]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Heartbeat:
+class HeartbeatEvent:
     """A heartbeat event, which carries the source's current binlog file and position. The source
     sends one while it has no events to send, and after it has skipped transactions.
     """
@@ -444,14 +448,14 @@ class Heartbeat:
     """
 
     @classmethod
-    def decode(cls, event: BytesLike, *, crc_bytes: int) -> "Heartbeat":
+    def decode(cls, event: BytesLike, *, crc_bytes: int) -> "HeartbeatEvent":
         """Decode a heartbeat event of either version. Raises MalformedEventError."""
         end = len(event) - crc_bytes
-        if end < HEADER_BYTES:
+        if end < EVENT_HEADER_BYTES:
             raise MalformedEventError("a heartbeat without a body")
         if event[4] == EventType.HEARTBEAT:
-            name = bytes(event[HEADER_BYTES:end])
-            position, is_whole = _U32.unpack_from(event, 13)[0], False
+            name = bytes(event[EVENT_HEADER_BYTES:end])
+            position, is_whole = _UINT32_STRUCT.unpack_from(event, 13)[0], False
             if not position and b"\0" in name[:8]:
                 # For binlog positions of 4 GiB or more, MariaDB stores the heartbeat's position in
                 # eight bytes before the file name. A NUL byte reveals this form, because a file
@@ -464,8 +468,8 @@ class Heartbeat:
         return _decode_heartbeat_v2(event, end)
 
 
-def _decode_heartbeat_v2(event: BytesLike, end: int) -> Heartbeat:
-    at, name, position = HEADER_BYTES, "", -1
+def _decode_heartbeat_v2(event: BytesLike, end: int) -> HeartbeatEvent:
+    at, name, position = EVENT_HEADER_BYTES, "", -1
     while at + 2 <= end and event[at] != 0:
         kind, length = event[at], event[at + 1]
         field = bytes(event[at + 2 : at + 2 + length])
@@ -479,4 +483,4 @@ def _decode_heartbeat_v2(event: BytesLike, end: int) -> Heartbeat:
             position = int.from_bytes(field[1 : 1 + width], "little") if width else field[0]
     if position < 0 or not name:
         raise MalformedEventError("a heartbeat without file name and position")
-    return Heartbeat(file_name=name, position=position, has_64_bit_position=True)
+    return HeartbeatEvent(file_name=name, position=position, has_64_bit_position=True)

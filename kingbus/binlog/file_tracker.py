@@ -9,25 +9,25 @@ import numpy as np
 
 from kingbus.binlog.batch_cutter import EventBatchAssembler
 from kingbus.binlog.errors import (
-    DifferentFileError,
+    BinlogFileNameReusedError,
     DumpStartsMidFileError,
     MalformedStreamError,
     PurgedTransactionsError,
-    SourceLostTailError,
+    SourceLostStoredEventsError,
     TruncatedTransactionError,
 )
-from kingbus.binlog.event_types import MARIADB_EVENT_TYPES_MIN, EventType
+from kingbus.binlog.event_types import MARIADB_EVENT_TYPE_COUNT_MIN, EventType
 from kingbus.binlog.events import (
     FormatDescription,
-    Heartbeat,
-    Rotate,
+    HeartbeatEvent,
+    RotateEvent,
     decode_previous_gtids,
     previous_gtids_body,
 )
 from kingbus.binlog.header import FIRST_EVENT_POSITION, EventHeader
 from kingbus.binlog.mariadb import decode_gtid_list, position_in_gtid_list
 from kingbus.binlog.packet_layout import POSITION_MASK_32
-from kingbus.binlog.stream_state import StreamState
+from kingbus.binlog.stream_state import SharedStreamParserState
 from kingbus.pb.command_pb2 import FileStart
 
 
@@ -36,14 +36,14 @@ class SourceFileTracker:
     FORMAT_DESCRIPTION, PREVIOUS_GTIDS, GTID_LIST and heartbeat events.
     """
 
-    def __init__(self, state: StreamState, batches: EventBatchAssembler) -> None:
+    def __init__(self, state: SharedStreamParserState, batches: EventBatchAssembler) -> None:
         self._state = state
         self._batches = batches
         self._rotated_to = 0
         self._created_expected: int | None = None
         self.quiet_heartbeats = 0
 
-    def rotate(self, rotate: Rotate) -> None:
+    def rotate(self, rotate: RotateEvent) -> None:
         """Handle a ROTATE event, with which the source announces the next file and position."""
         state = self._state
         if rotate.file_name == state.file and rotate.position == state.cursor:
@@ -57,7 +57,7 @@ class SourceFileTracker:
                     f"{resume.file_name} at {resume.dump_position}"
                 )
         if not is_first:
-            self._leave_file(rotate)
+            self._leave_current_binlog_file(rotate)
         state.is_held_file = (
             is_first and bool(resume.file_name) and (rotate.file_name == resume.file_name)
         )
@@ -80,7 +80,7 @@ class SourceFileTracker:
         state.expects_description = True
         state.expects_previous_gtids = False
 
-    def _leave_file(self, rotate: Rotate) -> None:
+    def _leave_current_binlog_file(self, rotate: RotateEvent) -> None:
         state = self._state
         if rotate.file_name == state.file:
             raise MalformedStreamError(
@@ -108,7 +108,7 @@ class SourceFileTracker:
         """Handle the FORMAT_DESCRIPTION event at the start of a source's binlog file.
 
         For a new file, the event begins a new batch (Raft log entry). If the relay already stores
-        the file, the event is only checked and discarded. Raises DifferentFileError if its
+        the file, the event is only checked and discarded. Raises BinlogFileNameReusedError if its
         timestamp differs from the stored file's.
         """
         state = self._state
@@ -120,18 +120,18 @@ class SourceFileTracker:
         state.reader.crc_bytes = described.crc_bytes
         # Detect MariaDB, because from 11.7 on its events inside a transaction may have no end
         # position in their header.
-        state.is_mariadb = described.event_types >= MARIADB_EVENT_TYPES_MIN
-        state.check_crc(event, header.type)
+        state.is_mariadb = described.event_types >= MARIADB_EVENT_TYPE_COUNT_MIN
+        state.verify_event_crc(event, header.type)
         state.expects_description = False
         state.transactions.begin_file()
         if self._created_expected not in {None, header.timestamp}:
             held = f"the relay's at {self._created_expected}"
-            raise DifferentFileError(
+            raise BinlogFileNameReusedError(
                 f"the source's {state.file} was started at {header.timestamp}, "
                 f"{held if self._created_expected else 'and the relay has purged one of that name'}"
             )
         if self._rotated_to != FIRST_EVENT_POSITION:
-            state.held.check_skip_target(self._rotated_to)
+            state.held.verify_skip_within_stored_file(self._rotated_to)
             # Discard this FORMAT_DESCRIPTION event. Replication resumes in the middle of the binlog
             # file, and the source has only repeated the event from the file's start.
             self._batches.discard_packet(stop)
@@ -171,10 +171,10 @@ class SourceFileTracker:
         relay lacks.
         """
         state = self._state
-        state.check_crc(event, EventType.PREVIOUS_GTIDS)
+        state.verify_event_crc(event, EventType.PREVIOUS_GTIDS)
         body = previous_gtids_body(event, crc_bytes=state.reader.crc_bytes)
         if state.cursor < state.held_end:
-            state.held.check_previous_gtids(body)
+            state.held.verify_previous_gtids_match(body)
             return
         if not state.expects_previous_gtids:
             raise MalformedStreamError(
@@ -197,10 +197,10 @@ class SourceFileTracker:
         have transactions that the relay lacks.
         """
         state = self._state
-        state.check_crc(event, EventType.GTID_LIST)
+        state.verify_event_crc(event, EventType.GTID_LIST)
         previous = decode_gtid_list(event, crc_bytes=state.reader.crc_bytes)
         if state.cursor < state.held_end:
-            state.held.check_previous_gtids(previous.encode())
+            state.held.verify_previous_gtids_match(previous.encode())
             return
         if not state.expects_previous_gtids:
             raise MalformedStreamError(
@@ -214,7 +214,7 @@ class SourceFileTracker:
         start.previous_gtids = previous.encode()
         state.expects_previous_gtids = False
 
-    def heartbeat(self, heartbeat: Heartbeat) -> None:
+    def heartbeat(self, heartbeat: HeartbeatEvent) -> None:
         """Handle a heartbeat event from the source by advancing to its binlog position. That
         position is ahead of the last received event if the source has skipped transactions that the
         relay already has.
@@ -239,12 +239,12 @@ class SourceFileTracker:
         """Advance the stream to binlog `position`, after the source has skipped transactions that
         the relay already has.
 
-        `what` names the event that revealed the skip, for error messages. Raises a SourceError if
-        the source may not skip here, as inside a transaction.
+        `what` names the event that revealed the skip, for error messages. Raises a
+        SourceStreamError if the source may not skip here, as inside a transaction.
         """
         state = self._state
         if state.resume.by_position and state.is_held_file and state.cursor < state.held_end:
-            raise SourceLostTailError(
+            raise SourceLostStoredEventsError(
                 f"{state.file} ends at position {state.cursor} at the source, "
                 f"but the relay has it up to {state.held_end}"
             )
@@ -259,7 +259,7 @@ class SourceFileTracker:
                 f"the source skips to {position} in a dump by position, {state.describe_position()}"
             )
         if state.is_held_file and state.cursor <= state.held_end:
-            state.held.check_skip_target(position)
+            state.held.verify_skip_within_stored_file(position)
         if self._batches.builder.packets:
             state.expects_previous_gtids = False
             self._batches.emit_all_packets()

@@ -23,7 +23,7 @@ import numpy.typing as npt
 from kingbus.binlog.mariadb_gtid import (
     MariadbGtidPosition,
     MariadbSkippedGtids,
-    is_mariadb_key,
+    is_mariadb_domain_server_key,
     make_domain_server_key,
     parse_gtid,
     split_domain_server_key,
@@ -33,7 +33,7 @@ from kingbus.errors import KingbusError
 GTID_NUMBER_MAX: Final = (1 << 63) - 2
 """The highest transaction number in MySQL, for which 2^63 - 1 itself is not valid."""
 
-TAG_LENGTH_MAX: Final = 32
+GTID_TAG_LENGTH_MAX: Final = 32
 
 _TAG_PATTERN = re.compile(r"[a-z_][a-z0-9_]{0,31}")
 _UUID_PATTERN = re.compile(
@@ -49,10 +49,10 @@ _MARIADB_RANGES_PATTERN = re.compile(
     r"(\d{1,10})-(\d{1,10})-(\d{1,19}\.\.\d{1,19}(?::\d{1,19}\.\.\d{1,19})*)"
 )
 _MARIADB_PREFIX_PATTERN = re.compile(r"\d{1,10}-\d{1,10}-\d")
-_U64 = Struct("<Q")
+_UINT64_STRUCT = Struct("<Q")
 _INTERVAL_STRUCT = Struct("<QQ")
 _ONE_INTERVAL_SET_STRUCT = Struct("<QQQ")
-_TAGGED_FORMAT_CODE = 1
+_TAGGED_GTID_SET_FORMAT_CODE = 1
 
 
 class MalformedGtidSetError(KingbusError):
@@ -67,7 +67,7 @@ is faster, because each numpy call has a fixed cost.
 _Uint64Array = npt.NDArray[np.uint64]
 
 
-class _Intervals:
+class _GtidNumberIntervals:
     """The transaction numbers of one server uuid in a GTID set, as sorted half-open intervals that
     neither overlap nor touch.
 
@@ -88,17 +88,17 @@ class _Intervals:
         self._texts = 0
 
     @classmethod
-    def of(cls, start: int, end: int) -> "_Intervals":
+    def of(cls, start: int, end: int) -> "_GtidNumberIntervals":
         """Create a set with the single interval [start, end)."""
         return cls(array("Q", (start,)), array("Q", (end,)))
 
     @classmethod
-    def from_numpy(cls, starts: _Uint64Array, ends: _Uint64Array) -> "_Intervals":
+    def from_numpy(cls, starts: _Uint64Array, ends: _Uint64Array) -> "_GtidNumberIntervals":
         """Create a set from arrays of intervals that are already in order."""
         return cls(array("Q", starts.tobytes()), array("Q", ends.tobytes()))
 
     @classmethod
-    def decode(cls, view: memoryview, at: int, count: int) -> "_Intervals | None":
+    def decode(cls, view: memoryview, at: int, count: int) -> "_GtidNumberIntervals | None":
         """Decode `count` GTID intervals (at least one) from MySQL's binary format, at offset `at`.
         Return None if the intervals are unsorted, overlapping or out of range.
         """
@@ -110,7 +110,7 @@ class _Intervals:
         return cls.from_numpy(starts.astype(np.uint64), ends.astype(np.uint64))
 
     def __eq__(self, other: object) -> bool:
-        if not isinstance(other, _Intervals):
+        if not isinstance(other, _GtidNumberIntervals):
             return NotImplemented
         return self.starts == other.starts and self.ends == other.ends
 
@@ -119,8 +119,8 @@ class _Intervals:
     def __len__(self) -> int:
         return len(self.starts)
 
-    def copy(self) -> "_Intervals":
-        return _Intervals(self.starts[:], self.ends[:])
+    def copy(self) -> "_GtidNumberIntervals":
+        return _GtidNumberIntervals(self.starts[:], self.ends[:])
 
     def _as_numpy_views(self) -> tuple[_Uint64Array, _Uint64Array]:
         """Return numpy views of the interval starts and ends, without copying. Drop the views
@@ -168,7 +168,7 @@ class _Intervals:
         at = bisect_right(self.ends, start)
         return at < len(self.starts) and self.starts[at] < end
 
-    def contains(self, other: "_Intervals") -> bool:
+    def contains(self, other: "_GtidNumberIntervals") -> bool:
         count = len(other.starts)
         if count == 1:  # Take a shortcut for a single interval, which is the usual case.
             return self.has(other.starts[0], other.ends[0])
@@ -179,13 +179,13 @@ class _Intervals:
         at = np.searchsorted(starts, first, side="right")
         return bool(at.all() and (ends[at - 1] >= last).all())
 
-    def union(self, other: "_Intervals") -> "_Intervals":
+    def union(self, other: "_GtidNumberIntervals") -> "_GtidNumberIntervals":
         if not self.starts or not other.starts:
             return (self if self.starts else other).copy()
         return self.union_of_all((self, other))
 
     @classmethod
-    def union_of_all(cls, parts: "Sequence[_Intervals]") -> "_Intervals":
+    def union_of_all(cls, parts: "Sequence[_GtidNumberIntervals]") -> "_GtidNumberIntervals":
         """Return the union of several sets, none of which may be empty."""
         starts = np.concatenate([part._as_numpy_views()[0] for part in parts])
         ends = np.concatenate([part._as_numpy_views()[1] for part in parts])
@@ -196,23 +196,23 @@ class _Intervals:
         stops = np.append(begins[1:], True)
         return cls.from_numpy(starts[begins], reach[stops])
 
-    def subtract(self, other: "_Intervals") -> "_Intervals":
+    def subtract(self, other: "_GtidNumberIntervals") -> "_GtidNumberIntervals":
         if not other.starts:
             return self.copy()
         # Return early if `other` contains all of these GTID intervals, so that the difference is
         # empty. This check is cheap, and is usually true when GTID sets are compared.
         if other.contains(self):
-            return _Intervals(array("Q"), array("Q"))
+            return _GtidNumberIntervals(array("Q"), array("Q"))
         # Subtract `other` by intersecting this set with the complement of `other`, that is, with
         # the numbers before, between and after its intervals.
         starts, ends = other._as_numpy_views()
-        holes = np.append(_ZERO, ends), np.append(starts, _GTID_NUMBER_LIMIT)
+        holes = np.append(_UINT64_ZERO, ends), np.append(starts, _GTID_NUMBER_LIMIT)
         return self._intersect_arrays(*holes)
 
-    def intersect(self, other: "_Intervals") -> "_Intervals":
+    def intersect(self, other: "_GtidNumberIntervals") -> "_GtidNumberIntervals":
         return self._intersect_arrays(*other._as_numpy_views())
 
-    def _intersect_arrays(self, starts: _Uint64Array, ends: _Uint64Array) -> "_Intervals":
+    def _intersect_arrays(self, starts: _Uint64Array, ends: _Uint64Array) -> "_GtidNumberIntervals":
         """Return the intersection of this set with the intervals given by `starts` and `ends`,
         which must be sorted and must not touch.
 
@@ -221,17 +221,17 @@ class _Intervals:
         up.
         """
         mine, my_ends = self._as_numpy_views()
-        begins = _merge_sorted(
+        begins = _merge_sorted_arrays(
             mine[_are_in_intervals(mine, starts, ends)],
             starts[_are_in_intervals(starts, mine, my_ends)],
         )
-        stops = _merge_sorted(
-            my_ends[_are_in_intervals(my_ends - _ONE, starts, ends)],
-            ends[_are_in_intervals(ends - _ONE, mine, my_ends)],
+        stops = _merge_sorted_arrays(
+            my_ends[_are_in_intervals(my_ends - _UINT64_ONE, starts, ends)],
+            ends[_are_in_intervals(ends - _UINT64_ONE, mine, my_ends)],
         )
         return self.from_numpy(begins, stops)
 
-    def overlaps(self, other: "_Intervals") -> bool:
+    def overlaps(self, other: "_GtidNumberIntervals") -> bool:
         few, many = (self, other) if len(self.starts) < len(other.starts) else (other, self)
         count = len(few.starts)
         if count == 1:
@@ -250,7 +250,7 @@ class _Intervals:
             return _ONE_INTERVAL_SET_STRUCT.pack(1, self.starts[0], self.ends[0])
         flat = np.empty((len(self.starts), 2), dtype="<u8")
         flat[:, 0], flat[:, 1] = self._as_numpy_views()
-        return _U64.pack(len(self.starts)) + flat.tobytes()
+        return _UINT64_STRUCT.pack(len(self.starts)) + flat.tobytes()
 
     def text(self) -> str:
         """Format the intervals like `1-5:7`. The text of the unchanged intervals is cached."""
@@ -295,12 +295,12 @@ def _format_many_intervals(starts: _Uint64Array, ends: _Uint64Array) -> str:
     return text[1:-1].replace(", -", "-").replace(", ", ":") + ":"
 
 
-_ZERO: Final = np.uint64(0)
-_ONE: Final = np.uint64(1)
+_UINT64_ZERO: Final = np.uint64(0)
+_UINT64_ONE: Final = np.uint64(1)
 _GTID_NUMBER_LIMIT: Final = np.uint64(1 << 63)
 
 
-def _merge_sorted(one: _Uint64Array, two: _Uint64Array) -> _Uint64Array:
+def _merge_sorted_arrays(one: _Uint64Array, two: _Uint64Array) -> _Uint64Array:
     """Merge two sorted arrays without duplicates."""
     both = np.concatenate((one, two))
     both.sort(kind="stable")  # A stable sort is fast here, because it merges the two sorted inputs.
@@ -324,7 +324,7 @@ class GtidSet:
     __slots__ = ("_groups",)
 
     def __init__(self) -> None:
-        self._groups: dict[tuple[bytes, str], _Intervals] = {}
+        self._groups: dict[tuple[bytes, str], _GtidNumberIntervals] = {}
 
     @classmethod
     def parse(cls, text: str) -> "GtidSet":
@@ -335,14 +335,14 @@ class GtidSet:
         result = cls()
         for part in text.split(","):
             if group := part.strip().lower():
-                result._parse_group(group)
+                result._parse_server_gtids(group)
         return result
 
-    def _parse_group(self, group: str) -> None:
+    def _parse_server_gtids(self, group: str) -> None:
         if _MARIADB_PREFIX_PATTERN.match(group) and _UUID_PATTERN.match(group) is None:
-            self._parse_mariadb(group)
+            self._parse_mariadb_gtids(group)
             return
-        if len(group) >= _NUMPY_PARSE_CHARS_MIN and self._parse_bulk(group):
+        if len(group) >= _NUMPY_PARSE_CHARS_MIN and self._parse_server_gtids_with_numpy(group):
             return
         uuid_text, *fields = (field.strip() for field in group.split(":"))
         if _UUID_PATTERN.fullmatch(uuid_text) is None:
@@ -368,7 +368,7 @@ class GtidSet:
         if tag_is_open:
             raise MalformedGtidSetError(f"no transaction numbers after tag {tag!r} in a GTID set")
 
-    def _parse_bulk(self, group: str) -> bool:
+    def _parse_server_gtids_with_numpy(self, group: str) -> bool:
         """Parse one server's part of a GTID set (`uuid:1-5:7:...`) with numpy, which is faster for
         a long text, and add it to this set.
 
@@ -395,16 +395,16 @@ class GtidSet:
         rises = (firsts <= lasts).all() and (lasts[:-1] < firsts[1:]).all()
         if not rises or firsts[0] == 0 or lasts[-1] > GTID_NUMBER_MAX:
             return False
-        ends = lasts + _ONE
+        ends = lasts + _UINT64_ONE
         begins = np.append(True, firsts[1:] > ends[:-1])  # Merge intervals that touch each other.
         stops = np.append(begins[1:], True)
-        read = _Intervals.from_numpy(firsts[begins], ends[stops])
+        read = _GtidNumberIntervals.from_numpy(firsts[begins], ends[stops])
         key = UUID(uuid_text).bytes, ""
         known = self._groups.get(key)
         self._groups[key] = read if known is None else known.union(read)
         return True
 
-    def _parse_mariadb(self, group: str) -> None:
+    def _parse_mariadb_gtids(self, group: str) -> None:
         gtid, parts = parse_gtid(group), _MARIADB_RANGES_PATTERN.fullmatch(group)
         if gtid is not None:
             domain, server, sequence = gtid
@@ -424,7 +424,7 @@ class GtidSet:
         parts: list[str] = []
         last_uuid = b""
         for uuid, tag in sorted(self._groups):
-            if is_mariadb_key(uuid):
+            if is_mariadb_domain_server_key(uuid):
                 parts += [",", _format_mariadb_gtids(uuid, self._groups[uuid, tag])]
                 continue
             numbers = self._groups[uuid, tag].text()
@@ -453,12 +453,12 @@ class GtidSet:
         view = memoryview(data)
         if len(view) < 8:
             raise MalformedGtidSetError(f"an encoded GTID set of {len(view)} bytes is too short")
-        (head,) = _U64.unpack_from(view, 0)
-        tagged = head >> 56 == _TAGGED_FORMAT_CODE
-        if tagged and head & 0xFF != _TAGGED_FORMAT_CODE:
+        (head,) = _UINT64_STRUCT.unpack_from(view, 0)
+        tagged = head >> 56 == _TAGGED_GTID_SET_FORMAT_CODE
+        if tagged and head & 0xFF != _TAGGED_GTID_SET_FORMAT_CODE:
             raise MalformedGtidSetError("an encoded GTID set has an unknown format")
         groups = (head >> 8) & 0xFFFF_FFFF_FFFF if tagged else head
-        found: dict[tuple[bytes, str], list[_Intervals]] = {}
+        found: dict[tuple[bytes, str], list[_GtidNumberIntervals]] = {}
         at = 8
         for _ in range(groups):
             if at + 24 + tagged > len(view):
@@ -476,7 +476,7 @@ class GtidSet:
         # Merge the intervals of any uuid that appears more than once in the encoded GTID set. MySQL
         # servers never repeat a uuid, but other clients might.
         result._groups = {
-            key: parts[0] if len(parts) == 1 else _Intervals.union_of_all(parts)
+            key: parts[0] if len(parts) == 1 else _GtidNumberIntervals.union_of_all(parts)
             for key, parts in found.items()
         }
         return result
@@ -486,8 +486,8 @@ class GtidSet:
         tagged = any(tag for _, tag in self._groups)
         head = len(self._groups)
         if tagged:
-            head = _TAGGED_FORMAT_CODE << 56 | head << 8 | _TAGGED_FORMAT_CODE
-        parts = [_U64.pack(head)]
+            head = _TAGGED_GTID_SET_FORMAT_CODE << 56 | head << 8 | _TAGGED_GTID_SET_FORMAT_CODE
+        parts = [_UINT64_STRUCT.pack(head)]
         for uuid, tag in sorted(self._groups):
             parts.append(uuid)
             if tagged:
@@ -505,11 +505,11 @@ class GtidSet:
         assert 0 < first <= last <= GTID_NUMBER_MAX
         intervals = self._groups.get((uuid, tag))
         if intervals is None:
-            self._groups[uuid, tag] = _Intervals.of(first, last + 1)
+            self._groups[uuid, tag] = _GtidNumberIntervals.of(first, last + 1)
         else:
             intervals.add(first, last + 1)
 
-    def add_if_consecutive(self, uuid: bytes, tag: str, first: int, last: int) -> bool:
+    def add_range_if_consecutive(self, uuid: bytes, tag: str, first: int, last: int) -> bool:
         """Add the numbers only if `first` directly follows the highest number of this uuid and tag.
 
         Return whether they were added.
@@ -649,13 +649,13 @@ def is_valid_gtid_tag(text: str) -> bool:
     return _TAG_PATTERN.fullmatch(text) is not None
 
 
-def _decode_intervals(view: memoryview, at: int) -> tuple[_Intervals | None, int]:
+def _decode_intervals(view: memoryview, at: int) -> tuple[_GtidNumberIntervals | None, int]:
     """Decode the intervals of one server uuid from a binary GTID set, starting at offset `at`.
     Return the intervals (None if there are none) and the offset of the next unread byte.
     """
     if at + 8 > len(view):
         raise MalformedGtidSetError("an encoded GTID set is truncated")
-    count: int = _U64.unpack_from(view, at)[0]
+    count: int = _UINT64_STRUCT.unpack_from(view, at)[0]
     at += 8
     if count > (len(view) - at) // 16:
         raise MalformedGtidSetError("an encoded GTID set is truncated")
@@ -665,9 +665,9 @@ def _decode_intervals(view: memoryview, at: int) -> tuple[_Intervals | None, int
     if count == 1:
         start, end = _INTERVAL_STRUCT.unpack_from(view, at)
         in_order = 0 < start < end <= GTID_NUMBER_MAX + 1
-        intervals = _Intervals.of(start, end) if in_order else None
+        intervals = _GtidNumberIntervals.of(start, end) if in_order else None
     else:
-        intervals = _Intervals.decode(view, at, count)
+        intervals = _GtidNumberIntervals.decode(view, at, count)
     if intervals is None:
         raise MalformedGtidSetError("an encoded GTID set has intervals out of order")
     return intervals, at + count * 16
@@ -677,7 +677,7 @@ def _decode_tag(view: memoryview, at: int) -> tuple[str, int]:
     length = view[at] >> 1
     # Reject a GTID tag that is too long or truncated. If the lowest bit of the length byte is set,
     # the length takes several bytes, which no valid tag needs.
-    if view[at] & 1 or length > TAG_LENGTH_MAX or at + 1 + length > len(view):
+    if view[at] & 1 or length > GTID_TAG_LENGTH_MAX or at + 1 + length > len(view):
         raise MalformedGtidSetError("an encoded GTID set has a tag of invalid length")
     tag = bytes(view[at + 1 : at + 1 + length]).decode("ascii", "replace")
     if tag and not is_valid_gtid_tag(tag):
@@ -685,7 +685,7 @@ def _decode_tag(view: memoryview, at: int) -> tuple[str, int]:
     return tag, at + 1 + length
 
 
-def _format_mariadb_gtids(key: bytes, intervals: _Intervals) -> str:
+def _format_mariadb_gtids(key: bytes, intervals: _GtidNumberIntervals) -> str:
     domain, server = split_domain_server_key(key)
     if len(intervals) == 1 and intervals.starts[0] == 1:
         return f"{domain}-{server}-{intervals.ends[0] - 1}"
@@ -696,7 +696,7 @@ def _format_mariadb_gtids(key: bytes, intervals: _Intervals) -> str:
 
 def format_gtid(uuid: bytes, tag: str, number: int) -> str:
     """Format a GTID as `uuid:number`, `uuid:tag:number`, or MariaDB's `domain-server-number`."""
-    if is_mariadb_key(uuid):
+    if is_mariadb_domain_server_key(uuid):
         domain, server = split_domain_server_key(uuid)
         return f"{domain}-{server}-{number}"
     return f"{UUID(bytes=uuid)}:{tag}:{number}" if tag else f"{UUID(bytes=uuid)}:{number}"

@@ -8,16 +8,16 @@ from kingbus.binlog.errors import MalformedEventError
 
 BytesLike: TypeAlias = bytes | bytearray | memoryview
 
-HEADER_BYTES: Final = 19
+EVENT_HEADER_BYTES: Final = 19
 EVENT_TYPE_OFFSET: Final = 4
 EVENT_SIZE_OFFSET: Final = 9
-FLAG_IN_USE: Final = 0x0001
+FLAG_BINLOG_IN_USE: Final = 0x0001
 """The header flag that MySQL sets in a binlog file's FORMAT_DESCRIPTION event while the file is
 still being written. The event's CRC32 is computed as if the flag were clear.
 """
-FLAG_ARTIFICIAL: Final = 0x0020
+FLAG_ARTIFICIAL_EVENT: Final = 0x0020
 """The header flag of an artificial event, which the source sends although it is in no file."""
-FILE_MAGIC: Final = b"\xfebin"
+BINLOG_FILE_MAGIC: Final = b"\xfebin"
 FIRST_EVENT_POSITION: Final = 4
 """The position of a file's first event, after the magic number."""
 
@@ -42,7 +42,7 @@ class EventHeader:
     @classmethod
     def decode(cls, event: BytesLike) -> "EventHeader":
         """Decode the header. Raises MalformedEventError if the event is too short."""
-        if len(event) < HEADER_BYTES:
+        if len(event) < EVENT_HEADER_BYTES:
             raise MalformedEventError(f"an event of {len(event)} bytes is too short for a header")
         timestamp, type_, server_id, size, log_pos, flags = _HEADER_STRUCT.unpack_from(event)
         return cls(
@@ -61,4 +61,4 @@ class EventHeader:
 
     @property
     def is_artificial(self) -> bool:
-        return bool(self.flags & FLAG_ARTIFICIAL)
+        return bool(self.flags & FLAG_ARTIFICIAL_EVENT)

@@ -5,7 +5,7 @@ The caller reads bytes into the memory from `free`, or passes them to `receive`.
 finished batches, and raises a parse error only after it has returned all events before the error.
 At most one batch and one packet of 16 MiB are held in memory.
 
-These modules do the work, and share a `StreamState`:
+These modules do the work, and share a `SharedStreamParserState`:
 * `steady_parser` is the fast path, which parses a few small transactions in one pass.
 * `packet_scanner` handles all other input. It checks packet numbers, and passes ordinary events to
   `run_parser`, events of 16 MiB or more to `large_parser`, and file changes and heartbeats to
@@ -16,26 +16,32 @@ These modules do the work, and share a `StreamState`:
 from typing import Final
 
 from kingbus.binlog.batch_cutter import EventBatchAssembler, IngestedBatch
-from kingbus.binlog.errors import MalformedEventError, MalformedStreamError, SourceError
+from kingbus.binlog.errors import MalformedEventError, MalformedStreamError, SourceStreamError
 from kingbus.binlog.file_tracker import SourceFileTracker
 from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.packet_scanner import PacketScanner
 from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX, ReceiveBuffer
 from kingbus.binlog.resume import ResumePoint
-from kingbus.binlog.semi_sync import SemiSyncStream
+from kingbus.binlog.semi_sync import SemiSyncHeaderStripper
 from kingbus.binlog.steady_parser import FastPathBatch, FastPathParser
-from kingbus.binlog.stream_state import StreamState
+from kingbus.binlog.stream_state import SharedStreamParserState
 from kingbus.pb.command_pb2 import SourceSkip
 
-__all__ = ["BATCH_BYTES", "ENTRY_BYTES_MAX", "BinlogStreamParser", "IngestedBatch", "ResumePoint"]
+__all__ = [
+    "EVENT_BATCH_TARGET_BYTES",
+    "RAFT_ENTRY_BYTES_MAX",
+    "BinlogStreamParser",
+    "IngestedBatch",
+    "ResumePoint",
+]
 
-BATCH_BYTES: Final = 1 << 20
+EVENT_BATCH_TARGET_BYTES: Final = 1 << 20
 """The target size of one batch of binlog events (one Raft log entry) under load. A batch of this
 size takes only about 10 ms to process, yet makes the fixed costs per batch negligible: a Raft
 proposal, an fdatasync and some forty numpy calls.
 """
 
-ENTRY_BYTES_MAX: Final = PACKET_LENGTH_MAX + PACKET_HEADER_BYTES
+RAFT_ENTRY_BYTES_MAX: Final = PACKET_LENGTH_MAX + PACKET_HEADER_BYTES
 """The size of the largest Raft log entry that is made from the source's stream. The longest MySQL
 packet must fit into one entry.
 """
@@ -52,8 +58,8 @@ class BinlogStreamParser:
         resume: ResumePoint,
         *,
         verify_checksums: bool = True,
-        batch_bytes: int = BATCH_BYTES,
-        entry_bytes_max: int = ENTRY_BYTES_MAX,
+        batch_bytes: int = EVENT_BATCH_TARGET_BYTES,
+        entry_bytes_max: int = RAFT_ENTRY_BYTES_MAX,
         first_rotate_has_crc: bool = True,
         packet_length_max: int = PACKET_LENGTH_MAX,
         is_numbered: bool = True,
@@ -67,12 +73,12 @@ class BinlogStreamParser:
         the first events of a file. Tests lower `packet_length_max`, so that events of several
         packets need not have 16 MiB.
         """
-        assert entry_bytes_max >= ENTRY_BYTES_MAX
+        assert entry_bytes_max >= RAFT_ENTRY_BYTES_MAX
         assert 0 < batch_bytes <= entry_bytes_max
         self._buffer = ReceiveBuffer(
-            bytes_usual=batch_bytes * 2, bytes_max=batch_bytes + ENTRY_BYTES_MAX
+            bytes_usual=batch_bytes * 2, bytes_max=batch_bytes + RAFT_ENTRY_BYTES_MAX
         )
-        self._state = state = StreamState(
+        self._state = state = SharedStreamParserState(
             resume,
             self._buffer,
             verify_checksums=verify_checksums,
@@ -91,7 +97,7 @@ class BinlogStreamParser:
             entry_bytes_max=entry_bytes_max,
             head_only=head_only,
         )
-        self._failure: SourceError | None = None
+        self._failure: SourceStreamError | None = None
 
     def get_write_buffer(self) -> memoryview:
         """Return at least 256 KiB of free buffer memory into which the caller reads bytes from the
@@ -151,7 +157,7 @@ class BinlogStreamParser:
             return state.file, state.batched_end, state.cursor
         return None
 
-    def take_skip_entry(self) -> SourceSkip:
+    def build_skipped_range_entry(self) -> SourceSkip:
         """Return a Raft log entry that records the binlog range that the source has just skipped
         because the relay already has its transactions.
 
@@ -173,7 +179,7 @@ class BinlogStreamParser:
             self._buffer.commit_written_bytes(count)
             view = view[count:]
 
-    def abort_with_error(self, error: SourceError) -> None:
+    def abort_with_error(self, error: SourceStreamError) -> None:
         """End the binlog stream with an error that the caller has found, such as a missing
         semi-sync header. Complete transactions that were received before are still returned.
         """
@@ -188,7 +194,7 @@ class BinlogStreamParser:
 
         Pass `idle` if the socket has nothing more to read; all complete transactions are then
         returned without waiting for a full batch. Events of an unfinished transaction are returned
-        only in full batches. Raises SourceError once all events before the error have been
+        only in full batches. Raises SourceStreamError once all events before the error have been
         returned.
         """
         self._parse_buffered_packets(idle=idle)
@@ -197,7 +203,7 @@ class BinlogStreamParser:
             raise self._failure
         return ready
 
-    def can_use_fast_path(self, semi_sync: SemiSyncStream | None) -> bool:
+    def can_use_fast_path(self, semi_sync: SemiSyncHeaderStripper | None) -> bool:
         """Return whether the next bytes from the source may be given to `parse_on_fast_path`, the
         low-latency parser for small transactions. That requires a stream that has not failed, has
         no buffered bytes, and is between two transactions.
@@ -205,7 +211,7 @@ class BinlogStreamParser:
         return self._failure is None and self._steady.is_ready(semi_sync)
 
     def parse_on_fast_path(
-        self, data: bytes, semi_sync: SemiSyncStream | None, unasked_bytes_max: int
+        self, data: bytes, semi_sync: SemiSyncHeaderStripper | None, unasked_bytes_max: int
     ) -> FastPathBatch | None:
         """Parse a few small transactions from the source with the low-latency parser, and return
         them as one batch, the same batch that `take` would return.
@@ -227,7 +233,7 @@ class BinlogStreamParser:
                 pass
             if idle:
                 self._batches.emit_complete_transactions()
-        except SourceError as error:
+        except SourceStreamError as error:
             self._record_failure(self._explain_first_event_error(error))
         except MalformedEventError as error:
             self._record_failure(
@@ -236,7 +242,7 @@ class BinlogStreamParser:
                 )
             )
 
-    def _explain_first_event_error(self, error: SourceError) -> SourceError:
+    def _explain_first_event_error(self, error: SourceStreamError) -> SourceStreamError:
         """If the first event after a reconnect is malformed, return an error saying that the
         source's binlog file differs from the relay's copy; otherwise return `error` unchanged.
 
@@ -262,7 +268,7 @@ class BinlogStreamParser:
             )
         return error
 
-    def _record_failure(self, error: SourceError) -> None:
+    def _record_failure(self, error: SourceStreamError) -> None:
         """Record an error in the source's binlog stream, but keep the transactions that were
         complete before the error, so that they can still be stored.
 
@@ -271,7 +277,7 @@ class BinlogStreamParser:
         self._failure = error
         try:
             self._batches.emit_complete_transactions()
-        except SourceError as second:
+        except SourceStreamError as second:
             self._failure = second
         # The stream has failed, so its unparsed bytes will never be used. Discard them, so that the
         # caller can keep reading from the socket without filling the buffer.

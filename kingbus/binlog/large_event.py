@@ -14,7 +14,7 @@ from kingbus.crc import crc32
 
 
 @dataclass(slots=True, kw_only=True)
-class LargeEvent:
+class MultiPacketEventProgress:
     """The progress of receiving an event that spans several packets.
 
     `crc` is the CRC32 computed so far, and `checksum` is the value found at the event's end.
@@ -42,6 +42,6 @@ class LargeEvent:
         self.received += len(part)
 
     @property
-    def is_intact(self) -> bool:
+    def has_valid_checksum(self) -> bool:
         """Whether the checksum of the complete event is right."""
         return self.crc == self.checksum

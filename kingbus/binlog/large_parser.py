@@ -5,27 +5,31 @@ relay may store those packets in several Raft log entries.
 import numpy as np
 
 from kingbus.binlog.batch_cutter import EventBatchAssembler
-from kingbus.binlog.boundary import EVENT_CLASS_BY_TYPE_CODE, EventClass, classify_query
+from kingbus.binlog.boundary import (
+    EVENT_CLASS_BY_TYPE_CODE,
+    EventBoundaryRole,
+    classify_query_boundary_role,
+)
 from kingbus.binlog.errors import ChecksumMismatchError, EventTooLargeError, MalformedStreamError
 from kingbus.binlog.event_types import EventType, event_type_name
-from kingbus.binlog.events import query_text
+from kingbus.binlog.events import read_query_text
 from kingbus.binlog.header import EventHeader
-from kingbus.binlog.large_event import LargeEvent
+from kingbus.binlog.large_event import MultiPacketEventProgress
 from kingbus.binlog.packet_layout import (
-    IS_PARSED_INDIVIDUALLY,
     PACKET_EVENT_OFFSET,
+    PARSED_INDIVIDUALLY_BY_EVENT_TYPE,
     POSITION_MASK_32,
 )
 from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES
-from kingbus.binlog.stream_state import StreamState
+from kingbus.binlog.stream_state import SharedStreamParserState
 
 
-class LargeEventParser:
+class MultiPacketEventParser:
     """Parses binlog events of 16 MiB or more, which MySQL splits over several packets, one packet
     at a time.
     """
 
-    def __init__(self, state: StreamState, batches: EventBatchAssembler) -> None:
+    def __init__(self, state: SharedStreamParserState, batches: EventBatchAssembler) -> None:
         self._state = state
         self._batches = batches
 
@@ -41,9 +45,12 @@ class LargeEventParser:
             )
         code = int(EVENT_CLASS_BY_TYPE_CODE[header.type])
         if header.type == EventType.QUERY:
-            text = query_text(event, crc_bytes=state.reader.crc_bytes, size=header.size)
-            code = classify_query(text)
-        if IS_PARSED_INDIVIDUALLY[header.type] or code in {EventClass.GTID, EventClass.FILE}:
+            text = read_query_text(event, crc_bytes=state.reader.crc_bytes, size=header.size)
+            code = classify_query_boundary_role(text)
+        if PARSED_INDIVIDUALLY_BY_EVENT_TYPE[header.type] or code in {
+            EventBoundaryRole.GTID,
+            EventBoundaryRole.FILE,
+        }:
             # The relay must decode GTID events and a file's header events in one piece, which it
             # cannot do across packets. In practice only a PREVIOUS_GTIDS event with a million
             # intervals can be this large.
@@ -57,9 +64,9 @@ class LargeEventParser:
                 f"an event of {len(event)} bytes or more has the size {header.size} in its header, "
                 f"{state.describe_position()}"
             )
-        large = LargeEvent(header=header, start=state.cursor)
+        large = MultiPacketEventProgress(header=header, start=state.cursor)
         if state.cursor == state.held_end:
-            state.held.check_first_new_event(header.type)
+            state.held.verify_first_unstored_event(header.type)
         if state.cursor >= state.held_end:
             self._batches.begin_batch_if_empty()
             large.split = state.transactions.begin_large_event(
@@ -76,7 +83,7 @@ class LargeEventParser:
         self._store_or_discard_packet(large, at, stop)
         state.large = large
 
-    def add(self, large: LargeEvent, at: int, stop: int) -> None:
+    def add(self, large: MultiPacketEventProgress, at: int, stop: int) -> None:
         """Continue parsing a binlog event of 16 MiB or more with its second or a later MySQL
         packet, which lies between the buffer offsets `at` and `stop`.
         """
@@ -98,14 +105,14 @@ class LargeEventParser:
         else:
             self._store_or_discard_packet(large, at, stop)
 
-    def _store_or_discard_packet(self, large: LargeEvent, at: int, stop: int) -> None:
+    def _store_or_discard_packet(self, large: MultiPacketEventProgress, at: int, stop: int) -> None:
         if large.split is None:
             self._batches.discard_packet(stop)
         else:
             offset = np.array([at - self._state.buffer.base], dtype=np.int64)
             self._batches.builder.add_packets(offset, stop - at)
 
-    def _handle_last_packet(self, large: LargeEvent, at: int, stop: int) -> None:
+    def _handle_last_packet(self, large: MultiPacketEventProgress, at: int, stop: int) -> None:
         state = self._state
         header, end = large.header, large.start + large.header.size
         is_left_out = header.log_pos == 0 and state.is_mariadb
@@ -114,7 +121,7 @@ class LargeEventParser:
                 f"an event that ends at {end} has the end position {header.log_pos} in its header, "
                 f"{state.describe_position()}"
             )
-        if state.verify_checksums and state.reader.crc_bytes and not large.is_intact:
+        if state.verify_checksums and state.reader.crc_bytes and not large.has_valid_checksum:
             raise ChecksumMismatchError(
                 f"the checksum of a {event_type_name(header.type)} event of {header.size} bytes "
                 f"is wrong, {state.describe_position()}"

@@ -12,9 +12,9 @@ from kingbus.binlog.artificial import build_event
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FLAG_ARTIFICIAL, HEADER_BYTES, BytesLike
+from kingbus.binlog.header import EVENT_HEADER_BYTES, FLAG_ARTIFICIAL_EVENT, BytesLike
 from kingbus.binlog.mariadb_gtid import (
-    SEQUENCE_MAX,
+    GTID_SEQUENCE_NUMBER_MAX,
     GtidRangeTuple,
     MariadbGtidPosition,
     make_domain_server_key,
@@ -23,10 +23,10 @@ from kingbus.binlog.mariadb_gtid import (
 # The body of a MariaDB GTID event has the sequence number (u64), the domain (u32) and flags (u8),
 # followed by a commit id or padding, and possibly an XID. The server id is in the event header.
 GTID_SERVER_ID_OFFSET: Final = 5
-GTID_SEQUENCE_OFFSET: Final = HEADER_BYTES
-GTID_DOMAIN_OFFSET: Final = HEADER_BYTES + 8
-GTID_FLAGS_OFFSET: Final = HEADER_BYTES + 12
-GTID_BYTES_MIN: Final = HEADER_BYTES + 13
+GTID_SEQUENCE_OFFSET: Final = EVENT_HEADER_BYTES
+GTID_DOMAIN_OFFSET: Final = EVENT_HEADER_BYTES + 8
+GTID_FLAGS_OFFSET: Final = EVENT_HEADER_BYTES + 12
+GTID_EVENT_BYTES_MIN: Final = EVENT_HEADER_BYTES + 13
 
 FLAG_STANDALONE: Final = 0x01
 """The flag in a MariaDB GTID event that marks a transaction of a single statement, such as DDL,
@@ -61,7 +61,7 @@ class MariaDBGtid:
     @classmethod
     def decode(cls, event: BytesLike) -> "MariaDBGtid":
         """Decode the event, with or without its checksum. Raises MalformedEventError."""
-        if len(event) < GTID_BYTES_MIN:
+        if len(event) < GTID_EVENT_BYTES_MIN:
             raise MalformedEventError(f"a GTID event of {len(event)} bytes is too short")
         return cls(
             domain=int.from_bytes(event[GTID_DOMAIN_OFFSET : GTID_DOMAIN_OFFSET + 4], "little"),
@@ -82,7 +82,7 @@ class MariaDBGtid:
         return make_domain_server_key(self.domain, self.server)
 
 
-def commit_id_of(gtid: bytes) -> bytes:
+def read_group_commit_id(gtid: bytes) -> bytes:
     """Return the group commit id in a GTID event, or b"" if the transaction was committed alone."""
     return (
         gtid[GTID_FLAGS_OFFSET + 1 : GTID_FLAGS_OFFSET + 9]
@@ -91,7 +91,7 @@ def commit_id_of(gtid: bytes) -> bytes:
     )
 
 
-def as_ordinary_gtid_event(gtid: bytes) -> bytes:
+def rewrite_gtid_as_plain_transaction(gtid: bytes) -> bytes:
     """Rewrite a MariaDB GTID event, given without its checksum, so that it starts an ordinary
     transaction instead of a DDL statement or an XA transaction.
 
@@ -99,7 +99,7 @@ def as_ordinary_gtid_event(gtid: bytes) -> bytes:
     two-phase ALTER.
     """
     flags = gtid[GTID_FLAGS_OFFSET] & ~(FLAG_STANDALONE | _DDL | _PREPARED_XA | FLAG_COMPLETED_XA)
-    commit_id = commit_id_of(gtid) or bytes(6)
+    commit_id = read_group_commit_id(gtid) or bytes(6)
     return gtid[:GTID_FLAGS_OFFSET] + bytes((flags,)) + commit_id
 
 
@@ -124,16 +124,18 @@ def position_in_gtid_list(event: BytesLike, *, crc_bytes: int) -> MariadbGtidPos
 
 def _iter_gtid_list_entries(event: BytesLike, crc_bytes: int) -> Iterator[GtidRangeTuple]:
     end = len(event) - crc_bytes
-    if end < HEADER_BYTES + _GTID_LIST_COUNT_STRUCT.size:
+    if end < EVENT_HEADER_BYTES + _GTID_LIST_COUNT_STRUCT.size:
         raise MalformedEventError(f"a GTID_LIST event of {len(event)} bytes is too short")
-    count = _GTID_LIST_COUNT_STRUCT.unpack_from(event, HEADER_BYTES)[0] & _GTID_LIST_COUNT_MASK
-    at = HEADER_BYTES + _GTID_LIST_COUNT_STRUCT.size
+    count = (
+        _GTID_LIST_COUNT_STRUCT.unpack_from(event, EVENT_HEADER_BYTES)[0] & _GTID_LIST_COUNT_MASK
+    )
+    at = EVENT_HEADER_BYTES + _GTID_LIST_COUNT_STRUCT.size
     if at + count * _GTID_LIST_ENTRY_STRUCT.size > end:
         raise MalformedEventError(f"a GTID_LIST event without room for its {count} entries")
     for _ in range(count):
         domain, server, sequence = _GTID_LIST_ENTRY_STRUCT.unpack_from(event, at)
         at += _GTID_LIST_ENTRY_STRUCT.size
-        if sequence > SEQUENCE_MAX:
+        if sequence > GTID_SEQUENCE_NUMBER_MAX:
             raise MalformedEventError("an invalid GTID in a GTID_LIST")
         if sequence:
             yield make_domain_server_key(domain, server), "", 1, sequence
@@ -156,5 +158,5 @@ def build_artificial_gtid_list(
         server_id=server_id,
         crc=crc,
         log_pos=log_pos,
-        flags=FLAG_ARTIFICIAL,
+        flags=FLAG_ARTIFICIAL_EVENT,
     )

@@ -16,8 +16,8 @@ from kingbus.binlog.checksum import CRC_BYTES, append_crc
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import QUERY_STATUS_VARS_OFFSET
-from kingbus.binlog.header import HEADER_BYTES, BytesLike
-from kingbus.binlog.mariadb import FLAG_STANDALONE, GTID_BYTES_MIN, GTID_FLAGS_OFFSET
+from kingbus.binlog.header import EVENT_HEADER_BYTES, BytesLike
+from kingbus.binlog.mariadb import FLAG_STANDALONE, GTID_EVENT_BYTES_MIN, GTID_FLAGS_OFFSET
 
 CAPABILITY_ANNOTATE: Final = 1
 """The lowest value of a replica's `@mariadb_slave_capability` at which the replica understands
@@ -40,9 +40,9 @@ _EVENT_TYPE_OFFSET: Final = 4
 _HEADER_FLAGS_OFFSET: Final = 17
 _FLAG_THREAD_SPECIFIC: Final = 0x0004
 _FLAG_SUPPRESS_USE: Final = 0x0008
-_QUERY_BYTES_MIN: Final = QUERY_STATUS_VARS_OFFSET + 2
-_USER_VAR_BYTES_MIN: Final = HEADER_BYTES + 6
-_PLAIN_GTID_EVENT_BYTES: Final = HEADER_BYTES + 19
+_QUERY_EVENT_BYTES_MIN: Final = QUERY_STATUS_VARS_OFFSET + 2
+_USER_VAR_EVENT_BYTES_MIN: Final = EVENT_HEADER_BYTES + 6
+_PLAIN_GTID_EVENT_BYTES: Final = EVENT_HEADER_BYTES + 19
 """The size of a MariaDB GTID event without a commit id. A BEGIN query event has exactly this size,
 so it can replace the GTID event for old replicas without shifting binlog positions.
 """
@@ -56,7 +56,7 @@ _DUMMY_VARIABLE: Final = b"!dummyvar"
 
 
 @lru_cache(maxsize=16)
-def unsupported_event_types(capability: int, *, annotate: bool) -> NDArray[np.bool_]:
+def build_unsupported_event_lookup(capability: int, *, annotate: bool) -> NDArray[np.bool_]:
     """Return a lookup table by event type: True for the MariaDB events that must be replaced or
     omitted for a replica with this `@mariadb_slave_capability`. `annotate` says whether the replica
     asked for ANNOTATE_ROWS events.
@@ -78,7 +78,7 @@ def build_replacement_event(event: BytesLike, capability: int, *, crc: bool) -> 
     """
     type_ = event[_EVENT_TYPE_OFFSET]
     if type_ == EventType.GTID_MARIADB:
-        if len(event) < GTID_BYTES_MIN:
+        if len(event) < GTID_EVENT_BYTES_MIN:
             raise MalformedEventError(f"a GTID event of {len(event)} bytes is too short")
         if not event[GTID_FLAGS_OFFSET] & FLAG_STANDALONE:
             return _build_begin_event(event, crc=crc)
@@ -87,7 +87,7 @@ def build_replacement_event(event: BytesLike, capability: int, *, crc: bool) -> 
     return _build_dummy_event(event, crc=crc)
 
 
-def _copy_with_type(event: BytesLike, type_: int, *, crc: bool) -> bytearray:
+def _copy_event_with_new_type(event: BytesLike, type_: int, *, crc: bool) -> bytearray:
     """Copy a MariaDB event that an old replica does not understand, as the start of a substitute
     event.
 
@@ -95,16 +95,16 @@ def _copy_with_type(event: BytesLike, type_: int, *, crc: bool) -> bytearray:
     cleared, and the flag that suppresses USE is set.
     """
     changed = bytearray(event[: len(event) - CRC_BYTES] if crc else event)
-    flags = int.from_bytes(changed[_HEADER_FLAGS_OFFSET:HEADER_BYTES], "little")
+    flags = int.from_bytes(changed[_HEADER_FLAGS_OFFSET:EVENT_HEADER_BYTES], "little")
     flags = flags & ~_FLAG_THREAD_SPECIFIC | _FLAG_SUPPRESS_USE
-    changed[_HEADER_FLAGS_OFFSET:HEADER_BYTES] = flags.to_bytes(2, "little")
+    changed[_HEADER_FLAGS_OFFSET:EVENT_HEADER_BYTES] = flags.to_bytes(2, "little")
     changed[_EVENT_TYPE_OFFSET] = type_
     return changed
 
 
 def _build_begin_event(event: BytesLike, *, crc: bool) -> bytes:
     """Build a QUERY event with BEGIN that has the same length as the GTID event it replaces."""
-    changed = _copy_with_type(event, EventType.QUERY, crc=crc)
+    changed = _copy_event_with_new_type(event, EventType.QUERY, crc=crc)
     more = len(changed) - _PLAIN_GTID_EVENT_BYTES
     if more < 0 or more == 1 or more > _TIME_ZONE_BYTES_MAX:
         raise MalformedEventError(f"a GTID event of {len(event)} bytes cannot be replaced by BEGIN")
@@ -112,8 +112,8 @@ def _build_begin_event(event: BytesLike, *, crc: bool) -> bytes:
     # status variable.
     status = bytes((_STATUS_VAR_TIME_ZONE, more - 2)) + bytes(more - 2) if more else b""
     body = bytes(11) + len(status).to_bytes(2, "little") + status + b"\0BEGIN"
-    changed[HEADER_BYTES:] = body
-    return _with_optional_crc(changed, crc=crc)
+    changed[EVENT_HEADER_BYTES:] = body
+    return _append_crc_if_enabled(changed, crc=crc)
 
 
 def _build_dummy_event(event: BytesLike, *, crc: bool) -> bytes:
@@ -122,24 +122,24 @@ def _build_dummy_event(event: BytesLike, *, crc: bool) -> bytes:
     fit.
     """
     old_type = event[_EVENT_TYPE_OFFSET]
-    changed = _copy_with_type(event, EventType.QUERY, crc=crc)
+    changed = _copy_event_with_new_type(event, EventType.QUERY, crc=crc)
     size = len(changed)
-    if size < _USER_VAR_BYTES_MIN:
+    if size < _USER_VAR_EVENT_BYTES_MIN:
         raise MalformedEventError(
             f"an event of {len(event)} bytes is too short to be replaced by a dummy event for an "
             "older replica"
         )
-    if size < _QUERY_BYTES_MIN:
+    if size < _QUERY_EVENT_BYTES_MIN:
         changed[_EVENT_TYPE_OFFSET] = EventType.USER_VAR
-        name = _DUMMY_VARIABLE[: size - (_USER_VAR_BYTES_MIN - 1)]
-        changed[HEADER_BYTES:] = len(name).to_bytes(4, "little") + name + b"\1"
+        name = _DUMMY_VARIABLE[: size - (_USER_VAR_EVENT_BYTES_MIN - 1)]
+        changed[EVENT_HEADER_BYTES:] = len(name).to_bytes(4, "little") + name + b"\1"
     else:
-        room = size - (_QUERY_BYTES_MIN - 1)
+        room = size - (_QUERY_EVENT_BYTES_MIN - 1)
         text = f"# Dummy event replacing event type {old_type} that slave cannot handle."
-        changed[HEADER_BYTES:] = bytes(14) + text.encode()[:room].ljust(room)
+        changed[EVENT_HEADER_BYTES:] = bytes(14) + text.encode()[:room].ljust(room)
     assert len(changed) == size
-    return _with_optional_crc(changed, crc=crc)
+    return _append_crc_if_enabled(changed, crc=crc)
 
 
-def _with_optional_crc(event: bytearray, *, crc: bool) -> bytes:
+def _append_crc_if_enabled(event: bytearray, *, crc: bool) -> bytes:
     return append_crc(event) if crc else bytes(event)

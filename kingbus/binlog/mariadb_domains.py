@@ -5,11 +5,11 @@ detects missing or out-of-order transactions.
 from collections.abc import Sequence
 
 from kingbus.binlog.batch import GtidRange
-from kingbus.binlog.errors import InconsistentTransactionError, SequenceOutOfOrderError
+from kingbus.binlog.errors import GtidSequenceOutOfOrderError, InconsistentTransactionError
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.binlog.mariadb_gtid import (
     MariadbGtidPosition,
-    is_mariadb_key,
+    is_mariadb_domain_server_key,
     make_domain_server_key,
     split_domain_server_key,
 )
@@ -17,7 +17,7 @@ from kingbus.binlog.mariadb_order import domains_past_position, last_sequence_by
 from kingbus.binlog.resume import ResumePoint
 
 
-class DomainTracker:
+class MariadbDomainGtidTracker:
     """Tracks the last GTID received in each MariaDB replication domain during one connection to the
     source, starting from the GTIDs that the relay had already stored.
     """
@@ -26,7 +26,7 @@ class DomainTracker:
 
     def __init__(self, resume: ResumePoint) -> None:
         self._may_fall = resume.allows_out_of_order_sequences
-        self._last = dict(resume.last_gtids.last)
+        self._last = dict(resume.mariadb_resume_position.last)
         self._ends = last_sequence_by_server(resume.executed)
         highest = MariadbGtidPosition.from_gtid_set(resume.executed).last
         self._highest = {domain: number for domain, (_, number) in highest.items()}
@@ -43,11 +43,11 @@ class DomainTracker:
         numbers of a single server do not rise, or if an older cluster member could not serve such a
         binlog.
         """
-        if not runs or not is_mariadb_key(runs[0].uuid):
+        if not runs or not is_mariadb_domain_server_key(runs[0].uuid):
             return False
         falls, ends, highest, last = False, dict(self._ends), dict(self._highest), {}
         for run in runs:
-            if not is_mariadb_key(run.uuid):
+            if not is_mariadb_domain_server_key(run.uuid):
                 continue
             domain, server = split_domain_server_key(run.uuid)
             if run.first <= highest.get(domain, 0):
@@ -91,7 +91,7 @@ class DomainTracker:
                 ),
             )
         if not self._may_fall:
-            raise SequenceOutOfOrderError(
+            raise GtidSequenceOutOfOrderError(
                 f"the source sends GTID {sent} after sequence number {highest} of the same "
                 f"domain, {place}, which not all members can serve"
             )

@@ -23,7 +23,7 @@ MYSQL: Final = "mysql"
 assumes MySQL.
 """
 
-SEQUENCE_MAX: Final = (1 << 63) - 2
+GTID_SEQUENCE_NUMBER_MAX: Final = (1 << 63) - 2
 """The highest MariaDB GTID sequence number that kingbus accepts. It equals MySQL's limit for
 transaction numbers, although MariaDB itself allows up to 2^64 - 1.
 """
@@ -39,7 +39,7 @@ packed domain and server id take the place of the uuid.
 """
 
 
-class MalformedPositionError(KingbusError):
+class MalformedGtidPositionError(KingbusError):
     """A text is not a valid MariaDB GTID position, such as `0-1-5,1-2-7`."""
 
 
@@ -50,7 +50,7 @@ def make_domain_server_key(domain: int, server: int) -> bytes:
     return _MARIADB_KEY_STRUCT.pack(_MARIADB_KEY_PREFIX, domain, server)
 
 
-def is_mariadb_key(uuid: bytes) -> bool:
+def is_mariadb_domain_server_key(uuid: bytes) -> bool:
     """Return whether this 16-byte key of a GTID set is a packed MariaDB domain and server id, as
     opposed to a MySQL server uuid.
     """
@@ -71,7 +71,7 @@ def parse_gtid(text: str) -> tuple[int, int, int] | None:
     if found is None:
         return None
     domain, server, sequence = (int(number) for number in found.groups())
-    if domain > _U32_MAX or server > _U32_MAX or not 0 < sequence <= SEQUENCE_MAX:
+    if domain > _U32_MAX or server > _U32_MAX or not 0 < sequence <= GTID_SEQUENCE_NUMBER_MAX:
         return None
     return domain, server, sequence
 
@@ -95,7 +95,7 @@ class MariadbGtidPosition:
     def parse(cls, text: str) -> "MariadbGtidPosition":
         """Parse a position like `0-1-5,1-2-7`. If a domain is repeated, the higher number counts.
 
-        Raises MalformedPositionError.
+        Raises MalformedGtidPositionError.
         """
         last: dict[int, tuple[int, int]] = {}
         for part in text.split(","):
@@ -103,7 +103,7 @@ class MariadbGtidPosition:
                 continue
             gtid = parse_gtid(part.strip())
             if gtid is None:
-                raise MalformedPositionError(
+                raise MalformedGtidPositionError(
                     f"{part.strip()[:60]!r} is not a GTID of the form domain-server-sequence"
                 )
             domain, server, sequence = gtid
@@ -115,12 +115,12 @@ class MariadbGtidPosition:
     def from_gtid_set(cls, gtids: _HasGtidRanges) -> "MariadbGtidPosition":
         """Return the position made of the highest GTID of each domain in a set."""
         last: dict[int, tuple[int, int]] = {}
-        if not any(map(is_mariadb_key, gtids.uuids())):
+        if not any(map(is_mariadb_domain_server_key, gtids.uuids())):
             # Return early for a MySQL GTID set: it has no MariaDB domains, and looping over its
             # possibly very many intervals would waste time.
             return cls(last)
         for key, _, _, sequence in gtids.runs():
-            if not is_mariadb_key(key):
+            if not is_mariadb_domain_server_key(key):
                 continue
             domain, server = split_domain_server_key(key)
             if domain not in last or last[domain][1] < sequence:
@@ -133,7 +133,7 @@ class MariadbGtidPosition:
         """
         last = dict(self.last)
         for key, _, _, sequence in runs:
-            if is_mariadb_key(key):
+            if is_mariadb_domain_server_key(key):
                 domain, server = split_domain_server_key(key)
                 last[domain] = server, sequence
         return MariadbGtidPosition(last)
@@ -148,11 +148,11 @@ class MariadbGtidPosition:
         """Return this GTID position's sequence number in the MariaDB domain that `uuid`, a key from
         `make_domain_server_key`, belongs to. Return 0 for an unknown domain or a MySQL uuid.
         """
-        if not is_mariadb_key(uuid):
+        if not is_mariadb_domain_server_key(uuid):
             return 0
         return self.last.get(split_domain_server_key(uuid)[0], (0, 0))[1]
 
-    def covers(self, other: "MariadbGtidPosition") -> bool:
+    def is_at_or_past(self, other: "MariadbGtidPosition") -> bool:
         """Return whether this position is at or past `other` in every domain."""
         return all(
             self.last.get(domain, (0, 0))[1] >= sequence
@@ -216,10 +216,10 @@ class MariadbPositionTracker:
         before the target GTID position.
 
         Until the binlog reader has reached the target in that domain, every number counts as
-        earlier, so `SEQUENCE_MAX` is returned.
+        earlier, so `GTID_SEQUENCE_NUMBER_MAX` is returned.
         """
-        if is_mariadb_key(key) and split_domain_server_key(key)[0] in self.ahead:
-            return SEQUENCE_MAX
+        if is_mariadb_domain_server_key(key) and split_domain_server_key(key)[0] in self.ahead:
+            return GTID_SEQUENCE_NUMBER_MAX
         return self._ends.get(key, 0)
 
     def is_target_reached_in(self, gtids: _HasGtidRanges) -> bool:
@@ -231,7 +231,7 @@ class MariadbPositionTracker:
         )
 
     def _domain_reached_by_range(self, run: GtidRangeTuple) -> int | None:
-        if not is_mariadb_key(run[0]):
+        if not is_mariadb_domain_server_key(run[0]):
             return None
         domain, server = split_domain_server_key(run[0])
         target = self.ahead.get(domain)
@@ -247,7 +247,9 @@ class MariadbPositionTracker:
             key, _, _, last = run
             if (domain := self._domain_reached_by_range(run)) is not None:
                 self._ends[key] = self.ahead.pop(domain)[1]
-            elif is_mariadb_key(key) and split_domain_server_key(key)[0] in self.ahead:
+            elif (
+                is_mariadb_domain_server_key(key) and split_domain_server_key(key)[0] in self.ahead
+            ):
                 self._ends[key] = last
 
     def advance_to_file_start(self, before: _HasGtidRanges, position: MariadbGtidPosition) -> None:
@@ -297,7 +299,11 @@ class MariadbSkippedGtids:
         self.places = (self.had,) if self.until is None else (self.had, self.until)
 
     def _last_sequence_to_send(self, uuid: bytes) -> int:
-        return SEQUENCE_MAX if self.until is None else self.until.last_sequence_before_target(uuid)
+        return (
+            GTID_SEQUENCE_NUMBER_MAX
+            if self.until is None
+            else self.until.last_sequence_before_target(uuid)
+        )
 
     def _skips_whole_range(self, uuid: bytes, first: int, last: int) -> bool:
         if self.given_up is not None and self.given_up.contains_range(uuid, "", first, last):

@@ -14,7 +14,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import (
     GtidRangeTuple,
     MariadbGtidPosition,
-    is_mariadb_key,
+    is_mariadb_domain_server_key,
     make_domain_server_key,
     split_domain_server_key,
 )
@@ -24,11 +24,11 @@ def last_sequence_by_server(gtids: GtidSet) -> dict[bytes, int]:
     """Return the highest sequence number for each MariaDB (domain, server id) pair in a GTID set,
     keyed by the pair's packed 16-byte form.
     """
-    if not any(map(is_mariadb_key, gtids.uuids())):
+    if not any(map(is_mariadb_domain_server_key, gtids.uuids())):
         # Return early for a MySQL GTID set: it has no MariaDB domains, and looping over its
         # possibly very many intervals would waste time.
         return {}
-    return {key: last for key, _, _, last in gtids.runs() if is_mariadb_key(key)}
+    return {key: last for key, _, _, last in gtids.runs() if is_mariadb_domain_server_key(key)}
 
 
 def mariadb_position_at_end(gtids: GtidSet, fallen: str) -> MariadbGtidPosition:
@@ -125,7 +125,7 @@ def format_gtid_binlog_state(gtids: GtidSet, position: MariadbGtidPosition) -> s
 
 def parse_gtid_binlog_state(text: str) -> MariadbGtidPosition:
     """Parse MariaDB's `@@gtid_binlog_state`, and return the last listed GTID of each domain as a
-    GTID position. Raises MalformedPositionError.
+    GTID position. Raises MalformedGtidPositionError.
     """
     parts = (MariadbGtidPosition.parse(each).last for each in text.split(","))
     return MariadbGtidPosition({domain: end for part in parts for domain, end in part.items()})

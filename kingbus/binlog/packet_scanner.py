@@ -12,25 +12,25 @@ from kingbus.binlog.boundary import IndexArray
 from kingbus.binlog.errors import (
     FirstEventsReceivedError,
     MalformedStreamError,
-    StreamEndedError,
+    ReplicationStreamEndedError,
     exception_for_err_packet,
     parse_err_packet,
 )
 from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType, event_type_name
-from kingbus.binlog.events import Heartbeat, Rotate
+from kingbus.binlog.events import HeartbeatEvent, RotateEvent
 from kingbus.binlog.file_tracker import SourceFileTracker
-from kingbus.binlog.header import FLAG_ARTIFICIAL, HEADER_BYTES, EventHeader
-from kingbus.binlog.large_parser import LargeEventParser
+from kingbus.binlog.header import EVENT_HEADER_BYTES, FLAG_ARTIFICIAL_EVENT, EventHeader
+from kingbus.binlog.large_parser import MultiPacketEventParser
 from kingbus.binlog.packet_layout import (
-    IS_PARSED_INDIVIDUALLY,
+    PACKET_EVENT_TYPE_OFFSET,
     PACKET_FLAGS_OFFSET,
     PACKET_LOG_POS_OFFSET,
-    PACKET_TYPE_OFFSET,
+    PARSED_INDIVIDUALLY_BY_EVENT_TYPE,
     POSITION_MASK_32,
 )
 from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES
 from kingbus.binlog.run_parser import BulkEventParser
-from kingbus.binlog.stream_state import StreamState
+from kingbus.binlog.stream_state import SharedStreamParserState
 
 
 class PacketScanner:
@@ -40,7 +40,7 @@ class PacketScanner:
 
     def __init__(
         self,
-        state: StreamState,
+        state: SharedStreamParserState,
         batches: EventBatchAssembler,
         files: SourceFileTracker,
         *,
@@ -52,7 +52,7 @@ class PacketScanner:
         self._batches = batches
         self._files = files
         self._runs = BulkEventParser(state, batches, files)
-        self._large = LargeEventParser(state, batches)
+        self._large = MultiPacketEventParser(state, batches)
         self._batch_bytes = batch_bytes
         self._entry_bytes_max = entry_bytes_max
         self._head_only = head_only
@@ -76,7 +76,7 @@ class PacketScanner:
             stop, offsets = int(offsets[-1]), offsets[:-1]
             is_full = True
         if len(offsets):
-            self._scan_packets(offsets, stop)
+            self._validate_and_parse_packets(offsets, stop)
         is_full |= (
             self._batches.builder.bytes >= self._batch_bytes
             and not self._state.expects_previous_gtids
@@ -85,7 +85,7 @@ class PacketScanner:
             self._batches.emit_all_packets()
         return is_full or bool(len(offsets))
 
-    def _scan_packets(self, offsets: IndexArray, stop: int) -> None:
+    def _validate_and_parse_packets(self, offsets: IndexArray, stop: int) -> None:
         """Check the sequence numbers of the MySQL packets that start at `offsets` in the receive
         buffer, and parse their binlog events. The last packet ends at offset `stop`.
         """
@@ -99,7 +99,7 @@ class PacketScanner:
             # Before raising the error, process the packets that precede the packet with the wrong
             # sequence number.
             if at:
-                self._scan_packets(offsets[:at], int(offsets[at]))
+                self._validate_and_parse_packets(offsets[:at], int(offsets[at]))
             raise MalformedStreamError(
                 f"the source sent packet sequence number {numbers[at]} instead of "
                 f"{state.sequence}, {state.describe_position()}"
@@ -112,13 +112,14 @@ class PacketScanner:
         continues[0] = state.large is not None
         continues[1:] = full[:-1]
         special = full | continues
-        special |= lengths <= HEADER_BYTES
+        special |= lengths <= EVENT_HEADER_BYTES
         special |= bytes8[offsets + PACKET_HEADER_BYTES] != 0
-        special |= IS_PARSED_INDIVIDUALLY[bytes8[offsets + PACKET_TYPE_OFFSET]]
+        special |= PARSED_INDIVIDUALLY_BY_EVENT_TYPE[bytes8[offsets + PACKET_EVENT_TYPE_OFFSET]]
         unplaced = u32[offsets + PACKET_LOG_POS_OFFSET] == 0
         if state.is_mariadb:
             unplaced &= (
-                buffer.unaligned_int_view("<u2")[offsets + PACKET_FLAGS_OFFSET] & FLAG_ARTIFICIAL
+                buffer.unaligned_int_view("<u2")[offsets + PACKET_FLAGS_OFFSET]
+                & FLAG_ARTIFICIAL_EVENT
             ) != 0
         special |= unplaced
         # The packet offsets stay valid during this loop: discarding a packet, such as a heartbeat,
@@ -160,10 +161,10 @@ class PacketScanner:
         mark = data[at + PACKET_HEADER_BYTES]
         payload = state.buffer.view[at + PACKET_HEADER_BYTES : stop]
         if mark == 0xFE and length < 9:
-            raise StreamEndedError("the source ended the stream")
+            raise ReplicationStreamEndedError("the source ended the stream")
         if mark == 0xFF:
             raise exception_for_err_packet(*parse_err_packet(bytes(payload)))
-        if mark != 0 or length <= HEADER_BYTES:
+        if mark != 0 or length <= EVENT_HEADER_BYTES:
             raise MalformedStreamError(
                 f"a packet of {length} bytes starts with {mark:#04x}, {state.describe_position()}"
             )
@@ -185,8 +186,8 @@ class PacketScanner:
         state = self._state
         is_rotate = header.type == EventType.ROTATE
         if is_rotate and header.log_pos == 0 and header.is_artificial:
-            state.check_crc(event, header.type)
-            self._files.rotate(Rotate.decode(event, crc_bytes=state.reader.crc_bytes))
+            state.verify_event_crc(event, header.type)
+            self._files.rotate(RotateEvent.decode(event, crc_bytes=state.reader.crc_bytes))
             self._batches.discard_packet(stop)
         elif not state.file:
             raise MalformedStreamError(
@@ -195,13 +196,13 @@ class PacketScanner:
         elif header.type == EventType.FORMAT_DESCRIPTION:
             self._files.handle_format_description(at, stop, header, event)
         elif header.type in HEARTBEAT_TYPES:
-            state.check_crc(event, header.type)
-            self._files.heartbeat(Heartbeat.decode(event, crc_bytes=state.reader.crc_bytes))
+            state.verify_event_crc(event, header.type)
+            self._files.heartbeat(HeartbeatEvent.decode(event, crc_bytes=state.reader.crc_bytes))
             self._batches.discard_packet(stop)
         elif header.type == EventType.START_ENCRYPTION:
             self._handle_start_encryption(at, stop, header, event)
         elif header.type == EventType.GTID_LIST and header.is_artificial:
-            state.check_crc(event, header.type)
+            state.verify_event_crc(event, header.type)
             # MariaDB sends an artificial GTID_LIST event after it has skipped transactions that the
             # relay already has. Advance to the binlog position in that event, as for a MySQL
             # heartbeat.
@@ -238,7 +239,7 @@ class PacketScanner:
         """
         state = self._state
         if header.log_pos == 0:
-            state.check_crc(event, header.type)
+            state.verify_event_crc(event, header.type)
             # Discard this START_ENCRYPTION event. Replication resumes in the middle of the binlog
             # file, and the source has only repeated the event from the file's start.
             self._batches.discard_packet(stop)

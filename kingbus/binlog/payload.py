@@ -10,7 +10,7 @@ import zstandard
 
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.header import EVENT_SIZE_OFFSET, HEADER_BYTES
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_SIZE_OFFSET
 from kingbus.binlog.table_map import read_lenenc_int
 
 EVENT_BYTES_MAX: Final = 16 << 20
@@ -19,7 +19,7 @@ truncated.
 """
 _END, _COMPRESSION, _UNPACKED_SIZE = 0, 2, 3
 _ZSTD, _NONE = 0, 255
-_HEADER_BYTES_MAX: Final = 4 << 10
+_PAYLOAD_HEADER_BYTES_MAX: Final = 4 << 10
 _DECOMPRESS_STEP_BYTES: Final = 256
 """How many bytes of a zstd-compressed transaction are decompressed per call. The zstandard library
 cannot limit a call's output, so limiting the input bounds memory: four bytes can expand to 128 KiB,
@@ -33,7 +33,7 @@ default level needs 2 MiB.
 
 def is_event_untruncated(event: bytes) -> bool:
     """Return whether an event from a compressed transaction has the full size that its header
-    declares. `PayloadReader` truncates events larger than `EVENT_BYTES_MAX`.
+    declares. `TransactionPayloadDecompressor` truncates events larger than `EVENT_BYTES_MAX`.
     """
     return len(event) == _declared_event_size(event)
 
@@ -42,7 +42,7 @@ def _declared_event_size(event: bytes | bytearray) -> int:
     return int.from_bytes(event[EVENT_SIZE_OFFSET : EVENT_SIZE_OFFSET + 4], "little")
 
 
-class PayloadReader:
+class TransactionPayloadDecompressor:
     """Decompresses one TRANSACTION_PAYLOAD event part by part, holding one inner event at a
     time.
     """
@@ -87,14 +87,14 @@ class PayloadReader:
             part = self._read_header(self._kept + part)
         for at in range(0, len(part), _DECOMPRESS_STEP_BYTES):
             step = part[at : at + _DECOMPRESS_STEP_BYTES]
-            if data := step if self._compression == _NONE else self._decompress_step(step):
+            if data := step if self._compression == _NONE else self._decompress_next_bytes(step):
                 yield data
 
     def _read_header(self, start: bytes) -> bytes:
         """Parse the header of a TRANSACTION_PAYLOAD event (compression type and uncompressed size),
         and return the bytes that follow the header. Return b"" if the header has not fully arrived.
         """
-        at, fields = HEADER_BYTES, {_COMPRESSION: _ZSTD}
+        at, fields = EVENT_HEADER_BYTES, {_COMPRESSION: _ZSTD}
         while at < len(start):
             kind, at = read_lenenc_int(start, at)
             if kind == _END:
@@ -110,12 +110,12 @@ class PayloadReader:
             if kind in {_COMPRESSION, _UNPACKED_SIZE}:
                 fields[kind], _ = read_lenenc_int(start, at)
             at += size
-            if at > _HEADER_BYTES_MAX:
+            if at > _PAYLOAD_HEADER_BYTES_MAX:
                 raise MalformedEventError("the header of a compressed transaction has no end")
         self._kept = start
         return b""
 
-    def _decompress_step(self, step: bytes) -> bytes:
+    def _decompress_next_bytes(self, step: bytes) -> bytes:
         """Decompress the next few bytes of a TRANSACTION_PAYLOAD event, and return the output.
 
         Four or fewer bytes after a zstd frame are held back, because they may be the event's
@@ -150,9 +150,9 @@ class PayloadReader:
         self._skipped -= skipped
         events = self._events
         events += memoryview(data)[skipped:]
-        while len(events) >= HEADER_BYTES:
+        while len(events) >= EVENT_HEADER_BYTES:
             size = _declared_event_size(events)
-            if size < HEADER_BYTES:
+            if size < EVENT_HEADER_BYTES:
                 raise MalformedEventError(
                     f"an event of {size} bytes in a compressed transaction is too short"
                 )

@@ -22,7 +22,7 @@ PACKET_LENGTH_MAX: Final = 0xFF_FFFF
 next packet.
 """
 
-READ_BYTES_MIN: Final = 256 << 10
+SOCKET_READ_SPACE_BYTES_MIN: Final = 256 << 10
 """The minimum free buffer space offered for one read from the source's socket. At 500 MB/s, one
 read returns about this many bytes.
 """
@@ -38,7 +38,7 @@ instead of a Python loop. The search costs as much as a loop over packets of 210
 fails, the loop is needed as well.
 """
 
-_GUESS_BYTES_MIN: Final = 16 << 10
+_NUMPY_PACKET_SEARCH_BYTES_MIN: Final = 16 << 10
 """With fewer buffered bytes than this, a Python loop finds the MySQL packet boundaries faster than
 the vectorized numpy search.
 """
@@ -75,15 +75,17 @@ class ReceiveBuffer:
         bytes between a packet's OK byte and its event: 2 with semi-sync headers, and otherwise 0.
         """
         self._prefix = prefix_bytes
-        self._capacity_usual = bytes_usual + READ_BYTES_MIN + _END_PADDING_BYTES
-        self._capacity_max = max(bytes_max, bytes_usual) + READ_BYTES_MIN + _END_PADDING_BYTES
+        self._capacity_usual = bytes_usual + SOCKET_READ_SPACE_BYTES_MIN + _END_PADDING_BYTES
+        self._capacity_max = (
+            max(bytes_max, bytes_usual) + SOCKET_READ_SPACE_BYTES_MIN + _END_PADDING_BYTES
+        )
         self._is_dense = False
         self.base = 0
         self.end = 0
         self.view = memoryview(b"")
-        self._allocate(self._capacity_usual)
+        self._reallocate_buffer(self._capacity_usual)
 
-    def _allocate(self, capacity: int) -> None:
+    def _reallocate_buffer(self, capacity: int) -> None:
         held = self.view[self.base : self.end]
         # Use mmap, whose memory costs nothing until it is used. A large buffer can then be
         # allocated at once, instead of in steps that each copy everything.
@@ -98,8 +100,8 @@ class ReceiveBuffer:
         return self.end - self.base
 
     def get_write_buffer(self) -> memoryview:
-        """Return at least `READ_BYTES_MIN` bytes of free memory into which the caller reads from
-        the socket. Afterwards, the caller must report the number of bytes read to
+        """Return at least `SOCKET_READ_SPACE_BYTES_MIN` bytes of free memory into which the caller
+        reads from the socket. Afterwards, the caller must report the number of bytes read to
         `commit_written_bytes`.
 
         Buffered data may move, which invalidates earlier offsets. Raises BufferError if the buffer
@@ -108,17 +110,17 @@ class ReceiveBuffer:
         held, capacity = len(self), len(self.data)
         if not held:
             self.base = self.end = 0
-        is_at_end = capacity - _END_PADDING_BYTES - self.end < READ_BYTES_MIN
-        fits_usual = held + READ_BYTES_MIN + _END_PADDING_BYTES <= self._capacity_usual
+        is_at_end = capacity - _END_PADDING_BYTES - self.end < SOCKET_READ_SPACE_BYTES_MIN
+        fits_usual = held + SOCKET_READ_SPACE_BYTES_MIN + _END_PADDING_BYTES <= self._capacity_usual
         if capacity > self._capacity_usual and fits_usual and (is_at_end or not held):
-            self._allocate(self._capacity_usual)
+            self._reallocate_buffer(self._capacity_usual)
         elif is_at_end:
             self.view[:held] = self.view[self.base : self.end]
             self.base, self.end = 0, held
-            if capacity - _END_PADDING_BYTES - held < READ_BYTES_MIN:
+            if capacity - _END_PADDING_BYTES - held < SOCKET_READ_SPACE_BYTES_MIN:
                 if capacity >= self._capacity_max:
                     raise BufferError("the receive buffer is full")
-                self._allocate(self._capacity_max)
+                self._reallocate_buffer(self._capacity_max)
         return self.view[self.end : len(self.data) - _END_PADDING_BYTES]
 
     def commit_written_bytes(self, count: int) -> None:
@@ -143,7 +145,7 @@ class ReceiveBuffer:
             # Return at once if the first MySQL packet has not fully arrived. This case must be
             # cheap, because a large packet may arrive in many reads of 16 KiB.
             return _NO_OFFSETS, at
-        may_guess = self._is_dense and limit - second >= _GUESS_BYTES_MIN
+        may_guess = self._is_dense and limit - second >= _NUMPY_PACKET_SEARCH_BYTES_MIN
         guessed, at = self._guess(at, limit) if may_guess else (_NO_OFFSETS, at)
         walked: list[int] = []
         append, data, word = walked.append, self.data, _unpack_packet_header

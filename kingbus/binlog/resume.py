@@ -14,8 +14,17 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from kingbus.binlog.batch import GtidRange
-from kingbus.binlog.boundary import EVENT_CLASS_BY_TYPE_CODE, EventClass, EventCodeArray, IndexArray
-from kingbus.binlog.errors import DifferentFileError, SourceError, SourceLostTailError
+from kingbus.binlog.boundary import (
+    EVENT_CLASS_BY_TYPE_CODE,
+    EventBoundaryRole,
+    EventCodeArray,
+    IndexArray,
+)
+from kingbus.binlog.errors import (
+    BinlogFileNameReusedError,
+    SourceLostStoredEventsError,
+    SourceStreamError,
+)
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.command_pb2 import FileStart, LastTransaction
@@ -80,7 +89,7 @@ class ResumePoint:
     """
 
     @property
-    def last_gtids(self) -> MariadbGtidPosition:
+    def mariadb_resume_position(self) -> MariadbGtidPosition:
         """The GTID position after which a MariaDB source is asked to send transactions:
         `mariadb_position` if set, and otherwise the highest GTID of each domain in `executed`.
         """
@@ -109,18 +118,22 @@ class ResentEventChecker:
         # This is true once a transaction was discarded because the relay already has its GTID.
         self._has_gtid = False
 
-    def build_file_mismatch_error(self, text: str) -> SourceError:
+    def build_file_mismatch_error(self, text: str) -> SourceStreamError:
         """Build the error for a source binlog file whose content differs from the relay's stored
         file of the same name.
 
         When replicating by file and position, the error is fatal. When replicating by GTID, the
         relay stores the source's file as the start of a new series of files (an epoch).
         """
-        return SourceLostTailError(text) if self._resume.by_position else DifferentFileError(text)
+        return (
+            SourceLostStoredEventsError(text)
+            if self._resume.by_position
+            else BinlogFileNameReusedError(text)
+        )
 
-    def check_previous_gtids(self, previous_gtids: bytes) -> None:
-        """Raise SourceError if the PREVIOUS_GTIDS event of the source's binlog file differs from
-        that of the relay's stored file with the same name.
+    def verify_previous_gtids_match(self, previous_gtids: bytes) -> None:
+        """Raise SourceStreamError if the PREVIOUS_GTIDS event of the source's binlog file differs
+        from that of the relay's stored file with the same name.
         """
         start = self._resume.file_start
         if start is not None and start.previous_gtids not in {b"", previous_gtids}:
@@ -129,9 +142,10 @@ class ResentEventChecker:
                 "relay's"
             )
 
-    def check_skip_target(self, position: int) -> None:
-        """Raise SourceError if the source skips ahead to a binlog position beyond the end of the
-        relay's copy of the file, although the relay cannot have any later transaction of that file.
+    def verify_skip_within_stored_file(self, position: int) -> None:
+        """Raise SourceStreamError if the source skips ahead to a binlog position beyond the end of
+        the relay's copy of the file, although the relay cannot have any later transaction of that
+        file.
         """
         resume = self._resume
         if position > resume.position and not resume.source_may_skip_transactions:
@@ -151,8 +165,8 @@ class ResentEventChecker:
         """After a reconnect, check the events that the source sends from the part of a binlog file
         that the relay has already stored.
 
-        Raises SourceError unless the relay provably has these events. `gtids` are the GTIDs of the
-        GTID events among them.
+        Raises SourceStreamError unless the relay provably has these events. `gtids` are the GTIDs
+        of the GTID events among them.
         """
         resume, classes = self._resume, EVENT_CLASS_BY_TYPE_CODE[types]
         if ends[-1] > resume.position:
@@ -160,10 +174,10 @@ class ResentEventChecker:
                 f"the binlog files differ: at the source, position {resume.position} of "
                 f"{resume.file_name} lies inside an event, but the relay's last event ends there"
             )
-        unproven = (classes != EventClass.FILE) & (classes != EventClass.IGNORE)
+        unproven = (classes != EventBoundaryRole.FILE) & (classes != EventBoundaryRole.IGNORE)
         # Mark the INCIDENT events. Unlike other data events, an INCIDENT may occur outside any
         # transaction, so no GTID can prove that the relay has already stored it.
-        is_incident = classes == EventClass.INCIDENT
+        is_incident = classes == EventBoundaryRole.INCIDENT
         if resume.by_position:
             unproven &= ~is_incident
             if self._last is not None:
@@ -172,7 +186,9 @@ class ResentEventChecker:
                 unproven &= ends > self._last.end_position
         else:
             self._check_gtids_are_stored(gtids)
-            follows_gtid = np.logical_or.accumulate(classes == EventClass.GTID) | self._has_gtid
+            follows_gtid = (
+                np.logical_or.accumulate(classes == EventBoundaryRole.GTID) | self._has_gtid
+            )
             unproven &= ~follows_gtid | is_incident
             self._has_gtid |= bool(gtids)
         if unproven.any():
@@ -192,16 +208,16 @@ class ResentEventChecker:
                     "position in the source's file of that name"
                 )
 
-    def check_first_new_event(self, type_: int) -> None:
+    def verify_first_unstored_event(self, type_: int) -> None:
         """Check the first event after the part of a binlog file that the relay has already stored.
 
-        Raises SourceError if the event continues a transaction that was discarded as already
+        Raises SourceStreamError if the event continues a transaction that was discarded as already
         stored, because the source's file then differs from the relay's copy.
         """
         resume = self._resume
         if self._has_gtid and EVENT_CLASS_BY_TYPE_CODE[type_] not in {
-            EventClass.GTID,
-            EventClass.FILE,
+            EventBoundaryRole.GTID,
+            EventBoundaryRole.FILE,
         }:
             raise self.build_file_mismatch_error(
                 f"the binlog files differ: at the source, position {resume.position} of "
@@ -216,7 +232,7 @@ class ResentEventChecker:
         by comparing the positions and CRCs of its first and last events.
 
         `starts` and `ends` are the binlog positions of the events that the source sent again.
-        Raises SourceLostTailError if the transaction is different or missing.
+        Raises SourceLostStoredEventsError if the transaction is different or missing.
         """
         last = self._last
         if last is None:
@@ -230,7 +246,7 @@ class ResentEventChecker:
             self._has_last = True
         is_behind = int(ends[-1]) >= self._resume.position
         if not is_same or (is_behind and not (self._has_first and self._has_last)):
-            raise SourceLostTailError(
+            raise SourceLostStoredEventsError(
                 f"the source's transaction at position {last.start_position} of "
                 f"{self._resume.file_name} differs from the one that the relay received"
             )

@@ -12,22 +12,22 @@ import numpy as np
 
 from kingbus.binlog.batch import GtidRange
 from kingbus.binlog.batch_cutter import EventBatchAssembler
-from kingbus.binlog.boundary import EVENT_CLASS_BY_TYPE_CODE, EventClass, IndexArray
-from kingbus.binlog.checksum import all_have_valid_crc, has_valid_crc
-from kingbus.binlog.errors import ChecksumMismatchError, MalformedStreamError, SourceError
+from kingbus.binlog.boundary import EVENT_CLASS_BY_TYPE_CODE, EventBoundaryRole, IndexArray
+from kingbus.binlog.checksum import all_events_have_valid_crc, has_valid_crc
+from kingbus.binlog.errors import ChecksumMismatchError, MalformedStreamError, SourceStreamError
 from kingbus.binlog.event_types import EventType, event_type_name
 from kingbus.binlog.file_tracker import SourceFileTracker
 from kingbus.binlog.packet_layout import (
     PACKET_EVENT_OFFSET,
     PACKET_EVENT_SIZE_OFFSET,
+    PACKET_EVENT_TYPE_OFFSET,
     PACKET_LOG_POS_OFFSET,
-    PACKET_TYPE_OFFSET,
     POSITION_MASK_32,
 )
-from kingbus.binlog.stream_state import StreamState
+from kingbus.binlog.stream_state import SharedStreamParserState
 from kingbus.crc import crc32
 
-_TYPES_AFTER_SKIPPED_GROUP: Final = frozenset(
+_EVENT_TYPES_AFTER_MARIADB_SKIP: Final = frozenset(
     (
         EventType.GTID_MARIADB,
         EventType.BINLOG_CHECKPOINT,
@@ -47,7 +47,7 @@ class BulkEventParser:
     """
 
     def __init__(
-        self, state: StreamState, batches: EventBatchAssembler, files: SourceFileTracker
+        self, state: SharedStreamParserState, batches: EventBatchAssembler, files: SourceFileTracker
     ) -> None:
         self._state = state
         self._batches = batches
@@ -62,10 +62,10 @@ class BulkEventParser:
                 "the source sent an event before the FORMAT_DESCRIPTION of its file"
             )
         while len(offsets):
-            count = self._parse_contiguous(offsets, stops)
+            count = self._parse_until_invalid_event(offsets, stops)
             offsets, stops = offsets[count:], stops[count:]
 
-    def _parse_contiguous(self, offsets: IndexArray, stops: IndexArray) -> int:
+    def _parse_until_invalid_event(self, offsets: IndexArray, stops: IndexArray) -> int:
         """Parse binlog events up to the first event with an unexpected position or a wrong
         checksum, and return the number of events parsed. If the very first event is wrong, raise
         its error.
@@ -77,7 +77,7 @@ class BulkEventParser:
         if (
             wrong is not None
             and wrong[0] == 0
-            and self._follow_mariadb_skip(int(offsets[0]), int(sizes[0]))
+            and self._advance_over_mariadb_skip(int(offsets[0]), int(sizes[0]))
         ):
             ends = state.cursor + np.cumsum(sizes)
             wrong = self._find_wrong_position(offsets, sizes, ends)
@@ -88,7 +88,7 @@ class BulkEventParser:
             # Store the events that precede the event with the wrong position or checksum. The next
             # call raises the error.
             if at:
-                return self._parse_contiguous(offsets[:at], stops[:at])
+                return self._parse_until_invalid_event(offsets[:at], stops[:at])
             raise error
         taken = len(offsets)
         if state.cursor < state.held_end:
@@ -96,13 +96,13 @@ class BulkEventParser:
             offsets, stops, ends = offsets[count:], stops[count:], ends[count:]
         if len(offsets):
             if state.cursor == state.held_end:
-                state.held.check_first_new_event(
-                    state.buffer.data[int(offsets[0]) + PACKET_TYPE_OFFSET]
+                state.held.verify_first_unstored_event(
+                    state.buffer.data[int(offsets[0]) + PACKET_EVENT_TYPE_OFFSET]
                 )
             self._add_events_to_batch(offsets, stops, ends)
         return taken
 
-    def _follow_mariadb_skip(self, at: int, size: int) -> bool:
+    def _advance_over_mariadb_skip(self, at: int, size: int) -> bool:
         """If this event's position shows that a MariaDB source has skipped transactions, advance
         the stream to the event and return True.
 
@@ -116,7 +116,7 @@ class BulkEventParser:
             not state.is_mariadb
             or state.resume.by_position
             or state.transactions.open is not None
-            or data[at + PACKET_TYPE_OFFSET] not in _TYPES_AFTER_SKIPPED_GROUP
+            or data[at + PACKET_EVENT_TYPE_OFFSET] not in _EVENT_TYPES_AFTER_MARIADB_SKIP
             or int.from_bytes(
                 data[at + PACKET_EVENT_SIZE_OFFSET : at + PACKET_EVENT_SIZE_OFFSET + 4], "little"
             )
@@ -130,13 +130,13 @@ class BulkEventParser:
         if not end or not skipped:
             return False
         self._files.skip_to_position(
-            state.cursor + skipped, event_type_name(data[at + PACKET_TYPE_OFFSET])
+            state.cursor + skipped, event_type_name(data[at + PACKET_EVENT_TYPE_OFFSET])
         )
         return True
 
     def _find_wrong_position(
         self, offsets: IndexArray, sizes: IndexArray, ends: IndexArray
-    ) -> tuple[int, SourceError] | None:
+    ) -> tuple[int, SourceStreamError] | None:
         """Return the index and error of the first event whose header has a wrong size or
         position.
         """
@@ -160,18 +160,18 @@ class BulkEventParser:
 
     def _find_wrong_checksum(
         self, offsets: IndexArray, stops: IndexArray, ends: IndexArray
-    ) -> tuple[int, SourceError] | None:
+    ) -> tuple[int, SourceStreamError] | None:
         """Return the index and error of the first event with a wrong checksum, or None."""
         state = self._state
         buffer = state.buffer
         view, words = buffer.view, buffer.unaligned_int_view("<u4")
-        if all_have_valid_crc(view, words, offsets, int(stops[-1])):
+        if all_events_have_valid_crc(view, words, offsets, int(stops[-1])):
             return None
         events = zip((offsets + PACKET_EVENT_OFFSET).tolist(), stops.tolist(), strict=True)
         at = next(
             at for at, (begin, end) in enumerate(events) if not has_valid_crc(view[begin:end])
         )
-        type_ = int(state.buffer.data[int(offsets[at]) + PACKET_TYPE_OFFSET])
+        type_ = int(state.buffer.data[int(offsets[at]) + PACKET_EVENT_TYPE_OFFSET])
         return at, ChecksumMismatchError(
             f"the checksum of the {event_type_name(type_)} "
             f"event that ends at position {ends[at]} of "
@@ -187,10 +187,10 @@ class BulkEventParser:
         state = self._state
         starts = ends - sizes
         count = int(np.searchsorted(starts, state.held_end))
-        types = state.buffer.bytes8[offsets[:count] + PACKET_TYPE_OFFSET]
+        types = state.buffer.bytes8[offsets[:count] + PACKET_EVENT_TYPE_OFFSET]
         gtids: list[GtidRange] = []
         if not state.resume.by_position:
-            at = np.flatnonzero(EVENT_CLASS_BY_TYPE_CODE[types] == EventClass.GTID)
+            at = np.flatnonzero(EVENT_CLASS_BY_TYPE_CODE[types] == EventBoundaryRole.GTID)
             _, gtids = state.reader.gtids(
                 offsets[at] + PACKET_EVENT_OFFSET, stops[at], types[at], allow_anonymous=False
             )
@@ -221,9 +221,9 @@ class BulkEventParser:
         """
         state = self._state
         buffer = state.buffer
-        types = buffer.bytes8[offsets + PACKET_TYPE_OFFSET]
+        types = buffer.bytes8[offsets + PACKET_EVENT_TYPE_OFFSET]
         codes = EVENT_CLASS_BY_TYPE_CODE[types]
-        gtids = np.flatnonzero(codes == EventClass.GTID)
+        gtids = np.flatnonzero(codes == EventBoundaryRole.GTID)
         lengths, runs = state.reader.gtids(
             offsets[gtids] + PACKET_EVENT_OFFSET,
             stops[gtids],
@@ -233,7 +233,9 @@ class BulkEventParser:
         codes[gtids] = state.reader.classify_gtid_events(
             offsets[gtids] + PACKET_EVENT_OFFSET, types[gtids]
         )
-        state.transactions.check_lengths_consistent(lengths, place=state.describe_position())
+        state.transactions.verify_transaction_lengths_uniform(
+            lengths, place=state.describe_position()
+        )
         if not state.transactions.has_lengths:
             queries = np.flatnonzero(types == EventType.QUERY)
             codes[queries] = state.reader.classify_query_events(

@@ -17,7 +17,7 @@ from typing import Final, Protocol
 import numpy as np
 
 from kingbus.binlog.boundary import IndexArray
-from kingbus.binlog.errors import MalformedStreamError, SourceError
+from kingbus.binlog.errors import MalformedStreamError, SourceStreamError
 from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX, ReceiveBuffer
 
 SEMI_SYNC_MAGIC: Final = 0xEF
@@ -26,7 +26,7 @@ ACK_REQUEST_PREFIX: Final = bytes((0, SEMI_SYNC_MAGIC, 1))
 """The OK byte and semi-sync header that precede a binlog event for which the source requests an
 acknowledgement. The same three bytes can also occur by chance inside an event.
 """
-BUFFER_BYTES: Final = 1 << 20
+SEMI_SYNC_BUFFER_BYTES: Final = 1 << 20
 """The size of the buffer that holds the source's packets until their semi-sync headers are removed.
 Twice the size of one socket read is enough, because large packets are forwarded in parts.
 """
@@ -70,10 +70,10 @@ class StrippedPacketSink(Protocol):
     def get_write_buffer(self) -> memoryview: ...
     def commit_written_bytes(self, count: int) -> None: ...
     def receive(self, data: memoryview | bytearray | bytes) -> None: ...
-    def abort_with_error(self, error: SourceError) -> None: ...
+    def abort_with_error(self, error: SourceStreamError) -> None: ...
 
 
-class SemiSyncStream:
+class SemiSyncHeaderStripper:
     """Removes the two-byte semi-sync header from each event that the source sends, and forwards the
     packets to the binlog parser.
 
@@ -106,8 +106,8 @@ class SemiSyncStream:
         self._plain = plain
         self._length_max = packet_length_max
         self._buffer = ReceiveBuffer(
-            bytes_usual=BUFFER_BYTES,
-            bytes_max=BUFFER_BYTES,
+            bytes_usual=SEMI_SYNC_BUFFER_BYTES,
+            bytes_max=SEMI_SYNC_BUFFER_BYTES,
             prefix_bytes=SEMI_SYNC_HEADER_BYTES,
         )
         # This is the MySQL sequence number for the next packet that is forwarded to the binlog
@@ -180,7 +180,7 @@ class SemiSyncStream:
         buffer = self._buffer
         return self.is_active is not None and buffer.base == buffer.end and self._large is None
 
-    def advance_past_fast_path(self, next_number: int, packets: int, asked: int) -> None:
+    def count_packets_parsed_by_fast_path(self, next_number: int, packets: int, asked: int) -> None:
         """Update the packet sequence numbers and the count of semi-sync acknowledgement requests
         after `packets` packets bypassed this object, because the low-latency parser for small
         transactions handled them.
@@ -193,26 +193,26 @@ class SemiSyncStream:
         """Remove the semi-sync headers from the buffered packets, and forward the packets to the
         binlog parser. A large packet is forwarded even if it has only partly arrived.
         """
-        if self._left and not self._continue_packet():
+        if self._left and not self._continue_forwarding_packet():
             return
         buffer = self._buffer
         offsets, stop = buffer.find_complete_packets(buffer.base, buffer.end)
         if len(offsets):
-            self._convert_packets(offsets, stop)
+            self._strip_and_forward_packets(offsets, stop)
             buffer.base = stop
-        self._begin_incomplete_packet()
+        self._start_forwarding_partial_packet()
 
-    def _convert_packets(self, offsets: IndexArray, stop: int) -> None:
+    def _strip_and_forward_packets(self, offsets: IndexArray, stop: int) -> None:
         lengths = np.diff(offsets, append=stop) - PACKET_HEADER_BYTES
         full = np.flatnonzero(lengths >= self._length_max)
         first = 0
         if self._large is not None:
-            first = self._convert_large_event(offsets, lengths, 0)
+            first = self._forward_multi_packet_event(offsets, lengths, 0)
         for at in full.tolist():
             if at < first:
                 continue
             self._strip_single_packet_events(offsets[first:at], int(offsets[at]))
-            first = self._convert_large_event(offsets, lengths, at)
+            first = self._forward_multi_packet_event(offsets, lengths, at)
         if first < len(offsets):
             self._strip_single_packet_events(offsets[first:], stop)
 
@@ -240,7 +240,7 @@ class SemiSyncStream:
         if len(requests):
             self.next_number = (len(offsets) - int(requests[-1])) & 0xFF
             self._record_ack_requests(len(requests))
-        self._write_headers(offsets, lengths - SEMI_SYNC_HEADER_BYTES * marked)
+        self._rewrite_packet_headers(offsets, lengths - SEMI_SYNC_HEADER_BYTES * marked)
         first = int(offsets[0])
         if stop - first >= _SLICE_COPY_AVERAGE_BYTES_MIN * len(offsets):
             for mark in (offsets[marked] + _MAGIC_BYTE_OFFSET).tolist():
@@ -267,7 +267,7 @@ class SemiSyncStream:
             numbers[behind] = places[behind] - requests[asked_before[behind] - 1]
         return numbers & 0xFF
 
-    def _write_headers(self, offsets: IndexArray, lengths: IndexArray) -> None:
+    def _rewrite_packet_headers(self, offsets: IndexArray, lengths: IndexArray) -> None:
         """Rewrite the MySQL packet headers at `offsets` in place, with the lengths that remain
         without semi-sync headers, and with consecutive sequence numbers.
         """
@@ -291,20 +291,20 @@ class SemiSyncStream:
         self.is_asked = True
         self.asked += count
 
-    def _convert_large_event(self, offsets: IndexArray, lengths: IndexArray, at: int) -> int:
+    def _forward_multi_packet_event(self, offsets: IndexArray, lengths: IndexArray, at: int) -> int:
         """Forward the packets of a multi-packet binlog event without its semi-sync header, starting
         with the packet at index `at` of `offsets`. Return the index of the first packet that was
         not handled.
         """
         while at < len(offsets):
-            start = self._begin_packet(int(offsets[at]), int(lengths[at]))
+            start = self._start_forwarding_packet(int(offsets[at]), int(lengths[at]))
             self._forward_large_event_part(self._buffer.view[start : start + self._left])
             at += 1
             if self._large is None:
                 break
         return at
 
-    def _begin_incomplete_packet(self) -> None:
+    def _start_forwarding_partial_packet(self) -> None:
         """If the buffer ends with a large MySQL packet that has only partly arrived, start
         forwarding that packet to the binlog parser instead of waiting for the rest.
         """
@@ -315,10 +315,10 @@ class SemiSyncStream:
         length = int.from_bytes(buffer.view[buffer.base : buffer.base + 3], "little")
         is_event = not is_first or buffer.data[buffer.base + PACKET_HEADER_BYTES] == 0
         if length >= PASSED_ON_FROM and is_event:
-            buffer.base = self._begin_packet(buffer.base, length)
-            self._continue_packet()
+            buffer.base = self._start_forwarding_packet(buffer.base, length)
+            self._continue_forwarding_packet()
 
-    def _continue_packet(self) -> bool:
+    def _continue_forwarding_packet(self) -> bool:
         """Forward the newly received bytes of a large MySQL packet to the binlog parser, and return
         whether the packet is now complete.
         """
@@ -328,7 +328,7 @@ class SemiSyncStream:
         buffer.base = stop
         return not self._left
 
-    def _begin_packet(self, start: int, length: int) -> int:
+    def _start_forwarding_packet(self, start: int, length: int) -> int:
         """Start forwarding one MySQL packet of a large binlog event. Check the packet's sequence
         number, and return the buffer offset at which the event's bytes begin, after the packet
         header and any semi-sync header.

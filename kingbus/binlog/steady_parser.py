@@ -18,10 +18,10 @@ from kingbus.binlog import mariadb
 from kingbus.binlog.batch import GtidRange
 from kingbus.binlog.batch_cutter import EventBatchAssembler, IngestedBatch
 from kingbus.binlog.boundary import (
+    BOUNDARY_QUERY_PREFIX_BYTES,
     EVENT_CLASS_BY_TYPE_CODE,
-    QUERY_PREFIX_BYTES,
-    EventClass,
-    classify_query,
+    EventBoundaryRole,
+    classify_query_boundary_role,
 )
 from kingbus.binlog.checksum import CRC32_RESIDUE
 from kingbus.binlog.errors import MalformedEventError
@@ -34,19 +34,19 @@ from kingbus.binlog.events import (
     QUERY_SCHEMA_LENGTH_OFFSET,
     QUERY_STATUS_LENGTH_OFFSET,
     QUERY_STATUS_VARS_OFFSET,
-    Gtid,
+    GtidEvent,
 )
 from kingbus.binlog.gtid import GTID_NUMBER_MAX
-from kingbus.binlog.header import FLAG_ARTIFICIAL, HEADER_BYTES
+from kingbus.binlog.header import EVENT_HEADER_BYTES, FLAG_ARTIFICIAL_EVENT
 from kingbus.binlog.mariadb_gtid import make_domain_server_key
 from kingbus.binlog.packet_layout import PACKET_EVENT_OFFSET, POSITION_MASK_32
 from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX
-from kingbus.binlog.semi_sync import SEMI_SYNC_HEADER_BYTES, SEMI_SYNC_MAGIC, SemiSyncStream
-from kingbus.binlog.stream_state import StreamState
+from kingbus.binlog.semi_sync import SEMI_SYNC_HEADER_BYTES, SEMI_SYNC_MAGIC, SemiSyncHeaderStripper
+from kingbus.binlog.stream_state import SharedStreamParserState
 from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import EventBatch
 
-FAST_PATH_BYTES_MAX: Final = 48 << 10
+FAST_PATH_INPUT_BYTES_MAX: Final = 48 << 10
 """The maximum input size for the pure-Python parser of small transactions. That parser takes 1.5 us
 per event, while the numpy parser takes 500 us plus 0.7 us per event. numpy is therefore faster from
 about 600 events on, which have 40 KiB or more. The limit also keeps the resulting Raft log entry,
@@ -71,16 +71,18 @@ _ANONYMOUS_GTID_EVENT_TYPE: Final = int(EventType.ANONYMOUS_GTID)
 _TAGGED_GTID_EVENT_TYPE: Final = int(EventType.GTID_TAGGED)
 _MARIADB_GTID_EVENT_TYPE: Final = int(EventType.GTID_MARIADB)
 _QUERY_EVENT_TYPE: Final = int(EventType.QUERY)
-_BEGIN_CLASS: Final = int(EventClass.BEGIN)
-_STATEMENT_CLASS: Final = int(EventClass.STATEMENT)
-_END_CLASSES: Final = frozenset((int(EventClass.END), int(EventClass.END_XA)))
-_CLASS_INSIDE_TRANSACTION: Final = bytes(
-    code if code in {EventClass.PRE_STATEMENT, _STATEMENT_CLASS, *_END_CLASSES} else 0
+_BOUNDARY_ROLE_BEGIN: Final = int(EventBoundaryRole.BEGIN)
+_BOUNDARY_ROLE_STATEMENT: Final = int(EventBoundaryRole.STATEMENT)
+_BOUNDARY_ROLES_END: Final = frozenset((int(EventBoundaryRole.END), int(EventBoundaryRole.END_XA)))
+_IN_TRANSACTION_ROLE_BY_EVENT_TYPE: Final = bytes(
+    code
+    if code in {EventBoundaryRole.PRE_STATEMENT, _BOUNDARY_ROLE_STATEMENT, *_BOUNDARY_ROLES_END}
+    else 0
     for code in EVENT_CLASS_BY_TYPE_CODE.tolist()
 )
-"""A lookup table from a binlog event's type code to its role in a transaction (`EventClass`). Types
-that normally do not occur inside a transaction map to 0, which makes the fast parser hand the input
-to the general parser.
+"""A lookup table from a binlog event's type code to its role in a transaction
+(`EventBoundaryRole`). Types that normally do not occur inside a transaction map to 0, which makes
+the fast parser hand the input to the general parser.
 """
 _TRANSACTION_LENGTH_OFFSET: Final = GTID_TIMESTAMP_OFFSET + GTID_TIMESTAMP_BYTES
 _SINGLE_STATEMENT_FLAGS: Final = mariadb.FLAG_STANDALONE | mariadb.FLAG_COMPLETED_XA
@@ -102,7 +104,7 @@ class FastPathBatch(IngestedBatch):
     """
 
 
-INCOMPLETE_TRANSACTION: Final = FastPathBatch(
+INCOMPLETE_TRANSACTION_RESULT: Final = FastPathBatch(
     meta=EventBatch(), packets=b"", events=0, consumed_bytes=0, is_awaited=False
 )
 """The result of the fast parser if the received bytes are valid so far, but do not yet contain one
@@ -116,13 +118,13 @@ class FastPathParser:
     """
 
     def __init__(
-        self, state: StreamState, batches: EventBatchAssembler, *, batch_bytes: int
+        self, state: SharedStreamParserState, batches: EventBatchAssembler, *, batch_bytes: int
     ) -> None:
         self._state = state
         self._batches = batches
-        self._bytes_max = min(FAST_PATH_BYTES_MAX, batch_bytes)
+        self._bytes_max = min(FAST_PATH_INPUT_BYTES_MAX, batch_bytes)
 
-    def is_ready(self, semi_sync: SemiSyncStream | None) -> bool:
+    def is_ready(self, semi_sync: SemiSyncHeaderStripper | None) -> bool:
         """Return whether this low-latency parser may handle the next bytes from the source. That
         requires that the stream is between two transactions, and that the general numpy parser has
         no buffered data.
@@ -142,14 +144,14 @@ class FastPathParser:
         )
 
     def parse_small_transactions(
-        self, data: bytes, semi_sync: SemiSyncStream | None, unasked_bytes_max: int
+        self, data: bytes, semi_sync: SemiSyncHeaderStripper | None, unasked_bytes_max: int
     ) -> FastPathBatch | None:
         """Parse the complete transactions at the start of `data`, and return them as one batch for
         the Raft log.
 
-        Return `INCOMPLETE_TRANSACTION` if no transaction is complete yet. Return None, and change
-        nothing, if the general parser must handle the data. `BinlogStreamParser.parse_on_fast_path`
-        describes the arguments.
+        Return `INCOMPLETE_TRANSACTION_RESULT` if no transaction is complete yet. Return None, and
+        change nothing, if the general parser must handle the data.
+        `BinlogStreamParser.parse_on_fast_path` describes the arguments.
         """
         state, stop = self._state, len(data)
         marked = semi_sync if semi_sync is not None and semi_sync.is_active else None
@@ -170,7 +172,7 @@ class FastPathParser:
         crc_bytes, length_max = state.reader.crc_bytes, state.packet_length_max
         is_numbered, is_mariadb = state.is_numbered, state.is_mariadb
         has_lengths = state.transactions.has_lengths
-        last_head, size_min = stop - event_at - HEADER_BYTES, HEADER_BYTES + crc_bytes
+        last_head, size_min = stop - event_at - EVENT_HEADER_BYTES, EVENT_HEADER_BYTES + crc_bytes
 
         packets = bytearray()
         offsets: list[int] = []
@@ -198,7 +200,7 @@ class FastPathParser:
             if said_end:
                 if said_end != end & POSITION_MASK_32:
                     return None
-            elif not is_mariadb or flags & FLAG_ARTIFICIAL:
+            elif not is_mariadb or flags & FLAG_ARTIFICIAL_EVENT:
                 return None
             if behind > stop:
                 break
@@ -211,7 +213,7 @@ class FastPathParser:
                 start, first_event, first_packet = end - size, event, events
                 tag, said_length, is_begun, is_open = "", 0, False, True
                 if is_mariadb:
-                    if kind != _MARIADB_GTID_EVENT_TYPE or body_end < mariadb.GTID_BYTES_MIN:
+                    if kind != _MARIADB_GTID_EVENT_TYPE or body_end < mariadb.GTID_EVENT_BYTES_MIN:
                         return None
                     server, gtid, domain, gtid_flags = _unpack_mariadb_gtid(event)
                     uuid, is_begun = (
@@ -220,7 +222,7 @@ class FastPathParser:
                     )
                 elif kind == _TAGGED_GTID_EVENT_TYPE:
                     try:
-                        found = Gtid.decode(event, crc_bytes=crc_bytes)
+                        found = GtidEvent.decode(event, crc_bytes=crc_bytes)
                     except MalformedEventError:
                         return None
                     uuid, tag, gtid = found.uuid, found.tag, found.number
@@ -238,21 +240,23 @@ class FastPathParser:
                         said_length = _read_transaction_length(event, body_end)
                 if (
                     not 0 < gtid <= GTID_NUMBER_MAX
-                    or not 0 <= said_length < FAST_PATH_BYTES_MAX
+                    or not 0 <= said_length < FAST_PATH_INPUT_BYTES_MAX
                     or (said_length > 0) != has_lengths
                 ):
                     return None
                 until = start + said_length
-            elif not (code := _CLASS_INSIDE_TRANSACTION[kind]):
+            elif not (code := _IN_TRANSACTION_ROLE_BY_EVENT_TYPE[kind]):
                 return None
             elif not has_lengths:
                 if kind == _QUERY_EVENT_TYPE and not (
-                    code := _classify_query_event(event, body_end)
+                    code := _classify_query_boundary_role(event, body_end)
                 ):
                     return None
-                if code == _BEGIN_CLASS:
+                if code == _BOUNDARY_ROLE_BEGIN:
                     is_begun = True
-                elif code in _END_CLASSES or (code == _STATEMENT_CLASS and not is_begun):
+                elif code in _BOUNDARY_ROLES_END or (
+                    code == _BOUNDARY_ROLE_STATEMENT and not is_begun
+                ):
                     is_open = False
             if has_lengths:
                 if end > until:
@@ -289,8 +293,8 @@ class FastPathParser:
         if stop > unasked_bytes_max and not asked:
             return None
         if whole is None:
-            return INCOMPLETE_TRANSACTION
-        if not state.transactions.try_add_to_executed(runs, is_mariadb=is_mariadb):
+            return INCOMPLETE_TRANSACTION_RESULT
+        if not state.transactions.try_add_to_executed_gtids(runs, is_mariadb=is_mariadb):
             return None
         # The received transactions are now fully validated. The code below updates the parser's
         # state, so it must no longer fall back to the general parser.
@@ -319,7 +323,7 @@ class FastPathParser:
         state.open_transaction_bytes = 0
         self._batches.stamp_batch_metadata(meta, stored, events)
         if marked is not None:
-            marked.advance_past_fast_path(came, events, asked)
+            marked.count_packets_parsed_by_fast_path(came, events, asked)
         return FastPathBatch(
             meta=meta,
             packets=data[:at] if marked is None else bytes(packets[:stored]),
@@ -343,9 +347,9 @@ def _read_transaction_length(event: bytes, stop: int) -> int:
     return event[at + 1] | event[at + 2] << 8 if event[at] == 0xFC and at + 2 < stop else -1
 
 
-def _classify_query_event(event: bytes, stop: int) -> int:
+def _classify_query_boundary_role(event: bytes, stop: int) -> int:
     """Return whether a QUERY event's SQL text begins a transaction, ends a transaction or is an
-    ordinary statement, as an `EventClass` value. Return 0 if the event is malformed.
+    ordinary statement, as an `EventBoundaryRole` value. Return 0 if the event is malformed.
     """
     if stop <= QUERY_STATUS_VARS_OFFSET:
         return 0
@@ -353,4 +357,4 @@ def _classify_query_event(event: bytes, stop: int) -> int:
     at += event[QUERY_STATUS_LENGTH_OFFSET] | event[QUERY_STATUS_LENGTH_OFFSET + 1] << 8
     if at > stop:
         return 0
-    return classify_query(event[at:stop][:QUERY_PREFIX_BYTES])
+    return classify_query_boundary_role(event[at:stop][:BOUNDARY_QUERY_PREFIX_BYTES])

@@ -9,14 +9,14 @@ from kingbus.binlog.errors import ChecksumMismatchError
 from kingbus.binlog.event_reader import EventReader
 from kingbus.binlog.event_types import event_type_name
 from kingbus.binlog.header import FIRST_EVENT_POSITION
-from kingbus.binlog.large_event import LargeEvent
-from kingbus.binlog.mariadb_domains import DomainTracker
+from kingbus.binlog.large_event import MultiPacketEventProgress
+from kingbus.binlog.mariadb_domains import MariadbDomainGtidTracker
 from kingbus.binlog.receive_buffer import ReceiveBuffer
 from kingbus.binlog.resume import ResentEventChecker, ResumePoint
 from kingbus.binlog.transactions import TransactionTracker
 
 
-class StreamState:
+class SharedStreamParserState:
     """The state that all parsers of one replication stream from the source share: the receive
     buffer, the current binlog file and position, and the unfinished transaction.
     """
@@ -38,7 +38,7 @@ class StreamState:
         self.is_numbered = is_numbered
         self.reader = EventReader(buffer, crc_bytes=CRC_BYTES if first_rotate_has_crc else 0)
         self.held = ResentEventChecker(resume)
-        self.domains = DomainTracker(resume)
+        self.domains = MariadbDomainGtidTracker(resume)
         self.transactions = TransactionTracker(
             resume.executed, self.domains, gtid_mode=resume.gtid_mode
         )
@@ -67,7 +67,7 @@ class StreamState:
         """The position in the current binlog file up to which events have been prepared for the
         Raft log. It starts at the end of the part that the relay had already stored.
         """
-        self.large: LargeEvent | None = None
+        self.large: MultiPacketEventProgress | None = None
         """The binlog event of 16 MiB or more whose packets are still arriving; None if there is no
         such event.
         """
@@ -81,7 +81,7 @@ class StreamState:
         """Describe the stream's current file and position, for error messages."""
         return f"in {self.file or 'the first event'} at position {self.cursor}"
 
-    def check_crc(self, event: memoryview, type_: int) -> None:
+    def verify_event_crc(self, event: memoryview, type_: int) -> None:
         """Raise ChecksumMismatchError if checksums are verified and the event's checksum is
         wrong.
         """

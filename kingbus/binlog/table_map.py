@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.events import TABLE_ID_BYTES
-from kingbus.binlog.header import HEADER_BYTES, BytesLike
+from kingbus.binlog.header import EVENT_HEADER_BYTES, BytesLike
 
-ROW_EVENT_BODY_OFFSET: Final = HEADER_BYTES + TABLE_ID_BYTES + 2
+ROW_EVENT_BODY_OFFSET: Final = EVENT_HEADER_BYTES + TABLE_ID_BYTES + 2
 """The offset in a TABLE_MAP or row event of the first byte after the event header, the table id and
 the flags.
 """
@@ -24,7 +24,7 @@ binlog find`, examines.
 
 TRUNCATED_EVENT_MESSAGE: Final = "the event is shorter than its content"
 
-COLUMN_METADATA_BYTES: Final = {
+METADATA_BYTES_BY_COLUMN_TYPE: Final = {
     # These types have one byte of metadata: FLOAT, DOUBLE, TIMESTAMP2, DATETIME2, TIME2, MariaDB's
     # compressed BLOB, VECTOR, JSON, the four sizes of BLOB, and GEOMETRY.
     **dict.fromkeys((4, 5, 17, 18, 19, 140, 242, 245, 249, 250, 251, 252, 255), 1),
@@ -49,7 +49,7 @@ class TableMap(NamedTuple):
     """The type of each column, one byte per column."""
     column_types_offset: int
     column_metadata_offset: int
-    metadata_end: int
+    column_metadata_end_offset: int
     """The offset in the TABLE_MAP event at which the column metadata ends and the bitmap of
     nullable columns begins. If the event is truncated, this offset may lie beyond its end.
     """
@@ -63,11 +63,11 @@ class TableMap(NamedTuple):
         types = event[types_at : types_at + count]
         return cls(event, schema, name, types, types_at, metadata_at, metadata_at + size)
 
-    def columns(self) -> Iterator[tuple[int, int]]:
+    def iter_column_types_and_metadata(self) -> Iterator[tuple[int, int]]:
         """Yield the type of each column, with its metadata as a little-endian number."""
         at = self.column_metadata_offset
         for type_ in self.types:
-            end = at + COLUMN_METADATA_BYTES.get(type_, 0)
+            end = at + METADATA_BYTES_BY_COLUMN_TYPE.get(type_, 0)
             yield type_, int.from_bytes(self.event[at:end], "little")
             at = end
 

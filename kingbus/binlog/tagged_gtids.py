@@ -12,13 +12,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from kingbus.binlog.boundary import IndexArray
-from kingbus.binlog.gtid import GTID_NUMBER_MAX, TAG_LENGTH_MAX
-from kingbus.binlog.header import HEADER_BYTES
+from kingbus.binlog.gtid import GTID_NUMBER_MAX, GTID_TAG_LENGTH_MAX
+from kingbus.binlog.header import EVENT_HEADER_BYTES
 from kingbus.binlog.receive_buffer import ReceiveBuffer
 
 Uint64Array = NDArray[np.uint64]
 
-TAG_LENGTH_IN_WORDS: Final = TAG_LENGTH_MAX // 8
+TAG_LENGTH_IN_UINT64S: Final = GTID_TAG_LENGTH_MAX // 8
 _EVENT_FIELDS_MAX: Final = 32
 """The most fields that are read of one event; current servers write nine."""
 
@@ -31,7 +31,9 @@ _VARINT_EXTRA_BYTES: Final = np.array(
 _VARINT_BIT_MASKS: Final = np.array(
     [(1 << (8 * min(more + 1, 8))) - 1 for more in _VARINT_EXTRA_BYTES.tolist()], dtype=np.uint64
 )
-_BYTE_MASKS: Final = np.array([(1 << (8 * count)) - 1 for count in range(9)], dtype=np.uint64)
+_BIT_MASK_BY_BYTE_COUNT: Final = np.array(
+    [(1 << (8 * count)) - 1 for count in range(9)], dtype=np.uint64
+)
 """A lookup table whose element n is the bit mask that keeps the first n bytes of a little-endian
 64-bit word.
 """
@@ -50,7 +52,7 @@ class TaggedGtids:
     transaction_lengths: Uint64Array
 
 
-class _FieldReader:
+class _BulkTaggedGtidFieldReader:
     """Decodes many tagged GTID events in parallel with numpy. Each call reads the next field of
     every event; `at` holds each event's current buffer offset.
     """
@@ -75,11 +77,13 @@ class _FieldReader:
             each[:, place] = self.read_unsigned_varints().astype(np.uint8)
         return each.view("<u8")
 
-    def tags(self, lengths: IndexArray) -> Uint64Array:
-        words = np.empty((len(self.at), TAG_LENGTH_IN_WORDS), dtype=np.uint64)
-        for word in range(TAG_LENGTH_IN_WORDS):
+    def read_tags(self, lengths: IndexArray) -> Uint64Array:
+        words = np.empty((len(self.at), TAG_LENGTH_IN_UINT64S), dtype=np.uint64)
+        for word in range(TAG_LENGTH_IN_UINT64S):
             at = np.minimum(self.at + 8 * word, self._last)
-            words[:, word] = self._words[at] & _BYTE_MASKS[np.clip(lengths - 8 * word, 0, 8)]
+            words[:, word] = (
+                self._words[at] & _BIT_MASK_BY_BYTE_COUNT[np.clip(lengths - 8 * word, 0, 8)]
+            )
         self.at = self.at + lengths
         return words
 
@@ -93,7 +97,7 @@ def decode_tagged_gtids(
     `places` and `stops` are the buffer offsets at which the events start and end, excluding their
     checksums.
     """
-    reader = _FieldReader(buffer, places + HEADER_BYTES)
+    reader = _BulkTaggedGtidFieldReader(buffer, places + EVENT_HEADER_BYTES)
     if (reader.read_unsigned_varints() != 1).any():
         return None
     reader.read_unsigned_varints()  # Skip the size of the event body.
@@ -103,7 +107,7 @@ def decode_tagged_gtids(
     count = len(places)
     uuids, tags = (
         np.zeros((0, 2), dtype=np.uint64),
-        np.zeros((count, TAG_LENGTH_IN_WORDS), dtype=np.uint64),
+        np.zeros((count, TAG_LENGTH_IN_UINT64S), dtype=np.uint64),
     )
     tag_lengths = np.zeros(count, dtype=np.int64)
     numbers = lengths = np.zeros(count, dtype=np.uint64)
@@ -120,10 +124,10 @@ def decode_tagged_gtids(
             numbers = reader.read_unsigned_varints()
         elif field == 3:
             said = reader.read_unsigned_varints()
-            if (said > TAG_LENGTH_MAX).any():
+            if (said > GTID_TAG_LENGTH_MAX).any():
                 return None
             tag_lengths = said.astype(np.int64)
-            tags = reader.tags(tag_lengths)
+            tags = reader.read_tags(tag_lengths)
         elif field == 8:
             lengths = reader.read_unsigned_varints()
         elif field <= 7:

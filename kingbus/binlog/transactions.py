@@ -15,15 +15,15 @@ from kingbus.binlog import boundary
 from kingbus.binlog.batch import BatchBuilder, GtidRange
 from kingbus.binlog.boundary import (
     EventCodeArray,
+    EventOutsideTransactionError,
     IndexArray,
     OpenTransaction,
-    OutsideTransactionError,
     TransactionBoundaries,
     TransactionPhase,
 )
 from kingbus.binlog.errors import AnonymousTransactionError, InconsistentTransactionError
 from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.binlog.mariadb_domains import DomainTracker
+from kingbus.binlog.mariadb_domains import MariadbDomainGtidTracker
 from kingbus.pb.command_pb2 import LastTransaction
 
 _NO_EVENTS: IndexArray = np.zeros(0, dtype=np.int64)
@@ -52,7 +52,9 @@ class TransactionTracker:
         "open",
     )
 
-    def __init__(self, executed: GtidSet, domains: DomainTracker, *, gtid_mode: bool) -> None:
+    def __init__(
+        self, executed: GtidSet, domains: MariadbDomainGtidTracker, *, gtid_mode: bool
+    ) -> None:
         self._executed = executed
         self._gtid_mode = gtid_mode
         self._domains = domains
@@ -75,7 +77,7 @@ class TransactionTracker:
         assert self.open is None
         self.has_lengths = None
 
-    def check_lengths_consistent(self, lengths: IndexArray, *, place: str) -> None:
+    def verify_transaction_lengths_uniform(self, lengths: IndexArray, *, place: str) -> None:
         """Raise InconsistentTransactionError if some GTID events of the current binlog file have a
         `transaction_length` and others do not.
         """
@@ -108,8 +110,8 @@ class TransactionTracker:
                 )
             if self._gtid_mode:
                 return boundary.split_transactions_by_rules(codes, carried=self.open)
-            return boundary.split_event_by_event(codes, carried=self.open)
-        except OutsideTransactionError as error:
+            return boundary.find_boundaries_event_by_event(codes, carried=self.open)
+        except EventOutsideTransactionError as error:
             begin = int(ends[error.event - 1]) if error.event else position
             if error.behind_transaction and self.has_lengths:
                 raise InconsistentTransactionError(
@@ -221,7 +223,7 @@ class TransactionTracker:
             self._executed.add(run.uuid, run.tag, run.first, run.last)
         return falls
 
-    def try_add_to_executed(self, runs: list[GtidRange], *, is_mariadb: bool) -> bool:
+    def try_add_to_executed_gtids(self, runs: list[GtidRange], *, is_mariadb: bool) -> bool:
         """Add the GTIDs of complete transactions to the executed GTID set, and return True.
 
         Return False and change nothing if a GTID is repeated or a MariaDB sequence number is out of
@@ -231,7 +233,7 @@ class TransactionTracker:
         if (
             is_alone
             and not is_mariadb
-            and executed.add_if_consecutive(run.uuid, run.tag, run.first, run.last)
+            and executed.add_range_if_consecutive(run.uuid, run.tag, run.first, run.last)
         ):
             return True
         for run in runs:

@@ -10,7 +10,7 @@ from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import show_json, show_table
 from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT
@@ -36,7 +36,7 @@ def audit(
         ),
     ] = 50,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Show the audit log: who changed what and from where, and what was refused. The newest line is

@@ -14,7 +14,7 @@ from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stderr, report_change, show_json, show_table
 
@@ -54,7 +54,7 @@ def note(
         ),
     ] = None,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Register a database backup, so that the archive keeps the binlog files needed to roll it
@@ -72,10 +72,10 @@ def note(
 
 
 def _read_backup_gtids(backup: Path | None) -> str:
-    from kingbus.procedures.recovery.backup import read_backup
+    from kingbus.procedures.recovery.backup import read_backup_metadata
 
     assert backup is not None
-    state = read_backup(backup)
+    state = read_backup_metadata(backup)
     if state.warning:
         print_stderr(f"kingbus: warning: {state.warning}")
     if state.gtids is None:
@@ -88,7 +88,7 @@ def _read_backup_gtids(backup: Path | None) -> str:
 @backup_group.command("list")
 def list_backups(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """List the registered backups."""
@@ -107,7 +107,7 @@ def list_backups(
 def forget(
     name: BackupNameArgument,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Unregister a database backup, so that the archive no longer keeps binlog files for it."""

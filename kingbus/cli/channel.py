@@ -12,7 +12,7 @@ from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stdout, report_change, show_json, show_table
 
@@ -45,7 +45,7 @@ def show_channels(channels: list[ChannelData], *, as_json: bool) -> None:
 def add(
     name: ChannelNameArgument,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Add a replication channel for another source. Afterwards, run `source set --channel` and, on
@@ -59,7 +59,7 @@ def add(
 @channel_group.command("list")
 def list_channels(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """List the channels. The default channel has no name."""
@@ -78,7 +78,7 @@ def bind(
         ),
     ] = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Limit a user to one replication channel. The user then gets that channel's binlog even when
     connecting to the default channel's port.
@@ -101,7 +101,7 @@ def remove(
         ),
     ] = False,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Remove a replication channel from all members, with its source settings, binlog files,
     listeners and the users limited to it.

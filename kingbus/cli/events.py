@@ -17,7 +17,7 @@ from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json
 
@@ -38,7 +38,7 @@ def events(
         bool, typer.Option("--follow", help="Keep printing new events, until Ctrl-C.")
     ] = False,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Show the cluster's recent history: leader, member and source changes, failovers, replicas,

@@ -14,14 +14,14 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
-    Channel,
+    ChannelOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stdout, show_json, show_table
 from kingbus.cli.instance_setup import add, seed
 from kingbus.cli.instance_verify import verify
-from kingbus.cli.source.logins import address_of
+from kingbus.cli.source.logins import parse_address_option
 from kingbus.errors import KingbusError
 
 instance_group = typer.Typer(
@@ -44,9 +44,9 @@ _INSTANCE_TABLE_COLUMNS = {
 
 @instance_group.command("list")
 def list_instances(
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """List the database servers known to the cluster, including dead ones, and show whether
@@ -88,14 +88,14 @@ def set_instance(
             "be recorded yet. This option requires the role admin.",
         ),
     ] = False,
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Set a database server's failover priority, or let failover guards log in to it. The server
     itself is not changed.
     """
-    address = str(address_of("HOST:PORT", server))
+    address = str(parse_address_option("HOST:PORT", server))
     if priority is None and not approve:
         raise UsageError("give --priority, --approve or both")
     with create_admin_client(admin, token_file) as api:
@@ -122,9 +122,9 @@ def remove(
     server: Annotated[
         str, typer.Argument(metavar="HOST:PORT", help="A recorded server other than the source.")
     ],
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Remove a database server from the cluster's list of instances. Its data and its replication
     are not changed.

@@ -9,16 +9,21 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.cli.common.any_member import ClusterConnection
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, Channel, TokenFile
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    ChannelOption,
+    TokenFileOption,
+)
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.cli.source.logins import (
     AdminUserOption,
     RelayListenersOption,
-    ReplicaUser,
-    TargetPasswordFile,
-    account_of,
-    address_of,
-    replica_login,
+    ReplicaUserOption,
+    TargetPasswordFileOption,
+    build_operator_account,
+    parse_address_option,
+    read_replica_user_credentials,
     show_notes,
 )
 from kingbus.cli.source.roles import NonSourceServerArgument, working
@@ -48,12 +53,12 @@ def add(
         typer.Option("--dry-run", help="Run all checks and print the changes, but make none."),
     ] = False,
     relay_ca: _RelayCaOption = "",
-    replica_user: ReplicaUser = "",
+    replica_user: ReplicaUserOption = "",
     listener: RelayListenersOption = None,
-    target_password_file: TargetPasswordFile = None,
-    channel: Channel = "",
+    target_password_file: TargetPasswordFileOption = None,
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Make a server that already has the source's data a read-only replica of the relay, and add it
     to the cluster's list of instances.
@@ -62,7 +67,7 @@ def add(
     command refuses, the server keeps working as before.
     """
     from kingbus.procedures.adoption.runner import InstanceAddRun
-    from kingbus.procedures.readiness.notes import server_warnings
+    from kingbus.procedures.readiness.notes import promotion_warnings_of_server
 
     options = _build_rejoin_options(
         server, user, relay_ca, replica_user, listener, target_password_file, channel
@@ -74,7 +79,9 @@ def add(
         )
         work.run(is_dry=dry_run)
         if not no_promote:
-            work.notes += server_warnings(member, channel, options.account, options.address)
+            work.notes += promotion_warnings_of_server(
+                member, channel, options.account, options.address
+            )
     show_notes(work.notes, channel)
 
 
@@ -105,12 +112,12 @@ def seed(
     ] = False,
     no_promote: _NoPromoteOption = False,
     relay_ca: _RelayCaOption = "",
-    replica_user: ReplicaUser = "",
+    replica_user: ReplicaUserOption = "",
     listener: RelayListenersOption = None,
-    target_password_file: TargetPasswordFile = None,
-    channel: Channel = "",
+    target_password_file: TargetPasswordFileOption = None,
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Copy the data from another database server to this server, wait for its restart, and make it
     a replica of the relay.
@@ -119,7 +126,7 @@ def seed(
     """
     from kingbus.procedures.adoption.runner import InstanceAddRun
     from kingbus.procedures.rejoin import rights
-    from kingbus.procedures.rejoin.runner import Rejoin, fence_and_detach_server
+    from kingbus.procedures.rejoin.runner import FormerSourceRejoiner, fence_and_detach_server
     from kingbus.procedures.seed.runner import SeedOptions, ServerSeeder
 
     adding = _build_rejoin_options(
@@ -129,7 +136,7 @@ def seed(
         address=adding.address,
         account=adding.account,
         channel=channel,
-        donor=donor and str(address_of("--from", donor)),
+        donor_address=donor and str(parse_address_option("--from", donor)),
         command=command,
         may_erase_tables=erase,
         may_promote=not no_promote,
@@ -139,7 +146,7 @@ def seed(
         member = ClusterConnection(stack, admin, token_file)
         # Create the procedure that attaches the new replica before the slow copy, because its
         # constructor fails if no replica could attach to the relay.
-        work = Rejoin(member, replace(adding, has_fresh_copy=True), _print_and_flush)
+        work = FormerSourceRejoiner(member, replace(adding, has_fresh_copy=True), _print_and_flush)
         copy = ServerSeeder(
             member,
             options,
@@ -153,7 +160,7 @@ def seed(
         except KeyboardInterrupt:
             print_stderr(f"kingbus: {options.address} may have no data now; run the command again")
             raise
-        copy.check_result()
+        copy.check_new_replica_data()
     show_notes(work.notes + copy.notes, channel)
 
 
@@ -174,11 +181,13 @@ def _build_rejoin_options(
     from kingbus.procedures.rejoin.runner import RejoinOptions
 
     return RejoinOptions(
-        address=str(address_of("HOST:PORT", server)),
-        account=account_of("--as", user, password_file),
+        address=str(parse_address_option("HOST:PORT", server)),
+        account=build_operator_account("--as", user, password_file),
         channel=channel,
         adds=True,
         tls={"SSL": "1", "SSL_CA": relay_ca, "SSL_VERIFY_SERVER_CERT": "1"} if relay_ca else {},
-        replica_user=replica_login(replica_user),
-        listeners=[address_of("--listener", each) for each in listeners or ()],
+        replica_credentials=read_replica_user_credentials(replica_user),
+        relay_listener_addresses=[
+            parse_address_option("--listener", each) for each in listeners or ()
+        ],
     )

@@ -11,19 +11,24 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
-    Channel,
+    ChannelOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json
-from kingbus.cli.common.progress_bar import progress_bar
-from kingbus.cli.source.logins import AdminUserOption, TargetPasswordFile, account_of, address_of
+from kingbus.cli.common.progress_bar import show_progress_bar
+from kingbus.cli.source.logins import (
+    AdminUserOption,
+    TargetPasswordFileOption,
+    build_operator_account,
+    parse_address_option,
+)
 from kingbus.cli.source.roles import NonSourceServerArgument, working
 
 if TYPE_CHECKING:
     from kingbus.procedures.verify.runner import VerifyReport
 
-_NOT_COMPARED_NOTE = "views, stored programs, and the schemas mysql and sys are not compared"
+_UNCOMPARED_OBJECTS_NOTE = "views, stored programs, and the schemas mysql and sys are not compared"
 
 
 def verify(
@@ -45,10 +50,10 @@ def verify(
             "check.",
         ),
     ] = None,
-    target_password_file: TargetPasswordFile = None,
-    channel: Channel = "",
+    target_password_file: TargetPasswordFileOption = None,
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Compare a server's tables and rows with the source's, while applications keep writing.
@@ -57,23 +62,25 @@ def verify(
     if every table was compared and is equal.
     """
     from kingbus.inputs.table_patterns import TablePatterns
-    from kingbus.procedures.verify.runner import Verification, VerifyOptions
+    from kingbus.procedures.verify.runner import ServerDataComparison, VerifyOptions
 
     try:
         patterns = str(TablePatterns.parse(",".join(tables))) if tables else ""
     except ValueError as error:
         raise UsageError(f"--tables {error}") from None
     options = VerifyOptions(
-        address=str(address_of("HOST:PORT", server)),
-        account=account_of("--as", user, target_password_file),
+        address=str(parse_address_option("HOST:PORT", server)),
+        account=build_operator_account("--as", user, target_password_file),
         channel=channel,
-        reference_address=against and str(address_of("--against", against)),
+        reference_address=against and str(parse_address_option("--against", against)),
         tables=patterns,
     )
-    with working(channel) as stack, progress_bar(counts_bytes=False) as bar:
-        report = Verification(ClusterConnection(stack, admin, token_file), options, bar).run()
+    with working(channel) as stack, show_progress_bar(counts_bytes=False) as bar:
+        report = ServerDataComparison(
+            ClusterConnection(stack, admin, token_file), options, bar
+        ).run()
     if as_json:
-        show_json({"equal": report.is_equal, **asdict(report), "note": _NOT_COMPARED_NOTE})
+        show_json({"equal": report.is_equal, **asdict(report), "note": _UNCOMPARED_OBJECTS_NOTE})
     else:
         _print_verification_report(report)
     if report.error:
@@ -93,4 +100,4 @@ def _print_verification_report(report: "VerifyReport") -> None:
     summary = ", ".join(f"{count:,} {verdict}" for verdict, count in sorted(counts.items()))
     rows = sum(each.rows for each in report.tables)
     print_stdout(f"tables of {report.address} against {report.against}: {summary or 'none'}")
-    print_stdout(f"{rows:,} rows were found equal; {_NOT_COMPARED_NOTE}", report.recorded)
+    print_stdout(f"{rows:,} rows were found equal; {_UNCOMPARED_OBJECTS_NOTE}", report.recorded)

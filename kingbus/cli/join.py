@@ -7,12 +7,12 @@ import typer
 from kingbus.cli.common import logins
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import ConfigFile, TokenFile
-from kingbus.cli.config.file import load
+from kingbus.cli.common.options import ConfigFileOption, TokenFileOption
+from kingbus.cli.config.file import load_config_or_print_problems
 
 
 def join(
-    config: ConfigFile,
+    config: ConfigFileOption,
     via: Annotated[
         str,
         typer.Option("--via", "--admin", envvar="KINGBUS_ADMIN", help="Admin URL of any member."),
@@ -28,7 +28,7 @@ def join(
             help="The token from `kingbus token create`; no other credentials are needed.",
         ),
     ] = None,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Add this node to a running cluster, then run it.
 
@@ -45,7 +45,7 @@ def join(
         shown = TokenText.parse(token) if token is not None else None
     except MalformedTokenError as error:
         raise UsageError(f"--token: {error}", hint=error.hint) from None
-    found = load(config, joins=True)
+    found = load_config_or_print_problems(config, joins=True)
     hint = "check that the node is running, and that --via is its admin-url"
     credentials = (token_file or found.auth.token_file) if shown is None else None
     keys = [found.cluster_key_file] if found.cluster_key_file is not None else []
@@ -56,6 +56,6 @@ def join(
     )
     logins.add_member_url_to_login(via, str(found.admin_url))
     options = daemon.options_of(
-        found, joining=JoinArguments(admin_client=api, stays_learner=learner, token=shown)
+        found, joining=JoinArguments(admin_client=api, stays_learner=learner, join_token=shown)
     )
     raise typer.Exit(daemon.main(options))

@@ -14,7 +14,7 @@ from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json
 from kingbus.errors import KingbusError
@@ -22,7 +22,7 @@ from kingbus.errors import KingbusError
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
-_POLL_SECONDS = 0.1
+_KEY_ROTATION_POLL_SECONDS = 0.1
 
 key_group = typer.Typer(
     name="key",
@@ -46,7 +46,9 @@ def warn_of_clients(clients: list[str] | None) -> None:
         print_stderr(f"before the next rotation, issue new certificates to {', '.join(clients)}")
 
 
-def _wait_for_members(api: "AdminClient", changed: RotatedKeyData, seconds: float) -> list[str]:
+def _wait_for_members_to_use_new_key(
+    api: "AdminClient", changed: RotatedKeyData, seconds: float
+) -> list[str]:
     """After `kingbus key rotate`, wait up to `seconds` until all members have the new cluster key
     and the old key is retired. Return the names of the members that are still pending, or an empty
     list.
@@ -67,7 +69,7 @@ def _wait_for_members(api: "AdminClient", changed: RotatedKeyData, seconds: floa
             return []
         if time.monotonic() >= deadline:
             return status["waits_for"] or ["the leader"]
-        time.sleep(_POLL_SECONDS)
+        time.sleep(_KEY_ROTATION_POLL_SECONDS)
 
 
 @key_group.command("rotate")
@@ -78,7 +80,7 @@ def rotate_key(
         typer.Option("--wait", metavar="DURATION", help="How long to wait for every member."),
     ] = "10s",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Replace the secret key that all nodes share, and re-encrypt the stored passwords with the new
@@ -93,7 +95,7 @@ def rotate_key(
                 "then run `kingbus ca rotate`: until then, whoever has the former key can issue "
                 "certificates for clients"
             )
-        changed["waits_for"] = _wait_for_members(api, changed, seconds)
+        changed["waits_for"] = _wait_for_members_to_use_new_key(api, changed, seconds)
     if as_json:
         show_json(changed)
     if changed["waits_for"]:

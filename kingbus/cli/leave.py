@@ -5,13 +5,13 @@ from typing import Annotated
 import typer
 
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.options import ConfigFile, StoredLoginUrl, TokenFile
+from kingbus.cli.common.options import ConfigFileOption, StoredLoginUrl, TokenFileOption
 from kingbus.cli.common.output import print_stdout
-from kingbus.cli.config.file import key_file_of, load
+from kingbus.cli.config.file import cluster_key_file_path, load_config_or_print_problems
 
 
 def leave(
-    config: ConfigFile,
+    config: ConfigFileOption,
     via: Annotated[
         str | None,
         typer.Option(
@@ -21,7 +21,7 @@ def leave(
             help="Admin URL of a member (default: this node's own).",
         ),
     ] = None,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Remove this node from its cluster and stop it.
 
@@ -30,13 +30,13 @@ def leave(
     """
     from kingbus.daemon.startup.join import build_leave_request
 
-    found = load(config, joins=True)
+    found = load_config_or_print_problems(config, joins=True)
     hint = "check that the node is running, and that --via is its admin-url"
     if via is None:
         hint = "if this node is not running, name another member with --via"
     # Any member may handle the request, because the request itself names the node to remove.
     url = via or StoredLoginUrl(found.admin_url)
-    keys = [key_file_of(found)]
+    keys = [cluster_key_file_path(found)]
     with create_admin_client(
         url, token_file or found.auth.token_file, hint=hint, key_files=keys
     ) as api:

@@ -20,10 +20,10 @@ from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_i
 from kingbus.cli.common.connection import is_http_url
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import read_token_option
-from kingbus.cli.common.options import TokenFile
+from kingbus.cli.common.options import TokenFileOption
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.cli.common.trust import build_admin_tls_settings
-from kingbus.cli.config.file import key_file_of, load
+from kingbus.cli.config.file import cluster_key_file_path, load_config_or_print_problems
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -49,7 +49,7 @@ def login(
         str,
         typer.Option("--fingerprint", help="The authority's fingerprint, as `ca show` prints it."),
     ] = "",
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Store the admin URL, certificate authority and credentials for later commands.
 
@@ -57,7 +57,7 @@ def login(
     the CA derived from the cluster key, or the system's CAs. Later commands send the token only to
     nodes of the same cluster.
     """
-    found = load(config) if config is not None else None
+    found = load_config_or_print_problems(config) if config is not None else None
     url = (url or (str(found.admin_url) if found is not None else "")).rstrip("/")
     if not is_http_url(url):
         raise UsageError("give the admin URL of a member: kingbus login https://HOST:PORT")
@@ -67,15 +67,17 @@ def login(
     tls = None
     if url.startswith("https:"):
         if found is not None:
-            tls = _trust_by_cluster_key(url, found, fingerprint)
+            tls = _tls_settings_from_cluster_key(url, found, fingerprint)
         else:
-            tls = _establish_trust(url, build_admin_tls_settings(None), fingerprint)
+            tls = _confirm_ca_and_build_tls_settings(
+                url, build_admin_tls_settings(None), fingerprint
+            )
     entry = _verify_and_build_login(url, tls, token.reveal() if token is not None else "")
-    file = logins.write_logins_file(logins.load().with_login(entry))
+    file = logins.write_logins_file(logins.load_stored_logins().copy_with_login_added(entry))
     print_stdout(f"logged in to {url}; stored in {file}")
 
 
-def _trust_by_cluster_key(url: str, config: "Config", fingerprint: str) -> "ClientTls":
+def _tls_settings_from_cluster_key(url: str, config: "Config", fingerprint: str) -> "ClientTls":
     """For `kingbus login --config`, return TLS settings that verify the node with the CA derived
     from the local node's cluster key file.
 
@@ -85,13 +87,18 @@ def _trust_by_cluster_key(url: str, config: "Config", fingerprint: str) -> "Clie
     from kingbus.admin.api.client import AdminApiError, AdminClient, UntrustedError
     from kingbus.admin.api.client_tls import ClientTls
 
-    key_file, deadline = key_file_of(config), time.monotonic() + _CLUSTER_KEY_WAIT_SECONDS_MAX
+    key_file, deadline = (
+        cluster_key_file_path(config),
+        time.monotonic() + _CLUSTER_KEY_WAIT_SECONDS_MAX,
+    )
     while True:
         try:
             if not key_file.exists():
                 with AdminClient(url, tls=ClientTls(verifies=False)) as api:
                     api.get_authority()
-            return _establish_trust(url, build_admin_tls_settings(None, [key_file]), fingerprint)
+            return _confirm_ca_and_build_tls_settings(
+                url, build_admin_tls_settings(None, [key_file]), fingerprint
+            )
         except AdminApiError as error:
             if isinstance(error, UntrustedError) and config.admin_tls.cert is not None:
                 hint = f"--ca must name the authority that signed {config.admin_tls.cert}"
@@ -102,7 +109,7 @@ def _trust_by_cluster_key(url: str, config: "Config", fingerprint: str) -> "Clie
         time.sleep(0.2)
 
 
-def _establish_trust(url: str, tls: "ClientTls", fingerprint: str) -> "ClientTls":
+def _confirm_ca_and_build_tls_settings(url: str, tls: "ClientTls", fingerprint: str) -> "ClientTls":
     """During `kingbus login`, return the TLS settings with which later commands will verify the
     cluster. If the node's CA is not trusted yet, the user must confirm the CA's fingerprint. No
     credentials are sent.
@@ -112,7 +119,7 @@ def _establish_trust(url: str, tls: "ClientTls", fingerprint: str) -> "ClientTls
     if not fingerprint:
         try:
             with AdminClient(url, tls=tls) as api:
-                return _trust_cluster_ca(tls, api.get_authority())
+                return _add_cluster_ca_to_trusted(tls, api.get_authority())
         except UntrustedError:
             if tls.authorities:
                 raise
@@ -131,7 +138,7 @@ def _establish_trust(url: str, tls: "ClientTls", fingerprint: str) -> "ClientTls
         origin="the certificate authority with the confirmed fingerprint",
     )
     with AdminClient(url, tls=tls) as api:
-        return _trust_cluster_ca(tls, api.get_authority())
+        return _add_cluster_ca_to_trusted(tls, api.get_authority())
 
 
 def _former_ca_certificates(reply: AuthorityData) -> list[str]:
@@ -141,7 +148,7 @@ def _former_ca_certificates(reply: AuthorityData) -> list[str]:
     return list(reply.get("former", ()))
 
 
-def _trust_cluster_ca(tls: "ClientTls", reply: AuthorityData) -> "ClientTls":
+def _add_cluster_ca_to_trusted(tls: "ClientTls", reply: AuthorityData) -> "ClientTls":
     """During `kingbus login`, update the trusted CA certificates with the cluster's own CA, which
     the node sent in `reply`.
 
@@ -193,7 +200,9 @@ def _confirm_fingerprint(url: str, found: list[str], fingerprint: str) -> str:
     return found[0]
 
 
-def _verify_and_build_login(url: str, tls: "ClientTls | None", token: str) -> logins.Login:
+def _verify_and_build_login(
+    url: str, tls: "ClientTls | None", token: str
+) -> logins.StoredClusterLogin:
     """Try the credentials at the node, prompting for them on a terminal if necessary, and return
     the login to store.
     """
@@ -214,7 +223,7 @@ def _verify_and_build_login(url: str, tls: "ClientTls | None", token: str) -> lo
                 ).strip()
                 continue
         break
-    return logins.Login(
+    return logins.StoredClusterLogin(
         urls=(url,),
         authorities=tls.authorities if tls is not None else "",
         is_own=tls is not None and reply is not None and tls.authorities == reply["certificate"],
@@ -222,7 +231,7 @@ def _verify_and_build_login(url: str, tls: "ClientTls | None", token: str) -> lo
         identity=identity,
         certificate=tls.certificate if tls is not None else "",
         key=tls.key.reveal() if tls is not None else "",
-    ).with_members(members)
+    ).copy_with_member_urls(members)
 
 
 def _wait_for_cluster_identity(api: "AdminClient", *, waits: bool) -> ClusterIdentity:

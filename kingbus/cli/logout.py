@@ -13,7 +13,7 @@ def logout(
     url: Annotated[str, typer.Argument(help="Admin URL (default: the latest login's).")] = "",
 ) -> None:
     """Forget what `kingbus login` stored for a cluster."""
-    known = logins.load()
+    known = logins.load_stored_logins()
     url = (url or (known.all[0].urls[0] if known.all else "")).rstrip("/")
     left = known.without(url)
     if left == known:

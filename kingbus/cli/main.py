@@ -56,7 +56,9 @@ reference in the docs.
 
 The module for `kingbus X` must define either a function `X` or a typer group `X_group`.
 """
-SUBCOMMANDS = {module.partition(".")[0]: f"kingbus.cli.{module}" for module in _COMMAND_MODULES}
+MODULE_BY_SUBCOMMAND = {
+    module.partition(".")[0]: f"kingbus.cli.{module}" for module in _COMMAND_MODULES
+}
 _COMPLETION_ENV_VARIABLE = "_KINGBUS_COMPLETE"
 """The environment variable that a shell sets when it asks for tab completions."""
 
@@ -94,8 +96,8 @@ def command_tree(only: str | None = None) -> Any:
         pretty_exceptions_enable=False,
         rich_markup_mode=None,
     )
-    for name in SUBCOMMANDS if only is None else (only,):
-        defined = vars(importlib.import_module(SUBCOMMANDS[name]))
+    for name in MODULE_BY_SUBCOMMAND if only is None else (only,):
+        defined = vars(importlib.import_module(MODULE_BY_SUBCOMMAND[name]))
         if group := defined.get(f"{name}_group"):
             app.add_typer(group)
         else:
@@ -110,12 +112,14 @@ def _build_needed_command_tree(words: list[str]) -> Any:
     Top-level help, shell completion and suggestions for a mistyped name need all subcommands.
     """
     is_named = (
-        bool(words) and words[0] in SUBCOMMANDS and _COMPLETION_ENV_VARIABLE not in os.environ
+        bool(words)
+        and words[0] in MODULE_BY_SUBCOMMAND
+        and _COMPLETION_ENV_VARIABLE not in os.environ
     )
     return command_tree(words[0]) if is_named else command_tree()
 
 
-def invoke(arguments: list[str] | None = None) -> int:
+def run_cli_command(arguments: list[str] | None = None) -> int:
     """Run one command and return its exit code."""
     command = _build_needed_command_tree(sys.argv[1:] if arguments is None else arguments)
     try:
@@ -138,13 +142,13 @@ def invoke(arguments: list[str] | None = None) -> int:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 1
     except Exception as error:  # noqa: BLE001 - one line instead of a traceback
-        return _report_other_error(error)
+        return _print_error_and_get_exit_code(error)
     finally:
         reset_https_options()
     return int(code or 0)
 
 
-def _report_other_error(error: Exception) -> int:
+def _print_error_and_get_exit_code(error: Exception) -> int:
     # typer's usage errors have no public class, so recognize them by their message and exit code.
     message = getattr(error, "format_message", None)
     code = getattr(error, "exit_code", 1)
@@ -175,7 +179,7 @@ def main() -> None:
         # Flush after each line, because otherwise the output of `kingbus events --follow` would be
         # held back when it is piped.
         sys.stdout.reconfigure(line_buffering=True)
-    code = invoke()
+    code = run_cli_command()
     # Freeze all objects, so that the exit skips the slow garbage collection of all modules.
     gc.freeze()
     sys.exit(code)

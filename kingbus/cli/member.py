@@ -14,7 +14,7 @@ from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stdout, report_change, show_json, show_table
 from kingbus.cli.common.work_left import START_LISTENER_COMMAND, print_remaining_steps
@@ -77,7 +77,7 @@ def _print_members_after_change(
 @member_group.command("list")
 def list_members(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """List the members, their roles and whether they are up."""
@@ -94,7 +94,7 @@ def add(
         bool, typer.Option("--learner", help="Add it as a learner, without a vote.")
     ] = False,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Add a member. Afterwards, start its node with `initial-cluster-state: existing`.
@@ -111,7 +111,7 @@ def add(
     report_change(f"added {name} as a {'learner' if learner else 'voter'}", as_json=as_json)
     if not as_json:
         listen = f"start its listener, unless its configuration does: {START_LISTENER_COMMAND}"
-        steps = [_start_new_member_step(name), listen]
+        steps = [_instruction_to_start_new_member(name), listen]
         if learner:
             promotion = f"kingbus member promote {format_shell_arguments(name)}"
             steps.append(
@@ -124,7 +124,7 @@ def add(
 def promote(
     name: MemberNameArgument,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Give a non-voting member (learner) a vote, once it has caught up with the leader."""
@@ -138,7 +138,7 @@ def update(
     name: MemberNameArgument,
     peer_url: PeerUrlOption,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Change a member's peer URL."""
@@ -156,7 +156,7 @@ def update(
 def remove(
     name: MemberNameArgument,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Remove a member. Its node stops, and its data directory cannot be used again."""
@@ -164,7 +164,7 @@ def remove(
         _print_members_after_change(api, api.delete_members({"name": name}), as_json=as_json)
     report_change(f"removed {name} from the cluster", as_json=as_json)
     if not as_json:
-        print_remaining_steps(_steps_after_removing(name))
+        print_remaining_steps(_manual_steps_after_remove(name))
 
 
 @member_group.command()
@@ -179,7 +179,7 @@ def replace(
     ] = None,
     admin_url: Annotated[str | None, typer.Option(help="The new member's admin URL.")] = None,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Replace a member that lost its data. Afterwards, start its node on an empty directory.
@@ -200,10 +200,10 @@ def replace(
             report_change(
                 f"{name} is replaced" if new_name is None else f"{new_name} replaces {name}"
             )
-            print_remaining_steps(_steps_after_replacing(api, name, new_name, peer_url))
+            print_remaining_steps(_manual_steps_after_replace(api, name, new_name, peer_url))
 
 
-def _steps_after_replacing(
+def _manual_steps_after_replace(
     api: "AdminClient", name: str, new_name: str | None, peer_url: str | None
 ) -> Iterator[str]:
     from kingbus.admin.api.client import AdminApiError
@@ -219,7 +219,7 @@ def _steps_after_replacing(
             f"configuration{address}"
         )
     elif found is None or not found["isUp"]:
-        yield _start_new_member_step(new_name)
+        yield _instruction_to_start_new_member(new_name)
     # Tell the operator to start the listener for replicas if the new member may lack one. A
     # replacement inherits the old member's listener settings only if it has the same name and the
     # old member was not removed first.
@@ -231,18 +231,18 @@ def _steps_after_replacing(
             f"start one: {START_LISTENER_COMMAND}"
         )
     if new_name is not None:
-        yield from _steps_after_removing(name)
+        yield from _manual_steps_after_remove(name)
     yield f"wait until {successor} is up and has caught up: `kingbus status`"
 
 
-def _start_new_member_step(name: str) -> str:
+def _instruction_to_start_new_member(name: str) -> str:
     return (
         f"start {name} at once, on an empty data directory, with `initial-cluster-state: existing` "
         "and all members in `initial-cluster`"
     )
 
 
-def _steps_after_removing(name: str) -> Iterator[str]:
+def _manual_steps_after_remove(name: str) -> Iterator[str]:
     yield f"disable the service of {name}; its data directory cannot be used again"
     yield f"take {name} out of proxies, scrape targets and replicas that name only its address"
 
@@ -253,7 +253,7 @@ def transfer_leader(
         str, typer.Argument(help="New leader (default: the most up-to-date voter).")
     ] = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Transfer leadership to another voter."""

@@ -15,7 +15,12 @@ from kingbus.api_types import ReplicaSourcesData, SourceNodeData, SyncerStatusDa
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, Channel, TokenFile
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    ChannelOption,
+    TokenFileOption,
+)
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.errors import KingbusError
 from kingbus.mysql.versions import parse_server_version
@@ -28,7 +33,7 @@ replica_group = typer.Typer(
 )
 
 _LEADER_REPLY_SECONDS = 1.0
-_VERSION_HINT = "give the replica's SELECT VERSION(), such as 8.0.36"
+_REPLICA_VERSION_HINT = "give the replica's SELECT VERSION(), such as 8.0.36"
 
 
 @replica_group.command()
@@ -64,9 +69,9 @@ def sql(
             "replica.",
         ),
     ] = "",
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Print the SQL statements that make a server replicate from the kingbus cluster.
 
@@ -80,19 +85,19 @@ def sql(
     with create_admin_client(admin, token_file) as api:
         sources = api.get_binlog_server_nodes(channel=channel)
         source = _try_fetch_source_status(api, channel)
-    from kingbus.procedures.attachment import nodes_by_preference
+    from kingbus.procedures.attachment import rank_nodes_as_replica_source
 
-    nodes = nodes_by_preference(sources)
+    nodes = rank_nodes_as_replica_source(sources)
     if not nodes:
         raise UsageError(
             "no node listens for replicas", hint="kingbus server start on each node, or server.addr"
         )
-    for statement in _build_attach_statements(
+    for statement in _build_change_source_statements(
         sources, nodes, user, replica_version, for_channel, tls=tls, net_timeout=seconds
     ):
         print_stdout(f"{statement};")
     for caution in _find_attach_warnings(source) if source is not None else ():
-        print_stderr(f"kingbus: {texts.add_channel_option(caution, channel)}")
+        print_stderr(f"kingbus: {texts.add_channel_option_to_commands(caution, channel)}")
 
 
 def _try_fetch_source_status(api: "AdminClient", channel: str) -> SyncerStatusData | None:
@@ -134,9 +139,9 @@ def forget(
             "away (disconnected).",
         ),
     ],
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Forget a replica that will not return, so that no binlog files are kept for it.
 
@@ -158,7 +163,7 @@ def forget(
     print_stdout(f"{replica} is forgotten")
 
 
-def _build_attach_statements(
+def _build_change_source_statements(
     sources: ReplicaSourcesData,
     nodes: list[SourceNodeData],
     user: str,
@@ -171,7 +176,7 @@ def _build_attach_statements(
     from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
     from kingbus.inputs.addresses import Address
     from kingbus.procedures.attachment import attach_replica_statements
-    from kingbus.servers.dialect import PASSWORD_PLACEHOLDER, Dialect
+    from kingbus.servers.dialect import PASSWORD_PLACEHOLDER, ReplicationSqlDialect
 
     if sources.get("by_position"):
         raise UsageError(
@@ -185,11 +190,11 @@ def _build_attach_statements(
     if replica_version and not (named.numbers or named.is_mariadb):
         raise UsageError(
             f"--replica-version {replica_version} is no version of MySQL or MariaDB",
-            hint=_VERSION_HINT,
+            hint=_REPLICA_VERSION_HINT,
         )
     if replica_version == "8.0":
         print_stderr(
-            f"kingbus: --replica-version 8.0 is taken as its first release; {_VERSION_HINT}"
+            f"kingbus: --replica-version 8.0 is taken as its first release; {_REPLICA_VERSION_HINT}"
         )
     version = replica_version or sources["version"]
     if parse_server_version(version).is_mariadb and sources["flavor"] != MARIADB:
@@ -197,12 +202,12 @@ def _build_attach_statements(
             "MariaDB does not know the GTIDs of a MySQL source",
             hint="attach the replica by the binlog file and position that its backup records",
         )
-    dialect = Dialect.from_flavor_and_version(sources["flavor"] or MYSQL, version)
+    dialect = ReplicationSqlDialect.from_flavor_and_version(sources["flavor"] or MYSQL, version)
     if net_timeout is not None and net_timeout < 1:
         raise UsageError("--net-timeout must be at least 1s")
-    if for_channel and not dialect.has_channels:
+    if for_channel and not dialect.supports_multiple_channels:
         raise UsageError(f"MySQL {version} replicates from one source only")
-    if not dialect.has_source_lists:
+    if not dialect.supports_connection_failover:
         print_stderr(
             "kingbus: this version has no source lists, so the replica cannot switch nodes by "
             "itself: change the node manually, or use a DNS name or load balancer that leads to "

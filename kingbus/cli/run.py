@@ -11,7 +11,7 @@ import typer
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import reject_password_in_user_name
 from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT, parse_server_url
-from kingbus.cli.config.file import load
+from kingbus.cli.config.file import load_config_or_print_problems
 
 DEFAULT_LISTEN_ADDRESS = "127.0.0.1:3390"
 
@@ -84,7 +84,7 @@ def run(
         given = [name for name, value in alone.items() if value is not None]
         if given:
             raise UsageError(f"{', '.join(given)}: only with --source, not with --config")
-        found = load(config)
+        found = load_config_or_print_problems(config)
         from kingbus import daemon
 
         options = daemon.options_of(found)
@@ -95,7 +95,7 @@ def run(
             "metrics-addr": metrics_addr,
             "auth": {"token-file": str(token_file.absolute())} if token_file else None,
         }
-        options = standalone(
+        options = build_standalone_node_options(
             source,
             data_dir,
             listen or DEFAULT_LISTEN_ADDRESS,
@@ -107,7 +107,7 @@ def run(
     raise typer.Exit(daemon.main(options))
 
 
-def standalone(
+def build_standalone_node_options(
     source: str,
     data_dir: Path | None,
     listen: str,

@@ -14,7 +14,10 @@ import typer
 
 from kingbus.api_types import AtRestData
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.descriptions import archive_fields, source_fields
+from kingbus.cli.common.descriptions import (
+    format_archive_status_fields,
+    format_source_status_fields,
+)
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import (
     ADMIN_URL_ENV_VARIABLE,
@@ -23,34 +26,39 @@ from kingbus.cli.common.options import (
     AdminUrlOption,
     JsonOutputOption,
     StoredLoginUrl,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stdout, show_fields, show_json, show_table
 from kingbus.cli.recover.recoveries import RECOVERY_TABLE_COLUMNS as RECOVERY_COLUMNS
 from kingbus.errors import KingbusError
 from kingbus.health import first_screen
 from kingbus.health.checks.examination import find_problems
-from kingbus.health.checks.failed_requests import build_node_silent_finding
-from kingbus.health.checks.finding import Finding
+from kingbus.health.checks.failed_requests import build_unreachable_node_finding
+from kingbus.health.checks.finding import HealthFinding
 from kingbus.health.report import (
     ClusterHealthReport,
     SourceStatus,
-    UnknownSource,
-    attached_replicas,
-    refresh_member_states,
+    UnknownSourceStatus,
+    list_connected_replicas,
+    merge_newer_member_states,
 )
 from kingbus.health.site import ChannelServersSummary, summarize_channels
 from kingbus.health.status_rows import (
     MEMBER_COLUMNS,
     REPLICA_COLUMNS,
     SOURCE_COLUMNS,
-    failover_lines,
+    build_member_table_rows,
+    build_replica_table_rows,
+    build_source_table_rows,
+    format_failover_readiness_lines,
     format_log_retention_lines,
-    member_rows,
-    replica_rows,
-    source_rows,
 )
-from kingbus.health.verdict import DOWN, EXIT_CODES, Verdict, derive_cluster_verdict
+from kingbus.health.verdict import (
+    DOWN,
+    EXIT_CODE_BY_STATUS,
+    ClusterHealthVerdict,
+    derive_cluster_verdict,
+)
 from kingbus.texts import quote_shell_word
 
 if TYPE_CHECKING:
@@ -62,7 +70,7 @@ WATCH_INTERVAL_SECONDS = 2.0
 CLEAR_SCREEN_SEQUENCE = "\x1b[H\x1b[2J"
 
 _HTTP_FORBIDDEN = 403
-_HARMLESS_HTTP_STATUSES = {_HTTP_FORBIDDEN, 404, 405}
+_IGNORED_HTTP_ERROR_STATUSES = {_HTTP_FORBIDDEN, 404, 405}
 """The HTTP statuses that `kingbus status` does not report as a problem when it fetches optional
 details: 403 if the account lacks the privilege, and 404 or 405 if the node is too old for the
 request or a channel was just removed.
@@ -82,7 +90,7 @@ def status(
         bool, typer.Option("--verbose", help="Also show details of this node.")
     ] = False,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Show the state of the cluster, its members, its source and all replicas."""
@@ -92,17 +100,17 @@ def status(
         watched(lambda: _print_status_or_error(admin, token_file, verbose=verbose))
         return
     try:
-        report = fetch_report(admin, token_file)
+        report = fetch_cluster_health_report(admin, token_file)
     except KingbusError as error:
         if not check:
             if as_json and not isinstance(error, UsageError):
-                _show_failure(admin, error, as_json=True)
+                _print_node_down_verdict(admin, error, as_json=True)
             raise
         # With --check, exit with 2 (DOWN) if the status cannot be fetched. The usual exit code for
         # errors is 1, which monitoring would read as DEGRADED.
-        _show_failure(admin, error, as_json=as_json)
-        raise typer.Exit(EXIT_CODES[DOWN]) from None
-    findings = findings_of(report, admin, token_file)
+        _print_node_down_verdict(admin, error, as_json=as_json)
+        raise typer.Exit(EXIT_CODE_BY_STATUS[DOWN]) from None
+    findings = find_health_problems(report, admin, token_file)
     verdict = derive_cluster_verdict(report["cluster"], findings)
     if as_json:
         sites = summarize_channels(report, findings, time.time())
@@ -113,15 +121,17 @@ def status(
         raise typer.Exit(verdict.exit_code)
 
 
-def _show_failure(admin: str, error: KingbusError, *, as_json: bool) -> None:
-    verdict = Verdict(status=DOWN, reason=error.explain())
+def _print_node_down_verdict(admin: str, error: KingbusError, *, as_json: bool) -> None:
+    verdict = ClusterHealthVerdict(status=DOWN, reason=error.explain())
     if as_json:
-        show_json(verdict_as_json(verdict, [build_node_silent_finding(admin, verdict.reason)]))
+        show_json(verdict_as_json(verdict, [build_unreachable_node_finding(admin, verdict.reason)]))
     else:
         print_stdout(str(verdict))
 
 
-def verdict_as_json(verdict: Verdict, findings: Sequence[Finding]) -> dict[str, object]:
+def verdict_as_json(
+    verdict: ClusterHealthVerdict, findings: Sequence[HealthFinding]
+) -> dict[str, object]:
     """Return the `verdict` (overall health and its reason) and `problems` fields of the JSON output
     of `kingbus status` and `kingbus doctor`.
     """
@@ -154,16 +164,18 @@ def _print_status_or_error(admin: str, token_file: "Path | None", *, verbose: bo
     from kingbus.admin.api.client import AdminApiError, UntrustedError
 
     try:
-        report = fetch_report(admin, token_file)
+        report = fetch_cluster_health_report(admin, token_file)
     except AdminApiError as error:
         if error.status in {401, 403} or isinstance(error, UntrustedError):
             raise
         print_stdout(f"{DOWN} {error}")
     else:
-        _print_status_report(report, findings_of(report, admin, token_file), verbose=verbose)
+        _print_status_report(
+            report, find_health_problems(report, admin, token_file), verbose=verbose
+        )
 
 
-def fetch_report(admin: str, token_file: "Path | None") -> ClusterHealthReport:
+def fetch_cluster_health_report(admin: str, token_file: "Path | None") -> ClusterHealthReport:
     """Fetch the state of the cluster, its sources, its replicas and its archive from one node's
     admin API, for `kingbus status` and `kingbus doctor`.
     """
@@ -186,7 +198,7 @@ def fetch_report(admin: str, token_file: "Path | None") -> ClusterHealthReport:
             report["channels"] = api.get_channels()
         with _record_request_failure(report, "/cluster/status"):
             report["cluster_status"] = api.get_cluster_status()
-        report["cluster"] = refresh_member_states(report["cluster_status"], report["cluster"])
+        report["cluster"] = merge_newer_member_states(report["cluster_status"], report["cluster"])
         named = [each["name"] for each in report["channels"] if each["name"]]
         # If the default replication channel's source status is unknown, as when the cluster has no
         # leader, do not ask for the other channels, whose requests would fail in the same way.
@@ -194,7 +206,7 @@ def fetch_report(admin: str, token_file: "Path | None") -> ClusterHealthReport:
             try:
                 report["named_sources"][name] = api.get_binlog_syncer_status(channel=name)
             except AdminApiError as error:
-                if error.status not in _HARMLESS_HTTP_STATUSES:
+                if error.status not in _IGNORED_HTTP_ERROR_STATUSES:
                     report["named_sources"][name] = {"status": None, "error": str(error)}
     report["admin_ports"] = probe_down_members(report["cluster"])
     return report
@@ -210,7 +222,7 @@ def _fetch_default_source_status(api: "AdminClient") -> SourceStatus:
     try:
         return api.get_binlog_syncer_status()
     except AdminApiError as error:
-        unknown: UnknownSource = {"status": None, "error": str(error)}
+        unknown: UnknownSourceStatus = {"status": None, "error": str(error)}
         if error.status == _HTTP_FORBIDDEN:
             unknown["forbidden"] = True
         return unknown
@@ -227,13 +239,16 @@ def _record_request_failure(report: ClusterHealthReport, path: str) -> Iterator[
     try:
         yield
     except AdminApiError as error:
-        if error.status not in _HARMLESS_HTTP_STATUSES:
+        if error.status not in _IGNORED_HTTP_ERROR_STATUSES:
             report["failed"][path] = str(error)
 
 
-def findings_of(
-    report: ClusterHealthReport, admin: str, token_file: "Path | None", more: Sequence[Finding] = ()
-) -> list[Finding]:
+def find_health_problems(
+    report: ClusterHealthReport,
+    admin: str,
+    token_file: "Path | None",
+    more: Sequence[HealthFinding] = (),
+) -> list[HealthFinding]:
     """Run the health checks on the cluster's status report, and return the problems found plus
     those in `more`. This command's --admin and --token-file are added to the fix commands that the
     problems suggest.
@@ -245,31 +260,36 @@ def findings_of(
         options["admin"] = quote_shell_word(admin)
     if token_file is not None and str(token_file) != os.environ.get(TOKEN_FILE_ENV_VARIABLE):
         options["token_file"] = quote_shell_word(token_file)
-    return [each.with_options(**options) for each in (*find_problems(report, time.time()), *more)]
+    return [
+        each.copy_with_connection_options(**options)
+        for each in (*find_problems(report, time.time()), *more)
+    ]
 
 
 def _print_status_report(
-    report: ClusterHealthReport, findings: Sequence[Finding], *, verbose: bool
+    report: ClusterHealthReport, findings: Sequence[HealthFinding], *, verbose: bool
 ) -> None:
     sites = first_screen.sort_channels_worst_first(
         summarize_channels(report, findings, time.time())
     )
-    _show_first_screen(report, findings, sites)
+    _print_health_and_server_summary(report, findings, sites)
     print_stdout("", "MEMBERS")
-    show_table(member_rows(report), MEMBER_COLUMNS)
+    show_table(build_member_table_rows(report), MEMBER_COLUMNS)
     print_stdout("", "SOURCE")
-    if sources := source_rows(report):
+    if sources := build_source_table_rows(report):
         show_table(sources, SOURCE_COLUMNS)
-        print_stdout(*failover_lines(report, answered={site["channel"] for site in sites}))
+        print_stdout(
+            *format_failover_readiness_lines(report, answered={site["channel"] for site in sites})
+        )
     else:
         print_stdout(report["source"]["error"] or "none: kingbus source set")
     print_stdout(*format_log_retention_lines(report, time.time()))
     print_stdout("", "REPLICAS")
-    if replicas := replica_rows(report):
+    if replicas := build_replica_table_rows(report):
         show_table(replicas, REPLICA_COLUMNS)
     else:
         print_stdout("none")
-    if attached_replicas(report):
+    if list_connected_replicas(report):
         print_stdout(
             "Sent does not mean applied: to check which transactions the replicas have applied, "
             "run `kingbus doctor` with --replica-user."
@@ -280,13 +300,15 @@ def _print_status_report(
         show_table([{**each, **each["end"]} for each in recoveries], RECOVERY_COLUMNS)
     if report["archive"] is not None:
         print_stdout("", "ARCHIVE")
-        show_fields(archive_fields(report["archive"]))
+        show_fields(format_archive_status_fields(report["archive"]))
     if verbose:
-        _show_details(report)
+        _print_verbose_sections(report)
 
 
-def _show_first_screen(
-    report: ClusterHealthReport, findings: Sequence[Finding], sites: Sequence[ChannelServersSummary]
+def _print_health_and_server_summary(
+    report: ClusterHealthReport,
+    findings: Sequence[HealthFinding],
+    sites: Sequence[ChannelServersSummary],
 ) -> None:
     """Print the top part of `kingbus status`: the overall health and the problems, followed by a
     summary and a table of each replication channel's database servers.
@@ -303,14 +325,18 @@ def _show_first_screen(
         print_stdout("", *first_screen.format_channel_summary(site, above if later else findings))
     if sites:
         print_stdout("", "INSTANCES")
-        rows = first_screen.instance_rows(sites, time.time())
-        show_table(rows, first_screen.instance_columns(sites))
+        rows = first_screen.database_server_table_rows(sites, time.time())
+        show_table(rows, first_screen.database_server_table_columns(sites))
         print_stdout(*first_screen.format_unfit_server_reasons(sites, findings))
     if later:
-        print_stdout("", first_screen.MORE_PROBLEMS_HEADING, *first_screen.problem_lines(later))
+        print_stdout(
+            "",
+            first_screen.MORE_PROBLEMS_HEADING,
+            *first_screen.format_problems_with_remedies(later),
+        )
 
 
-def _show_details(report: ClusterHealthReport) -> None:
+def _print_verbose_sections(report: ClusterHealthReport) -> None:
     """Print the additional sections of `kingbus status --verbose`: the contacted node's details,
     member addresses, replication state, channels and certificates.
     """
@@ -324,7 +350,7 @@ def _show_details(report: ClusterHealthReport) -> None:
     print_stdout("", "ADDRESSES")
     show_members(report["cluster"], as_json=False)
     print_stdout("", "RECEIVER")
-    show_fields(source_fields(report["source"]))
+    show_fields(format_source_status_fields(report["source"]))
     if len(report["channels"]) > 1:
         print_stdout("", "CHANNELS")
         show_channels(report["channels"], as_json=False)

@@ -12,7 +12,7 @@ from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stdout, report_change, show_json, show_table
 
@@ -42,7 +42,7 @@ def create(
         ),
     ] = False,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Print a one-time token with which a new node can join the cluster: kingbus join --token
@@ -78,7 +78,7 @@ def _print_tokens(tokens: list[TokenData], *, as_json: bool) -> None:
 @token_group.command("list")
 def list_tokens(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """List the join tokens, without their secrets. Used and expired tokens stay listed for another
@@ -92,7 +92,7 @@ def list_tokens(
 def revoke(
     token: Annotated[str, typer.Argument(metavar="ID", help="The token's id in `token list`.")],
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Revoke a token. A member that has already joined with it stays."""

@@ -21,10 +21,10 @@ from kingbus.cli.common.option_values import (
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
-    Channel,
+    ChannelOption,
     JsonOutputOption,
-    PasswordFile,
-    TokenFile,
+    PasswordFileOption,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import (
     print_stderr,
@@ -71,7 +71,7 @@ QueriesAsOption = Annotated[
         help="Forward the user's SQL queries to the source, logged in there as this account.",
     ),
 ]
-QueriesPasswordFile = Annotated[
+QueriesPasswordFileOption = Annotated[
     Path | None,
     typer.Option(
         "--queries-password-file",
@@ -94,14 +94,14 @@ def create(
     name: UserNameArgument,
     role: Annotated[str, typer.Option("--role", help=_ROLES_HELP_TEXT)],
     host: AccountHostOption = "",
-    channel: Channel = "",
+    channel: ChannelOption = "",
     to: PasswordOutputFileOption = None,
-    password_file: PasswordFile = None,
+    password_file: PasswordFileOption = None,
     tables: UserTablesOption = None,
     queries_as: QueriesAsOption = None,
-    queries_password_file: QueriesPasswordFile = None,
+    queries_password_file: QueriesPasswordFileOption = None,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Create an account and print its password, which cannot be shown again.
@@ -109,13 +109,13 @@ def create(
     With --channel, the account can access and change only that channel.
     """
     body: CreateUser = {"name": name, "role": role}
-    _set_host(body, host)
-    _set_tables_and_queries(body, tables, queries_as, queries_password_file)
+    _add_host_to_request(body, host)
+    _add_tables_and_queries_as(body, tables, queries_as, queries_password_file)
     if password_file is not None:
         body["password"] = password(password_file, "")
     with _create_password_output_file(to) as opened, create_admin_client(admin, token_file) as api:
         account = api.post_users(body, channel=channel)
-    _deliver_password(account, body.get("password"), opened, channel=channel, as_json=as_json)
+    _print_or_save_password(account, body.get("password"), opened, channel=channel, as_json=as_json)
     report_change(f"created {_describe_account(account, to)}", as_json=as_json)
     _print_account_warnings(account)
 
@@ -127,17 +127,17 @@ def change(
     new_password: Annotated[
         bool, typer.Option("--new-password", help="Create a new password and print it.")
     ] = False,
-    password_file: PasswordFile = None,
+    password_file: PasswordFileOption = None,
     tables: UserTablesOption = None,
     queries_as: QueriesAsOption = None,
-    queries_password_file: QueriesPasswordFile = None,
+    queries_password_file: QueriesPasswordFileOption = None,
     all_tables: Annotated[bool, typer.Option("--all-tables", help="Remove --tables.")] = False,
     no_queries: Annotated[bool, typer.Option("--no-queries", help="Remove --queries-as.")] = False,
     host: AccountHostOption = "",
-    channel: Channel = "",
+    channel: ChannelOption = "",
     to: PasswordOutputFileOption = None,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Change an account. Settings that are not given stay unchanged."""
@@ -146,14 +146,14 @@ def change(
     if no_queries and (queries_as is not None or queries_password_file is not None):
         raise UsageError("--no-queries excludes --queries-as and --queries-password-file")
     body: ChangeUser = {"name": name}
-    _set_tables_and_queries(body, tables, queries_as, queries_password_file)
+    _add_tables_and_queries_as(body, tables, queries_as, queries_password_file)
     if all_tables:
         body["all_tables"] = True
     if no_queries:
         body["no_queries"] = True
     if not (role or new_password or password_file is not None or body.keys() - {"name"}):
         raise UsageError("give --role, --new-password or --password-file, --tables or --queries-as")
-    _set_host(body, host)
+    _add_host_to_request(body, host)
     if role:
         body["role"] = role
     if to is not None and not new_password and password_file is None:
@@ -164,7 +164,7 @@ def change(
         body["password"] = password(password_file, "")
     with _create_password_output_file(to) as opened, create_admin_client(admin, token_file) as api:
         account = api.put_users(body, channel=channel)
-    _deliver_password(account, body.get("password"), opened, channel=channel, as_json=as_json)
+    _print_or_save_password(account, body.get("password"), opened, channel=channel, as_json=as_json)
     report_change(f"changed {_describe_account(account, to)}", as_json=as_json)
     _print_account_warnings(account)
     if tables or all_tables:
@@ -179,7 +179,7 @@ def change(
         )
 
 
-def _set_tables_and_queries(
+def _add_tables_and_queries_as(
     body: CreateUser | ChangeUser, tables: list[str] | None, account: str | None, file: Path | None
 ) -> None:
     """Add the --tables filter and the --queries-as account to the admin API request that creates or
@@ -217,7 +217,7 @@ def _describe_account(account: NewUserData, to: Path | None) -> str:
     return f"user {account['name']}@{account['host']} with the role {account['role']}{stored}"
 
 
-def _set_host(body: CreateUser | ChangeUser | NameUser, host: str) -> None:
+def _add_host_to_request(body: CreateUser | ChangeUser | NameUser, host: str) -> None:
     """Add the account's `host` to the admin API request only if --host was given, because nodes of
     kingbus 0.2.0 reject that field.
     """
@@ -244,7 +244,7 @@ def _create_password_output_file(to: Path | None) -> Iterator[tuple[Path, int] |
         raise
 
 
-def _deliver_password(
+def _print_or_save_password(
     account: NewUserData,
     given: str | None,
     opened: tuple[Path, int] | None,
@@ -279,9 +279,9 @@ def _deliver_password(
 
 @user_group.command("list")
 def list_users(
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """List the accounts. With --channel, list only the accounts bound to that channel."""
@@ -293,14 +293,14 @@ def list_users(
 def drop(
     name: UserNameArgument,
     host: AccountHostOption = "",
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Drop an account."""
     body: NameUser = {"name": name}
-    _set_host(body, host)
+    _add_host_to_request(body, host)
     with create_admin_client(admin, token_file) as api:
         left = api.delete_users(body, channel=channel)
     if as_json:

@@ -13,7 +13,7 @@ from kingbus.errors import ConfigProblem
 from kingbus.inputs.units import format_duration, format_size
 
 
-def find_key_conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
+def find_cross_setting_conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     """Yield a problem for each violated rule that involves several configuration keys, such as an
     `election-timeout` that is too short for the `heartbeat-interval`. Each problem is paired with
     the top-level keys involved.
@@ -44,11 +44,11 @@ def find_key_conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Config
                 invalid_value=config.reserve_data_size,
             ),
         )
-    yield from _check_initial_cluster(config)
-    yield from _check_at_rest_section(config)
+    yield from _find_initial_cluster_problems(config)
+    yield from _find_at_rest_section_problems(config)
     if config.source is not None:
-        yield from _check_source_section(config, config.source)
-    yield from _check_channels(config)
+        yield from _find_source_section_problems(config, config.source)
+    yield from _find_channel_config_problems(config)
     files = {"ca": config.peer_tls.ca, "cert": config.peer_tls.cert, "key": config.peer_tls.key}
     missing = [name for name, path in files.items() if path is None]
     for name in missing if len(missing) < len(files) else ():
@@ -59,8 +59,8 @@ def find_key_conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Config
     if config.peer_tls.mode == "required" and config.cluster_key_file is None:
         message = "needs cluster-key-file: until there is a key, members cannot prove who they are"
         yield ("tls", "cluster-key-file"), ConfigProblem(key="tls.peer.mode", message=message)
-    yield from _check_server_tls(config.server_tls)
-    yield from _check_admin_tls(config)
+    yield from _find_server_tls_problems(config.server_tls)
+    yield from _find_admin_tls_problems(config)
     if config.server is not None and config.server.addr is not None and not config.server.user:
         yield (
             ("server",),
@@ -92,10 +92,12 @@ def find_key_conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Config
                 "an admin token too",
             ),
         )
-    yield from _check_distinct_ports(config)
+    yield from _find_duplicate_port_problems(config)
 
 
-def _check_initial_cluster(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
+def _find_initial_cluster_problems(
+    config: Config,
+) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     if not config.initial_cluster:
         return
     members = dict(config.initial_cluster)
@@ -120,7 +122,9 @@ def _check_initial_cluster(config: Config) -> Iterator[tuple[tuple[str, ...], Co
         )
 
 
-def _check_at_rest_section(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
+def _find_at_rest_section_problems(
+    config: Config,
+) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     changed = config.at_rest.level not in {None, ZSTD_LEVEL_DEFAULT}
     if changed and config.at_rest.compress == "none":
         yield (
@@ -155,7 +159,9 @@ def _check_at_rest_section(config: Config) -> Iterator[tuple[tuple[str, ...], Co
         )
 
 
-def _check_channels(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
+def _find_channel_config_problems(
+    config: Config,
+) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     names = [channel.name for channel in config.channels]
     for number, channel in enumerate(config.channels):
         if channel.name in names[:number]:
@@ -164,7 +170,7 @@ def _check_channels(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigPro
             )
             yield ("channels",), problem
         if channel.source is not None:
-            for _, found in _check_source_section(config, channel.source):
+            for _, found in _find_source_section_problems(config, channel.source):
                 key = f"channels.{number}.{found.key}"
                 yield (
                     ("channels", "tls"),
@@ -174,7 +180,7 @@ def _check_channels(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigPro
                 )
 
 
-def _check_source_section(
+def _find_source_section_problems(
     config: Config, source: SourceSection
 ) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     if not source.addresses:
@@ -214,21 +220,21 @@ def _check_source_section(
         )
 
 
-def _check_server_tls(tls: ServerTls) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
+def _find_server_tls_problems(tls: ServerTls) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     if (tls.cert is None) != (tls.key is None):
         missing, given = ("cert", "key") if tls.cert is None else ("key", "cert")
         message = f"is required with tls.server.{given}"
         yield ("tls",), ConfigProblem(key=f"tls.server.{missing}", message=message)
-    if tls.require and not tls.is_offered:
+    if tls.require and not tls.is_tls_allowed:
         yield (
             ("tls",),
             ConfigProblem(key="tls.server.require", message="contradicts mode: disabled"),
         )
-    if tls.ca is not None and not tls.is_offered:
+    if tls.ca is not None and not tls.is_tls_allowed:
         yield ("tls",), ConfigProblem(key="tls.server.ca", message="contradicts mode: disabled")
 
 
-def _check_admin_tls(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
+def _find_admin_tls_problems(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     tls, keys = config.admin_tls, ("tls", "admin-url")
     if (tls.cert is None) != (tls.key is None):
         missing, given = ("cert", "key") if tls.cert is None else ("key", "cert")
@@ -238,15 +244,17 @@ def _check_admin_tls(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigPr
         message = "is for the cluster's own certificate; the one in tls.admin.cert has its names"
         yield ("tls",), ConfigProblem(key="tls.admin.names", message=message)
     host = config.admin_url.address.host
-    if config.admin_url.is_secure and not host.isascii():
+    if config.admin_url.is_https and not host.isascii():
         message = "a certificate names hosts in ASCII: write it as xn--..."
         yield ("admin-url",), ConfigProblem(key="admin-url", message=message, invalid_value=host)
-    if config.tls.admin is not None and not config.admin_url.is_secure:
+    if config.tls.admin is not None and not config.admin_url.is_https:
         message = f"needs TLS: write admin-url: https://{config.admin_url.address}"
         yield keys, ConfigProblem(key="tls.admin", message=message)
 
 
-def _check_distinct_ports(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
+def _find_duplicate_port_problems(
+    config: Config,
+) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     taken: dict[str, str] = {}
     listeners = [
         ("peer-url", config.peer_url.address),

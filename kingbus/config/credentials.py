@@ -17,28 +17,28 @@ from kingbus.errors import ConfigProblem
 from kingbus.mysql import auth
 from kingbus.security.certificate_files import (
     CaCertificateBundle,
+    CertificateAndKey,
     CertificateError,
-    CertificatePair,
-    read_authorities,
-    read_authorities_of_clients,
+    read_ca_bundle,
     read_certificate_and_key,
+    read_client_ca_bundle_with_crls,
 )
-from kingbus.security.reloaded_files import ReloadedFiles
+from kingbus.security.reloaded_files import CertificateFileReloader
 from kingbus.security.secrets import (
-    ClusterSecret,
+    ClusterKeyring,
     KeyFormatError,
     Secret,
     SecretError,
     read_secret_file,
     read_token_file,
 )
-from kingbus.storage.layout import KEY_FILE
+from kingbus.storage.layout import CLUSTER_KEY_FILE
 from kingbus.texts import is_valid_utf8
 
-SOURCE_PASSWORD_VARIABLE = "KINGBUS_SOURCE_PASSWORD"
-SERVER_PASSWORD_VARIABLE = "KINGBUS_SERVER_PASSWORD"
-ACCESS_KEY_VARIABLE = "KINGBUS_ARCHIVE_ACCESS_KEY"
-SECRET_KEY_VARIABLE = "KINGBUS_ARCHIVE_SECRET_KEY"
+SOURCE_PASSWORD_ENV_VARIABLE = "KINGBUS_SOURCE_PASSWORD"
+SERVER_PASSWORD_ENV_VARIABLE = "KINGBUS_SERVER_PASSWORD"
+S3_ACCESS_KEY_ENV_VARIABLE = "KINGBUS_ARCHIVE_ACCESS_KEY"
+S3_SECRET_KEY_ENV_VARIABLE = "KINGBUS_ARCHIVE_SECRET_KEY"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,23 +61,29 @@ class Credentials:
     read_token: Secret | None = None
     archive_access_key: Secret | None = None
     archive_secret_key: Secret | None = None
-    archive_keys: ClusterSecret | None = None
+    archive_keys: ClusterKeyring | None = None
     events_token: Secret | None = None
-    server_pair: ReloadedFiles[CertificatePair] | None = field(default=None, repr=False)
+    server_pair: CertificateFileReloader[CertificateAndKey] | None = field(default=None, repr=False)
     """The certificate and key that the listeners present to replicas."""
-    server_clients: ReloadedFiles[CaCertificateBundle] | None = field(default=None, repr=False)
+    server_clients: CertificateFileReloader[CaCertificateBundle] | None = field(
+        default=None, repr=False
+    )
     """The CA certificates that verify the client certificates of replicas and other MySQL clients
     (`tls.server.ca`).
     """
-    admin_pair: ReloadedFiles[CertificatePair] | None = field(default=None, repr=False)
+    admin_pair: CertificateFileReloader[CertificateAndKey] | None = field(default=None, repr=False)
     """The certificate and key that the admin API presents to its clients."""
-    admin_clients: ReloadedFiles[CaCertificateBundle] | None = field(default=None, repr=False)
+    admin_clients: CertificateFileReloader[CaCertificateBundle] | None = field(
+        default=None, repr=False
+    )
     """The CA certificates that verify the client certificates of admin API clients
     (`tls.admin.client-ca`); None if that key is not set.
     """
-    peer_pair: ReloadedFiles[CertificatePair] | None = field(default=None, repr=False)
+    peer_pair: CertificateFileReloader[CertificateAndKey] | None = field(default=None, repr=False)
     """The certificate and key that this node presents to other members."""
-    peer_authorities: ReloadedFiles[CaCertificateBundle] | None = field(default=None, repr=False)
+    peer_authorities: CertificateFileReloader[CaCertificateBundle] | None = field(
+        default=None, repr=False
+    )
     """The CA certificates that verify the TLS certificates of the other cluster members
     (`tls.peer.ca`).
     """
@@ -90,13 +96,13 @@ class Credentials:
         """
         yield from self.password_warnings
         for files in (self.admin_clients, self.peer_authorities):
-            if files is not None and not files.value.can_sign:
+            if files is not None and not files.value.has_ca_or_self_signed_certificate:
                 yield (
                     f"{files.key}: {files.value.path} has the certificate of a server or client, "
                     "not that of the authority that signs them"
                 )
         for kept in (self.server_pair, self.admin_pair, self.peer_pair):
-            if kept is not None and (unfit := kept.value.server_usage_problem()):
+            if kept is not None and (unfit := kept.value.describe_missing_server_auth()):
                 yield f"{kept.key}: {unfit}"
         if self.peer_pair is None or self.peer_authorities is None:
             return
@@ -150,14 +156,18 @@ def read_credentials(
     source_password = server_password = None
     if config.source is not None:
         key, path = "source.password-file", config.source.password_file
-        source_password = password(key, path, SOURCE_PASSWORD_VARIABLE)
+        source_password = password(key, path, SOURCE_PASSWORD_ENV_VARIABLE)
     if config.server is not None and config.server.addr is not None:
         key, path = "server.password-file", config.server.password_file
-        server_password = password(key, path, SERVER_PASSWORD_VARIABLE)
+        server_password = password(key, path, SERVER_PASSWORD_ENV_VARIABLE)
         problems += _listener_password_problems(
-            key, server_password, path or SERVER_PASSWORD_VARIABLE
+            key, server_password, path or SERVER_PASSWORD_ENV_VARIABLE
         )
-        if server_password is None and path is None and SERVER_PASSWORD_VARIABLE not in environment:
+        if (
+            server_password is None
+            and path is None
+            and SERVER_PASSWORD_ENV_VARIABLE not in environment
+        ):
             message = "is needed with server.addr (or KINGBUS_SERVER_PASSWORD)"
             problems.append(ConfigProblem(key=key, message=message))
     channels = {}
@@ -182,12 +192,12 @@ def read_credentials(
     if config.archive is not None and config.archive.is_s3:
         files = config.archive.access_key_file, config.archive.secret_key_file
         access_key = password(
-            "archive.access-key-file", files[0], ACCESS_KEY_VARIABLE, read_token_file
+            "archive.access-key-file", files[0], S3_ACCESS_KEY_ENV_VARIABLE, read_token_file
         )
         secret_key = password(
-            "archive.secret-key-file", files[1], SECRET_KEY_VARIABLE, read_token_file
+            "archive.secret-key-file", files[1], S3_SECRET_KEY_ENV_VARIABLE, read_token_file
         )
-        problems += _archive_key_problems(files, (access_key, secret_key))
+        problems += _find_s3_credential_problems(files, (access_key, secret_key))
     credentials = Credentials(
         source_password=source_password,
         server_password=server_password,
@@ -209,7 +219,7 @@ def read_credentials(
             "tls.peer", config.peer_tls, problems, host=_peer_host(config)
         ),
         peer_authorities=_load_ca_file(
-            "tls.peer.ca", config.peer_tls.ca, problems, read=read_authorities
+            "tls.peer.ca", config.peer_tls.ca, problems, read=read_ca_bundle
         ),
         channels=channels,
         password_warnings=tuple(warnings),
@@ -217,14 +227,14 @@ def read_credentials(
     return credentials, problems
 
 
-def read_archive_keys(path: Path) -> ClusterSecret:
+def read_archive_keys(path: Path) -> ClusterKeyring:
     """Read the binlog archive's encryption keys from `path`, which has the same format as the
     cluster key file. Raises SecretError.
     """
-    return ClusterSecret.load(path, "archive key")
+    return ClusterKeyring.load(path, "archive key")
 
 
-def _load_archive_keys(config: Config, problems: list[ConfigProblem]) -> ClusterSecret | None:
+def _load_archive_keys(config: Config, problems: list[ConfigProblem]) -> ClusterKeyring | None:
     if config.archive is None or config.archive.encrypt is None:
         return None
     try:
@@ -262,8 +272,8 @@ def _listener_password_problems(
         yield ConfigProblem(key=key, message=f"{origin} is empty, and replicas need a password")
         return
     try:
-        auth.check_password(password.reveal().encode())
-    except auth.VerifierError as error:
+        auth.validate_new_password(password.reveal().encode())
+    except auth.PasswordHashError as error:
         yield ConfigProblem(key=key, message=f"{origin}: {error}")
 
 
@@ -274,19 +284,19 @@ def stored_cluster_key_problems(config: Config) -> Iterator[ConfigProblem]:
     The node cannot recover from that by itself: without the key it has no TLS certificate, so the
     other members would refuse to send it the key again.
     """
-    path = config.data_dir / KEY_FILE
+    path = config.data_dir / CLUSTER_KEY_FILE
     if config.cluster_key_file is not None or not os.path.lexists(path):
         return
     try:
-        ClusterSecret.load(path)
+        ClusterKeyring.load(path)
     except KeyFormatError as error:
-        message = f"{error} (copy {KEY_FILE} from another member, with mode 0600)"
+        message = f"{error} (copy {CLUSTER_KEY_FILE} from another member, with mode 0600)"
         yield ConfigProblem(key="data-dir", message=message)
     except SecretError as error:
         yield ConfigProblem(key="data-dir", message=error.explain())
 
 
-def _archive_key_problems(
+def _find_s3_credential_problems(
     files: tuple[Path | None, Path | None], found: tuple[Secret | None, Secret | None]
 ) -> Iterator[ConfigProblem]:
     """Yield a problem if only one of the S3 access key and secret key is configured, or if either
@@ -297,7 +307,7 @@ def _archive_key_problems(
     """
     if found == (None, None) and files == (None, None):
         return
-    variables = (ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE)
+    variables = (S3_ACCESS_KEY_ENV_VARIABLE, S3_SECRET_KEY_ENV_VARIABLE)
     for name, other, file, secret, variable in zip(
         ("access", "secret"), ("secret", "access"), files, found, variables, strict=True
     ):
@@ -309,18 +319,20 @@ def _archive_key_problems(
             yield ConfigProblem(key=f"archive.{name}-key-file", message=message)
 
 
-def secret_problems(config: Config, environment: Mapping[str, str]) -> list[ConfigProblem]:
+def find_secret_loading_problems(
+    config: Config, environment: Mapping[str, str]
+) -> list[ConfigProblem]:
     """Try to load every password, token, certificate and key that a starting node would load, and
     return the problems found.
     """
     credentials, problems = read_credentials(config, environment)
     now = datetime.now(UTC)
     problems += stored_cluster_key_problems(config)
-    problems += _expiry_problems(credentials, now)
+    problems += _find_certificate_expiry_problems(credentials, now)
     problems += _source_tls_problems(config, now)
     if config.cluster_key_file is not None:
         try:
-            ClusterSecret.load(config.cluster_key_file)
+            ClusterKeyring.load(config.cluster_key_file)
         except SecretError as error:
             problems.append(ConfigProblem(key="cluster-key-file", message=error.explain()))
     return problems
@@ -332,7 +344,7 @@ def _load_certificate_pair(
     problems: list[ConfigProblem],
     *,
     host: str = "",
-) -> ReloadedFiles[CertificatePair] | None:
+) -> CertificateFileReloader[CertificateAndKey] | None:
     """Load the certificate and private key that a TLS section of the configuration names, or return
     None if it names none. If the files are unusable, or the certificate is not valid for `host`,
     add the error to `problems` and return None.
@@ -341,17 +353,17 @@ def _load_certificate_pair(
         return None
     cert, private = tls.cert, tls.key
 
-    def read() -> CertificatePair:
+    def read() -> CertificateAndKey:
         pair = read_certificate_and_key(cert, private)
         if host:
-            pair.check_host(host)
+            pair.check_valid_for_host(host)
         return pair
 
-    def invalid(pair: CertificatePair, now: datetime) -> str:
-        return pair.validity_problem(now) or pair.server_usage_problem()
+    def invalid(pair: CertificateAndKey, now: datetime) -> str:
+        return pair.validity_problem(now) or pair.describe_missing_server_auth()
 
     try:
-        return ReloadedFiles(key, (cert, private), read, invalid)
+        return CertificateFileReloader(key, (cert, private), read, invalid)
     except CertificateError as error:
         problems.append(_certificate_problem(key, error))
         return None
@@ -368,13 +380,13 @@ def _load_ca_file(
     path: Path | None,
     problems: list[ConfigProblem],
     *,
-    read: Callable[[Path], CaCertificateBundle] = read_authorities_of_clients,
-) -> ReloadedFiles[CaCertificateBundle] | None:
+    read: Callable[[Path], CaCertificateBundle] = read_client_ca_bundle_with_crls,
+) -> CertificateFileReloader[CaCertificateBundle] | None:
     """Load the CA file at `path`, if one is configured, and add any error to `problems`."""
     if path is None:
         return None
     try:
-        return ReloadedFiles(
+        return CertificateFileReloader(
             key, (path,), partial(read, path), CaCertificateBundle.validity_problem
         )
     except CertificateError as error:
@@ -386,12 +398,19 @@ def _certificate_problem(key: str, error: CertificateError) -> ConfigProblem:
     return ConfigProblem(key=f"{key}.{error.part}" if error.part else key, message=str(error))
 
 
-def _expiry_problems(credentials: Credentials, now: datetime) -> Iterator[ConfigProblem]:
+def _find_certificate_expiry_problems(
+    credentials: Credentials, now: datetime
+) -> Iterator[ConfigProblem]:
     """Yield a configuration problem for each TLS certificate that has expired or is not valid yet.
 
     A node starts despite these problems, because its other connections may still work.
     """
-    kept: tuple[ReloadedFiles[CertificatePair] | ReloadedFiles[CaCertificateBundle] | None, ...] = (
+    kept: tuple[
+        CertificateFileReloader[CertificateAndKey]
+        | CertificateFileReloader[CaCertificateBundle]
+        | None,
+        ...,
+    ] = (
         credentials.server_pair,
         credentials.server_clients,
         credentials.admin_pair,
@@ -419,9 +438,9 @@ def _source_tls_problems(config: Config, now: datetime) -> Iterator[ConfigProble
         tls = config.source_tls_options(section)
         key = f"{name}.tls" if section.tls is not None else "tls.source"
         try:
-            found: list[CertificatePair | CaCertificateBundle] = []
+            found: list[CertificateAndKey | CaCertificateBundle] = []
             if tls.ca is not None:
-                found.append(read_authorities(tls.ca))
+                found.append(read_ca_bundle(tls.ca))
             if tls.cert is not None and tls.key is not None:
                 found.append(read_certificate_and_key(tls.cert, tls.key))
         except CertificateError as error:

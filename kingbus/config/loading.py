@@ -11,12 +11,12 @@ from pydantic import (
     ValidationError,
 )
 
-from kingbus.config.constraints import find_key_conflicts
-from kingbus.config.messages import validation_problems
+from kingbus.config.constraints import find_cross_setting_conflicts
+from kingbus.config.messages import problems_from_pydantic_error
 from kingbus.config.model import Config
 from kingbus.config.yaml_file import parse_yaml
 from kingbus.errors import ConfigError, ConfigProblem
-from kingbus.inputs.text_files import TextFileError, read_text
+from kingbus.inputs.text_files import TextFileError, read_normalized_text_file
 
 # A configuration file is refused above this size, because it is probably the wrong file.
 CONFIG_FILE_BYTES_MAX = 1 << 20
@@ -54,7 +54,7 @@ def parse(
     try:
         config = Config.model_validate(sound, context=context)
     except ValidationError as error:
-        found.extend(validation_problems(error))
+        found.extend(problems_from_pydantic_error(error))
         bad = {str(detail["loc"][0]) for detail in error.errors() if detail["loc"]}
         rest = {key: value for key, value in sound.items() if key not in bad}
         stand_ins = {
@@ -64,7 +64,9 @@ def parse(
         partial = Config.model_validate(rest | stand_ins, context=context)
     else:
         partial = config
-    found.extend(problem for keys, problem in find_key_conflicts(partial) if not bad & set(keys))
+    found.extend(
+        problem for keys, problem in find_cross_setting_conflicts(partial) if not bad & set(keys)
+    )
     if check is not None:
         found.extend(each for each in check(partial) if each.key.partition(".")[0] not in bad)
     if found or config is None:
@@ -98,7 +100,7 @@ def load(path: Path, *, joins: bool = False, check: ExtraConfigCheck | None = No
     Raises ConfigError with every problem found, or if the file cannot be read.
     """
     try:
-        text = read_text(path, CONFIG_FILE_BYTES_MAX)
+        text = read_normalized_text_file(path, CONFIG_FILE_BYTES_MAX)
     except TextFileError as error:
         raise ConfigError([ConfigProblem(key=str(path), message=str(error))]) from None
     return parse_text(text, joins=joins, check=check)

@@ -11,14 +11,14 @@ from pydantic import ValidationError
 from kingbus.config.model import keys
 from kingbus.errors import ConfigProblem
 from kingbus.inputs.reasons import describe_invalid_value
-from kingbus.inputs.values import may_hold_password
+from kingbus.inputs.values import may_contain_password
 
 _SECRET_KEY_PATTERN = re.compile(r"pass|secret|token|key|webhook", re.IGNORECASE)
 _KEY_NAME_PATTERN = re.compile(r"[\w.-]{0,64}")
-_SHOWN_CHARACTERS_MAX = 200
+_SHOWN_VALUE_CHARACTERS_MAX = 200
 
 
-def validation_problems(error: ValidationError) -> Iterator[ConfigProblem]:
+def problems_from_pydantic_error(error: ValidationError) -> Iterator[ConfigProblem]:
     """Yield one problem for each error that pydantic has reported."""
     for detail in error.errors(include_url=False):
         path = [str(part) for part in detail["loc"]]
@@ -35,7 +35,7 @@ def validation_problems(error: ValidationError) -> Iterator[ConfigProblem]:
                     "indented below it",
                 )
             case _:
-                got = _value_to_show(key, detail["input"])
+                got = _value_for_error_message(key, detail["input"])
                 yield ConfigProblem(
                     key=key, message=describe_invalid_value(detail), invalid_value=got
                 )
@@ -82,14 +82,14 @@ def _unknown_key_problem(section: list[str], name: str, *, has_value: bool) -> C
     )
 
 
-def _value_to_show(key: str, value: object) -> object:
+def _value_for_error_message(key: str, value: object) -> object:
     """Return an invalid configuration value for display in the error message, shortened if it is
     long. Return None for lists, sections and values that may be secrets.
     """
     if _SECRET_KEY_PATTERN.search(key) or not isinstance(value, (str, int, float)):
         return None
-    if isinstance(value, str) and may_hold_password(value):
+    if isinstance(value, str) and may_contain_password(value):
         return None
-    if isinstance(value, str) and len(value) > _SHOWN_CHARACTERS_MAX:
-        return value[:_SHOWN_CHARACTERS_MAX] + "..."
+    if isinstance(value, str) and len(value) > _SHOWN_VALUE_CHARACTERS_MAX:
+        return value[:_SHOWN_VALUE_CHARACTERS_MAX] + "..."
     return value

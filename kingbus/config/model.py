@@ -21,20 +21,24 @@ from pydantic import (
 from kingbus.config.flaws import find_typo_in_value
 from kingbus.config.values import (
     GIGABYTE,
-    Duration,
+    DurationSetting,
     DurationWithUnit,
-    Integer,
+    IntegerSetting,
     MemberNamesAndUrls,
-    Name,
-    Text,
-    read_addresses,
+    MemberNameSetting,
+    TextSetting,
+    make_size_parser,
+    parse_archive_location,
+    parse_host_list,
+    parse_http_url,
+    parse_s3_endpoint_url,
+    parse_scalar_as_text,
+    parse_source_address_list,
+    parse_webhook_url,
     read_advertised_address,
-    read_archive_target,
     read_batch_interval,
     read_channel_name,
     read_duration_or_off,
-    read_endpoint,
-    read_hosts,
     read_initial_cluster,
     read_listener_address,
     read_log_level,
@@ -44,17 +48,13 @@ from kingbus.config.values import (
     read_optional_size,
     read_path,
     read_peer_url,
-    read_size,
     read_source_address,
     read_start_from,
-    read_text,
-    read_url,
-    read_webhook,
 )
-from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, Address, Url, is_valid_host
+from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, Address, MemberUrl, is_valid_host
 from kingbus.inputs.values import parse_boolean, parse_choice
-from kingbus.problems import GENERIC_WARNING_CODE, Problem
-from kingbus.state.configuration import CHANNELS_MAX
+from kingbus.problems import GENERIC_WARNING_CODE, HealthProblem
+from kingbus.state.configuration import REPLICATION_CHANNELS_MAX
 from kingbus.texts import UUID, make_regex_validator
 
 SEGMENT_BYTES_DEFAULT = 256 << 20
@@ -64,7 +64,7 @@ SEGMENT_BYTES_MIN = 1 << 20
 # This is the largest allowed `segment-size`, the size of one Raft log file. Purging frees disk
 # space only in whole files, so they must not be too large.
 SEGMENT_BYTES_MAX = 4 << 30
-RESERVE_BYTES_MAX = 1 << 50
+RESERVE_DATA_SIZE_BYTES_MAX = 1 << 50
 """The upper limit for `reserve-data-size`, the disk budget of the Raft log. No real disk is this
 large; the limit catches a user who wrote a number of bytes, although a number without a unit means
 GB.
@@ -164,7 +164,7 @@ class ServerTls(_Model):
     require: bool = False
 
     @property
-    def is_offered(self) -> bool:
+    def is_tls_allowed(self) -> bool:
         """Whether clients may use TLS."""
         return self.mode != "disabled"
 
@@ -184,7 +184,7 @@ class AdminTls(_Model):
     cert: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
     key: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
     client_ca: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
-    names: Annotated[tuple[str, ...], BeforeValidator(read_hosts)] = ()
+    names: Annotated[tuple[str, ...], BeforeValidator(parse_host_list)] = ()
 
 
 class SourceSection(_Model):
@@ -195,17 +195,17 @@ class SourceSection(_Model):
     """
 
     addr: Annotated[Address | None, BeforeValidator(read_source_address)] = None
-    addrs: Annotated[tuple[Address, ...], BeforeValidator(read_addresses)] = ()
-    user: Text = ""
+    addrs: Annotated[tuple[Address, ...], BeforeValidator(parse_source_address_list)] = ()
+    user: TextSetting = ""
     password_file: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
     semi_sync: bool = False
-    server_id: Annotated[Integer, Field(ge=0, le=0xFFFFFFFF)] = 0
+    server_id: Annotated[IntegerSetting, Field(ge=0, le=0xFFFFFFFF)] = 0
     server_uuid: Annotated[str, AfterValidator(make_regex_validator(rf"|{UUID}", "a UUID"))] = ""
     start_from: Annotated[str, BeforeValidator(read_start_from)] = "earliest"
     mode: Literal["gtid", "position"] = "gtid"
     flavor: Literal["auto", "mysql", "mariadb"] = "auto"
     compression: Literal["none", "zlib", "zstd"] = "none"
-    connect_timeout: Annotated[Duration, Field(ge=1, le=3600)] = 60.0
+    connect_timeout: Annotated[DurationSetting, Field(ge=1, le=3600)] = 60.0
     follow: Literal["auto", "primary", "secondary", "any"] = "auto"
     tls: TlsOptions | None = None
 
@@ -223,14 +223,14 @@ class ServerSection(_Model):
     """
 
     addr: Annotated[Address | None, BeforeValidator(read_listener_address)] = None
-    user: Text = ""
+    user: TextSetting = ""
     password_file: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
     advertise: Annotated[Address | None, BeforeValidator(read_advertised_address)] = None
-    wait_for_catch_up: Duration = 30.0
-    version: Annotated[str, BeforeValidator(read_text), Field(max_length=60)] = ""
+    wait_for_catch_up: DurationSetting = 30.0
+    version: Annotated[str, BeforeValidator(parse_scalar_as_text), Field(max_length=60)] = ""
     # `server.workers` is obsolete and has no effect. The key is still accepted, so that old
     # configuration files load.
-    workers: Annotated[Integer, Field(ge=0, le=64)] = 0
+    workers: Annotated[IntegerSetting, Field(ge=0, le=64)] = 0
     semi_sync: bool = True
 
 
@@ -243,7 +243,7 @@ class ChannelServerSection(_Model):
     """
 
     addr: Annotated[Address, BeforeValidator(read_listener_address)]
-    user: Text
+    user: TextSetting
     password_file: Annotated[Path, BeforeValidator(read_path)]
     advertise: Annotated[Address | None, BeforeValidator(read_advertised_address)] = None
 
@@ -266,7 +266,7 @@ class RetainSection(_Model):
     keep_for: Annotated[float | None, BeforeValidator(read_optional_duration)] = Field(
         default=None, alias="for"
     )
-    files_min: Annotated[Integer, Field(ge=1, le=RETAINED_FILES_SETTING_MAX)] = 1
+    files_min: Annotated[IntegerSetting, Field(ge=1, le=RETAINED_FILES_SETTING_MAX)] = 1
     replicas_for: DurationWithUnit = 86400.0
 
 
@@ -284,7 +284,7 @@ class AuthSection(_Model):
     accounts: bool = False
 
     @property
-    def is_open(self) -> bool:
+    def allows_anonymous_access(self) -> bool:
         """Whether this configuration lets anybody use the admin API, because it sets neither
         `auth.token-file` nor `auth.accounts`.
         """
@@ -297,7 +297,7 @@ class AtRestSection(_Model):
     """
 
     compress: Literal["none", "zstd"] = "none"
-    level: Annotated[Integer, Field(ge=1, le=ZSTD_LEVEL_MAX)] | None = None
+    level: Annotated[IntegerSetting, Field(ge=1, le=ZSTD_LEVEL_MAX)] | None = None
     encrypt: Literal["none", "cluster-key"] = "none"
 
     @property
@@ -320,9 +320,9 @@ class ArchiveSection(_Model):
     files are copied. Nodes serve files from the archive after purging them locally.
     """
 
-    to: Annotated[str, BeforeValidator(read_archive_target)]
-    endpoint: Annotated[str, BeforeValidator(read_endpoint)] = ""
-    region: Text = "us-east-1"
+    to: Annotated[str, BeforeValidator(parse_archive_location)]
+    endpoint: Annotated[str, BeforeValidator(parse_s3_endpoint_url)] = ""
+    region: TextSetting = "us-east-1"
     access_key_file: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
     secret_key_file: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
     compression: Literal["none", "zstd"] = "none"
@@ -343,7 +343,7 @@ class ArchiveSection(_Model):
         return data
 
     @property
-    def bucket(self) -> str:
+    def s3_bucket_name(self) -> str:
         """The name of the S3 bucket in `archive.to`, or an empty string if the archive is a
         directory.
         """
@@ -363,17 +363,17 @@ class EventsSection(_Model):
     and the token file for that webhook.
     """
 
-    webhook: Annotated[str, BeforeValidator(read_webhook)]
+    webhook: Annotated[str, BeforeValidator(parse_webhook_url)]
     token_file: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
 
 
 class Config(_Model):
     """One node's configuration. Durations in seconds, sizes in bytes."""
 
-    name: Name
-    peer_url: Annotated[Url, BeforeValidator(read_peer_url)]
+    name: MemberNameSetting
+    peer_url: Annotated[MemberUrl, BeforeValidator(read_peer_url)]
     data_dir: Annotated[Path, BeforeValidator(read_path)]
-    admin_url: Annotated[Url, BeforeValidator(read_url)] = Url(
+    admin_url: Annotated[MemberUrl, BeforeValidator(parse_http_url)] = MemberUrl(
         address=Address(host="127.0.0.1", port=9595)
     )
     metrics_addr: Annotated[Address, BeforeValidator(read_metrics_address)] = Address(
@@ -384,11 +384,11 @@ class Config(_Model):
     heartbeat_interval: DurationWithUnit = 0.1
     election_timeout: DurationWithUnit = 1.0
     batch_interval: Annotated[float, BeforeValidator(read_batch_interval)] = 0.01
-    reserve_data_size: Annotated[int, BeforeValidator(read_size(GIGABYTE, RESERVE_BYTES_MAX))] = (
-        20 * GIGABYTE
-    )
+    reserve_data_size: Annotated[
+        int, BeforeValidator(make_size_parser(GIGABYTE, RESERVE_DATA_SIZE_BYTES_MAX))
+    ] = 20 * GIGABYTE
     segment_size: Annotated[
-        int, BeforeValidator(read_size(1)), Field(ge=SEGMENT_BYTES_MIN, le=SEGMENT_BYTES_MAX)
+        int, BeforeValidator(make_size_parser(1)), Field(ge=SEGMENT_BYTES_MIN, le=SEGMENT_BYTES_MAX)
     ] = SEGMENT_BYTES_DEFAULT
     log_dir: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
     log_level: Annotated[str, BeforeValidator(read_log_level)] = "info"
@@ -398,7 +398,7 @@ class Config(_Model):
     at_rest: AtRestSection = AtRestSection()
     source: SourceSection | None = None
     server: ServerSection | None = None
-    channels: Annotated[tuple[ChannelSection, ...], Field(max_length=CHANNELS_MAX)] = ()
+    channels: Annotated[tuple[ChannelSection, ...], Field(max_length=REPLICATION_CHANNELS_MAX)] = ()
     archive: ArchiveSection | None = None
     events: EventsSection | None = None
     tls: TlsSection = TlsSection()
@@ -435,7 +435,7 @@ class Config(_Model):
         loopback.
         """
         address = self.admin_url.address
-        if address.is_loopback or not self.auth.is_open or self.auth.insecure:
+        if address.is_loopback or not self.auth.allows_anonymous_access or self.auth.insecure:
             return address
         return Address(host="127.0.0.1", port=address.port)
 
@@ -450,7 +450,7 @@ class Config(_Model):
         """Return a warning text for each setting that is valid but probably not intended."""
         return (each.text for each in self.problems())
 
-    def problems(self, *, is_protected: bool = False) -> Iterator[Problem]:
+    def problems(self, *, is_protected: bool = False) -> Iterator[HealthProblem]:
         """Yield a `kingbus status` warning for each setting that is valid but probably not
         intended, such as disabled TLS between members.
 
@@ -464,31 +464,33 @@ class Config(_Model):
                 f"admin-url: without auth.token-file or auth.accounts the admin API listens on "
                 f"{self.admin_listen_address} only (auth.insecure: true opens it to everybody)"
             )
-            yield Problem(code=GENERIC_WARNING_CODE, text=text, action=f"{protect}, {restart}")
+            yield HealthProblem(
+                code=GENERIC_WARNING_CODE, text=text, action=f"{protect}, {restart}"
+            )
         own = dict(self.initial_cluster).get(self.name, ())
         if len(self.initial_cluster) == 1 and len(own) > 1:
             text = (
                 f"initial-cluster: {self.name} has all {len(own)} URLs, so this is a cluster of "
                 "one member; nodes that belong together need a name each"
             )
-            yield Problem(code=GENERIC_WARNING_CODE, text=text)
+            yield HealthProblem(code=GENERIC_WARNING_CODE, text=text)
         for source in filter(None, (self.source, *(each.source for each in self.channels))):
             for address in source.addrs:
                 if not is_valid_host(address.host):
-                    yield Problem(
+                    yield HealthProblem(
                         code=GENERIC_WARNING_CODE,
                         text=f"source.addrs: {address}: {INVALID_HOST_MESSAGE}",
                     )
         if self.peer_tls.mode == "disabled":
             text = "tls.peer: what the members send each other is not encrypted"
-            yield Problem(code=GENERIC_WARNING_CODE, text=text)
-        if "token_file" in self.auth.model_fields_set and self.auth.is_open:
+            yield HealthProblem(code=GENERIC_WARNING_CODE, text=text)
+        if "token_file" in self.auth.model_fields_set and self.auth.allows_anonymous_access:
             text = "auth.token-file: has no value, so the admin API requires no credentials"
-            yield Problem(code=GENERIC_WARNING_CODE, text=text)
-        if self.auth.insecure and self.auth.is_open and not is_protected:
+            yield HealthProblem(code=GENERIC_WARNING_CODE, text=text)
+        if self.auth.insecure and self.auth.allows_anonymous_access and not is_protected:
             text = "auth.insecure: anybody who reaches admin-url controls the cluster"
             action = f"{protect} and remove auth.insecure, {restart}"
-            yield Problem(code=GENERIC_WARNING_CODE, text=text, action=action)
+            yield HealthProblem(code=GENERIC_WARNING_CODE, text=text, action=action)
 
 
 def keys(model: type[BaseModel] = Config, prefix: str = "") -> Iterator[str]:

@@ -20,41 +20,41 @@ from kingbus.inputs.addresses import (
     INVALID_HOST_MESSAGE,
     SOURCE_PORT,
     Address,
-    Url,
-    check_host,
+    MemberUrl,
     is_valid_host,
+    validate_host_name,
 )
 from kingbus.inputs.units import format_size, parse_duration, parse_size
 from kingbus.inputs.values import (
-    is_off,
-    may_hold_password,
+    is_off_or_synonym,
+    may_contain_password,
     parse_choice,
+    parse_comma_separated_list,
     parse_integer,
-    parse_list,
     quote_unless_password,
 )
 from kingbus.log import LOG_LEVELS
 from kingbus.membership.cluster import parse_initial_cluster
 from kingbus.membership.errors import MembershipError
 from kingbus.membership.member import check_member_name
-from kingbus.state.configuration import CHANNEL_NAME_IN_WORDS, CHANNEL_NAME_PATTERN
+from kingbus.state.configuration import CHANNEL_NAME_PATTERN, CHANNEL_NAME_RULE_TEXT
 
 GIGABYTE = 1 << 30
-SIZE_BYTES_MAX = 1 << 60
+SIZE_SETTING_BYTES_MAX = 1 << 60
 _HOST_PATTERN = r"[A-Za-z0-9._-]{1,253}|[0-9A-Fa-f:.]{2,45}"
 
 MemberNamesAndUrls = tuple[tuple[str, tuple[str, ...]], ...]
 
 
-def read_text(value: object) -> str:
+def parse_scalar_as_text(value: object) -> str:
     """Convert a scalar value to text, refusing booleans, lists and sections."""
     if isinstance(value, bool) or value is None or not isinstance(value, (str, int, float)):
         raise ValueError("must be a single value")
     return str(value)
 
 
-def read_name(value: object) -> str:
-    text = read_text(value)
+def parse_member_name(value: object) -> str:
+    text = parse_scalar_as_text(value)
     try:
         check_member_name(text)
     except MembershipError as error:
@@ -62,7 +62,7 @@ def read_name(value: object) -> str:
     return text
 
 
-def read_duration(value: object, *, needs_unit: bool = False) -> float:
+def parse_positive_duration(value: object, *, needs_unit: bool = False) -> float:
     seconds = parse_duration(value, needs_unit=needs_unit)
     if seconds <= 0:
         raise ValueError("the duration must be more than 0")
@@ -75,16 +75,16 @@ def read_duration_with_unit(value: object) -> float:
     This is used where a bare number would be misread. etcd users expect Raft timers in
     milliseconds, and a retention of `7`, meant as days, would delete data after seven seconds.
     """
-    return read_duration(value, needs_unit=True)
+    return parse_positive_duration(value, needs_unit=True)
 
 
 def read_optional_duration(value: object) -> float | None:
-    return None if is_off(value) else read_duration_with_unit(value)
+    return None if is_off_or_synonym(value) else read_duration_with_unit(value)
 
 
 def read_duration_or_off(value: object) -> float | None:
     """Read a duration of at least a second, or return None for `off` and for 0."""
-    seconds = 0 if is_off(value) else parse_duration(value)
+    seconds = 0 if is_off_or_synonym(value) else parse_duration(value)
     if 0 < seconds < 1:
         raise ValueError("the duration must be at least 1s, or off")
     return seconds or None
@@ -94,7 +94,7 @@ def read_batch_interval(value: object) -> float:
     """Parse the `batch-interval` setting into seconds. `off` and 0 return 0; any other value needs
     a unit and must be at most 100ms.
     """
-    if is_off(value) or not parse_duration(value):
+    if is_off_or_synonym(value) or not parse_duration(value):
         return 0.0
     seconds = read_duration_with_unit(value)
     if seconds > parse_duration(longest := "100ms"):
@@ -103,9 +103,9 @@ def read_batch_interval(value: object) -> float:
 
 
 def read_channel_name(value: object) -> str:
-    text = read_text(value)
+    text = parse_scalar_as_text(value)
     if not CHANNEL_NAME_PATTERN.fullmatch(text):
-        raise ValueError(f"must be {CHANNEL_NAME_IN_WORDS}")
+        raise ValueError(f"must be {CHANNEL_NAME_RULE_TEXT}")
     return text
 
 
@@ -113,13 +113,13 @@ def _read_address(
     value: object, *, port: int, listens: bool = False, any_host: bool = False
 ) -> Address:
     if not isinstance(value, Address):
-        value = Address.parse_user_input(read_text(value), port=port, listens=listens)
+        value = Address.parse_user_input(parse_scalar_as_text(value), port=port, listens=listens)
     if not any_host:
-        check_host(value.host)
+        validate_host_name(value.host)
     return value
 
 
-def _require_port(address: Address) -> Address:
+def _require_nonzero_port(address: Address) -> Address:
     if address.port == 0:
         raise ValueError("needs a port")
     return address
@@ -130,7 +130,7 @@ def read_metrics_address(value: object) -> Address:
 
 
 def read_listener_address(value: object) -> Address:
-    return _require_port(_read_address(value, port=DEFAULT_LISTENER_PORT, listens=True))
+    return _require_nonzero_port(_read_address(value, port=DEFAULT_LISTENER_PORT, listens=True))
 
 
 def read_source_address(value: object, *, any_host: bool = False) -> Address:
@@ -138,7 +138,7 @@ def read_source_address(value: object, *, any_host: bool = False) -> Address:
         raise ValueError(
             "the source address must be one HOST:PORT; list several addresses under the key addrs"
         )
-    return _require_port(_read_address(value, port=SOURCE_PORT, any_host=any_host))
+    return _require_nonzero_port(_read_address(value, port=SOURCE_PORT, any_host=any_host))
 
 
 def read_advertised_address(value: object) -> Address | None:
@@ -147,7 +147,7 @@ def read_advertised_address(value: object) -> Address | None:
     """
     if value is None or value == "":
         return None
-    text = read_text(value).strip()
+    text = parse_scalar_as_text(value).strip()
     is_host = ":" not in text or text.endswith("]") or (text.count(":") > 1 and text[0] != "[")
     if is_host:
         text = f"[{text.strip('[]')}]:0" if ":" in text else f"{text}:0"
@@ -159,40 +159,44 @@ def read_advertised_address(value: object) -> Address | None:
     return address
 
 
-def _require_valid_host(url: Url) -> Url:
-    check_host(url.address.host)
+def _require_valid_host(url: MemberUrl) -> MemberUrl:
+    validate_host_name(url.address.host)
     return url
 
 
-def read_url(value: object) -> Url:
+def parse_http_url(value: object) -> MemberUrl:
     return (
         value
-        if isinstance(value, Url)
-        else _require_valid_host(Url.parse(read_text(value), secure=True))
+        if isinstance(value, MemberUrl)
+        else _require_valid_host(MemberUrl.parse(parse_scalar_as_text(value), secure=True))
     )
 
 
-def read_hosts(value: object) -> tuple[str, ...]:
+def parse_host_list(value: object) -> tuple[str, ...]:
     """Read host names and addresses from a list, or from one text with commas between them."""
-    hosts = tuple(parse_list(value))
+    hosts = tuple(parse_comma_separated_list(value))
     for host in hosts:
         if not re.fullmatch(_HOST_PATTERN, host) or not is_valid_host(host):
             raise ValueError(f"{quote_unless_password(host)} is not a host name or an IP address")
     return hosts
 
 
-def read_peer_url(value: object, info: ValidationInfo) -> Url:
+def read_peer_url(value: object, info: ValidationInfo) -> MemberUrl:
     """Parse the `peer-url` setting. A node that is joining a cluster may give a wildcard address
     such as 0.0.0.0, because the cluster learns the real address from the join request.
     """
-    if isinstance(value, Url):
+    if isinstance(value, MemberUrl):
         return value
     return _require_valid_host(
-        Url.parse(read_text(value), wildcard=bool((info.context or {}).get("joins")))
+        MemberUrl.parse(
+            parse_scalar_as_text(value), wildcard=bool((info.context or {}).get("joins"))
+        )
     )
 
 
-def read_size(bare_unit: int, size_max: int = SIZE_BYTES_MAX) -> Callable[[object], int]:
+def make_size_parser(
+    bare_unit: int, size_max: int = SIZE_SETTING_BYTES_MAX
+) -> Callable[[object], int]:
     def convert(value: object) -> int:
         size = parse_size(value, bare_unit=bare_unit)
         if size <= 0:
@@ -206,11 +210,11 @@ def read_size(bare_unit: int, size_max: int = SIZE_BYTES_MAX) -> Callable[[objec
 
 
 def read_optional_size(value: object) -> int | None:
-    return None if is_off(value) else read_size(1)(value)
+    return None if is_off_or_synonym(value) else make_size_parser(1)(value)
 
 
 def read_path(value: object) -> Path:
-    text = read_text(value)
+    text = parse_scalar_as_text(value)
     if not text:
         raise ValueError("the path must not be empty")
     if "\0" in text:
@@ -225,9 +229,9 @@ def read_optional_path(value: object) -> Path | None:
     return None if value is None or value == "" else read_path(value)
 
 
-def read_addresses(value: object) -> tuple[Address, ...]:
+def parse_source_address_list(value: object) -> tuple[Address, ...]:
     """Read source addresses from a list, or from one text with commas between them."""
-    found = parse_list(value)
+    found = parse_comma_separated_list(value)
     # Only the first source address must have a valid host name. A bad name in a fallback address
     # causes just a warning, so that existing configurations with such a typo still start.
     return tuple(read_source_address(each, any_host=at > 0) for at, each in enumerate(found))
@@ -239,7 +243,9 @@ def read_initial_cluster(value: object) -> MemberNamesAndUrls:
     """
     if value in ("", []):
         return ()
-    parts = [each for part in _flatten_member_entries(value) for each in parse_list(part)]
+    parts = [
+        each for part in _flatten_member_entries(value) for each in parse_comma_separated_list(part)
+    ]
     if any("@" in part.partition("://")[2] or ("@" in part and "=" not in part) for part in parts):
         raise ValueError(
             "each member must be written as name=http://HOST:PORT, without a user or a password"
@@ -249,20 +255,24 @@ def read_initial_cluster(value: object) -> MemberNamesAndUrls:
     except ConfigError as error:
         problems = (
             f"{problem.message} ({problem.invalid_value})"
-            if problem.invalid_value and not may_hold_password(str(problem.invalid_value))
+            if problem.invalid_value and not may_contain_password(str(problem.invalid_value))
             else problem.message
             for problem in error.problems
         )
         raise ValueError("; ".join(problems)) from None
     for url in (url for _, urls in members for url in urls):
-        if not is_valid_host(Url.parse(url).address.host):
+        if not is_valid_host(MemberUrl.parse(url).address.host):
             raise ValueError(f"{url}: {INVALID_HOST_MESSAGE}")
     return members
 
 
 def _flatten_member_entries(value: object) -> list[object]:
     if isinstance(value, dict):
-        return [f"{name}={url}" for name, urls in value.items() for url in parse_list(urls)]
+        return [
+            f"{name}={url}"
+            for name, urls in value.items()
+            for url in parse_comma_separated_list(urls)
+        ]
     if isinstance(value, list):
         return [part for each in value for part in _flatten_member_entries(each)]
     return [value]
@@ -277,20 +287,20 @@ def read_start_from(value: object) -> str:
     keywords `earliest` and `now` are lowercased; a GTID set or binlog file name is returned
     unchanged.
     """
-    text = read_text(value)
+    text = parse_scalar_as_text(value)
     return text.lower() if text.lower() in {"earliest", "now"} else text
 
 
-Integer = Annotated[int, BeforeValidator(parse_integer)]
+IntegerSetting = Annotated[int, BeforeValidator(parse_integer)]
 DurationWithUnit = Annotated[float, BeforeValidator(read_duration_with_unit)]
-Name = Annotated[str, BeforeValidator(read_name)]
-Text = Annotated[str, BeforeValidator(read_text)]
-Duration = Annotated[float, BeforeValidator(read_duration)]
+MemberNameSetting = Annotated[str, BeforeValidator(parse_member_name)]
+TextSetting = Annotated[str, BeforeValidator(parse_scalar_as_text)]
+DurationSetting = Annotated[float, BeforeValidator(parse_positive_duration)]
 
 
-def read_archive_target(value: object) -> str:
+def parse_archive_location(value: object) -> str:
     """Read an archive's location: a directory, `file:///PATH`, or `s3://BUCKET/PREFIX`."""
-    text = read_text(value)
+    text = parse_scalar_as_text(value)
     if text.lower().startswith("file:///"):
         text = unquote(text[len("file://") :])
     if not text.startswith("s3://"):
@@ -302,15 +312,15 @@ def read_archive_target(value: object) -> str:
     return text
 
 
-def read_endpoint(value: object) -> str:
-    text = read_text(value)
+def parse_s3_endpoint_url(value: object) -> str:
+    text = parse_scalar_as_text(value)
     if text and not re.fullmatch(r"https?://[^/@?#]+/?", text):
         raise ValueError("must be http://HOST:PORT or https://HOST:PORT")
     return text.rstrip("/")
 
 
-def read_webhook(value: object) -> str:
-    text = read_text(value)
+def parse_webhook_url(value: object) -> str:
+    text = parse_scalar_as_text(value)
     if not re.fullmatch(r"https?://[^\s/@?#]+(/[^\s#@]*)?", text):
         raise ValueError("must be http://HOST:PORT/PATH or https://HOST:PORT/PATH")
     return text

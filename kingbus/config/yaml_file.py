@@ -29,16 +29,16 @@ def parse_yaml(text: str) -> object:
         root = yaml.compose(text, Loader=yaml.BaseLoader)
     except yaml.MarkedYAMLError as error:
         marks = [mark.line for mark in (error.problem_mark, error.context_mark) if mark]
-        raise ConfigError([_syntax_problem(text, marks or [0])]) from None
+        raise ConfigError([_build_yaml_syntax_problem(text, marks or [0])]) from None
     except yaml.reader.ReaderError as error:
         line = text.count("\n", 0, error.position)
-        raise _line_error(line, "has a control character") from None
+        raise _build_config_error_for_line(line, "has a control character") from None
     except (yaml.YAMLError, ValueError, OverflowError, RecursionError):
         raise ConfigError([ConfigProblem(key="the file", message="not valid YAML")]) from None
     return _Document().value(root, 0) if root is not None else None
 
 
-def _syntax_problem(text: str, marks: list[int]) -> ConfigProblem:
+def _build_yaml_syntax_problem(text: str, marks: list[int]) -> ConfigProblem:
     """Build the problem for a YAML syntax error, naming the line that probably caused it.
 
     The parser often notices a mistake only in the next line that is not a comment.
@@ -53,7 +53,7 @@ def _syntax_problem(text: str, marks: list[int]) -> ConfigProblem:
     return ConfigProblem(key=f"line {marks[0] + 1}", message=message)
 
 
-def _line_error(line: int, message: str) -> ConfigError:
+def _build_config_error_for_line(line: int, message: str) -> ConfigError:
     return ConfigError([ConfigProblem(key=f"line {line + 1}", message=message)])
 
 
@@ -66,12 +66,12 @@ class _Document:
     def value(self, node: yaml.Node, depth: int) -> object:
         self._nodes += 1
         if self._nodes > _YAML_NODES_MAX or depth > _YAML_DEPTH_MAX:
-            raise _line_error(
+            raise _build_config_error_for_line(
                 node.start_mark.line,
                 "the YAML document is nested too deeply or has too many values",
             )
         if node.tag not in _ALLOWED_YAML_TAGS:
-            raise _line_error(
+            raise _build_config_error_for_line(
                 node.start_mark.line,
                 "a value begins with `!`, which YAML reads as a tag; put the value in quotes",
             )
@@ -92,14 +92,14 @@ class _Document:
             # whose key is a mapping.
             if not isinstance(key, str):
                 is_template = isinstance(key_node, yaml.MappingNode)
-                raise _line_error(
+                raise _build_config_error_for_line(
                     line, UNEXPANDED_VARIABLE_MESSAGE if is_template else "has a list as a key"
                 )
             if flaw := find_typo_in_key(key):
-                raise _line_error(line, flaw)
+                raise _build_config_error_for_line(line, flaw)
             if key in lines:
                 first = f"first in line {lines[key] + 1}"
-                raise _line_error(
+                raise _build_config_error_for_line(
                     line,
                     f"the configuration key {strip_value_from_key(key)} is given twice, {first}",
                 )
@@ -110,6 +110,8 @@ class _Document:
                 continue
             for section in value if isinstance(value, list) else [value]:
                 if not isinstance(section, dict):
-                    raise _line_error(line, "`<<` takes a section or a list of sections")
+                    raise _build_config_error_for_line(
+                        line, "`<<` takes a section or a list of sections"
+                    )
                 merged = section | merged
         return merged | found

@@ -2,12 +2,12 @@
 
 from collections.abc import Awaitable, Callable
 
-from kingbus.admin.keys.cluster_key import KeyDistribution
-from kingbus.admin.keys.rotation import KEY_IDS_VERSION
-from kingbus.daemon.authentication import ClusterAuthentication
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
+from kingbus.admin.keys.rotation import MIN_VERSION_FOR_KEY_IDS
+from kingbus.daemon.authentication import ClusterAuthRequirementTracker
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.daemon.new_voter import NewVoterCheck
+from kingbus.daemon.new_voter import EmptyVoterDataLossCheck
 from kingbus.daemon.tls.peer_trust import PeerCertificateRule
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import MemberAttributes
@@ -28,12 +28,12 @@ class MemberAttributePublisher:
         *,
         node: RaftDriver,
         view: ClusterView,
-        new_voter: NewVoterCheck,
-        keys: KeyDistribution,
+        new_voter: EmptyVoterDataLossCheck,
+        keys: ClusterKeyDistributor,
         peer_trust: PeerCertificateRule,
         encrypts: bool,
         channels: AllChannelsView,
-        authentication: ClusterAuthentication,
+        authentication: ClusterAuthRequirementTracker,
         store: Callable[[MemberAttributes], Awaitable[None]],
     ) -> None:
         self._fixed = fixed
@@ -55,9 +55,9 @@ class MemberAttributePublisher:
         """
         current = self._current_attributes()
         if not self._new_voter.has_passed:
-            # Publish nothing until `NewVoterCheck` has passed. That check runs when a node starts
-            # with an empty data directory, and treats any Raft log entry about the node as proof
-            # that the node ran before and lost its data.
+            # Publish nothing until `EmptyVoterDataLossCheck` has passed. That check runs when a
+            # node starts with an empty data directory, and treats any Raft log entry about the node
+            # as proof that the node ran before and lost its data.
             return
         if self._view.state().members.get(current.member_id) == current:
             return
@@ -75,7 +75,7 @@ class MemberAttributePublisher:
                 and self._keys.secret is not None
                 and self._peer_trust.should_announce_tls(self._fixed.member_id)
             ),
-            key_ids=self._keys.key_ids if version >= KEY_IDS_VERSION else [],
+            key_ids=self._keys.key_ids if version >= MIN_VERSION_FOR_KEY_IDS else [],
             advertised=self._channels.advertised_addresses()
             if version >= MIN_VERSION_FOR_ADVERTISED_ADDRESS
             else [],

@@ -21,18 +21,18 @@ from kingbus.admin.status.open_members import (
     mixed_auth_warning,
     probe_auth_requirement,
 )
-from kingbus.beat import next_aligned_time
+from kingbus.beat import next_aligned_wakeup_time
 from kingbus.config.credentials import Credentials
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.errors import KingbusError
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
 from kingbus.pb.command_pb2 import Authentication
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 from kingbus.state.authentication import (
     MIN_VERSION_FOR_AUTH_ANNOUNCEMENT,
     build_auth_announcement,
-    cluster_authentication,
+    derive_cluster_authentication,
 )
 from kingbus.transport.call import CallReply
 
@@ -40,16 +40,16 @@ _log = log.get_logger("admin")
 
 AUTH_CALL_METHOD: Final = "authentication"
 PEER_CALL_SECONDS_MAX: Final = 1.0
-POLL_SECONDS: Final = 0.5
-UPGRADE_POLL_SECONDS: Final = 5.0
+AUTH_REQUIREMENT_POLL_SECONDS: Final = 0.5
+AUTH_POLL_DURING_UPGRADE_SECONDS: Final = 5.0
 """During a rolling upgrade, the interval in seconds at which the other members are asked whether
 their admin APIs require credentials.
 """
-REQUEST_WAIT_SECONDS_MAX: Final = 5.0
+AUTH_REQUIREMENT_WAIT_SECONDS_MAX: Final = 5.0
 """How long an API request waits for a new member to learn whether credentials are required."""
 
 
-class ClusterAuthentication:
+class ClusterAuthRequirementTracker:
     """Finds out which credentials the admin API must require, from the Raft log or, while this
     member's log is outdated, from the other members.
 
@@ -86,7 +86,7 @@ class ClusterAuthentication:
         self._openness: dict[int, AdminApiAuthState] = {}
         self._has_met_older = False
 
-    def load(self, credentials: Credentials, *, cluster_id: int) -> None:
+    def hash_admin_tokens(self, credentials: Credentials, *, cluster_id: int) -> None:
         """Compute salted hashes of this member's admin API tokens, to be published in the Raft log
         so that other members can verify the tokens. Blocks.
         """
@@ -113,8 +113,10 @@ class ClusterAuthentication:
             # with its own attributes, it may not know whether the other members' versions can read
             # the settings.
             return None
-        all_are_known = state.has_identity or present <= state.members.keys()
-        if not own.HasField("authentication") and (self._is_upgrading or not all_are_known):
+        all_are_known = state.has_final_server_ids or present <= state.members.keys()
+        if not own.HasField("authentication") and (
+            self._is_rolling_upgrade_in_progress or not all_are_known
+        ):
             return None
         return build_auth_announcement(self._id, self._configured, state.members, present)
 
@@ -127,36 +129,36 @@ class ClusterAuthentication:
         """
         if self._heard[0] > self._view.applied():
             return self._heard
-        return self._view.applied(), cluster_authentication(
+        return self._view.applied(), derive_cluster_authentication(
             self._view.state().members, self._member_ids()
         )
 
     async def wait_for_required_credentials(self) -> Authentication:
         """Return the credentials that the cluster requires for admin API requests.
 
-        A member that has just started waits up to `REQUEST_WAIT_SECONDS_MAX` to learn them from its
-        peers, and then raises UnavailableError.
+        A member that has just started waits up to `AUTH_REQUIREMENT_WAIT_SECONDS_MAX` to learn them
+        from its peers, and then raises UnavailableError.
         """
-        with trio.move_on_after(REQUEST_WAIT_SECONDS_MAX):
-            while not self._has_asked or self._is_requirement_undecided:
+        with trio.move_on_after(AUTH_REQUIREMENT_WAIT_SECONDS_MAX):
+            while not self._has_asked or self._is_auth_requirement_undecided:
                 await self._news.wait()
-        if self._is_requirement_undecided:
+        if self._is_auth_requirement_undecided:
             raise UnavailableError(
                 "this member does not know yet whether its cluster requires credentials",
                 hint="send the request to another member until this member has reached its peers",
             )
         return self.latest_required_credentials()[1]
 
-    def problems(self) -> Iterator[Problem]:
+    def problems(self) -> Iterator[HealthProblem]:
         """Yield a status warning if, during a rolling upgrade, some members require credentials for
         their admin API and others do not.
         """
-        if self._is_upgrading:
+        if self._is_rolling_upgrade_in_progress:
             known = self._openness | {self._id: _auth_mode_label(self._configured.required)}
             if text := mixed_auth_warning(
                 {each.name: known.get(each.id) for each in self._view.cluster()}
             ):
-                yield Problem(code="auth-mixed", text=text)
+                yield HealthProblem(code="auth-mixed", text=text)
 
     async def answer_peer_auth_query(self, caller: int, body: bytes) -> bytes:
         """Answer another member's RPC that asks which credentials the cluster's admin API requires.
@@ -166,7 +168,7 @@ class ClusterAuthentication:
         index, required = self.latest_required_credentials()
         answer = {
             "index": index,
-            "is_known": self._is_requirement_known,
+            "is_known": self._is_auth_requirement_current,
             "own": self._configured.required,
         }
         return json.dumps(answer | {"cluster": packed(required)}).encode()
@@ -179,7 +181,11 @@ class ClusterAuthentication:
         while True:
             # Skip the slow HTTP probe of older-version members in the first polling round, because
             # admin API requests are blocked until that round ends.
-            probes = self._has_asked and self._is_upgrading and trio.current_time() >= next_probe
+            probes = (
+                self._has_asked
+                and self._is_rolling_upgrade_in_progress
+                and trio.current_time() >= next_probe
+            )
             is_open = not self._configured.required
             is_behind = self._view.is_behind() or self._is_far_behind()
             if probes or (is_open and (not self._has_answer or is_behind)):
@@ -189,14 +195,14 @@ class ClusterAuthentication:
                             partial(self._ask_peer_for_auth_settings, member, probes=probes)
                         )
             if probes:
-                next_probe = trio.current_time() + UPGRADE_POLL_SECONDS
+                next_probe = trio.current_time() + AUTH_POLL_DURING_UPGRADE_SECONDS
             self._has_asked = True
             self._wake_waiting_requests()
             if is_open and was_required != self.latest_required_credentials()[1].required:
                 was_required = not was_required
                 needed = "a token or an account" if was_required else "no credentials any more"
                 _log.info(f"admin API requests need {needed}, as the cluster has decided")
-            await trio.sleep_until(next_aligned_time(POLL_SECONDS))
+            await trio.sleep_until(next_aligned_wakeup_time(AUTH_REQUIREMENT_POLL_SECONDS))
 
     async def _ask_peer_for_auth_settings(self, member: Member, *, probes: bool) -> None:
         try:
@@ -216,9 +222,9 @@ class ClusterAuthentication:
         elif reply.status == 404:
             self._has_answer = self._has_met_older = True
             if probes:
-                await self._probe_older_member(member)
+                await self._probe_auth_of_older_member(member)
 
-    async def _probe_older_member(self, member: Member) -> None:
+    async def _probe_auth_of_older_member(self, member: Member) -> None:
         announced = self._view.state().members.get(member.id)
         if announced is not None and announced.admin_urls and member.peer_urls:
             found = await trio.to_thread.run_sync(
@@ -244,20 +250,20 @@ class ClusterAuthentication:
         return [each for each in cluster if each.id != self._id]
 
     @property
-    def _is_upgrading(self) -> bool:
+    def _is_rolling_upgrade_in_progress(self) -> bool:
         return (
             self._view.state().highest_common_format_version(self._member_ids())
             < MIN_VERSION_FOR_AUTH_ANNOUNCEMENT
         )
 
     @property
-    def _is_requirement_undecided(self) -> bool:
+    def _is_auth_requirement_undecided(self) -> bool:
         """Whether this member cannot tell yet if the admin API must require credentials.
 
         In a new cluster, that includes the time in which a peer is configured to require
         credentials but has not yet written that setting to the Raft log.
         """
-        if not self._is_requirement_known:
+        if not self._is_auth_requirement_current:
             return True
         announced = self._view.state().members
         versions = [
@@ -276,7 +282,7 @@ class ClusterAuthentication:
         )
 
     @property
-    def _is_requirement_known(self) -> bool:
+    def _is_auth_requirement_current(self) -> bool:
         """Whether this member's information about the admin API's required credentials is recent
         enough to use.
 

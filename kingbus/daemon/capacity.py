@@ -1,10 +1,10 @@
 """Tells whether this node can store more transactions, and gives the reason if it cannot."""
 
-from kingbus.daemon.disk import NodeDisk
+from kingbus.daemon.disk import NodeDiskUsageTracker
 from kingbus.daemon.full_disk import DiskSpaceMonitor
 from kingbus.health.member_warnings import warn_if_disk_stalls
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.retention.purger import Purger
+from kingbus.retention.purger import BinlogPurger
 
 
 class StorageCapacity:
@@ -15,7 +15,12 @@ class StorageCapacity:
     """
 
     def __init__(
-        self, *, node: RaftDriver, room: DiskSpaceMonitor, disk: NodeDisk, purger: Purger
+        self,
+        *,
+        node: RaftDriver,
+        room: DiskSpaceMonitor,
+        disk: NodeDiskUsageTracker,
+        purger: BinlogPurger,
     ) -> None:
         self._node = node
         self._room = room

@@ -6,7 +6,7 @@ import trio
 
 from kingbus.config.credentials import Credentials
 from kingbus.daemon.channel import Channel
-from kingbus.daemon.channels import Channels
+from kingbus.daemon.channels import ChannelManager
 from kingbus.pb.command_pb2 import Advertised, TlsOptions
 from kingbus.replicas.attempts import ReplicaAttachAttempt
 from kingbus.replicas.server.binlog_server import BinlogServer
@@ -20,16 +20,16 @@ class AllChannelsView:
     dependency cycle: the channels need most of the components that use this object.
     """
 
-    def __init__(self, channels: Callable[[], Channels]) -> None:
+    def __init__(self, channels: Callable[[], ChannelManager]) -> None:
         self._channels = channels
 
-    def by_name(self) -> Mapping[str, Channel]:
+    def channels_by_name(self) -> Mapping[str, Channel]:
         """Return all channels by name, with the default channel first."""
-        return self._channels().all()
+        return self._channels().channels_by_name()
 
     def list_channels(self) -> Iterable[Channel]:
         """Return all channels, with the default channel first."""
-        return self._channels().all().values()
+        return self._channels().channels_by_name().values()
 
     # --- sources --------------------------------------------------------------------------------
 
@@ -47,13 +47,13 @@ class AllChannelsView:
 
     # --- listeners and their replicas -----------------------------------------------------------
 
-    def listeners(self) -> list[BinlogServer]:
+    def list_binlog_servers(self) -> list[BinlogServer]:
         """Return each replication channel's `BinlogServer`, which accepts the connections of that
         channel's replicas.
         """
         return [each.server for each in self.list_channels()]
 
-    def listeners_by_number(self) -> dict[int, BinlogServer]:
+    def binlog_servers_by_channel_number(self) -> dict[int, BinlogServer]:
         """Return each replication channel's `BinlogServer`, which accepts the connections of
         replicas, keyed by the channel's number.
         """
@@ -62,19 +62,21 @@ class AllChannelsView:
     def advertised_addresses(self) -> list[Advertised]:
         """Return the address that each channel advertises to replicas, where one is configured."""
         return [
-            address for each in self.list_channels() if (address := each.advertised) is not None
+            address
+            for each in self.list_channels()
+            if (address := each.advertised_address) is not None
         ]
 
     def default_channel_files_in_use(self) -> Iterator[str]:
         """Return the binlog files that the default channel's replicas are reading."""
         return (file for _, file in self._channels().default.server.iter_replica_files())
 
-    def replica_hosts(self) -> Iterator[tuple[str, str]]:
+    def replica_uuids_and_hosts(self) -> Iterator[tuple[str, str]]:
         """Yield the UUID and host of every connected replica."""
         for channel in self.list_channels():
             yield from channel.server.connections.iter_replica_hosts()
 
-    def replica_certificates(self) -> Iterator[tuple[int, str]]:
+    def replica_certificate_expiries(self) -> Iterator[tuple[int, str]]:
         """Yield the certificate's expiry time and the host of each replica that has a
         certificate.
         """
@@ -93,7 +95,7 @@ class AllChannelsView:
         has ended since the previous call.
         """
         for channel in self.list_channels():
-            for each in channel.server.pop_ended_dumps():
+            for each in channel.server.pop_replica_disconnects():
                 yield channel.number, each
 
     # --- actions --------------------------------------------------------------------------------
@@ -103,9 +105,9 @@ class AllChannelsView:
         contains.
         """
         for channel in self.list_channels():
-            channel.listener.apply_users()
+            channel.listener.reload_accounts()
 
-    async def reseal_passwords(self) -> None:
+    async def reencrypt_source_passwords(self) -> None:
         """Encrypt every source's stored password again, with the current cluster key."""
         for channel in self.list_channels():
             await channel.source.stored.reencrypt_password()
@@ -119,5 +121,5 @@ class AllChannelsView:
         for channel in self.list_channels():
             channel.set_configured_passwords(credentials)
             await channel.store_changed_passwords()
-            unused += channel.password_differences()
+            unused += channel.password_mismatch_warnings()
         return unused

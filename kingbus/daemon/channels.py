@@ -14,20 +14,20 @@ import trio
 
 from kingbus import log, metrics
 from kingbus.daemon.channel import Channel, OtherChannelsGetter
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.relays import RelayStateMachine
 
 _log = log.get_logger("daemon")
 
 DEFAULT_CHANNEL_NAME: Final = ""
 """The default channel's name."""
-CHANNEL_RESTART_SECONDS: Final = 5.0
+CHANNEL_RESTART_DELAY_SECONDS: Final = 5.0
 """The delay before the tasks of a crashed replication channel are restarted. The delay keeps a
 channel that fails repeatedly from flooding the node's log file.
 """
 
 
-class Channels:
+class ChannelManager:
     """Creates, runs and removes the replication channels of a node.
 
     `relays` holds every channel's replicated binlog data, and `build` creates the `Channel` object
@@ -39,17 +39,17 @@ class Channels:
         self,
         *,
         relays: RelayStateMachine,
-        build: Callable[[str, ChannelLog, OtherChannelsGetter], Channel],
+        build: Callable[[str, ChannelBinlogReader, OtherChannelsGetter], Channel],
         changed: Callable[[], trio.Event],
     ) -> None:
         self._relays = relays
         self._build = build
         self._changed = changed
-        self.default = build(DEFAULT_CHANNEL_NAME, relays.default, self._named_channels)
+        self.default = build(DEFAULT_CHANNEL_NAME, relays.default, self._non_default_channels)
         self._channels = {DEFAULT_CHANNEL_NAME: self.default}
-        self._served: Mapping[str, ChannelLog] = {}
+        self._served: Mapping[str, ChannelBinlogReader] = {}
 
-    def all(self) -> Mapping[str, Channel]:
+    def channels_by_name(self) -> Mapping[str, Channel]:
         """Return all replication channels by name, in the order of their creation, with the default
         channel first.
 
@@ -70,8 +70,10 @@ class Channels:
             self._channels, self._served = channels, named
         return self._channels
 
-    def _named_channels(self) -> Mapping[str, Channel]:
-        return {name: each for name, each in self.all().items() if each is not self.default}
+    def _non_default_channels(self) -> Mapping[str, Channel]:
+        return {
+            name: each for name, each in self.channels_by_name().items() if each is not self.default
+        }
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run all replication channels, starting and stopping them as operators add and remove
@@ -84,7 +86,7 @@ class Channels:
         async with trio.open_nursery() as nursery:
             while True:
                 next_change = self._changed()
-                channels = list(self.all().values())
+                channels = list(self.channels_by_name().values())
                 for channel in running.keys() - set(channels):
                     nursery.start_soon(self._stop_removed_channel, channel, running.pop(channel))
                 for channel in channels:
@@ -119,7 +121,7 @@ class Channels:
                     _log.exception("a channel failed and is restarted", channel=channel.name)
                     task_status.started()
                     task_status = trio.TASK_STATUS_IGNORED
-                    await trio.sleep(CHANNEL_RESTART_SECONDS)
+                    await trio.sleep(CHANNEL_RESTART_DELAY_SECONDS)
 
     @staticmethod
     async def _stop_removed_channel(channel: Channel, scope: trio.CancelScope) -> None:
@@ -127,7 +129,7 @@ class Channels:
         scope.cancel()
         _log.info("a channel was removed", channel=channel.name)
 
-    async def stop_serving(self) -> None:
+    async def stop_serving_replicas(self) -> None:
         """Close every channel's port for replicas, and disconnect the replicas that are streaming
         binlogs.
         """

@@ -81,7 +81,7 @@ class ClusterView:
         """Return the ids of the other members."""
         return [each.id for each in self._node.cluster if each.id != self._node.member_id]
 
-    def connected_members(self) -> frozenset[int]:
+    def connected_member_ids(self) -> frozenset[int]:
         """Return the ids of the other members that are up."""
         return frozenset(self._node.status().up - {self._node.member_id})
 
@@ -97,7 +97,7 @@ class ClusterView:
         """
         return member_id in self._relays.state.members
 
-    def announced_key_id(self) -> str:
+    def recorded_cluster_key_id(self) -> str:
         """Return the id of the cluster key (the secret that all members share) as recorded in the
         Raft log, or an empty string if no key is recorded yet.
         """

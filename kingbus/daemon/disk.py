@@ -11,12 +11,12 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from kingbus.state.retention import NodeDiskUsage, compute_database_budget
-from kingbus.storage.log import LogStore
+from kingbus.state.retention import NodeDiskUsage, compute_rocksdb_disk_budget
+from kingbus.storage.log import RaftLogStore
 from kingbus.storage.state_store import StateStore
 from kingbus.threads import BlockingCallRunner
 
-PEAK_SIZE_DECAY_FACTOR: Final = 0.9995
+PEAK_INDEX_SIZE_DECAY_FACTOR: Final = 0.9995
 """The factor by which the remembered peak size of the RocksDB index shrinks at each measurement,
 about once a second. An old peak is thus halved in twenty minutes.
 """
@@ -26,7 +26,7 @@ the index's minimum disk budget divided by this number.
 """
 
 
-class NodeDisk:
+class NodeDiskUsageTracker:
     """Tracks how much of `reserve-data-size` the node's Raft log and RocksDB index use, so that old
     binlog files are purged in time. Implements `retention.purger.DiskUsageMeter`.
     """
@@ -34,7 +34,7 @@ class NodeDisk:
     def __init__(
         self,
         *,
-        store: LogStore,
+        store: RaftLogStore,
         database: StateStore,
         runner: BlockingCallRunner,
         exceeds: bool = False,
@@ -48,7 +48,7 @@ class NodeDisk:
         self._database = database
         self._runner = runner
         self._exceeds = exceeds
-        self._share = compute_database_budget(store.reserve_bytes)
+        self._share = compute_rocksdb_disk_budget(store.reserve_bytes)
         self._most = 0.0
         self._is_catching_up = False
         # When this member finishes catching up with the leader, this records the first Raft index
@@ -66,7 +66,7 @@ class NodeDisk:
         starts, sizes = self._store.segment_sizes()
         self._caught_up_at = starts[-1], sizes[-1]
 
-    def _temporary_bytes(self, usage: NodeDiskUsage) -> int:
+    def _temporary_catch_up_bytes(self, usage: NodeDiskUsage) -> int:
         """Return how many bytes the Raft log occupies only temporarily, because this member is
         catching up with the leader.
 
@@ -86,7 +86,7 @@ class NodeDisk:
             return 0
         return left
 
-    def usage(self) -> NodeDiskUsage:
+    def get_disk_usage(self) -> NodeDiskUsage:
         """Return the current disk usage of the log and the index."""
         store = self._store
         starts, sizes = store.segment_sizes()
@@ -99,14 +99,14 @@ class NodeDisk:
             database_used_bytes=int(self._most),
             packing_savings_by_segment=store.saved_bytes,
         )
-        passing = self._temporary_bytes(usage)
+        passing = self._temporary_catch_up_bytes(usage)
         return replace(usage, temporary_bytes=passing) if passing else usage
 
     def used_and_reserved_bytes(self) -> int:
         """Return the number of bytes that the Raft log's files occupy on disk, plus the bytes set
         aside for the RocksDB index.
         """
-        usage = self.usage()
+        usage = self.get_disk_usage()
         return (usage.allocated_disk_bytes if usage.sizes else 0) + usage.index_bytes
 
     def is_full(self, pending_bytes: int, *, only_open_left: Callable[[], bool]) -> bool:
@@ -120,7 +120,7 @@ class NodeDisk:
             return False
         return not (self._exceeds and only_open_left())
 
-    async def measure(self) -> None:
+    async def measure_index_database_size(self) -> None:
         """Measure the size of the RocksDB index on disk, and update the index's share of
         `reserve-data-size`. Call this about once a second.
         """
@@ -133,7 +133,7 @@ class NodeDisk:
         # While this member catches up with the leader, use the index's current size instead of its
         # peak size. The burst of writes causes a peak that normal operation never reaches.
         self._most = max(
-            float(taken), 0.0 if self._is_catching_up else self._most * PEAK_SIZE_DECAY_FACTOR
+            float(taken), 0.0 if self._is_catching_up else self._most * PEAK_INDEX_SIZE_DECAY_FACTOR
         )
         self._store.index_bytes = max(
             self._share, int(self._most) + self._share // INDEX_HEADROOM_DIVISOR

@@ -18,8 +18,8 @@ from kingbus.node.fitness import SourceAccessLevel, VoterHealth
 from kingbus.storage.damage import DamagedSegmentTracker
 from kingbus.transport.transport import Transport
 
-FITNESS_CALL_METHOD: Final = "fitness"
-SOURCE_ANSWER_SECONDS: Final = 0.35
+LEADER_FITNESS_RPC_METHOD: Final = "fitness"
+SOURCE_PROBE_TIMEOUT_SECONDS: Final = 0.35
 """How long each voting member waits for the source server when the members compare who can reach
 the source. The leader tries twice, so a source that only just answers causes no change of leader.
 """
@@ -43,12 +43,12 @@ class LeaderFitnessChecker:
         self._transport = transport
         self._room = room
         self._channels = channels
-        transport.register(FITNESS_CALL_METHOD, self._handle_call)
+        transport.register(LEADER_FITNESS_RPC_METHOD, self._handle_leader_fitness_request)
 
     def suspected_problems(self) -> set[str]:
         found = {
             f"channel {name}"
-            for name, each in self._active_sources().items()
+            for name, each in self._monitors_of_enabled_sources().items()
             if each.may_have_lost_source_link()
         }
         if self._damages.has_unrepairable_damage():
@@ -63,16 +63,18 @@ class LeaderFitnessChecker:
         async def ask(member_id: int) -> None:
             others[member_id] = await self._ask_peer_fitness(member_id)
 
-        with trio.move_on_after(2 * SOURCE_ANSWER_SECONDS):
+        with trio.move_on_after(2 * SOURCE_PROBE_TIMEOUT_SECONDS):
             async with trio.open_nursery() as nursery:
                 for member_id in voters:
                     nursery.start_soon(ask, member_id)
-                nursery.start_soon(self._check_source_access)
+                nursery.start_soon(self._probe_source_access_by_channel)
         # Check this node's own access to the sources again after the peers have answered, because a
         # source that was down may have come back meanwhile.
-        access = await self._check_source_access()
+        access = await self._probe_source_access_by_channel()
         semi_sync = frozenset(
-            name for name, each in self._active_sources().items() if each.has_semi_sync
+            name
+            for name, each in self._monitors_of_enabled_sources().items()
+            if each.is_semi_sync_configured
         )
         own = VoterHealth(
             is_disk_full=bool(self._room.reason),
@@ -82,41 +84,47 @@ class LeaderFitnessChecker:
         )
         return own, others
 
-    def _active_sources(self) -> dict[str, SourceReachabilityMonitor]:
-        reaches = {name: each.source.reach for name, each in self._channels.by_name().items()}
+    def _monitors_of_enabled_sources(self) -> dict[str, SourceReachabilityMonitor]:
+        reaches = {
+            name: each.source.reach for name, each in self._channels.channels_by_name().items()
+        }
         return {name: each for name, each in reaches.items() if each.is_replication_enabled}
 
-    async def _check_source_access(
+    async def _probe_source_access_by_channel(
         self, member_id: int | None = None
     ) -> dict[str, SourceAccessLevel]:
         """Check whether this member can reach each source server, and return the results by channel
         name.
 
         With `member_id`, check that peer's access instead. This is needed for peers whose version
-        is too old to answer `FITNESS_CALL_METHOD`.
+        is too old to answer `LEADER_FITNESS_RPC_METHOD`.
         """
         found = {}
 
         async def ask(name: str, reach: SourceReachabilityMonitor) -> None:
             if member_id is None:
-                found[name] = await reach.measure_source_access(SOURCE_ANSWER_SECONDS)
+                found[name] = await reach.measure_source_access(SOURCE_PROBE_TIMEOUT_SECONDS)
             else:
                 found[name] = await reach.measure_legacy_node_source_access(
-                    member_id, SOURCE_ANSWER_SECONDS
+                    member_id, SOURCE_PROBE_TIMEOUT_SECONDS
                 )
 
         async with trio.open_nursery() as nursery:
-            for name, reach in self._active_sources().items():
+            for name, reach in self._monitors_of_enabled_sources().items():
                 nursery.start_soon(ask, name, reach)
         return found
 
     async def _ask_peer_fitness(self, member_id: int) -> VoterHealth:
         try:
-            reply = await self._transport.call(member_id, FITNESS_CALL_METHOD, repeatable=True)
+            reply = await self._transport.call(
+                member_id, LEADER_FITNESS_RPC_METHOD, repeatable=True
+            )
         except KingbusError:
             return VoterHealth()
         if reply.status != 200:
-            return VoterHealth(source_access_by_channel=await self._check_source_access(member_id))
+            return VoterHealth(
+                source_access_by_channel=await self._probe_source_access_by_channel(member_id)
+            )
         said = json.loads(reply.body)
         access = {name: SourceAccessLevel(each) for name, each in said["access"].items()}
         return VoterHealth(
@@ -125,8 +133,8 @@ class LeaderFitnessChecker:
             source_access_by_channel=access,
         )
 
-    async def _handle_call(self, _caller: int, _body: bytes) -> bytes:
-        access = await self._check_source_access()
+    async def _handle_leader_fitness_request(self, _caller: int, _body: bytes) -> bytes:
+        access = await self._probe_source_access_by_channel()
         faults = {
             "is_full": bool(self._room.reason),
             "is_damaged": self._damages.has_unrepairable_damage(),

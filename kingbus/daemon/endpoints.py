@@ -11,12 +11,12 @@ from kingbus import __version__, metrics
 from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.http.app import create_app
 from kingbus.admin.http.server import create_metrics_app, serve_http
-from kingbus.admin.http.tls import PortTls
-from kingbus.admin.service.operations import Operations
+from kingbus.admin.http.tls import HttpPortTlsConfig
+from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
 from kingbus.daemon.startup.options import NodeOptions
-from kingbus.daemon.startup.sockets import Sockets
-from kingbus.daemon.tls.admin_tls import AdminTls
+from kingbus.daemon.startup.sockets import BoundNodeSockets
+from kingbus.daemon.tls.admin_tls import AdminApiTlsManager
 from kingbus.net.connection_limits import ConnectionLimiter
 from kingbus.net.open_files import PortConnectionLimits
 from kingbus.net.sockets import bound_address
@@ -31,8 +31,8 @@ class HttpEndpoints:
     def __init__(
         self,
         options: NodeOptions,
-        sockets: Sockets,
-        tls: AdminTls | None,
+        sockets: BoundNodeSockets,
+        tls: AdminApiTlsManager | None,
         of_cluster: Callable[[], Awaitable[Authentication]] | None = None,
     ) -> None:
         """Prepare the HTTP servers of the admin API and the metrics. `tls` is set if admin-url uses
@@ -60,19 +60,19 @@ class HttpEndpoints:
             return str(config.admin_url)
         return f"{config.admin_url.scheme}://{bound}"
 
-    def _build_port_tls_settings(self, *, plain: bool = False) -> PortTls | None:
+    def _build_port_tls_settings(self, *, plain: bool = False) -> HttpPortTlsConfig | None:
         tls = self._tls
         if tls is None:
             return None
-        return PortTls(
-            context=lambda: tls.context,
+        return HttpPortTlsConfig(
+            get_ssl_context=lambda: tls.context,
             get_revoked_certificates=tls.revoked,
             allows_plain_http=plain,
         )
 
     async def run(
         self,
-        operations: Operations,
+        operations: AdminOperationRegistry,
         refresh_metrics: Callable[[], Awaitable[None]],
         tasks: BackgroundTaskSupervisor,
         *,
@@ -123,13 +123,13 @@ class HttpEndpoints:
 
     def _build_access_rules(self) -> AccessSettings:
         config, credentials, hosts = self._options.config, self._options.credentials, None
-        if config.auth.is_open and not config.auth.insecure:
+        if config.auth.allows_anonymous_access and not config.auth.insecure:
             names = (config.admin_url.address.host, *config.admin_tls.names)
             hosts = frozenset({"localhost", *(name.lower() for name in names)})
         return AccessSettings(
             token=credentials.token,
-            read_token=credentials.read_token,
-            hosts=hosts,
-            skips_authentication=config.auth.is_open,
+            read_only_token=credentials.read_token,
+            allowed_host_names=hosts,
+            skips_authentication=config.auth.allows_anonymous_access,
             get_cluster_auth_settings=self._of_cluster,
         )

@@ -11,16 +11,16 @@ from typing import Final
 
 import trio
 
-from kingbus.beat import next_aligned_time
+from kingbus.beat import next_aligned_wakeup_time
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.node.lag import FAR_BEHIND_ENTRIES
+from kingbus.node.lag import CATCHING_UP_THRESHOLD_ENTRIES
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import DiskFullError
 from kingbus.storage.layout import LOGIN_BARRIER_INDEX_FILE
 from kingbus.threads import BlockingCallRunner
 
-LOGIN_WAIT_SECONDS_MAX: Final = 2.0
+LOGIN_CATCH_UP_WAIT_SECONDS_MAX: Final = 2.0
 """How long a MySQL client's login waits for a lagging member to catch up, so that the password is
 not checked against outdated accounts.
 """
@@ -29,10 +29,10 @@ STARTUP_LOGIN_DELAY_SECONDS: Final = 1.5
 member is behind and may have outdated accounts.
 """
 LOGIN_RECHECK_SECONDS: Final = 0.05
-POLL_SECONDS: Final = 0.5
+RAFT_LAG_POLL_SECONDS: Final = 0.5
 
 
-class AccountFreshness:
+class OutdatedAccountsLoginGate:
     """Delays MySQL logins while this member lags behind the Raft log, so that a dropped user or an
     old password is not accepted.
 
@@ -66,14 +66,14 @@ class AccountFreshness:
         """Before a MySQL login is checked, wait briefly for this member to apply the Raft entries
         that it has missed. Return False if its user accounts may still be outdated.
         """
-        deadline = trio.current_time() + LOGIN_WAIT_SECONDS_MAX
-        while (is_outdated := self._are_accounts_outdated()) or self._is_starting():
+        deadline = trio.current_time() + LOGIN_CATCH_UP_WAIT_SECONDS_MAX
+        while (is_outdated := self._are_accounts_outdated()) or self._is_in_startup_login_delay():
             if trio.current_time() >= deadline:
                 break
             await trio.sleep(LOGIN_RECHECK_SECONDS)
         return not is_outdated
 
-    def is_far_behind(self) -> bool:
+    def is_far_behind_leader(self) -> bool:
         """Return whether this member has fallen far behind the Raft leader, and has not yet applied
         all the entries that it missed.
         """
@@ -84,13 +84,13 @@ class AccountFreshness:
             self._needed = 0
         elif (catch_up := node.status().catch_up) is not None:
             self._needed = max(self._needed, node.known_commit, catch_up.begin + 1)
-        elif node.known_commit - node.applied > FAR_BEHIND_ENTRIES:
+        elif node.known_commit - node.applied > CATCHING_UP_THRESHOLD_ENTRIES:
             self._needed = max(self._needed, node.known_commit)
         return node.applied < self._needed
 
     def _are_accounts_outdated(self) -> bool:
         node = self._node
-        if self.is_far_behind() or self._lacks_entries_before_join():
+        if self.is_far_behind_leader() or self._lacks_entries_before_join():
             return True
         if self._is_disk_full() or node.leadership.is_ready:
             return False
@@ -109,7 +109,7 @@ class AccountFreshness:
             return node.is_behind_known_membership
         return bool(announced) or node.is_behind_known_membership
 
-    def _is_starting(self) -> bool:
+    def _is_in_startup_login_delay(self) -> bool:
         if self._node.lag.was_answered or not self._view.other_members():
             return False
         return (
@@ -125,7 +125,7 @@ class AccountFreshness:
         """
         self._started = trio.current_time()
         while True:
-            if self.is_far_behind():
+            if self.is_far_behind_leader():
                 needed = self._needed
                 if self._noted <= self._node.status().last_index < needed:
                     with suppress(DiskFullError):
@@ -136,4 +136,4 @@ class AccountFreshness:
             elif self._noted:
                 await self._runner(lambda: self._path.unlink(missing_ok=True))
                 self._noted = 0
-            await trio.sleep_until(next_aligned_time(POLL_SECONDS))
+            await trio.sleep_until(next_aligned_wakeup_time(RAFT_LAG_POLL_SECONDS))

@@ -12,35 +12,35 @@ from collections.abc import Callable
 import trio
 
 from kingbus import log, metrics
-from kingbus.beat import next_aligned_time
-from kingbus.broadcast import Broadcast
+from kingbus.beat import next_aligned_wakeup_time
+from kingbus.broadcast import BroadcastNotification
 from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.storage.ballast import DiskBallastFile
 from kingbus.storage.errors import DiskFullError
-from kingbus.storage.log import LogStore
+from kingbus.storage.log import RaftLogStore
 from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 
-POLL_SECONDS = 1.0
+FREE_SPACE_POLL_SECONDS = 1.0
 """The time between checks for space: short, so that freed space is noticed soon."""
 
 
 class DiskSpaceMonitor:
     """Tracks whether the data directory's disk is full, and makes writes to the Raft log and the
-    database wait until space is freed. Implements `node.machine.DiskSpace`.
+    database wait until space is freed. Implements `node.machine.DiskSpaceWaiter`.
     """
 
     def __init__(
-        self, *, store: LogStore, ballast: DiskBallastFile, runner: BlockingCallRunner
+        self, *, store: RaftLogStore, ballast: DiskBallastFile, runner: BlockingCallRunner
     ) -> None:
         self._store = store
         self._ballast = ballast
         self._runner = runner
         self._waiting = ""
         self._waiting_until = 0.0
-        self._ballast_checked = Broadcast()
+        self._ballast_checked = BroadcastNotification()
         self._reported = ""
 
     @property
@@ -66,9 +66,9 @@ class DiskSpaceMonitor:
         self._waiting = str(error)
         # Keep reporting the full disk for twice the pause below, so that the warning does not
         # disappear while the write is retried.
-        self._waiting_until = trio.current_time() + 2 * POLL_SECONDS
-        self._report_disk_state()
-        await trio.sleep(POLL_SECONDS)
+        self._waiting_until = trio.current_time() + 2 * FREE_SPACE_POLL_SECONDS
+        self._report_disk_full_change()
+        await trio.sleep(FREE_SPACE_POLL_SECONDS)
 
     @property
     def has_space_for_state(self) -> bool:
@@ -82,7 +82,7 @@ class DiskSpaceMonitor:
         database.
         """
         while not self.has_space_for_state:
-            await self._ballast_checked.wait()
+            await self._ballast_checked.wait_for_notification()
 
     async def run(self, node: RaftDriver, changed: Callable[[], None]) -> None:
         """Check periodically whether a full disk has free space again, until cancelled. Call
@@ -90,14 +90,14 @@ class DiskSpaceMonitor:
         """
         while True:
             if not self._ballast.is_held:
-                await self._retry_ballast()
+                await self._retry_writing_ballast_file()
             if self._store.is_out_of_room:
                 node.recheck_disk_space()
-            if self._report_disk_state():
+            if self._report_disk_full_change():
                 changed()
-            await trio.sleep_until(next_aligned_time(POLL_SECONDS))
+            await trio.sleep_until(next_aligned_wakeup_time(FREE_SPACE_POLL_SECONDS))
 
-    async def _retry_ballast(self) -> None:
+    async def _retry_writing_ballast_file(self) -> None:
         try:
             await self._runner(self._ballast.try_reserve_space)
         except KingbusError as error:
@@ -105,9 +105,9 @@ class DiskSpaceMonitor:
                 "the ballast file, which reserves disk space for emergencies, could not be written",
                 reason=error.explain(),
             )
-        self._ballast_checked.notify()
+        self._ballast_checked.notify_all_waiters()
 
-    def _report_disk_state(self) -> bool:
+    def _report_disk_full_change(self) -> bool:
         """Update the disk-full metric. If the disk has become full or has stopped being full since
         the last call, log that and return True.
         """

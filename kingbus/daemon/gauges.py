@@ -3,28 +3,28 @@
 from dataclasses import dataclass
 
 from kingbus import __version__, metrics
-from kingbus.admin.service.operations import Operations
+from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.daemon.channel_view import AllChannelsView
-from kingbus.daemon.tls.certificates import Certificates
-from kingbus.retention.purger import Purger
+from kingbus.daemon.tls.certificates import NodeCertificateManager
+from kingbus.retention.purger import BinlogPurger
 from kingbus.state.promotion import PROMOTION_DONE, get_last_failover_time
-from kingbus.storage.log import LogStore
+from kingbus.storage.log import RaftLogStore
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScrapeTimeGauges:
     """Computes the metrics that are read from the node's objects at each scrape."""
 
-    store: LogStore
-    admin_operations: Operations
-    certificates: Certificates
-    binlog_purger: Purger
+    store: RaftLogStore
+    admin_operations: AdminOperationRegistry
+    certificates: NodeCertificateManager
+    binlog_purger: BinlogPurger
     channels: AllChannelsView
 
     def refresh(self) -> None:
         """Update the gauges from the node's current state."""
-        metrics.STORAGE_BYTES.set(self.store.bytes_used)
-        metrics.STORAGE_RESERVE_BYTES.set(self.store.reserve_bytes)
+        metrics.RAFT_LOG_SEGMENTS_BYTES.set(self.store.total_record_bytes)
+        metrics.CONFIGURED_RESERVE_DATA_SIZE_BYTES.set(self.store.reserve_bytes)
         metrics.BUILD_INFO.labels(__version__).set(1)
         metrics.NODE_IS_READY.set(self.admin_operations.node.is_ready)
         self.certificates.show()
@@ -32,7 +32,7 @@ class ScrapeTimeGauges:
         metrics.REPLICA_LAG_SECONDS.clear()
         metrics.SOURCE_LAG_SECONDS.clear()
         metrics.SOURCE_PROMOTION_TIME.clear()
-        for name, channel in self.channels.by_name().items():
+        for name, channel in self.channels.channels_by_name().items():
             choice = channel.relay.state.choice
             if choice is not None and (failed_over_at := get_last_failover_time(choice)):
                 metrics.SOURCE_PROMOTION_TIME.labels(name, "guard").set(failed_over_at)

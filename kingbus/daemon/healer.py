@@ -13,34 +13,34 @@ from typing import Final
 import trio
 
 from kingbus import log
-from kingbus.backoff import Backoff
-from kingbus.beat import next_aligned_time
-from kingbus.daemon.peer_entries import PeerEntries
+from kingbus.backoff import ExponentialBackoff
+from kingbus.beat import next_aligned_wakeup_time
+from kingbus.daemon.peer_entries import PeerRaftEntryExchange
 from kingbus.errors import KingbusError
 from kingbus.raft.types import Entry
 from kingbus.state.command import head_bytes
 from kingbus.storage.damage import SegmentDamage
 from kingbus.storage.errors import StorageError
-from kingbus.storage.live_repair import repair_segment
-from kingbus.storage.log import LogStore
+from kingbus.storage.live_repair import repair_segment_from_peer
+from kingbus.storage.log import RaftLogStore
 from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 
-POLL_SECONDS: Final = 1.0
+LOG_DAMAGE_POLL_SECONDS: Final = 1.0
 REPAIR_BACKOFF_SECONDS: Final = (2.0, 120.0)
-SEGMENT_CHECK_SECONDS: Final = 600.0
+SEGMENT_CHECK_INTERVAL_SECONDS: Final = 600.0
 """The interval at which the headers and footers of all Raft log segment files are checked for
 corruption. Each check also makes readers verify the checksums of entries again.
 """
-SCAN_PAUSE_SECONDS: Final = 0.002
+REPAIR_SCAN_PAUSE_SECONDS: Final = 0.002
 """The pause after each MiB while a damaged log file is scanned for repair, so that the scan does
 not delay commits.
 """
 
 
 @dataclass(slots=True, kw_only=True)
-class _RepairRetry:
+class _RepairRetrySchedule:
     """The schedule for retrying a failed repair of a log segment file: at the time
     `next_attempt_at`, or as soon as a peer can supply the Raft entry with the index
     `missing_entry_index`.
@@ -50,7 +50,9 @@ class _RepairRetry:
 
     next_attempt_at: float = 0.0
     missing_entry_index: int = 0
-    backoff: Backoff = field(default_factory=lambda: Backoff(*REPAIR_BACKOFF_SECONDS))
+    backoff: ExponentialBackoff = field(
+        default_factory=lambda: ExponentialBackoff(*REPAIR_BACKOFF_SECONDS)
+    )
 
 
 class LogSegmentRepairer:
@@ -63,8 +65,8 @@ class LogSegmentRepairer:
 
     def __init__(
         self,
-        store: LogStore,
-        peers: PeerEntries,
+        store: RaftLogStore,
+        peers: PeerRaftEntryExchange,
         *,
         wake_writer: Callable[[], None],
         record: Callable[[str], None],
@@ -82,41 +84,49 @@ class LogSegmentRepairer:
         cancelled.
         """
         damages, token = self._store.damages, trio.lowlevel.current_trio_token()
-        damages.wake = partial(token.run_sync_soon, self._wake)
-        retries: dict[SegmentDamage, _RepairRetry] = {}
-        patrol_at = trio.current_time() + SEGMENT_CHECK_SECONDS
+        damages.wake = partial(token.run_sync_soon, self._wake_repair_task)
+        retries: dict[SegmentDamage, _RepairRetrySchedule] = {}
+        patrol_at = trio.current_time() + SEGMENT_CHECK_INTERVAL_SECONDS
         try:
             while True:
                 self._work = trio.Event()
                 if trio.current_time() >= patrol_at:
-                    patrol_at = trio.current_time() + SEGMENT_CHECK_SECONDS
-                    self._store.forget_verified_entries()
-                    await self._runner(self._store.check_headers_and_footers)
-                retries = {each: retries.get(each) or _RepairRetry() for each in damages.all()}
+                    patrol_at = trio.current_time() + SEGMENT_CHECK_INTERVAL_SECONDS
+                    self._store.reset_checksum_verification()
+                    await self._runner(self._store.verify_segment_headers_and_footers)
+                retries = {
+                    each: retries.get(each) or _RepairRetrySchedule() for each in damages.all()
+                }
                 for damage, retry in retries.items():
-                    if all(each is not damage.segment for each, _ in self._store.closed_segments()):
+                    if all(
+                        each is not damage.segment for each, _ in self._store.list_closed_segments()
+                    ):
                         self._wake_writer()
                     elif await self._is_repair_retry_due(retry):
                         await self._try_segment_repair(damage, retry)
-                with trio.move_on_at(next_aligned_time(POLL_SECONDS) if retries else patrol_at):
+                with trio.move_on_at(
+                    next_aligned_wakeup_time(LOG_DAMAGE_POLL_SECONDS) if retries else patrol_at
+                ):
                     await self._work.wait()
         finally:
             damages.wake = None
 
-    def _wake(self) -> None:
+    def _wake_repair_task(self) -> None:
         self._work.set()
 
-    async def _is_repair_retry_due(self, retry: _RepairRetry) -> bool:
+    async def _is_repair_retry_due(self, retry: _RepairRetrySchedule) -> bool:
         if trio.current_time() >= retry.next_attempt_at:
             return True
         return bool(
             retry.missing_entry_index
-            and await self._peers.fetch(retry.missing_entry_index, retry.missing_entry_index + 1)
+            and await self._peers.fetch_entries_from_peers(
+                retry.missing_entry_index, retry.missing_entry_index + 1
+            )
         )
 
-    async def _try_segment_repair(self, damage: SegmentDamage, retry: _RepairRetry) -> None:
+    async def _try_segment_repair(self, damage: SegmentDamage, retry: _RepairRetrySchedule) -> None:
         def fetch(lo: int, hi: int) -> list[Entry]:
-            if entries := trio.from_thread.run(self._peers.fetch, lo, hi):
+            if entries := trio.from_thread.run(self._peers.fetch_entries_from_peers, lo, hi):
                 return entries
             retry.missing_entry_index = lo
             raise StorageError(f"no other member has sent Raft entry {lo}, which the repair needs")
@@ -124,7 +134,12 @@ class LogSegmentRepairer:
         retry.missing_entry_index = 0
         try:
             done = await self._runner(
-                repair_segment, self._store, damage.segment, fetch, head_bytes, _pause_scan
+                repair_segment_from_peer,
+                self._store,
+                damage.segment,
+                fetch,
+                head_bytes,
+                _pause_repair_scan,
             )
         except KingbusError as error:
             if str(error) != damage.repair_failure_reason:
@@ -149,9 +164,9 @@ class LogSegmentRepairer:
         else:
             # A reader reported damage, but the repair found none. Pause, so that repeated reports
             # of the same read error cause no busy loop.
-            await trio.sleep(POLL_SECONDS)
+            await trio.sleep(LOG_DAMAGE_POLL_SECONDS)
 
 
-def _pause_scan() -> None:
+def _pause_repair_scan() -> None:
     trio.from_thread.check_cancelled()
-    time.sleep(SCAN_PAUSE_SECONDS)
+    time.sleep(REPAIR_SCAN_PAUSE_SECONDS)

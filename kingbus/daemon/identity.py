@@ -18,11 +18,11 @@ from kingbus.pb.command_pb2 import Command, DrawnIdentity
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.command import version_needed
 
-VERSIONS_WAIT_SECONDS_MAX: Final = 15.0
+MEMBER_VERSIONS_WAIT_SECONDS_MAX: Final = 15.0
 URGENT_VERSIONS_WAIT_SECONDS_MAX: Final = 3.0
 """How long a new cluster's first leader waits for all members to publish their versions when a
 client already needs the server id or the cluster key. Otherwise the leader waits for
-`VERSIONS_WAIT_SECONDS_MAX`.
+`MEMBER_VERSIONS_WAIT_SECONDS_MAX`.
 """
 IDENTITY_WAIT_SECONDS_MAX: Final = 5.0
 """How long a MySQL client that connects to a new cluster waits for the leader to generate the
@@ -49,7 +49,7 @@ class ServerIdentityGenerator:
         cluster key yet. Raises a KingbusError if the Raft proposal fails.
         """
         state, node = self._relays.state, self._node
-        if state.has_identity:
+        if state.has_final_server_ids:
             return True
         if not node.leadership.is_ready:
             return False
@@ -64,7 +64,7 @@ class ServerIdentityGenerator:
         timeout = (
             URGENT_VERSIONS_WAIT_SECONDS_MAX
             if needs_key or self._is_needed
-            else VERSIONS_WAIT_SECONDS_MAX
+            else MEMBER_VERSIONS_WAIT_SECONDS_MAX
         )
         if set(members) - set(state.members) and trio.current_time() < self._led_at + timeout:
             return False
@@ -77,6 +77,6 @@ class ServerIdentityGenerator:
         """
         self._is_needed = True
         with trio.move_on_after(IDENTITY_WAIT_SECONDS_MAX):
-            while not self._relays.state.has_identity:
+            while not self._relays.state.has_final_server_ids:
                 await self._relays.changed.wait()
-        return self._relays.state.has_identity
+        return self._relays.state.has_final_server_ids

@@ -15,22 +15,22 @@ import trio
 from kingbus import metrics
 from kingbus.admin.api.replies import MeasuresData
 from kingbus.admin.api.schema import time_text
-from kingbus.daemon.disk import NodeDisk
+from kingbus.daemon.disk import NodeDiskUsageTracker
 from kingbus.net.open_files import count_open_files, limit
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.retention.purger import Purger
+from kingbus.retention.purger import BinlogPurger
 from kingbus.threads import BlockingCallRunner
 
-POLL_SECONDS: Final = 10.0
+RESOURCE_SAMPLE_INTERVAL_SECONDS: Final = 10.0
 LATENCY_SAMPLES_MAX: Final = 30
 """The number of samples of disk write latency that are kept. They span five minutes, so older slow
 writes no longer affect `kingbus doctor`.
 """
-LATENCY_WRITES_MIN: Final = 20
+WRITES_FOR_LATENCY_QUANTILE_MIN: Final = 20
 """The fewest Raft log writes from which a 99th percentile of the write latency is reported. With
 fewer writes, a single outlier would distort the result.
 """
-LATENCY_QUANTILE: Final = 0.99
+WRITE_LATENCY_QUANTILE: Final = 0.99
 
 
 class MachineResourceSampler:
@@ -44,8 +44,8 @@ class MachineResourceSampler:
         directory: Path,
         reserve_bytes: int,
         replicas_seconds: float,
-        disk: NodeDisk,
-        purger: Purger,
+        disk: NodeDiskUsageTracker,
+        purger: BinlogPurger,
         relays: RelayStateMachine,
         runner: BlockingCallRunner,
     ) -> None:
@@ -61,13 +61,15 @@ class MachineResourceSampler:
         self._free_bytes: int | None = None
 
     async def run(self) -> None:
-        """Sample write latency, open files and free space every POLL_SECONDS, until cancelled."""
+        """Sample write latency, open files and free space every RESOURCE_SAMPLE_INTERVAL_SECONDS,
+        until cancelled.
+        """
         while True:
             self._writes.append(metrics.histogram_bucket_counts(metrics.STORAGE_FSYNC_SECONDS))
             self._open_files, self._free_bytes = await self._runner(
-                _measure_files_and_space, self._directory
+                _measure_open_files_and_free_bytes, self._directory
             )
-            await trio.sleep(POLL_SECONDS)
+            await trio.sleep(RESOURCE_SAMPLE_INTERVAL_SECONDS)
 
     def latest_measurements(self) -> MeasuresData:
         """Return this node's latest resource measurements for `kingbus doctor`, such as open files,
@@ -87,7 +89,7 @@ class MachineResourceSampler:
         )
 
 
-def _measure_files_and_space(directory: Path) -> tuple[int | None, int | None]:
+def _measure_open_files_and_free_bytes(directory: Path) -> tuple[int | None, int | None]:
     """Return the number of open files and the disk's free bytes, each None if unavailable."""
     try:
         stats = os.statvfs(directory)
@@ -107,7 +109,9 @@ def compute_p99_write_seconds(samples: Sequence[Mapping[float, int]]) -> float |
     first, last = samples[0], samples[-1]
     done = {bound: count - first.get(bound, 0) for bound, count in sorted(last.items())}
     total = max(done.values(), default=0)
-    if total < LATENCY_WRITES_MIN:
+    if total < WRITES_FOR_LATENCY_QUANTILE_MIN:
         return None
     finite = [bound for bound in done if bound != float("inf")]
-    return next((bound for bound in finite if done[bound] >= LATENCY_QUANTILE * total), finite[-1])
+    return next(
+        (bound for bound in finite if done[bound] >= WRITE_LATENCY_QUANTILE * total), finite[-1]
+    )

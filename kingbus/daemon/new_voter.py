@@ -15,9 +15,9 @@ import trio
 from kingbus.errors import KingbusError
 from kingbus.node.bootstrap import (
     BootstrapResult,
-    ClusterQuery,
+    ClusterInfoFetcher,
     emptied_directory_error,
-    mark_data_lost,
+    write_data_lost_marker,
 )
 from kingbus.node.errors import NodeError
 from kingbus.node.raft_driver import RaftDriver
@@ -28,10 +28,10 @@ from kingbus.storage.layout import UNCONFIRMED_EMPTY_LOG_FILE
 from kingbus.threads import BlockingCallRunner
 
 # While the cluster has no leader, the check for a lost data directory is retried at this interval.
-_RETRY_SECONDS = 1.0
+_PEER_QUERY_RETRY_SECONDS = 1.0
 
 
-class NewVoterCheck:
+class EmptyVoterDataLossCheck:
     """Checks that a voter that starts with an empty data directory has never run before. A voter
     that lost its data has forgotten its Raft votes, and must not vote again.
 
@@ -49,7 +49,7 @@ class NewVoterCheck:
         relays: RelayStateMachine,
         runner: BlockingCallRunner,
         passed: Callable[[], None],
-        ask: ClusterQuery | None = None,
+        ask: ClusterInfoFetcher | None = None,
     ) -> None:
         self._identity = prepared.identity
         known = prepared.bootstrap or prepared.cluster.members
@@ -76,18 +76,18 @@ class NewVoterCheck:
         applied = False
         while not applied:
             try:
-                await self._node.wait_applied(await self._node.read_index())
+                await self._node.wait_until_index_applied(await self._node.read_index())
                 applied = True
             except NodeError:
-                await self._ask_peers_if_voter_is_known()
-                await trio.sleep(_RETRY_SECONDS)
+                await self._raise_if_peers_know_this_voter()
+                await trio.sleep(_PEER_QUERY_RETRY_SECONDS)
         if self._identity.member_id in self._relays.state.members:
-            await self._raise_data_lost("the log")
-        await self._runner(self._remove_unconfirmed_mark)
+            await self._mark_data_lost_and_raise("the log")
+        await self._runner(self._delete_unconfirmed_log_marker)
         self.has_passed = True
         self._passed()
 
-    def _remove_unconfirmed_mark(self) -> None:
+    def _delete_unconfirmed_log_marker(self) -> None:
         """Durably delete `UNCONFIRMED_EMPTY_LOG_FILE`, which marks a start with an empty data
         directory that is not verified yet. Blocks.
 
@@ -98,7 +98,7 @@ class NewVoterCheck:
             self._mark.unlink()
             LocalFileSystem().sync_directory(self._directory.path)
 
-    async def _ask_peers_if_voter_is_known(self) -> None:
+    async def _raise_if_peers_know_this_voter(self) -> None:
         """Ask the other members whether this voter has run before, and raise an error if so,
         because the voter has then lost its data directory.
 
@@ -114,8 +114,8 @@ class NewVoterCheck:
             except KingbusError:
                 continue
             if answer.requires_tls and own in answer.bootstrapped:
-                await self._raise_data_lost(url)
+                await self._mark_data_lost_and_raise(url)
 
-    async def _raise_data_lost(self, teller: str) -> NoReturn:
-        await self._runner(mark_data_lost, self._directory)
+    async def _mark_data_lost_and_raise(self, teller: str) -> NoReturn:
+        await self._runner(write_data_lost_marker, self._directory)
         raise emptied_directory_error(self._identity.name, teller, took_part_again=True)

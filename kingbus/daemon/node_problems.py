@@ -4,79 +4,79 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from kingbus.daemon.authentication import ClusterAuthentication
+from kingbus.daemon.authentication import ClusterAuthRequirementTracker
 from kingbus.daemon.capacity import StorageCapacity
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.daemon.configured.initial import ConfiguredChannels
+from kingbus.daemon.configured.initial import ConfiguredChannelCreator
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.health.member_warnings import warn_if_redundancy_lost, warn_if_reserve_size_too_small
-from kingbus.problems import GENERIC_WARNING_CODE, Problem
+from kingbus.problems import GENERIC_WARNING_CODE, HealthProblem
 
 
 class ProblemSource(Protocol):
     """A component of the node that reports problems."""
 
-    def problems(self) -> Iterable[Problem]:
+    def problems(self) -> Iterable[HealthProblem]:
         """Return the component's current problems."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NodeProblems:
+class NodeProblemCollector:
     """Collects the problems that this node's components report, for `kingbus status`. The optional
-    components `webhook` and `archiving` are None if they are not configured.
+    components `webhook` and `archive_components` are None if they are not configured.
     """
 
     opened_node: OpenedNode
     cluster_view: ClusterView
     reopen_controller: NodeReopenController
-    authentication: ClusterAuthentication
+    auth_requirement_tracker: ClusterAuthRequirementTracker
     security_problem_sources: Sequence[ProblemSource]
-    side_tasks: ProblemSource
+    background_tasks: ProblemSource
     webhook: ProblemSource | None
     storage_capacity: StorageCapacity
-    archiving: ProblemSource | None
-    configured_channels: ConfiguredChannels
+    archive_components: ProblemSource | None
+    configured_channels: ConfiguredChannelCreator
     channels: AllChannelsView
 
-    def collect_problems(self) -> Iterator[Problem]:
+    def collect_problems(self) -> Iterator[HealthProblem]:
         """Yield this node's problems, in the order in which the status shows them."""
-        is_protected = self.authentication.latest_required_credentials()[1].required
+        is_protected = self.auth_requirement_tracker.latest_required_credentials()[1].required
         yield from self.opened_node.options.config.problems(is_protected=is_protected)
-        yield from self.authentication.problems()
+        yield from self.auth_requirement_tracker.problems()
         yield from self.opened_node.store.problems
         if damage := self.opened_node.store.corruption_message:
-            yield Problem(code="log-damaged", text=damage)
+            yield HealthProblem(code="log-damaged", text=damage)
         if damage := self.opened_node.database.corruption_message or self.reopen_controller.damage:
-            yield Problem(
+            yield HealthProblem(
                 code="log-damaged",
                 text="the member's index database is damaged and its index is being replaced: "
                 f"{damage}",
             )
         for source in self.security_problem_sources:
             yield from source.problems()
-        yield from self.side_tasks.problems()
+        yield from self.background_tasks.problems()
         if self.webhook is not None:
             yield from self.webhook.problems()
-        yield from self._space_problems()
+        yield from self._find_disk_space_problems()
         is_forced = bool(self.opened_node.bootstrap_result.identity.former_ids)
         if is_forced and (too_few := warn_if_redundancy_lost(self.cluster_view.cluster())):
-            yield Problem(code="no-redundancy", text=too_few)
-        if self.archiving is not None:
-            yield from self.archiving.problems()
+            yield HealthProblem(code="no-redundancy", text=too_few)
+        if self.archive_components is not None:
+            yield from self.archive_components.problems()
         yield from self._unencrypted_archive_problems()
         yield from self._channel_problems()
 
-    def _unencrypted_archive_problems(self) -> Iterator[Problem]:
+    def _unencrypted_archive_problems(self) -> Iterator[HealthProblem]:
         config = self.opened_node.options.config
         if config.archive and not config.archive.encrypt and config.at_rest.encrypt != "none":
             text = "its log is encrypted, but the archive gets every row in clear text"
-            yield Problem(code="archive-clear", text=text)
+            yield HealthProblem(code="archive-clear", text=text)
 
-    def _space_problems(self) -> Iterator[Problem]:
+    def _find_disk_space_problems(self) -> Iterator[HealthProblem]:
         if fault := self.storage_capacity.describe_disk_fault():
-            yield Problem(
+            yield HealthProblem(
                 code="disk-full" if self.storage_capacity.is_disk_full else "disk-stalls",
                 text=fault,
             )
@@ -84,16 +84,16 @@ class NodeProblems:
         is_full = any(each.status().error_code == "reserve-full" for each in receivers)
         if is_full and not self.storage_capacity.is_disk_full:
             text = "reserve-data-size is used up: the receiver is paused"
-            yield Problem(code="reserve-full", text=text)
-        largest = max(each.source_binlog_size for each in receivers)
+            yield HealthProblem(code="reserve-full", text=text)
+        largest = max(each.source_max_binlog_size for each in receivers)
         if too_small := warn_if_reserve_size_too_small(
             self.cluster_view.cluster(), self.cluster_view.state().members, largest
         ):
-            yield Problem(code="reserve-small", text=too_small)
+            yield HealthProblem(code="reserve-small", text=too_small)
 
-    def _channel_problems(self) -> Iterator[Problem]:
+    def _channel_problems(self) -> Iterator[HealthProblem]:
         for text in self.configured_channels.removed_channel_warnings():
-            yield Problem(code=GENERIC_WARNING_CODE, text=text)
+            yield HealthProblem(code=GENERIC_WARNING_CODE, text=text)
         channels = self.channels.list_channels()
         for channel in channels:
             yield from channel.problems()

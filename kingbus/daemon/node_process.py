@@ -13,7 +13,8 @@
          |- reconcile                   cluster key, certificate, attributes, channels, recoveries
          |- reloading                   SIGHUP: reads password files again
          |- keep_informed               tells the service manager how the process is doing
-         '- those of `_side_tasks`      packer, span noter, archiver, journal and others
+         '- those of `_restartable_tasks_by_name`      packer, span noter, archiver, journal and
+         others
     signals                             outside the nursery: SIGTERM and SIGINT begin the stop
 
 Start: bind the addresses; lock and read the directory; open the database; join a cluster, if
@@ -43,14 +44,14 @@ from kingbus.daemon.configured.reconcile import run_reconcile_loop
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.options import NodeOptions
 from kingbus.daemon.startup.signals import ShutdownRequest
-from kingbus.daemon.startup.sockets import Sockets
+from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.supervisor import notify_service_manager
-from kingbus.daemon.tls.peer_tls import PeerTls
+from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.daemon.wiring.parts import NodeComponents
 from kingbus.errors import KingbusError
 from kingbus.net.sockets import start_listening
-from kingbus.node.invitation import invite_absent_members
+from kingbus.node.invitation import invite_disconnected_members
 from kingbus.node.raft_driver import Removed
 from kingbus.storage.errors import DamagedDatabaseError
 from kingbus.threads import BlockingCallRunner
@@ -59,8 +60,8 @@ _log = log.get_logger("daemon")
 
 # A graceful shutdown may take this many seconds before the remaining tasks are cancelled. That
 # leaves a margin, because the documentation promises that a node stops within 10 seconds.
-STOP_SECONDS_MAX = 8.0
-HANDOVER_SECONDS_MAX = 3.0
+SHUTDOWN_SECONDS_MAX = 8.0
+LEADERSHIP_TRANSFER_SECONDS_MAX = 3.0
 
 
 async def _wait_for_any(*events: trio.Event) -> None:
@@ -83,13 +84,13 @@ class NodeProcess:
     def __init__(
         self,
         opened: OpenedNode,
-        sockets: Sockets,
+        sockets: BoundNodeSockets,
         runner: BlockingCallRunner,
         reopening: NodeReopenController,
     ) -> None:
         self._options = opened.options
         self._identity = opened.bootstrap_result.identity
-        self._relays = opened.relays
+        self._relays = opened.relay_state_machine
         self._database = opened.database
         self._reopening = reopening
         self._sockets = sockets
@@ -98,13 +99,13 @@ class NodeProcess:
         self._node = self._parts.consensus.node
         self._transport = self._parts.consensus.transport
 
-    async def load_keys(self) -> None:
+    async def load_keys_and_certificates(self) -> None:
         """Load the cluster key, the certificates and the API tokens. Raises a SecretError."""
         security, authentication = self._parts.security, self._parts.control.authentication
-        await security.keys.load()
-        await security.listener_certificate.load()
+        await security.cluster_key_distributor.load_cluster_key()
+        await security.listener_certificate.install_or_generate_certificate()
         await security.certificates.refresh()
-        load = partial(authentication.load, cluster_id=self._identity.cluster_id)
+        load = partial(authentication.hash_admin_tokens, cluster_id=self._identity.cluster_id)
         await self._runner(load, self._options.credentials)
 
     def close(self) -> None:
@@ -131,7 +132,7 @@ class NodeProcess:
         try:
             return await self._run(stop)
         except* DamagedDatabaseError:
-            if not self._reopening.request_if_damaged(self._database):
+            if not self._reopening.request_restart_if_index_damaged(self._database):
                 raise
         return None
 
@@ -146,18 +147,24 @@ class NodeProcess:
                 removed = await self._node.run()
             except KingbusError as error:
                 is_damage = isinstance(error, DamagedDatabaseError)
-                if not (is_damage and self._reopening.request_if_damaged(self._database)):
-                    await self._report_failure(error)
+                if not (
+                    is_damage and self._reopening.request_restart_if_index_damaged(self._database)
+                ):
+                    await self._send_exit_reason_to_members(error)
                 raise
             control.operations.node_ended.set()
             stop.requested.set()
 
-        retention.purger.replicas.restore(await self._runner(retention.replica_memory.read))
+        retention.purger.replicas.restore_saved_replica_positions(
+            await self._runner(retention.replica_memory.read)
+        )
         async with trio.open_nursery() as nursery:
             await nursery.start(self._transport.run)
             # Start the lag watcher before Raft. If this member is far behind, the watcher declines
             # the leader's first entries and copies a peer's data files instead, which is faster.
-            watch_lag = partial(self._reopening.watch_lag, parts.consensus.recipient)
+            watch_lag = partial(
+                self._reopening.restart_after_peer_file_download, parts.consensus.recipient
+            )
             nursery.start_soon(tasks.run, "copy", watch_lag)
             await self._serve_peers(nursery)
             nursery.start_soon(run_node)
@@ -177,7 +184,7 @@ class NodeProcess:
             )
             nursery.start_soon(parts.new_voter.run)
             nursery.start_soon(self._watch_leadership)
-            for name, task in self._side_tasks().items():
+            for name, task in self._restartable_tasks_by_name().items():
                 nursery.start_soon(tasks.run, name, task)
             # Exclude the existing objects from garbage collection. They are permanent, and scanning
             # them would stall the event loop for 40 ms at each full collection.
@@ -189,7 +196,7 @@ class NodeProcess:
                 tasks.run, "watchdog", partial(notify_service_manager, stop.requested)
             )
             await _wait_for_any(stop.requested, self._reopening.wanted)
-            with trio.move_on_after(STOP_SECONDS_MAX) as timeout:
+            with trio.move_on_after(SHUTDOWN_SECONDS_MAX) as timeout:
                 await self._shut_down_gracefully(removed=removed is not None)
             if timeout.cancelled_caught:
                 _log.warning(
@@ -198,7 +205,7 @@ class NodeProcess:
             nursery.cancel_scope.cancel()
         return removed
 
-    def _side_tasks(self) -> dict[str, Callable[[], Awaitable[None]]]:
+    def _restartable_tasks_by_name(self) -> dict[str, Callable[[], Awaitable[None]]]:
         """Return, by name, the node's non-critical background tasks, such as log compaction and
         archiving. Replication does not depend on them, so a failed task is restarted instead of
         ending the node.
@@ -209,7 +216,7 @@ class NodeProcess:
         tasks: dict[str, Callable[[], Awaitable[None]]] = {
             "donor": self._parts.consensus.donating.run,
             "index watch": partial(
-                self._reopening.watch_index,
+                self._reopening.watch_for_index_corruption,
                 self._node,
                 self._database,
                 retention.repairs.queue_repair_report,
@@ -247,9 +254,9 @@ class NodeProcess:
     async def _invite_absent_members(self) -> None:
         # Connect without a TLS certificate, because the invited node has an empty data directory
         # and lacks the cluster key that verifies certificates.
-        view, dial = self._parts.consensus.view, PeerTls(None).dial
-        await invite_absent_members(
-            self._node.member_id, view.cluster, view.connected_members, dial
+        view, dial = self._parts.consensus.view, PeerTlsConnector(None).dial
+        await invite_disconnected_members(
+            self._node.member_id, view.cluster, view.connected_member_ids, dial
         )
 
     async def _watch_leadership(self) -> None:
@@ -260,7 +267,7 @@ class NodeProcess:
 
     def _print_ready_line(self) -> None:
         listening = self._parts.channels.default.server.address
-        peer = "none" if self._options.standalone else str(self._options.config.peer_url)
+        peer = "none" if self._options.is_standalone else str(self._options.config.peer_url)
         status = self._node.status()
         sys.stderr.write(
             f"ready name={self._identity.name} id={status.member_id:x} role={status.role} "
@@ -271,7 +278,7 @@ class NodeProcess:
 
     # --- stopping -------------------------------------------------------------------------------
 
-    async def _report_failure(self, error: KingbusError) -> None:
+    async def _send_exit_reason_to_members(self, error: KingbusError) -> None:
         """Send the other members the reason for this node's exit, so that their status shows it."""
 
         async def report(member_id: int) -> None:
@@ -290,16 +297,16 @@ class NodeProcess:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._transfer_leadership, removed)
             if not removed:
-                numbers = [each.number for each in channels.all().values()]
+                numbers = [each.number for each in channels.channels_by_name().values()]
                 nursery.start_soon(self._parts.retention.neighbours.move_replicas_away, numbers)
-        await channels.stop_serving()
+        await channels.stop_serving_replicas()
         await self._parts.control.endpoints.stop()
-        for channel in list(channels.all().values()):
-            await channel.receiver.wait_for_handoff()
+        for channel in list(channels.channels_by_name().values()):
+            await channel.receiver.wait_for_semi_sync_handoff()
 
     async def _transfer_leadership(self, removed: bool) -> None:
         if self._node.leadership.is_ready and len(self._node.cluster.voters) > 1 and not removed:
-            with trio.move_on_after(HANDOVER_SECONDS_MAX):
+            with trio.move_on_after(LEADERSHIP_TRANSFER_SECONDS_MAX):
                 try:
                     await self._node.handover.transfer(None)
                 except KingbusError as error:

@@ -11,19 +11,19 @@ from typing import Final
 import trio
 
 from kingbus import log
-from kingbus.beat import next_aligned_time
+from kingbus.beat import next_aligned_wakeup_time
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.relay.pacing import compute_pause_seconds
+from kingbus.relay.pacing import compute_background_pause_seconds
 from kingbus.state.command import MIN_VERSION_FOR_PACKED_SEGMENTS, head_bytes
 from kingbus.storage.errors import StorageError
-from kingbus.storage.log import LogStore
-from kingbus.storage.packing import Packing
+from kingbus.storage.log import RaftLogStore
+from kingbus.storage.packing import SegmentCompactor
 from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 
-POLL_SECONDS: Final = 2.0
-PACKING_ROUND_SECONDS_MAX: Final = 0.2
+COMPACTION_POLL_SECONDS: Final = 2.0
+COMPACTION_ROUND_SECONDS_MAX: Final = 0.2
 """The longest time for which the worker thread compacts log files without returning. A shutdown of
 the node waits at most this long for the thread.
 """
@@ -36,8 +36,8 @@ class SegmentPacker:
     Start `run` in the member's nursery.
     """
 
-    def __init__(self, store: LogStore, view: ClusterView) -> None:
-        self._packing = Packing(store, head_bytes)
+    def __init__(self, store: RaftLogStore, view: ClusterView) -> None:
+        self._packing = SegmentCompactor(store, head_bytes)
         self._view = view
         self._runner = BlockingCallRunner(1)
         self._hurried = trio.Event()
@@ -47,7 +47,7 @@ class SegmentPacker:
         Raft entries that announce the versions of recently added members.
         """
 
-    def will_free_space(self) -> bool:
+    def will_compaction_free_space(self) -> bool:
         """Return whether waiting will free disk space, because a completed log file is ready to be
         compacted and compaction is not stuck.
         """
@@ -65,16 +65,16 @@ class SegmentPacker:
         """
         try:
             while True:
-                with trio.move_on_at(next_aligned_time(POLL_SECONDS)):
+                with trio.move_on_at(next_aligned_wakeup_time(COMPACTION_POLL_SECONDS)):
                     await self._hurried.wait()
-                while self._is_due() and await self._pack_in_thread():
+                while self._is_due() and await self._compact_segments_in_thread():
                     pass
                 self._is_stuck = self._is_stuck and self._is_due()
                 self._hurried = trio.Event()
         finally:
             self._is_stuck = True
             with trio.CancelScope(shield=True):
-                await self._runner(self._packing.discard)
+                await self._runner(self._packing.abort_current_compaction)
 
     def _is_due(self) -> bool:
         """Return whether a completed log file is ready to be compacted, and every member's version
@@ -87,29 +87,31 @@ class SegmentPacker:
         return (
             self._packing.has_segment_to_pack(view.applied())
             and (
-                view.knows_member_versions() or (self.is_catching_up and view.state().has_identity)
+                view.knows_member_versions()
+                or (self.is_catching_up and view.state().has_final_server_ids)
             )
             and view.common_log_version() >= MIN_VERSION_FOR_PACKED_SEGMENTS
         )
 
-    async def _pack_in_thread(self) -> bool:
+    async def _compact_segments_in_thread(self) -> bool:
         try:
             applied = self._view.applied()
-            has_more = await self._runner(self._pack_one_round, applied)
+            has_more = await self._runner(self._run_compaction_round, applied)
         except StorageError as error:
             _log.warning(
-                "a segment file of the Raft log could not be compacted", reason=error.explain()
+                "a segment file of the Raft log could not be compacted",
+                reason=error.explain(),
             )
             return False
         self._is_stuck = not has_more and self._packing.has_segment_to_pack(applied)
         return has_more
 
-    def _pack_one_round(self, applied: int) -> bool:
-        end = time.monotonic() + PACKING_ROUND_SECONDS_MAX
+    def _run_compaction_round(self, applied: int) -> bool:
+        end = time.monotonic() + COMPACTION_ROUND_SECONDS_MAX
         while time.monotonic() < end:
             began = time.thread_time()
             if not self._packing.step(applied):
                 return False
             if not (self.is_catching_up and self._hurried.is_set()):
-                time.sleep(compute_pause_seconds(time.thread_time() - began))
+                time.sleep(compute_background_pause_seconds(time.thread_time() - began))
         return True

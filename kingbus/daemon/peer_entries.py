@@ -8,14 +8,14 @@ from kingbus.crc import crc32
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.errors import KingbusError
 from kingbus.raft.types import Entry, EntryType
-from kingbus.storage.log import LogStore
+from kingbus.storage.log import RaftLogStore
 from kingbus.threads import BlockingCallRunner
 from kingbus.transport.call import BODY_BYTES_MAX
 from kingbus.transport.errors import CallRefusedError
 from kingbus.transport.transport import Transport
 
-ENTRIES_CALL_METHOD: Final = "entries"
-CALL_SECONDS_MAX: Final = 5.0
+FETCH_ENTRIES_RPC_METHOD: Final = "entries"
+FETCH_ENTRIES_RPC_SECONDS_MAX: Final = 5.0
 ENTRIES_PER_REPLY_MAX: Final = 1024
 """The maximum number of Raft entries sent in one reply to a member that repairs its log. The
 entries' headers then fill at most half of the reply, so only a single large entry needs several
@@ -31,30 +31,32 @@ _REQUEST_STRUCT = struct.Struct("<QQQ")
 _ENTRY_HEADER_STRUCT = struct.Struct("<QQBII")
 
 
-class PeerEntries:
+class PeerRaftEntryExchange:
     """Exchanges committed Raft log entries with peers, so that a member can repair its damaged
     log.
     """
 
-    def __init__(self, store: LogStore, transport: Transport, view: ClusterView) -> None:
+    def __init__(self, store: RaftLogStore, transport: Transport, view: ClusterView) -> None:
         self._store = store
         self._transport = transport
         self._view = view
         self._runner = BlockingCallRunner(1)
         self._last_helper = 0
-        transport.register(ENTRIES_CALL_METHOD, self._handle_call)
+        transport.register(FETCH_ENTRIES_RPC_METHOD, self._handle_entries_request)
 
-    async def fetch(self, lo: int, hi: int) -> list[Entry]:
+    async def fetch_entries_from_peers(self, lo: int, hi: int) -> list[Entry]:
         """Fetch the entries `lo` to `hi - 1`, or a prefix of them, from any member that has them.
 
         Returns an empty list if no member has the entry `lo`.
         """
         # Take the list of peers from the transport layer, because the damaged log may keep this
         # member from applying recent membership changes.
-        members, up = self._transport.peer_names(), self._view.connected_members()
+        members, up = self._transport.peer_names(), self._view.connected_member_ids()
         for member in sorted(members, key=lambda each: (each not in up, each != self._last_helper)):
             with suppress(KingbusError, ValueError, struct.error):
-                if entries := _decode(await self._request_entries_from_peer(member, lo, hi)):
+                if entries := _decode_raft_entries(
+                    await self._request_entries_from_peer(member, lo, hi)
+                ):
                     self._last_helper = member
                     return entries
         return []
@@ -64,7 +66,11 @@ class PeerEntries:
         for _ in range(REPLIES_PER_FETCH_MAX):
             request = _REQUEST_STRUCT.pack(lo, hi, len(answer))
             reply = await self._transport.call(
-                member, ENTRIES_CALL_METHOD, request, CALL_SECONDS_MAX, repeatable=True
+                member,
+                FETCH_ENTRIES_RPC_METHOD,
+                request,
+                FETCH_ENTRIES_RPC_SECONDS_MAX,
+                repeatable=True,
             )
             if reply.status != 200:
                 break
@@ -73,21 +79,23 @@ class PeerEntries:
                 return bytes(answer)
         return b""
 
-    async def _handle_call(self, _caller: int, body: bytes) -> bytes:
+    async def _handle_entries_request(self, _caller: int, body: bytes) -> bytes:
         if len(body) != _REQUEST_STRUCT.size:
             raise CallRefusedError(400, "the request for Raft log entries is malformed")
         lo, hi, offset = _REQUEST_STRUCT.unpack(body)
         committed = max(self._view.applied(), self._store.initial_state()[0].commit)
         try:
             answer = await self._runner(
-                self._read, lo, min(hi, lo + ENTRIES_PER_REPLY_MAX, committed + 1)
+                self._read_and_encode_entries,
+                lo,
+                min(hi, lo + ENTRIES_PER_REPLY_MAX, committed + 1),
             )
         except KingbusError as error:
             raise CallRefusedError(410, str(error)) from error
         return answer[offset : offset + BODY_BYTES_MAX]
 
-    def _read(self, lo: int, hi: int) -> bytes:
-        entries = self._store.read_until_damage(lo, hi, BODY_BYTES_MAX // 2)
+    def _read_and_encode_entries(self, lo: int, hi: int) -> bytes:
+        entries = self._store.read_entries_until_damage(lo, hi, BODY_BYTES_MAX // 2)
         return b"".join(
             _ENTRY_HEADER_STRUCT.pack(
                 each.term, each.index, each.type, len(each.data), crc32(each.data)
@@ -97,7 +105,7 @@ class PeerEntries:
         )
 
 
-def _decode(answer: bytes) -> list[Entry]:
+def _decode_raft_entries(answer: bytes) -> list[Entry]:
     entries, at = [], 0
     while at < len(answer):
         term, index, entry_type, length, checksum = _ENTRY_HEADER_STRUCT.unpack_from(answer, at)

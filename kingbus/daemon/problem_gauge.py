@@ -17,14 +17,14 @@ SCRAPE_WAIT_SECONDS_MAX: Final = 0.25
 """How long a Prometheus scrape waits for a new health check of the cluster before it uses the
 previous result.
 """
-RESULT_STALE_SECONDS: Final = 10.0
+HEALTH_RESULT_STALE_SECONDS: Final = 10.0
 """If a health check of the cluster takes longer than this, the metrics report a failed request
 instead of presenting the previous result as current.
 """
 _STALE_PROBLEM_CODE: Final = "request-failed"
 
 
-class ProblemGauge:
+class HealthMetricsExporter:
     """Exports the results of the cluster's health checks as Prometheus metrics. Each scrape calls
     `refresh`, which makes the background task `run` perform the checks.
     """
@@ -42,7 +42,7 @@ class ProblemGauge:
         if not self._wanted.is_set():
             self._wanted_at = trio.current_time()
             self._wanted.set()
-        elif trio.current_time() - self._wanted_at > RESULT_STALE_SECONDS:
+        elif trio.current_time() - self._wanted_at > HEALTH_RESULT_STALE_SECONDS:
             metrics.PROBLEM_COUNT.labels(
                 _STALE_PROBLEM_CODE, PROBLEM_KINDS_BY_CODE[_STALE_PROBLEM_CODE].severity
             ).set(1)

@@ -21,10 +21,14 @@ from kingbus.daemon.startup.replacement import (
     rejoin_instructions,
 )
 from kingbus.daemon.startup.signals import ShutdownRequest
-from kingbus.daemon.startup.sockets import Sockets, check_replica_port_is_free, open_sockets
+from kingbus.daemon.startup.sockets import (
+    BoundNodeSockets,
+    check_replica_port_is_free,
+    open_sockets,
+)
 from kingbus.daemon.startup.start import open_node
-from kingbus.daemon.supervisor import is_supervised, notify_service_manager
-from kingbus.daemon.turns import LoopLatencyWatch
+from kingbus.daemon.supervisor import is_run_by_service_manager, notify_service_manager
+from kingbus.daemon.turns import EventLoopLatencyRecorder
 from kingbus.errors import KingbusError
 from kingbus.net.idle_reads import IdleReadingClock
 from kingbus.net.open_files import (
@@ -33,13 +37,13 @@ from kingbus.net.open_files import (
     add_open_files_hint,
     raise_open_files_limit,
 )
-from kingbus.node.bootstrap import mark_removed
+from kingbus.node.bootstrap import write_member_removed_marker
 from kingbus.node.errors import MemberRemovedError
 from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 
-REMOVED_EXIT_STATUS = 3
+REMOVED_MEMBER_EXIT_STATUS = 3
 """The exit status under systemd of a node that was removed from the cluster; it tells systemd not
 to restart the node. Outside systemd the node exits with 1 instead, because existing scripts expect
 that.
@@ -67,18 +71,24 @@ def main(options: NodeOptions) -> int:
         *options.credentials.warnings(),
     ):
         _log.warning(warning)
-    stop, watch = ShutdownRequest(), LoopLatencyWatch()
+    stop, watch = ShutdownRequest(), EventLoopLatencyRecorder()
     with stop.handle_signals_outside_loop():
         try:
-            trio.run(_run, options, stop, clock=IdleReadingClock(watch), instruments=[watch])
+            trio.run(
+                _run_node_with_signal_handling,
+                options,
+                stop,
+                clock=IdleReadingClock(watch),
+                instruments=[watch],
+            )
         except BaseException as error:
-            first = _first_error(error)
+            first = _first_error_in_group(error)
             add_open_files_hint(first)
             if isinstance(first, MemberRemovedError):
                 first.hint = rejoin_instructions(config)
-                if is_supervised():
+                if is_run_by_service_manager():
                     sys.stderr.write(f"kingbus: {first.explain()}\n")
-                    return REMOVED_EXIT_STATUS
+                    return REMOVED_MEMBER_EXIT_STATUS
             if not isinstance(first, KingbusError):
                 _log.critical("the node ended because of an unexpected error", exc_info=error)
             if first is error:
@@ -87,17 +97,17 @@ def main(options: NodeOptions) -> int:
     return 0
 
 
-def _first_error(error: BaseException) -> BaseException:
+def _first_error_in_group(error: BaseException) -> BaseException:
     """Return the first error in an exception group, which explains more than the group does."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error
 
 
-async def _run(options: NodeOptions, stop: ShutdownRequest) -> None:
+async def _run_node_with_signal_handling(options: NodeOptions, stop: ShutdownRequest) -> None:
     async with trio.open_nursery() as nursery:
-        await nursery.start(stop.catch_signals)
-        await _start_and_run(options, stop)
+        await nursery.start(stop.watch_for_stop_signals)
+        await _open_sockets_and_run_node(options, stop)
         nursery.cancel_scope.cancel()
 
 
@@ -111,7 +121,7 @@ def _raise_open_files_limit() -> None:
         _log.info("the limit of open files is low", limit=limit, replicas_max=replicas)
 
 
-async def _start_and_run(options: NodeOptions, stop: ShutdownRequest) -> None:
+async def _open_sockets_and_run_node(options: NodeOptions, stop: ShutdownRequest) -> None:
     runner = BlockingCallRunner(32)
     _raise_open_files_limit()
     with ExitStack() as stack:
@@ -124,7 +134,7 @@ async def _start_and_run(options: NodeOptions, stop: ShutdownRequest) -> None:
 
 async def _open_and_run_node(
     options: NodeOptions,
-    sockets: Sockets,
+    sockets: BoundNodeSockets,
     stop: ShutdownRequest,
     runner: BlockingCallRunner,
     reopening: NodeReopenController,
@@ -134,7 +144,7 @@ async def _open_and_run_node(
     files.
     """
     with ExitStack() as stack:
-        with sockets.duplicates() as lent:
+        with sockets.duplicate_sockets() as lent:
             with stop.new_startup_cancel_scope() as starting:
                 async with trio.open_nursery() as nursery:
                     if reopening.was_ready:
@@ -150,12 +160,14 @@ async def _open_and_run_node(
                 reopening.record_database_damage(opened)
                 node = NodeProcess(opened, lent, runner, reopening)
                 stack.callback(node.close)
-                await node.load_keys()
+                await node.load_keys_and_certificates()
             if starting.cancelled_caught:
                 return options
             removed = await node.run(stop)
         if removed is not None:
-            await runner(partial(mark_removed, opened.directory, told_by=removed.told_by))
+            await runner(
+                partial(write_member_removed_marker, opened.directory, told_by=removed.told_by)
+            )
             if await has_only_failed_start_files(options.config, opened.directory, runner):
                 raise MemberReplacedAtStartError(
                     f"member {options.config.name} was replaced while this node started"

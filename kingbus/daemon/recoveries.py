@@ -22,7 +22,7 @@ from kingbus.replicas.dump.request import STATE_ALL_SENT
 from kingbus.state.recoveries import iter_recovery_users
 from kingbus.state.retention import RetentionClock
 
-FINISHED_LEASE_SECONDS: Final = 3600
+FINISHED_RECOVERY_KEEP_SECONDS: Final = 3600
 """How long a point-in-time recovery is kept after the restored server has received all
 transactions, in case the server reconnects.
 """
@@ -30,7 +30,7 @@ transactions, in case the server reconnects.
 _log = log.get_logger("daemon")
 
 
-class RecoveryLeases:
+class RecoveryExpiryManager:
     """Extends the expiry time of point-in-time recoveries that a restored server is still using,
     and removes the recoveries that have expired.
 
@@ -79,12 +79,14 @@ class RecoveryLeases:
                 if connection.user == user.name and connection.dump is not None
             }
             if dumps or user.name in left:
-                await self._renew_lease(user, dumps, now)
+                await self._update_recovery_expiry(user, dumps, now)
             elif user.expires <= now and self._node.leadership.is_ready:
                 _log.info("a recovery has expired", name=user.name)
                 await self._operations.remove(user.name)
 
-    async def _renew_lease(self, user: User, dumps: Mapping[int, bool], now: float) -> None:
+    async def _update_recovery_expiry(
+        self, user: User, dumps: Mapping[int, bool], now: float
+    ) -> None:
         """Update the expiry time of the point-in-time recovery that belongs to the temporary
         account `user`.
 
@@ -94,16 +96,18 @@ class RecoveryLeases:
         """
         is_served = all(dumps.values())
         is_news = not dumps or not self._served.issuperset(dumps)
-        expires = renewed_expiry(user.expires, now, is_served=is_served, is_news=is_news)
+        expires = compute_new_recovery_expiry(
+            user.expires, now, is_served=is_served, is_news=is_news
+        )
         if expires != user.expires:
-            await self._operations.renew(user.name, expires)
+            await self._operations.set_recovery_expiry(user.name, expires)
         for channel in self._channels().values():
             channel.server.finished_recovery_users.discard(user.name)
         if is_served:
             self._served = self._served.union(dumps)
 
 
-def renewed_expiry(expires: int, now: float, *, is_served: bool, is_news: bool) -> int:
+def compute_new_recovery_expiry(expires: int, now: float, *, is_served: bool, is_news: bool) -> int:
     """Return the new expiry time of a point-in-time recovery to which a restored server is
     connected.
 
@@ -111,7 +115,7 @@ def renewed_expiry(expires: int, now: float, *, is_served: bool, is_news: bool) 
     all transactions, and `is_news` that this has only just happened. Only then is the lease
     shortened, because another node may be serving a server that still lacks transactions.
     """
-    seconds = FINISHED_LEASE_SECONDS if is_served else UNUSED_RECOVERY_EXPIRY_SECONDS
+    seconds = FINISHED_RECOVERY_KEEP_SECONDS if is_served else UNUSED_RECOVERY_EXPIRY_SECONDS
     is_short = expires < now + seconds / 2
     is_long = is_served and is_news and expires > now + seconds
     return int(now) + seconds if is_short or is_long else expires

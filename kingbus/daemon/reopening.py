@@ -13,10 +13,10 @@ from typing import Final
 import trio
 
 from kingbus import log
-from kingbus.beat import next_aligned_time
-from kingbus.daemon.copy.download import StagedCopy
+from kingbus.beat import next_aligned_wakeup_time
+from kingbus.daemon.copy.download import StagedDataFileCopy
 from kingbus.daemon.copy.recipient import Recipient
-from kingbus.daemon.startup.start import OpenedNode, put_database_aside
+from kingbus.daemon.startup.start import OpenedNode, rename_corrupt_index_database
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.storage.copy.errors import StaleCopyManifestError, UnusableDonorError
 from kingbus.storage.copy.install import free_space_for_copy, install_copied_files
@@ -27,17 +27,17 @@ from kingbus.storage.state_store import StateStore
 
 _log = log.get_logger("daemon")
 
-POLL_SECONDS: Final = 0.5
-INSTALLED_COPIES_MAX: Final = 4
+DATABASE_DAMAGE_POLL_SECONDS: Final = 0.5
+INSTALLED_PEER_COPIES_MAX: Final = 4
 """A lagging member copies a peer's data files at most this many times. If the member is still
 behind afterwards, it catches up by replaying the Raft log.
 """
-COPY_FAILURES_MAX: Final = 4
+PEER_COPY_FAILURES_MAX: Final = 4
 """After this many failed attempts to install data files that were copied from a peer, a lagging
 member catches up by replaying the Raft log instead.
 """
 DATABASE_REPLACEMENTS_MAX: Final = 3
-REPLACEMENT_WINDOW_SECONDS: Final = 600.0
+DATABASE_REPLACEMENT_WINDOW_SECONDS: Final = 600.0
 """A damaged index database is replaced at most `DATABASE_REPLACEMENTS_MAX` times within this
 period, so that a bad disk causes no endless restart loop.
 """
@@ -57,12 +57,13 @@ class PeerCopyAttempts:
     """
 
     @property
-    def is_exhausted(self) -> bool:
+    def has_no_attempts_left(self) -> bool:
         """Whether this member has used up its attempts to copy a peer's data files, and must replay
         the remaining Raft log instead.
         """
         return (
-            self.installed_count >= INSTALLED_COPIES_MAX or self.failure_count >= COPY_FAILURES_MAX
+            self.installed_count >= INSTALLED_PEER_COPIES_MAX
+            or self.failure_count >= PEER_COPY_FAILURES_MAX
         )
 
     def count_installed_copy(self) -> None:
@@ -72,7 +73,7 @@ class PeerCopyAttempts:
         self.installed_count += 1
         self.was_log_trimmed = False
 
-    def count_log_trim(self) -> None:
+    def count_log_deletion_for_space(self) -> None:
         """Record that old local log files were deleted to make space for downloading a peer's data
         files.
 
@@ -105,7 +106,7 @@ class NodeReopenController:
         kept for the status until the member has caught up again.
         """
         self._keeps_damage = False
-        self._staged: StagedCopy | None = None
+        self._staged: StagedDataFileCopy | None = None
         self._is_damaged = False
         self._donor = ""
         self._copies = PeerCopyAttempts()
@@ -119,7 +120,7 @@ class NodeReopenController:
         if opened.bootstrap_result.path == "restart":
             self.damage = opened.database_damage or self.damage
 
-    def request_if_damaged(self, database: StateStore) -> bool:
+    def request_restart_if_index_damaged(self, database: StateStore) -> bool:
         """Request an internal restart of the node to replace a damaged index database, unless the
         database was replaced too often recently.
 
@@ -127,7 +128,8 @@ class NodeReopenController:
         """
         now, times = trio.current_time(), self._damaged_at
         is_hopeless = (
-            len(times) == DATABASE_REPLACEMENTS_MAX and now < times[0] + REPLACEMENT_WINDOW_SECONDS
+            len(times) == DATABASE_REPLACEMENTS_MAX
+            and now < times[0] + DATABASE_REPLACEMENT_WINDOW_SECONDS
         )
         if database.corruption_message and not self._is_damaged and not is_hopeless:
             _log.error("replacing the index", reason=database.corruption_message)
@@ -136,7 +138,7 @@ class NodeReopenController:
             self.wanted.set()
         return self._is_damaged
 
-    async def watch_index(
+    async def watch_for_index_corruption(
         self, node: RaftDriver, database: StateStore, record: Callable[[str], None]
     ) -> None:
         """Poll until a reader finds corruption in the index database, and then request an internal
@@ -145,21 +147,21 @@ class NodeReopenController:
         Once a replaced database has caught up, call `record` to add the repair to the cluster's
         event journal.
         """
-        while self._keeps_damage or not self.request_if_damaged(database):
+        while self._keeps_damage or not self.request_restart_if_index_damaged(database):
             if node.lag.now().has_caught_up and not self._keeps_damage:
                 self._copies = PeerCopyAttempts()
                 if self.damage:
                     how = f"a copy from {self._donor}" if self._donor else "one built from its log"
                     record(f"repaired its damaged index database: replaced it by {how}")
                     self.damage = ""
-            await trio.sleep_until(next_aligned_time(POLL_SECONDS))
+            await trio.sleep_until(next_aligned_wakeup_time(DATABASE_DAMAGE_POLL_SECONDS))
 
-    async def watch_lag(self, recipient: Recipient) -> None:
+    async def restart_after_peer_file_download(self, recipient: Recipient) -> None:
         """Wait until this member has fallen far behind and `recipient` has downloaded a peer's data
         files. Then request an internal restart of the node to install the files.
         """
-        while self._copies.is_exhausted:  # noqa: ASYNC110  # `watch_index` polls for it as well
-            await trio.sleep_until(next_aligned_time(POLL_SECONDS))
+        while self._copies.has_no_attempts_left:  # noqa: ASYNC110  # `watch_for_index_corruption` polls for it as well
+            await trio.sleep_until(next_aligned_wakeup_time(DATABASE_DAMAGE_POLL_SECONDS))
         self._staged = await recipient.run()
         self.wanted.set()
 
@@ -170,21 +172,21 @@ class NodeReopenController:
         Call this only while the node is closed. Blocks.
         """
         if self._is_damaged:
-            put_database_aside(self._data_dir, self.damage)
+            rename_corrupt_index_database(self._data_dir, self.damage)
             remove_damaged_databases(self._data_dir)
         if self._staged is not None:
             self._install_staged_copy(self._staged)
-            if self._copies.is_exhausted:
+            if self._copies.has_no_attempts_left:
                 remove_staged_copy(self._data_dir)
         self._staged, self._is_damaged = None, False
         self.wanted = trio.Event()
 
-    def _install_staged_copy(self, staged: StagedCopy) -> None:
+    def _install_staged_copy(self, staged: StagedDataFileCopy) -> None:
         with DataDirectory.open_existing(self._data_dir) as directory:
             try:
                 if staged.needs_trim:
                     free_space_for_copy(directory, staged.offered_files)
-                    self._copies.count_log_trim()
+                    self._copies.count_log_deletion_for_space()
                     _log.info(
                         "deleted log files with purged history, to make room for a copy of a "
                         "peer's data files"

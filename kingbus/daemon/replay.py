@@ -11,14 +11,14 @@ from typing import Final
 
 import trio
 
-from kingbus.beat import next_aligned_time
-from kingbus.daemon.disk import NodeDisk
+from kingbus.beat import next_aligned_wakeup_time
+from kingbus.daemon.disk import NodeDiskUsageTracker
 from kingbus.daemon.packer import SegmentPacker
-from kingbus.node.lag import FAR_BEHIND_ENTRIES
+from kingbus.node.lag import CATCHING_UP_THRESHOLD_ENTRIES
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.storage.log import LogStore
+from kingbus.storage.log import RaftLogStore
 
-POLL_SECONDS: Final = 0.5
+CATCH_UP_POLL_SECONDS: Final = 0.5
 UNTHROTTLED_FREE_SEGMENTS_MIN: Final = 3
 """Writes to the Raft log are not delayed while `reserve-data-size` has room for this many segment
 files: one new segment, its compacted copy, and one for the growth of the index database.
@@ -33,7 +33,12 @@ class CatchUpThrottle:
     """
 
     def __init__(
-        self, *, node: RaftDriver, store: LogStore, disk: NodeDisk, packer: SegmentPacker
+        self,
+        *,
+        node: RaftDriver,
+        store: RaftLogStore,
+        disk: NodeDiskUsageTracker,
+        packer: SegmentPacker,
     ) -> None:
         self._node = node
         self._store = store
@@ -45,7 +50,7 @@ class CatchUpThrottle:
         short and pending purges or compaction will soon free some.
         """
         node, store = self._node, self._store
-        self._detect_catch_up()
+        self._is_catching_up_with_leader()
         if (
             store.unused_disk_budget_bytes - size
             >= UNTHROTTLED_FREE_SEGMENTS_MIN * store.segment_bytes
@@ -62,7 +67,7 @@ class CatchUpThrottle:
             return False
         if self._packer.is_catching_up:
             self._packer.request_urgent_packing()
-            if self._packer.will_free_space():
+            if self._packer.will_compaction_free_space():
                 return True
         return node.unapplied_entry_count > 0 or node.is_to_be_cut
 
@@ -73,17 +78,18 @@ class CatchUpThrottle:
         """
         node, packer = self._node, self._packer
         while True:
-            if not self._detect_catch_up() and packer.is_catching_up:
-                await self._disk.measure()
+            if not self._is_catching_up_with_leader() and packer.is_catching_up:
+                await self._disk.measure_index_database_size()
                 has_all = node.lag.now().has_caught_up and not node.intake.waiting
-                if has_all and not packer.will_free_space():
+                if has_all and not packer.will_compaction_free_space():
                     self._set_catching_up(is_on=False)
-            await trio.sleep_until(next_aligned_time(POLL_SECONDS))
+            await trio.sleep_until(next_aligned_wakeup_time(CATCH_UP_POLL_SECONDS))
 
-    def _detect_catch_up(self) -> bool:
+    def _is_catching_up_with_leader(self) -> bool:
         node = self._node
         is_behind = (
-            node.known_commit - node.applied > FAR_BEHIND_ENTRIES or node.is_behind_known_membership
+            node.known_commit - node.applied > CATCHING_UP_THRESHOLD_ENTRIES
+            or node.is_behind_known_membership
         )
         if not is_behind or node.leadership.is_ready:
             return False

@@ -14,10 +14,14 @@ from typing import Final
 import trio
 
 from kingbus import log
-from kingbus.retention.purger import REPLICA_CHECK_SECONDS
-from kingbus.retention.replica_needs import decode_needs, encode_needs, is_forgotten_or_refused
+from kingbus.retention.purger import REPLICA_POSITION_POLL_SECONDS
+from kingbus.retention.replica_needs import (
+    decode_retention_needs,
+    encode_retention_needs,
+    is_forgotten_or_refused,
+)
 from kingbus.retention.replica_tracker import IDLE_MEMBER_POLL_SECONDS
-from kingbus.state.retention import ReplicaRetentionNeed
+from kingbus.state.retention import OldestBinlogNeededByReplica
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import StorageError
 from kingbus.storage.layout import REPLICA_POSITIONS_FILE
@@ -34,7 +38,7 @@ REPLICAS_PER_CHECK_INTERVAL: Final = 100
 interval longer for each this many replicas. A thousand replicas thus cost no more CPU time than a
 hundred.
 """
-RESTORED_AGE_SECONDS_MIN: Final = 2 * IDLE_MEMBER_POLL_SECONDS + 1
+LOADED_LAST_SEEN_AGE_SECONDS_MIN: Final = 2 * IDLE_MEMBER_POLL_SECONDS + 1
 """A replica that is loaded from disk after a restart counts as last seen at least this long ago. It
 is thus never mistaken for a connected replica, however quick the restart was.
 """
@@ -59,9 +63,9 @@ class KnownReplicasFile:
         self._cluster_id = cluster_id
         self._runner = runner
         self._clock = clock
-        self._written: list[tuple[ReplicaRetentionNeed, float]] = []
+        self._written: list[tuple[OldestBinlogNeededByReplica, float]] = []
 
-    def read(self) -> list[ReplicaRetentionNeed]:
+    def read(self) -> list[OldestBinlogNeededByReplica]:
         """Load the list of known replicas from its file. The time since the file was written is
         added to each replica's last-seen age. Blocks.
         """
@@ -73,7 +77,7 @@ class KnownReplicasFile:
                 # in it are indexes into that cluster's Raft log.
                 return []
             passed = max(0.0, self._clock() - stored["time"])
-            needs = decode_needs(stored["replicas"])
+            needs = decode_retention_needs(stored["replicas"])
         except FileNotFoundError:
             return []
         except (OSError, ValueError, TypeError, KeyError) as error:
@@ -83,19 +87,20 @@ class KnownReplicasFile:
                 reason=str(error),
             )
             return []
-        return [_with_added_age(each, passed) for each in needs]
+        return [_copy_with_older_last_seen(each, passed) for each in needs]
 
-    async def run(self, table: Callable[[], Sequence[ReplicaRetentionNeed]]) -> None:
+    async def run(self, table: Callable[[], Sequence[OldestBinlogNeededByReplica]]) -> None:
         """Periodically save the known replicas and their binlog positions, which the callback
         `table` returns, to disk if they have changed. Runs until cancelled.
         """
         while True:
             await trio.sleep(
-                REPLICA_CHECK_SECONDS * (1 + len(self._written) // REPLICAS_PER_CHECK_INTERVAL)
+                REPLICA_POSITION_POLL_SECONDS
+                * (1 + len(self._written) // REPLICAS_PER_CHECK_INTERVAL)
             )
             await self.save_if_changed(table())
 
-    async def save_if_changed(self, needs: Sequence[ReplicaRetentionNeed]) -> None:
+    async def save_if_changed(self, needs: Sequence[OldestBinlogNeededByReplica]) -> None:
         """Save the known replicas and their binlog positions (`needs`) to disk, unless they are
         unchanged since the last save. A write error is only logged.
         """
@@ -109,7 +114,11 @@ class KnownReplicasFile:
         ]
         if content == self._written:
             return
-        stored = {"cluster_id": self._cluster_id, "time": now, "replicas": encode_needs(needs)}
+        stored = {
+            "cluster_id": self._cluster_id,
+            "time": now,
+            "replicas": encode_retention_needs(needs),
+        }
         try:
             await self._runner(
                 self._directory.write_file, REPLICA_POSITIONS_FILE, json.dumps(stored).encode()
@@ -120,7 +129,9 @@ class KnownReplicasFile:
             self._written = content
 
 
-def _with_added_age(need: ReplicaRetentionNeed, seconds: float) -> ReplicaRetentionNeed:
+def _copy_with_older_last_seen(
+    need: OldestBinlogNeededByReplica, seconds: float
+) -> OldestBinlogNeededByReplica:
     age = need.seen_seconds_ago + seconds
     # The record of a forgotten or refused replica keeps its exact age. Raising the age could make
     # an older record of the same replica, held by another member, look newer.
@@ -128,5 +139,5 @@ def _with_added_age(need: ReplicaRetentionNeed, seconds: float) -> ReplicaRetent
         need,
         seen_seconds_ago=age
         if is_forgotten_or_refused(need)
-        else max(age, RESTORED_AGE_SECONDS_MIN),
+        else max(age, LOADED_LAST_SEEN_AGE_SECONDS_MIN),
     )

@@ -13,17 +13,17 @@ from typing import Final
 import trio
 
 from kingbus import log
-from kingbus.backoff import Backoff
-from kingbus.problems import Problem
+from kingbus.backoff import ExponentialBackoff
+from kingbus.problems import HealthProblem
 from kingbus.security.secrets import SecretError
 from kingbus.storage.errors import DamagedDatabaseError, FatalStorageError
 from kingbus.texts import escape_and_truncate
 
 _log = log.get_logger("daemon")
 
-RETRY_SECONDS_MIN: Final = 1.0
-RETRY_SECONDS_MAX: Final = 30.0
-PROBLEM_CLEAR_SECONDS: Final = 15.0
+TASK_RESTART_DELAY_SECONDS_MIN: Final = 1.0
+TASK_RESTART_DELAY_SECONDS_MAX: Final = 30.0
+TASK_FAILURE_CLEAR_SECONDS: Final = 15.0
 """`kingbus status` stops reporting a failed background task once the task has run for this long
 since its restart.
 """
@@ -31,7 +31,7 @@ BACKOFF_RESET_SECONDS: Final = 300.0
 """Once a background task has run this long without a failure, its restart delay is reset to the
 minimum.
 """
-REASON_CHARACTERS_MAX: Final = 200
+FAILURE_REASON_CHARACTERS_MAX: Final = 200
 
 _FATAL_MODULE_PREFIXES: Final = (
     "kingbus.raft.",
@@ -47,14 +47,14 @@ copy, so a failure leaves the original files intact.
 """
 
 
-def is_fatal(error: BaseException) -> bool:
+def must_error_stop_node(error: BaseException) -> bool:
     """Return whether an error in a background task must end the node, because the Raft log, the
     replicated state or the cluster key may be corrupt.
 
     A failed assertion is fatal if its traceback passes through the Raft, storage or state modules.
     """
     if isinstance(error, BaseExceptionGroup):
-        return any(is_fatal(each) for each in error.exceptions)
+        return any(must_error_stop_node(each) for each in error.exceptions)
     if isinstance(error, AssertionError):
         frames = traceback.walk_tb(error.__traceback__)
         modules = {frame.f_globals.get("__name__", "") for frame, _ in frames}
@@ -63,10 +63,10 @@ def is_fatal(error: BaseException) -> bool:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Failure:
+class _BackgroundTaskFailure:
     reason: str
     retry_at: float
-    backoff: Backoff
+    restart_backoff: ExponentialBackoff
 
 
 class BackgroundTaskSupervisor:
@@ -75,13 +75,14 @@ class BackgroundTaskSupervisor:
     """
 
     def __init__(self) -> None:
-        self._failures: dict[str, _Failure] = {}
+        self._failures: dict[str, _BackgroundTaskFailure] = {}
 
     async def run(
         self, name: str, task: Callable[[], Awaitable[None]], stop: trio.Event | None = None
     ) -> None:
         """Run a background task until it returns or `stop` is set, and restart it with a backoff
-        after each failure. An error that suggests corrupt data (see `is_fatal`) is raised instead.
+        after each failure. An error that suggests corrupt data (see `must_error_stop_node`) is
+        raised instead.
         """
         stop = stop if stop is not None else trio.Event()
         while not stop.is_set():
@@ -96,8 +97,8 @@ class BackgroundTaskSupervisor:
     @contextmanager
     def catch_task_failure(self, name: str) -> Iterator[None]:
         """Catch an exception in the `with` block, and record it as a failure of the background task
-        `name` for `kingbus status`. An error that suggests corrupt data (see `is_fatal`) is raised
-        instead.
+        `name` for `kingbus status`. An error that suggests corrupt data (see
+        `must_error_stop_node`) is raised instead.
         """
         try:
             yield
@@ -109,25 +110,27 @@ class BackgroundTaskSupervisor:
         return name not in self._failures or trio.current_time() >= self._failures[name].retry_at
 
     def _record_failure(self, name: str, error: Exception) -> None:
-        if is_fatal(error):
+        if must_error_stop_node(error):
             raise error
         _log.error("a task failed", task=name, exc_info=error)
         now, last = trio.current_time(), self._failures.get(name)
-        backoff = Backoff(RETRY_SECONDS_MIN, RETRY_SECONDS_MAX)
+        backoff = ExponentialBackoff(TASK_RESTART_DELAY_SECONDS_MIN, TASK_RESTART_DELAY_SECONDS_MAX)
         if last is not None and now < last.retry_at + BACKOFF_RESET_SECONDS:
-            backoff = last.backoff
+            backoff = last.restart_backoff
         while isinstance(error, ExceptionGroup):
             error = error.exceptions[0]
-        self._failures[name] = _Failure(
-            reason=escape_and_truncate(f"{type(error).__name__}: {error}", REASON_CHARACTERS_MAX),
+        self._failures[name] = _BackgroundTaskFailure(
+            reason=escape_and_truncate(
+                f"{type(error).__name__}: {error}", FAILURE_REASON_CHARACTERS_MAX
+            ),
             retry_at=now + backoff.next_delay(),
-            backoff=backoff,
+            restart_backoff=backoff,
         )
 
-    def problems(self) -> Iterator[Problem]:
+    def problems(self) -> Iterator[HealthProblem]:
         """Yield a problem for each task that has failed lately."""
         for name, failure in self._failures.items():
-            if trio.current_time() < failure.retry_at + PROBLEM_CLEAR_SECONDS:
-                yield Problem(
+            if trio.current_time() < failure.retry_at + TASK_FAILURE_CLEAR_SECONDS:
+                yield HealthProblem(
                     code="task-failed", text=f"its task '{name}' failed: {failure.reason}"
                 )

@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from typing import Final, Literal
 
 from kingbus import metrics
-from kingbus.health.checks.finding import Finding
-from kingbus.health.quorum import Quorum
+from kingbus.health.checks.finding import HealthFinding
+from kingbus.health.quorum import RaftQuorumStatus
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.site import (
     SEVERITIES,
@@ -19,17 +19,22 @@ from kingbus.health.site import (
 )
 from kingbus.health.status_rows import receiver_status_by_channel
 
-StatusQuestion = Literal["primary", "commits", "successor", "guards"]
-STATUS_QUESTIONS: Final[Sequence[StatusQuestion]] = ("primary", "commits", "successor", "guards")
-NEUTRAL_ANSWER_VALUE: Final = -1
+StatusSummaryTopic = Literal["primary", "commits", "successor", "guards"]
+STATUS_SUMMARY_TOPICS: Final[Sequence[StatusSummaryTopic]] = (
+    "primary",
+    "commits",
+    "successor",
+    "guards",
+)
+UNKNOWN_SEVERITY_METRIC_VALUE: Final = -1
 """The value of the metric `kingbus_site_answer` for a status line that is unknown or does not
 apply. All other values are indexes into `SEVERITIES`.
 """
-UNKNOWN_ANSWER_TEXT: Final = "unknown"
+UNKNOWN_STATUS_LABEL: Final = "unknown"
 
 
 def export_status_summary_metrics(
-    report: ClusterHealthReport, findings: Sequence[Finding], now: float
+    report: ClusterHealthReport, findings: Sequence[HealthFinding], now: float
 ) -> None:
     """Export the summary lines of `kingbus status` (primary, commit safety, failover candidate and
     guards) as the Prometheus metric `kingbus_site_answer`.
@@ -37,15 +42,15 @@ def export_status_summary_metrics(
     All existing series are cleared first, so that no series remains for a former primary or a
     removed channel.
     """
-    answers = compute_status_answers(report, findings, now)
+    answers = compute_status_summary_metrics(report, findings, now)
     metrics.STATUS_SUMMARY_SEVERITY.clear()
     for (channel, question), (text, value) in answers.items():
         metrics.STATUS_SUMMARY_SEVERITY.labels(channel, question, text).set(value)
 
 
-def compute_status_answers(
-    report: ClusterHealthReport, findings: Sequence[Finding], now: float
-) -> Mapping[tuple[str, StatusQuestion], tuple[str, int]]:
+def compute_status_summary_metrics(
+    report: ClusterHealthReport, findings: Sequence[HealthFinding], now: float
+) -> Mapping[tuple[str, StatusSummaryTopic], tuple[str, int]]:
     """Return a short label and a severity value for each summary line of `kingbus status`, for
     export as a metric.
 
@@ -55,12 +60,12 @@ def compute_status_answers(
     """
     sources = {"": report["source"], **report["named_sources"]}
     answers = {
-        (name, each): (UNKNOWN_ANSWER_TEXT, NEUTRAL_ANSWER_VALUE)
+        (name, each): (UNKNOWN_STATUS_LABEL, UNKNOWN_SEVERITY_METRIC_VALUE)
         for name in sources
-        for each in STATUS_QUESTIONS
+        for each in STATUS_SUMMARY_TOPICS
     }
     try:
-        if not Quorum(report["cluster"]).has_leader:
+        if not RaftQuorumStatus(report["cluster"]).has_leader:
             return answers
         sites = {site["channel"]: site for site in summarize_channels(report, findings, now)}
     except (LookupError, TypeError, ValueError):
@@ -71,14 +76,14 @@ def compute_status_answers(
     for channel, question in answers:
         if site := sites.get(channel):
             value = SEVERITIES.index(site[question]["severity"])
-            answers[channel, question] = _short_text(site, question), value
+            answers[channel, question] = _summary_line_as_metric_label(site, question), value
         elif sources[channel].get("status") is not None:
             text = "only a relay" if channel in configured else "no source"
-            answers[channel, question] = text, NEUTRAL_ANSWER_VALUE
+            answers[channel, question] = text, UNKNOWN_SEVERITY_METRIC_VALUE
     return answers
 
 
-def _short_text(site: ChannelServersSummary, question: StatusQuestion) -> str:
+def _summary_line_as_metric_label(site: ChannelServersSummary, question: StatusSummaryTopic) -> str:
     """Return one summary line of `kingbus status` as a short metric label, without the explanation
     that follows the colon.
 
@@ -86,7 +91,7 @@ def _short_text(site: ChannelServersSummary, question: StatusQuestion) -> str:
     scrape.
     """
     text = site[question]["text"].partition(": ")[0]
-    if question != "successor" or text == UNKNOWN_ANSWER_TEXT:
+    if question != "successor" or text == UNKNOWN_STATUS_LABEL:
         return text
     chosen = (
         row["address"] for row in site["instances"] if row["fitness"] == SUCCESSOR_FITNESS_LABEL

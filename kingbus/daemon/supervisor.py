@@ -18,10 +18,10 @@ _log = log.get_logger("daemon")
 SYSTEMD_READY_MESSAGE: Final = "READY=1"
 SYSTEMD_WATCHDOG_MESSAGE: Final = "WATCHDOG=1"
 SYSTEMD_STOPPING_MESSAGE: Final = "STOPPING=1"
-RETRY_SECONDS: Final = 0.1
+SYSTEMD_NOTIFY_RETRY_SECONDS: Final = 0.1
 
 
-def is_supervised() -> bool:
+def is_run_by_service_manager() -> bool:
     """Return whether a service manager such as systemd has started this process."""
     return bool(os.environ.get("NOTIFY_SOCKET"))
 
@@ -60,7 +60,7 @@ async def _send_systemd_message(address: str, state: str) -> None:
                 opened.sendto(state.encode(), address)
         # Wait and retry, because systemd has not read the earlier messages yet.
         except BlockingIOError:
-            await trio.sleep(RETRY_SECONDS)
+            await trio.sleep(SYSTEMD_NOTIFY_RETRY_SECONDS)
         except OSError as error:
             _log.warning(
                 "the service manager cannot be notified through NOTIFY_SOCKET of the node's state",

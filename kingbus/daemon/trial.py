@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Final
 
 from kingbus.config import ArchiveSection
-from kingbus.durable_files import replace_file, sync_directory
-from kingbus.storage.layout import RESTORED_FILE
+from kingbus.durable_files import replace_file_atomically, sync_directory
+from kingbus.storage.layout import RESTORE_ORIGIN_FILE
 
-TRIAL_WARNING_TEXT: Final = (
+TRIAL_RESTORE_WARNING_TEXT: Final = (
     "this cluster is a trial restore: it pulls under a server id of its own and acknowledges no "
     "semi-sync commit; to replace a lost cluster, restore again with --take-over"
 )
@@ -27,7 +27,9 @@ def normalize_archive_location(archive: ArchiveSection | None) -> str:
     if archive is None:
         return ""
     if archive.is_s3:
-        return f"s3://{archive.bucket}/{archive.prefix.strip('/')} {archive.endpoint}".strip()
+        return (
+            f"s3://{archive.s3_bucket_name}/{archive.prefix.strip('/')} {archive.endpoint}".strip()
+        )
     return str(Path(archive.to).resolve())
 
 
@@ -38,9 +40,11 @@ def record_restore_origin(data_dir: Path, archive: ArchiveSection | None) -> Non
     If `archive` is None, delete the file. The cluster then counts as the replacement of the
     original cluster, and not as a test restore.
     """
-    path = data_dir / RESTORED_FILE
+    path = data_dir / RESTORE_ORIGIN_FILE
     if archive is not None:
-        replace_file(path, f"{normalize_archive_location(archive)}\n".encode(), mode=0o640)
+        replace_file_atomically(
+            path, f"{normalize_archive_location(archive)}\n".encode(), mode=0o640
+        )
     elif path.exists():
         path.unlink()
         sync_directory(data_dir)
@@ -53,7 +57,7 @@ def starts_as_trial_restore(data_dir: Path, archive: ArchiveSection | None) -> b
     The directory is a test copy if the configured `archive` differs from the archive that it was
     restored from.
     """
-    path = data_dir / RESTORED_FILE
+    path = data_dir / RESTORE_ORIGIN_FILE
     if path.exists() and path.read_text().strip() == normalize_archive_location(archive):
         # This cluster writes to the archive from which it was restored, so it replaces the original
         # cluster. Delete the restore marker, so that a later change of the archive's location does

@@ -17,7 +17,7 @@ Prometheus histogram of iteration times.
 """
 
 
-class LoopLatencyWatch(trio.abc.Instrument):
+class EventLoopLatencyRecorder(trio.abc.Instrument):
     """Records long iterations of the event loop in the metrics. `clock` returns seconds."""
 
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:

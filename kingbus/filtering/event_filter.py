@@ -11,12 +11,12 @@ from typing import Final
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType, event_type_name
 from kingbus.binlog.events import table_id
-from kingbus.binlog.header import EVENT_TYPE_OFFSET, HEADER_BYTES, BytesLike
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET, BytesLike
 from kingbus.binlog.mariadb import (
     FLAG_COMPLETED_XA,
     FLAG_STANDALONE,
     MariaDBGtid,
-    as_ordinary_gtid_event,
+    rewrite_gtid_as_plain_transaction,
 )
 from kingbus.binlog.table_map import (
     ROW_EVENT_BODY_OFFSET,
@@ -29,30 +29,30 @@ from kingbus.filtering.outbox import (
     FilteredPacketBuffer,
     FilterRequiresGtidsError,
     TableListMustChangeError,
-    UnfilterableError,
+    UnfilterableTransactionError,
 )
-from kingbus.filtering.savepoints import SAVEPOINTS_MAX, SavepointRenamer
+from kingbus.filtering.savepoints import SAVEPOINTS_PER_TRANSACTION_MAX, SavepointRenamer
 from kingbus.filtering.statements import FilterAction, FilterDecision, StatementFilter
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.statements.query_events import (
     QueryEvent,
     TransactionBoundary,
-    build_minimal_query_body,
+    build_minimal_query_event_body,
     classify_boundary_statement,
     get_completed_xa_id,
 )
 
-HELD_STATEMENT_BYTES_MAX: Final = 16 << 20
+BUFFERED_STATEMENT_BYTES_MAX: Final = 16 << 20
 """The most bytes of TABLE_MAP or variable events that the table filter buffers while it waits to
 see whether their statement is sent.
 """
 SUPPRESS_USE_FLAG_BYTES: Final = b"\x08\0"
-COMMIT_QUERY_BODY: Final = build_minimal_query_body(b"COMMIT")
+COMMIT_QUERY_BODY: Final = build_minimal_query_event_body(b"COMMIT")
 _TRACKED_XA_TRANSACTIONS_MAX: Final = 10_000
 _XA_START: Final = b"XA START"
 _XID_BYTES: Final = 8
 
-_HeldEvent = tuple[bytes, int]
+_BufferedEvent = tuple[bytes, int]
 """A binlog event that the table filter has buffered until it knows whether to send the event, as
 (event bytes, binlog position of the event's end).
 """
@@ -76,7 +76,7 @@ def is_table_allowed(patterns: TablePatterns, table_map: BytesLike) -> bool:
     database, table = map(_decode_name, read_schema_and_table(table_map)[:2])
     if patterns.matches(database, table):
         return True
-    if reason := patterns.case_error(database, table):
+    if reason := patterns.describe_letter_case_mismatch(database, table):
         raise TableListMustChangeError(reason)
     return False
 
@@ -89,8 +89,8 @@ class EventFilter:
     """Filters binlog events one at a time for a user who is restricted with `--tables`, and adds
     the events about allowed tables to the buffer `out`.
 
-    The methods raise UnfilterableError for a transaction that cannot be filtered safely, and
-    MalformedEventError for a corrupt event.
+    The methods raise UnfilterableTransactionError for a transaction that cannot be filtered safely,
+    and MalformedEventError for a corrupt event.
     """
 
     def __init__(self, patterns: TablePatterns, out: FilteredPacketBuffer) -> None:
@@ -116,18 +116,18 @@ class EventFilter:
         self._begin_end = 0
         # This buffers an XA transaction's events from XA START until a row event for an allowed
         # table appears. Without such a row event, a plain empty transaction is sent instead.
-        self._xa: list[_HeldEvent] | None = None
+        self._xa: list[_BufferedEvent] | None = None
         self._xid = b""
-        self._gtid: _HeldEvent | None = None
-        self._context: list[_HeldEvent] = []
+        self._gtid: _BufferedEvent | None = None
+        self._context: list[_BufferedEvent] = []
         # This maps the table ids from the current statement's TABLE_MAP events to whether the user
         # may see each table. MySQL's table ids are only valid within one statement.
         self._tables: dict[int, bool] = {}
-        self._maps: list[_HeldEvent] = []
+        self._maps: list[_BufferedEvent] = []
         self._savepoints = SavepointRenamer()
         self._maps_sent = 0
         self._held_bytes = 0
-        self._rows: _HeldEvent | None = None
+        self._rows: _BufferedEvent | None = None
         self._ended_early = False
         self._payload: range | None = None
         self._payload_log_pos = 0
@@ -181,11 +181,11 @@ class EventFilter:
         elif kind == kinds.DROPPED:
             pass
         elif kind == kinds.CONTEXT:
-            self._held_bytes += size if len(event) == size else HELD_STATEMENT_BYTES_MAX + 1
-            if self._held_bytes <= HELD_STATEMENT_BYTES_MAX:
+            self._held_bytes += size if len(event) == size else BUFFERED_STATEMENT_BYTES_MAX + 1
+            if self._held_bytes <= BUFFERED_STATEMENT_BYTES_MAX:
                 self._context.append((bytes(event), end))
         elif len(event) < size:
-            raise UnfilterableError("it has a statement of 16 MiB or more")
+            raise UnfilterableTransactionError("it has a statement of 16 MiB or more")
         elif kind == kinds.MAP:
             self._handle_table_map(event, end)
         elif kind == kinds.GTID:
@@ -201,13 +201,13 @@ class EventFilter:
                 TransactionBoundary.INSIDE if self.is_begun else TransactionBoundary.ENDS,
             )
         else:
-            raise UnfilterableError(
+            raise UnfilterableTransactionError(
                 "the transaction has an unexpected event "
                 f"({event_type_name(event[EVENT_TYPE_OFFSET])}), which the table filter cannot "
                 "handle"
             )
 
-    def _add(self, event: BytesLike, end: int, size: int = 0) -> None:
+    def _add_event_to_output(self, event: BytesLike, end: int, size: int = 0) -> None:
         log_pos = None
         if self._payload is not None:
             # Give each decompressed event a `log_pos` that lies inside the original
@@ -221,55 +221,55 @@ class EventFilter:
     # The following methods handle the events that begin and end a transaction.
 
     def _handle_gtid(self, event: BytesLike, end: int) -> None:
-        self._end_statement()
+        self._flush_and_reset_statement()
         self._gtid, self.is_begun = (bytes(event), end), False
         is_mariadb = event[EVENT_TYPE_OFFSET] == EventType.GTID_MARIADB
         if is_mariadb and not MariaDBGtid.decode(event).flags & (
             FLAG_STANDALONE | FLAG_COMPLETED_XA
         ):
             self.is_begun = True
-            self._emit_held_gtid()
+            self._emit_buffered_gtid()
 
-    def _emit_held_gtid(self) -> None:
+    def _emit_buffered_gtid(self) -> None:
         if self._gtid is not None:
             self._out.add(*self._gtid)
             self._gtid = None
 
     def _emit_boundary_event(self, event: BytesLike, end: int, frame: TransactionBoundary) -> None:
-        self._end_statement()
+        self._flush_and_reset_statement()
         self.is_begun = frame is not TransactionBoundary.ENDS
         if not self.is_begun:
             self._emit_transaction_end(event, end)
         elif self._xa is not None:
             self._xa.append((bytes(event), end))
-            if len(self._xa) > SAVEPOINTS_MAX:
-                raise UnfilterableError(
-                    f"the transaction has more than {SAVEPOINTS_MAX} savepoints"
+            if len(self._xa) > SAVEPOINTS_PER_TRANSACTION_MAX:
+                raise UnfilterableTransactionError(
+                    f"the transaction has more than {SAVEPOINTS_PER_TRANSACTION_MAX} savepoints"
                 )
         else:
-            self._emit_held_gtid()
-            self._add(event, end)
+            self._emit_buffered_gtid()
+            self._add_event_to_output(event, end)
             self.is_empty, self._begin_end = frame is TransactionBoundary.BEGINS, end
 
     def _emit_transaction_end(self, event: BytesLike, end: int) -> None:
         out, type_, spare = self._out, event[EVENT_TYPE_OFFSET], 0
-        if self._xid and type_ == EventType.XA_PREPARE and not any(event[HEADER_BYTES:][:1]):
+        if self._xid and type_ == EventType.XA_PREPARE and not any(event[EVENT_HEADER_BYTES:][:1]):
             if len(self.emptied) >= _TRACKED_XA_TRANSACTIONS_MAX:
                 del self.emptied[next(iter(self.emptied))]
             self.emptied[self._xid] = self._xa is not None
         if self._xa is not None:
             self._emit_begin(*self._xa[0])
-        self._emit_held_gtid()
+        self._emit_buffered_gtid()
         if out.is_for_mysql and self.is_empty and (self._xa or type_ == EventType.XID):
-            smallest = HEADER_BYTES + out.crc_bytes
+            smallest = EVENT_HEADER_BYTES + out.crc_bytes
             spare = end - self._begin_end - smallest - len(COMMIT_QUERY_BODY)
             size = len(COMMIT_QUERY_BODY) + spare if out.pads and spare < smallest else 0
-            event = _event_with_header_of(
-                event, EventType.QUERY, build_minimal_query_body(b"COMMIT", size)
+            event = _build_event_with_copied_header(
+                event, EventType.QUERY, build_minimal_query_event_body(b"COMMIT", size)
             )
         out.add(event, end, None if self._payload is None else end)
         if spare < 0 and self._payload is None:
-            out.record_overrun()
+            out.mark_transaction_lengthened()
         out.mark_transaction_complete()
         self._payload, self._savepoints = None, SavepointRenamer()
         self._xa, self._xid, self.is_empty = None, b"", False
@@ -289,8 +289,8 @@ class EventFilter:
 
     def _handle_table_map(self, event: BytesLike, end: int) -> None:
         self._held_bytes += len(event)
-        if self._held_bytes > HELD_STATEMENT_BYTES_MAX:
-            raise UnfilterableError(
+        if self._held_bytes > BUFFERED_STATEMENT_BYTES_MAX:
+            raise UnfilterableTransactionError(
                 "one of the transaction's statements has too many tables for the table filter"
             )
         wanted = self._tables[table_id(event)] = is_table_allowed(self._patterns, event)
@@ -302,33 +302,35 @@ class EventFilter:
             raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
         wanted = self._tables.get(table_id(event))
         if wanted is None:
-            raise UnfilterableError(
+            raise UnfilterableTransactionError(
                 "the transaction has rows without the name of their table (no TABLE_MAP event)"
             )
         is_last = event[ROW_EVENT_FLAGS_OFFSET] & STATEMENT_END_FLAG
         if wanted:
-            self._emit_held_events()
+            self._emit_buffered_events()
             if is_last or all(self._tables.values()):
-                self._add(event, end, size)
+                self._add_event_to_output(event, end, size)
             elif len(event) == size:
                 self._rows = bytes(event), end
             else:
                 # This row event is too large to buffer until it is known whether it is the
                 # statement's last allowed event. So set its STMT_END flag now, and send any further
                 # allowed rows as a new statement.
-                self._add(_with_statement_end(event[:ROW_EVENT_BODY_OFFSET]), end, size)
+                self._add_event_to_output(
+                    _copy_with_statement_end_flag(event[:ROW_EVENT_BODY_OFFSET]), end, size
+                )
                 self._out.add_event_continuation(memoryview(event)[ROW_EVENT_BODY_OFFSET:])
                 self._ended_early = True
         if is_last:
-            self._end_statement()
+            self._flush_and_reset_statement()
 
-    def _emit_held_events(self) -> None:
-        self._emit_held_gtid()
+    def _emit_buffered_events(self) -> None:
+        self._emit_buffered_gtid()
         for held in self._xa or ():
-            self._add(*held)
+            self._add_event_to_output(*held)
         self._xa, self.is_empty = None, False
         if self._rows is not None:
-            self._add(*self._rows)
+            self._add_event_to_output(*self._rows)
             self._rows = None
         if self._ended_early:
             if self._out.stamps:
@@ -337,12 +339,12 @@ class EventFilter:
                 )
             self._maps_sent, self._ended_early, self._out.has_grown = 0, False, True
         for held in self._maps[self._maps_sent :]:
-            self._add(*held)
+            self._add_event_to_output(*held)
         self._maps_sent = len(self._maps)
 
-    def _end_statement(self) -> None:
+    def _flush_and_reset_statement(self) -> None:
         if self._rows is not None:
-            self._add(_with_statement_end(self._rows[0]), self._rows[1])
+            self._add_event_to_output(_copy_with_statement_end_flag(self._rows[0]), self._rows[1])
         self._rows, self._tables, self._maps, self._context = None, {}, [], []
         self._maps_sent, self._held_bytes, self._ended_early = 0, 0, False
 
@@ -354,27 +356,29 @@ class EventFilter:
         if frame := classify_boundary_statement(text):
             self._handle_boundary_query(query, text, end, frame)
             return
-        verdict = self._judge_statement(query, text)
+        verdict = self._decide_statement_action(query, text)
         if verdict.assumes_table_has_no_trigger and not self._has_asked:
             self._has_asked = True
             raise TriggerHistoryNeededError
         if verdict.action is FilterAction.REFUSE:
-            raise (TableListMustChangeError if verdict.is_unsafe_to_skip else UnfilterableError)(
-                verdict.reason
-            )
+            raise (
+                TableListMustChangeError
+                if verdict.is_unsafe_to_skip
+                else UnfilterableTransactionError
+            )(verdict.reason)
         if verdict.action is FilterAction.DROP:
-            self._end_statement()
+            self._flush_and_reset_statement()
             if not self.is_begun:
                 self._emit_empty_transaction(event, end)
             return
         if event[EVENT_TYPE_OFFSET] == EventType.EXECUTE_LOAD_QUERY:
-            raise UnfilterableError("the transaction has LOAD DATA in statement format")
-        if self._held_bytes > HELD_STATEMENT_BYTES_MAX:
-            raise UnfilterableError(
+            raise UnfilterableTransactionError("the transaction has LOAD DATA in statement format")
+        if self._held_bytes > BUFFERED_STATEMENT_BYTES_MAX:
+            raise UnfilterableTransactionError(
                 "the transaction has a statement with more than 16 MiB of variables"
             )
-        if verdict.action is FilterAction.REPLACE and query.has_failed:
-            raise UnfilterableError(
+        if verdict.action is FilterAction.REPLACE and query.has_nonzero_error_code:
+            raise UnfilterableTransactionError(
                 "the transaction has a statement that failed in part, and names tables outside "
                 "the filter"
             )
@@ -384,15 +388,15 @@ class EventFilter:
             pads=pads,
         )
         for held in self._context:
-            self._emit_held_gtid()
-            self._add(*held)
+            self._emit_buffered_gtid()
+            self._add_event_to_output(*held)
         self._emit_boundary_event(
             changed, end, TransactionBoundary.INSIDE if self.is_begun else TransactionBoundary.ENDS
         )
         if len(changed) > len(event):
-            self._handle_longer_statement()
+            self._handle_statement_grown_by_rewrite()
 
-    def _judge_statement(self, query: QueryEvent, text: bytes) -> FilterDecision:
+    def _decide_statement_action(self, query: QueryEvent, text: bytes) -> FilterDecision:
         if renamed := self._savepoints.rewrite_savepoint_statement(text, query.sql_mode):
             return FilterDecision(FilterAction.REPLACE, text=renamed, database="")
         return self.statements.decide_on_query_event(query, text, self._out.server_version)
@@ -402,16 +406,16 @@ class EventFilter:
         its own GTID. The replica thus still records that GTID.
         """
         if self._gtid is not None and self._gtid[0][EVENT_TYPE_OFFSET] == EventType.GTID_MARIADB:
-            self._gtid = as_ordinary_gtid_event(self._gtid[0]), self._gtid[1]
+            self._gtid = rewrite_gtid_as_plain_transaction(self._gtid[0]), self._gtid[1]
             self._emit_boundary_event(
-                _event_with_header_of(event, EventType.QUERY, COMMIT_QUERY_BODY),
+                _build_event_with_copied_header(event, EventType.QUERY, COMMIT_QUERY_BODY),
                 end,
                 TransactionBoundary.ENDS,
             )
             return
         self._emit_begin(event, end)
         self._emit_boundary_event(
-            _event_with_header_of(event, EventType.XID, bytes(_XID_BYTES)),
+            _build_event_with_copied_header(event, EventType.XID, bytes(_XID_BYTES)),
             end,
             TransactionBoundary.ENDS,
         )
@@ -420,17 +424,19 @@ class EventFilter:
         """Output a synthetic BEGIN event in place of the dropped `event`. The BEGIN gets a binlog
         position inside the dropped event's byte range.
         """
-        self._emit_held_gtid()
-        begin = _event_with_header_of(event, EventType.QUERY, build_minimal_query_body(b"BEGIN"))
+        self._emit_buffered_gtid()
+        begin = _build_event_with_copied_header(
+            event, EventType.QUERY, build_minimal_query_event_body(b"BEGIN")
+        )
         self.is_empty, self._begin_end = True, min(end - len(event) + len(begin), end - 1)
         if self._payload is None:
             self._out.add(begin, self._begin_end, self._begin_end)
         else:
-            self._add(begin, end)
+            self._add_event_to_output(begin, end)
 
-    def _handle_longer_statement(self) -> None:
+    def _handle_statement_grown_by_rewrite(self) -> None:
         if not self.is_begun:
-            self._out.record_overrun()
+            self._out.mark_transaction_lengthened()
             self._out.mark_transaction_complete()
         elif self._out.stamps:
             raise FilterRequiresGtidsError(
@@ -440,16 +446,16 @@ class EventFilter:
             self._out.has_grown = True
 
 
-def _with_statement_end(rows: BytesLike) -> bytearray:
+def _copy_with_statement_end_flag(rows: BytesLike) -> bytearray:
     changed = bytearray(rows)
     changed[ROW_EVENT_FLAGS_OFFSET] |= STATEMENT_END_FLAG
     return changed
 
 
-def _event_with_header_of(event: BytesLike, type_: int, body: bytes) -> bytearray:
+def _build_event_with_copied_header(event: BytesLike, type_: int, body: bytes) -> bytearray:
     """Build a binlog event of type `type_` with `body`, copying the timestamp, server id and log
     position from the header of `event`.
     """
-    head = bytearray(event[: HEADER_BYTES - 2]) + SUPPRESS_USE_FLAG_BYTES
+    head = bytearray(event[: EVENT_HEADER_BYTES - 2]) + SUPPRESS_USE_FLAG_BYTES
     head[EVENT_TYPE_OFFSET] = type_
     return head + body

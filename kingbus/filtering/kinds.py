@@ -4,9 +4,9 @@ alike. An event of an unlisted type stops the replica's binlog stream with an er
 
 from typing import Final
 
-from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType
+from kingbus.binlog.event_types import MYSQL_ROW_EVENT_TYPES, EventType
 from kingbus.binlog.events import TABLE_ID_BYTES
-from kingbus.binlog.header import HEADER_BYTES
+from kingbus.binlog.header import EVENT_HEADER_BYTES
 
 # These are the categories into which the table filter sorts binlog event types. They are plain
 # integers, because numpy compares integers several times as fast as enum members.
@@ -18,7 +18,9 @@ _EVENT_NAMES_BY_KIND: Final = {
     QUERY: "QUERY QUERY_COMPRESSED EXECUTE_LOAD_QUERY",
     MAP: "TABLE_MAP",
     ROWS: " ".join(
-        each.name for each in EventType if each in ROW_EVENT_TYPES or "ROWS_COMPRESSED" in each.name
+        each.name
+        for each in EventType
+        if each in MYSQL_ROW_EVENT_TYPES or "ROWS_COMPRESSED" in each.name
     ),
     # Never send these event types to a user who may see only some tables. Events such as ROWS_QUERY
     # contain the original SQL text, which can reveal data of other tables.
@@ -39,7 +41,7 @@ KIND_OF_EVENT_TYPE: Final = bytes(
     _KIND_BY_TYPE_NUMBER.get(number, UNKNOWN) for number in range(256)
 )
 
-ROW_EVENT_FLAGS_OFFSET: Final = HEADER_BYTES + TABLE_ID_BYTES
+ROW_EVENT_FLAGS_OFFSET: Final = EVENT_HEADER_BYTES + TABLE_ID_BYTES
 STATEMENT_END_FLAG: Final = 0x01
 """MySQL's STMT_END_F flag, which marks the last row event of a statement. A replica closes the
 statement's tables when it applies that event.

@@ -18,31 +18,31 @@ from numpy.typing import NDArray
 from kingbus.binlog.artificial import build_event
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.header import EVENT_SIZE_OFFSET, HEADER_BYTES, BytesLike
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_SIZE_OFFSET, BytesLike
 from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX
 from kingbus.crc import crc32
 from kingbus.errors import KingbusError
 
 OUTPUT_CHUNK_BYTES: Final = 512 << 10
-_U32: Final = Struct("<I")
+_UINT32_STRUCT: Final = Struct("<I")
 _SERVER_ID_AT, _LOG_POS_AT = 5, 13
 _FLAG_IGNORABLE: Final = 0x80
 
 
-class UnfilterableError(KingbusError):
+class UnfilterableTransactionError(KingbusError):
     """The table filter can neither send nor drop a transaction safely, so the replica's binlog
     stream must stop. The message reveals none of the transaction's content.
     """
 
 
-class FilterRequiresGtidsError(UnfilterableError):
+class FilterRequiresGtidsError(UnfilterableTransactionError):
     """Table filtering would make a transaction longer than it is in the binlog, so a replica that
     replicates by file and position would compute wrong positions. The replica must use GTID
     auto-positioning instead.
     """
 
 
-class TableListMustChangeError(UnfilterableError):
+class TableListMustChangeError(UnfilterableTransactionError):
     """The table filter refuses a transaction that must not be skipped either, because the replica
     would then miss later changes. The message says how to change `--tables`.
     """
@@ -61,13 +61,13 @@ class FilteredPackets:
     """
 
     data: memoryview
-    offsets: NDArray[np.int64]
+    packet_offsets: NDArray[np.int64]
     end_position: int
     continues_split_event: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class PositionOverrun:
+class LengthenedTransactionMarker:
     """A marker in the filter's output: filtering made the transaction that ends at `position`
     longer. A replica that adds up event lengths is now past that binlog position, and must be
     corrected.
@@ -82,7 +82,7 @@ def build_filler_event(size: int, end: int, *, server_id: int, crc: bool) -> byt
 
     The event is never smaller than a header and checksum.
     """
-    body = bytes(max(0, size - HEADER_BYTES - CRC_BYTES * crc))
+    body = bytes(max(0, size - EVENT_HEADER_BYTES - CRC_BYTES * crc))
     return build_event(
         EventType.IGNORABLE, body, server_id=server_id, crc=crc, log_pos=end, flags=_FLAG_IGNORABLE
     )
@@ -121,7 +121,9 @@ class FilteredPacketBuffer:
         """
         self.size = 0
         """The total size in bytes of the packets in this buffer, not counting filler events."""
-        self._items: list[tuple[bytearray, int] | range | FilteredPackets | PositionOverrun] = []
+        self._items: list[
+            tuple[bytearray, int] | range | FilteredPackets | LengthenedTransactionMarker
+        ] = []
         # This many buffered items belong to complete transactions, and are kept if the current
         # transaction is refused.
         self._whole = 0
@@ -138,12 +140,12 @@ class FilteredPacketBuffer:
         """
         self.add_event_start(event, len(event), end, log_pos)
 
-    def add_unchanged(self, event: BytesLike, end: int) -> None:
+    def add_unchanged_event(self, event: BytesLike, end: int) -> None:
         """Add a binlog event to the output as it is, keeping its original checksum and `log_pos`.
         `end` is the binlog position at which the event ends.
         """
         crc_bytes, self.crc_bytes = self.crc_bytes, 0
-        self.add(event, end, _U32.unpack_from(event, _LOG_POS_AT)[0])
+        self.add(event, end, _UINT32_STRUCT.unpack_from(event, _LOG_POS_AT)[0])
         self.crc_bytes = crc_bytes
 
     def add_event_start(
@@ -157,16 +159,18 @@ class FilteredPacketBuffer:
         if end <= self.start:
             return
         if self.pads:
-            self._server_id = _U32.unpack_from(part, _SERVER_ID_AT)[0]
+            self._server_id = _UINT32_STRUCT.unpack_from(part, _SERVER_ID_AT)[0]
             self._pad_to_position(end - size - self.crc_bytes)
-        head = bytearray(part[:HEADER_BYTES])
-        _U32.pack_into(head, EVENT_SIZE_OFFSET, size + self.crc_bytes)
+        head = bytearray(part[:EVENT_HEADER_BYTES])
+        _UINT32_STRUCT.pack_into(head, EVENT_SIZE_OFFSET, size + self.crc_bytes)
         if log_pos is not None or self.stamps:
-            _U32.pack_into(head, _LOG_POS_AT, (end if log_pos is None else log_pos) & 0xFFFF_FFFF)
+            _UINT32_STRUCT.pack_into(
+                head, _LOG_POS_AT, (end if log_pos is None else log_pos) & 0xFFFF_FFFF
+            )
         self._packet = bytearray(PACKET_HEADER_BYTES + 1) + head
-        self._left, self._crc, self._end = size - HEADER_BYTES, crc32(head), end
+        self._left, self._crc, self._end = size - EVENT_HEADER_BYTES, crc32(head), end
         self._is_continued = False
-        self.add_event_continuation(memoryview(part)[HEADER_BYTES:])
+        self.add_event_continuation(memoryview(part)[EVENT_HEADER_BYTES:])
 
     def add_event_continuation(self, part: memoryview) -> None:
         """Append the next bytes of the binlog event that `add_event_start` has started.
@@ -180,14 +184,14 @@ class FilteredPacketBuffer:
         self._crc = crc32(part, self._crc)
         self._write(part)
         if not self._left:
-            self._write(_U32.pack(self._crc)[: self.crc_bytes])
+            self._write(_UINT32_STRUCT.pack(self._crc)[: self.crc_bytes])
             self.position = self._end
-            self._close_packet()
+            self._finish_current_packet()
 
     def _write(self, part: bytes | memoryview) -> None:
         while len(part) >= (room := PACKET_HEADER_BYTES + PACKET_LENGTH_MAX - len(self._packet)):
             self._packet += part[:room]
-            self._close_packet()
+            self._finish_current_packet()
             self._packet, self._is_continued, part = (
                 bytearray(PACKET_HEADER_BYTES),
                 True,
@@ -195,9 +199,9 @@ class FilteredPacketBuffer:
             )
         self._packet += part
 
-    def _close_packet(self) -> None:
+    def _finish_current_packet(self) -> None:
         packet, self._packet = self._packet, bytearray()
-        _U32.pack_into(packet, 0, len(packet) - PACKET_HEADER_BYTES)
+        _UINT32_STRUCT.pack_into(packet, 0, len(packet) - PACKET_HEADER_BYTES)
         self.size += len(packet)
         if self._is_continued or len(packet) > OUTPUT_CHUNK_BYTES:
             offsets = np.zeros(1, np.int64)
@@ -209,19 +213,19 @@ class FilteredPacketBuffer:
 
     def _pad_to_position(self, position: int) -> None:
         gap = range(max(self.position, self.start), position)
-        if len(gap) >= HEADER_BYTES + self.crc_bytes:
+        if len(gap) >= EVENT_HEADER_BYTES + self.crc_bytes:
             self._items.append(gap)
         elif gap.start != position and self.position < self.start:
             raise InvalidStartPositionError(
                 "no event starts at the binlog position that the replica requested"
             )
 
-    def record_overrun(self) -> None:
+    def mark_transaction_lengthened(self) -> None:
         """Mark in the output that filtering made the last transaction longer than the original. A
         replica that adds up event lengths must then be told its correct binlog position.
         """
         if self.position > self.start:
-            self._items.append(PositionOverrun(self.position))
+            self._items.append(LengthenedTransactionMarker(self.position))
 
     def mark_transaction_complete(self) -> None:
         """Mark all buffered events as belonging to complete transactions, so that they are still
@@ -236,14 +240,14 @@ class FilteredPacketBuffer:
         del self._items[self._whole :]
         self._packet = bytearray()
 
-    def drain_packets(self) -> Iterator[FilteredPackets | PositionOverrun]:
+    def drain_packets(self) -> Iterator[FilteredPackets | LengthenedTransactionMarker]:
         """Empty the buffer, and yield its MySQL packets for sending to the replica, with small
-        packets joined into larger chunks. `PositionOverrun` markers are yielded in their place in
-        the sequence.
+        packets joined into larger chunks. `LengthenedTransactionMarker` markers are yielded in
+        their place in the sequence.
         """
         run: list[bytearray] = []
         size = end = 0
-        for item in self._drain_with_fillers():
+        for item in self._drain_output_with_filler_events():
             if run and (size > OUTPUT_CHUNK_BYTES or not isinstance(item, tuple)):
                 yield _join_packets(run, end)
                 run, size = [], 0
@@ -256,9 +260,9 @@ class FilteredPacketBuffer:
         if run:
             yield _join_packets(run, end)
 
-    def _drain_with_fillers(
+    def _drain_output_with_filler_events(
         self,
-    ) -> Iterator[tuple[bytearray, int] | FilteredPackets | PositionOverrun]:
+    ) -> Iterator[tuple[bytearray, int] | FilteredPackets | LengthenedTransactionMarker]:
         items, self._items, self._whole, self.size = self._items, [], 0, 0
         for item in items:
             if not isinstance(item, range):
@@ -271,7 +275,7 @@ class FilteredPacketBuffer:
                 event = build_filler_event(
                     size, at, server_id=self._server_id, crc=bool(self.crc_bytes)
                 )
-                yield bytearray(_U32.pack(size + 1) + b"\0" + event), at
+                yield bytearray(_UINT32_STRUCT.pack(size + 1) + b"\0" + event), at
 
 
 def _join_packets(packets: list[bytearray], end: int) -> FilteredPackets:

@@ -26,13 +26,13 @@ class FilterRefusal:
     """The parsed error message that a replica gets when the per-user table filter (`--tables`)
     cannot handle a transaction.
 
-    `may_skip` is true if the operator can skip that transaction and later transactions will still
-    be filtered correctly.
+    `may_skip_transaction` is true if the operator can skip that transaction and later transactions
+    will still be filtered correctly.
     """
 
     transaction: str
     reason: str
-    may_skip: bool
+    may_skip_transaction: bool
 
 
 def format_filter_refusal(transaction: str, reason: str, way_past: str) -> str:
@@ -49,10 +49,12 @@ def parse_filter_refusal(text: str) -> FilterRefusal | None:
     Return None if `text` is any other error.
     """
     found = _REFUSAL_PATTERN.search(text)
-    return found and FilterRefusal(transaction=found[1], reason=found[3], may_skip=bool(found[2]))
+    return found and FilterRefusal(
+        transaction=found[1], reason=found[3], may_skip_transaction=bool(found[2])
+    )
 
 
-def reword_for_option(option: str, reason: str) -> str:
+def replace_tables_option_name(option: str, reason: str) -> str:
     """Replace `--tables` in the table filter's error message by `option`, for commands whose option
     for the table list has another name.
     """

@@ -15,7 +15,7 @@ from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import QUERY_SCHEMA_LENGTH_OFFSET
-from kingbus.binlog.header import EVENT_SIZE_OFFSET, EVENT_TYPE_OFFSET, HEADER_BYTES
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_SIZE_OFFSET, EVENT_TYPE_OFFSET
 from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES
 from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET
 from kingbus.crc import crc32
@@ -26,7 +26,7 @@ from kingbus.filtering.event_filter import (
     is_table_allowed,
 )
 from kingbus.filtering.kinds import ROW_EVENT_FLAGS_OFFSET, STATEMENT_END_FLAG
-from kingbus.filtering.outbox import FilteredPackets, UnfilterableError
+from kingbus.filtering.outbox import FilteredPackets, UnfilterableTransactionError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.statements.query_events import (
     QueryEvent,
@@ -36,12 +36,12 @@ from kingbus.statements.query_events import (
 
 PACKET_EVENT_OFFSET: Final = PACKET_HEADER_BYTES + 1
 _KIND_BY_EVENT_TYPE: Final = np.frombuffer(kinds.KIND_OF_EVENT_TYPE, np.uint8)
-_QUERY_TAIL_OFFSET: Final = PACKET_EVENT_OFFSET + QUERY_SCHEMA_LENGTH_OFFSET
+_QUERY_SCHEMA_LENGTH_PACKET_OFFSET: Final = PACKET_EVENT_OFFSET + QUERY_SCHEMA_LENGTH_OFFSET
 """The offset, in a packet with a QUERY event, of the event's schema length field. The bytes from
 there on (the "tail") are identical in all BEGIN events of sessions with the same settings, so they
 need to be parsed only once.
 """
-_BOUNDARY_QUERY_BYTES_MAX: Final = 512
+_BEGIN_OR_COMMIT_EVENT_BYTES_MAX: Final = 512
 _SLICE_COPY_COST_BYTES: Final = 256
 """The overhead of copying one slice in Python, expressed as the number of bytes that numpy can mask
 in the same time. It decides whether the events that pass the filter are collected by slices or by a
@@ -83,11 +83,11 @@ class BulkRowFilter:
         self.ends_transaction = kind == kinds.END
         self._tails: list[bytes] = []
         self._tail_of = np.full(len(kind), -1)
-        is_short = (self._sizes < _BOUNDARY_QUERY_BYTES_MAX) & (
-            self._sizes > _QUERY_TAIL_OFFSET + crc_bytes
+        is_short = (self._sizes < _BEGIN_OR_COMMIT_EVENT_BYTES_MAX) & (
+            self._sizes > _QUERY_SCHEMA_LENGTH_PACKET_OFFSET + crc_bytes
         )
         queries = np.flatnonzero((types == int(EventType.QUERY)) & is_short)
-        frames = self._classify_boundary_queries(queries)
+        frames = self._find_begin_and_commit_queries(queries)
         is_odd[queries] = frames == int(TransactionBoundary.NONE)
         self.ends_transaction[queries] = frames == int(TransactionBoundary.ENDS)
         rows = np.flatnonzero((kind == kinds.ROWS) & ~is_odd)
@@ -98,25 +98,25 @@ class BulkRowFilter:
         )
         self._odd = np.append(np.flatnonzero(is_odd), len(kind))
 
-    def _classify_boundary_queries(self, queries: IndexArray) -> IndexArray:
+    def _find_begin_and_commit_queries(self, queries: IndexArray) -> IndexArray:
         """Return for each of the QUERY events `queries` whether it begins a transaction, ends one,
         or does neither.
 
         Also store the replacement bytes for BEGIN and COMMIT events that have to be rewritten
         before they are sent.
         """
-        sizes = self._sizes[queries] - (_QUERY_TAIL_OFFSET + self._crc_bytes)
-        tails, which = _distinct_strings(
-            self._data, self._offsets[queries] + _QUERY_TAIL_OFFSET, sizes
+        sizes = self._sizes[queries] - (_QUERY_SCHEMA_LENGTH_PACKET_OFFSET + self._crc_bytes)
+        tails, which = _deduplicate_byte_strings(
+            self._data, self._offsets[queries] + _QUERY_SCHEMA_LENGTH_PACKET_OFFSET, sizes
         )
-        read = [_classify_query_tail(tail) for tail in tails]
+        read = [_classify_as_begin_or_commit(tail) for tail in tails]
         self._tails = [tail for _, tail in read]
         changes = np.array([new != old for new, old in zip(self._tails, tails, strict=True)], bool)
-        self._tails.append(COMMIT_QUERY_BODY[QUERY_SCHEMA_LENGTH_OFFSET - HEADER_BYTES :])
+        self._tails.append(COMMIT_QUERY_BODY[QUERY_SCHEMA_LENGTH_OFFSET - EVENT_HEADER_BYTES :])
         self._tail_of[queries] = np.where(changes[which], which, -1)
         return np.array([frame for frame, _ in read], np.int64)[which]
 
-    def find_bulk_range(self, first: int) -> tuple[int, int]:
+    def find_bulk_filterable_range(self, first: int) -> tuple[int, int]:
         """Find the events from the index `first` on that can be filtered in bulk. Return the end
         index of that range, and the index of the next event that must be filtered individually.
 
@@ -145,7 +145,7 @@ class BulkRowFilter:
         statement: IndexArray = np.cumsum(is_last | keep) - is_last
         new_last = rows
         if len(rows):
-            found = self._find_allowed_tables(offsets, sizes, maps, rows, statement)
+            found = self._mask_events_of_allowed_tables(offsets, sizes, maps, rows, statement)
             if found is None or not is_last[rows[_is_last_of_group(statement[rows])]].all():
                 return None
             rows = rows[found[1]]
@@ -171,13 +171,15 @@ class BulkRowFilter:
         self.is_empty = bool(is_begin[-1])
         changed = np.flatnonzero(tails >= 0)
         tail_sizes = np.array([len(tail) for tail in self._tails], np.int64)
-        lengths[changed] = tail_sizes[tails[changed]] + (_QUERY_TAIL_OFFSET + self._crc_bytes)
+        lengths[changed] = tail_sizes[tails[changed]] + (
+            _QUERY_SCHEMA_LENGTH_PACKET_OFFSET + self._crc_bytes
+        )
         starts = offsets[kept]
         starts[commits] += sizes[kept[commits]] - lengths[commits]
         out, places = _concatenate_parts(self._data, starts, lengths), np.cumsum(lengths) - lengths
         if len(commits):
-            self._write_commits(out, places[commits], offsets[kept[commits]])
-        self._write_query_tails(out, places[changed], lengths[changed], tails[changed])
+            self._write_commit_event_headers(out, places[commits], offsets[kept[commits]])
+        self._write_query_lengths_and_bodies(out, places[changed], lengths[changed], tails[changed])
         flagged = kept.searchsorted(new_last)
         out[places[flagged] + (PACKET_EVENT_OFFSET + ROW_EVENT_FLAGS_OFFSET)] |= STATEMENT_END_FLAG
         if self._crc_bytes:
@@ -191,7 +193,7 @@ class BulkRowFilter:
         )
         return FilteredPackets(out.data, places, end)
 
-    def _find_allowed_tables(
+    def _mask_events_of_allowed_tables(
         self,
         offsets: IndexArray,
         sizes: IndexArray,
@@ -214,7 +216,7 @@ class BulkRowFilter:
             lengths > sizes[maps] - (PACKET_EVENT_OFFSET + ROW_EVENT_BODY_OFFSET + self._crc_bytes)
         ).any():
             return None
-        names, which = _distinct_strings(data, names_at, lengths)
+        names, which = _deduplicate_byte_strings(data, names_at, lengths)
         try:
             wanted = np.array(
                 [
@@ -222,7 +224,7 @@ class BulkRowFilter:
                     for each in names
                 ]
             )
-        except UnfilterableError:
+        except UnfilterableTransactionError:
             return None
         # Build keys that match each row event to its TABLE_MAP event. A key combines the 48-bit
         # table id with the statement's number, because a table id is valid only within one
@@ -243,34 +245,36 @@ class BulkRowFilter:
             return None
         return wanted[which], wanted[which[own]]
 
-    def _write_commits(self, out: ByteArray, places: IndexArray, xids: IndexArray) -> None:
+    def _write_commit_event_headers(
+        self, out: ByteArray, places: IndexArray, xids: IndexArray
+    ) -> None:
         """Write the headers of the COMMIT events that replace the XID events of emptied
         transactions. Each header is copied from its XID event, with the type changed to QUERY.
         """
-        size = PACKET_EVENT_OFFSET + HEADER_BYTES - len(SUPPRESS_USE_FLAG_BYTES)
+        size = PACKET_EVENT_OFFSET + EVENT_HEADER_BYTES - len(SUPPRESS_USE_FLAG_BYTES)
         _unaligned_view(out, f"V{size}")[places] = _unaligned_view(self._data, f"V{size}")[xids]
-        _unaligned_view(out, f"S{_QUERY_TAIL_OFFSET - size}")[places + size] = (
+        _unaligned_view(out, f"S{_QUERY_SCHEMA_LENGTH_PACKET_OFFSET - size}")[places + size] = (
             SUPPRESS_USE_FLAG_BYTES
         )
         out[places + (PACKET_EVENT_OFFSET + EVENT_TYPE_OFFSET)] = EventType.QUERY
 
-    def _write_query_tails(
+    def _write_query_lengths_and_bodies(
         self, out: ByteArray, places: IndexArray, lengths: IndexArray, tails: IndexArray
     ) -> None:
         words = _unaligned_view(out, "<u4")
         words[places] = lengths - PACKET_HEADER_BYTES
         words[places + (PACKET_EVENT_OFFSET + EVENT_SIZE_OFFSET)] = lengths - PACKET_EVENT_OFFSET
         for size, group in _group_indexes_by_value(
-            lengths - (_QUERY_TAIL_OFFSET + self._crc_bytes)
+            lengths - (_QUERY_SCHEMA_LENGTH_PACKET_OFFSET + self._crc_bytes)
         ):
             table = np.array(self._tails, f"S{size}")
-            _unaligned_view(out, f"S{size}")[places[group] + _QUERY_TAIL_OFFSET] = table[
-                tails[group]
-            ]
+            _unaligned_view(out, f"S{size}")[places[group] + _QUERY_SCHEMA_LENGTH_PACKET_OFFSET] = (
+                table[tails[group]]
+            )
 
 
 @lru_cache(maxsize=1024)
-def _classify_query_tail(tail: bytes) -> tuple[int, bytes]:
+def _classify_as_begin_or_commit(tail: bytes) -> tuple[int, bytes]:
     """Classify a QUERY event as beginning a transaction, ending a transaction, or neither. `tail`
     is the event's bytes from its schema length field on.
 
@@ -313,7 +317,7 @@ def _group_indexes_by_value(numbers: IndexArray) -> Iterator[tuple[int, IndexArr
         start = last + 1
 
 
-def _distinct_strings(
+def _deduplicate_byte_strings(
     data: ByteArray, places: IndexArray, sizes: IndexArray
 ) -> tuple[list[bytes], IndexArray]:
     """Deduplicate the byte strings in `data` that start at the offsets `places` and have the

@@ -9,11 +9,11 @@ from typing import Final
 
 import numpy as np
 
-from kingbus.filtering.outbox import UnfilterableError
-from kingbus.statements.reader import UTF8MB4_COLLATION_ID, SqlDialect, StatementReader
-from kingbus.statements.statement import parse
+from kingbus.filtering.outbox import UnfilterableTransactionError
+from kingbus.statements.reader import UTF8MB4_COLLATION_ID, SqlDialect, StatementTokenCursor
+from kingbus.statements.statement import parse_statement_from_tokens
 
-SAVEPOINTS_MAX: Final = 100_000
+SAVEPOINTS_PER_TRANSACTION_MAX: Final = 100_000
 _HASHED_NAME_CHARS_MIN: Final = 12
 
 
@@ -30,18 +30,20 @@ class SavepointRenamer:
         """Return a SAVEPOINT or ROLLBACK TO statement with its savepoint name anonymized, or None
         if `text` is any other SQL statement.
         """
-        statement = parse(
-            StatementReader(text, "", SqlDialect(sql_mode=sql_mode, charset=UTF8MB4_COLLATION_ID))
+        statement = parse_statement_from_tokens(
+            StatementTokenCursor(
+                text, "", SqlDialect(sql_mode=sql_mode, charset=UTF8MB4_COLLATION_ID)
+            )
         )
-        if (key := statement.savepoint) is None:
+        if (key := statement.normalized_savepoint_name) is None:
             return None
         verb = b"SAVEPOINT" if statement.verb == "SAVEPOINT" else b"ROLLBACK TO"
         if len(key) >= _HASHED_NAME_CHARS_MIN:
             alias = hashlib.sha256(key.encode()).hexdigest()[: min(len(key), 32)]
         else:
             alias = np.base_repr(self._numbers.setdefault(key, len(self._numbers)), 36)
-            if len(self._numbers) > SAVEPOINTS_MAX:
-                raise UnfilterableError(
-                    f"the transaction has more than {SAVEPOINTS_MAX} savepoints"
+            if len(self._numbers) > SAVEPOINTS_PER_TRANSACTION_MAX:
+                raise UnfilterableTransactionError(
+                    f"the transaction has more than {SAVEPOINTS_PER_TRANSACTION_MAX} savepoints"
                 )
         return b"%b `%b`" % (verb, alias.encode())

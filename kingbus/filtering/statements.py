@@ -15,27 +15,27 @@ from typing import Final
 
 from kingbus.filtering.refusals import TABLES_OPTION_NAME
 from kingbus.inputs.table_patterns import TablePatterns, is_schema_change_copy
-from kingbus.statements.bookkeeping import InternalStatementKind, classify_internal_statement
+from kingbus.statements.bookkeeping import InternalStatementKind, classify_housekeeping_statement
 from kingbus.statements.parser import (
     SERVER_WIDE_OBJECT_KINDS,
-    STORED_PROGRAM_KINDS,
+    VIEW_AND_STORED_PROGRAM_KINDS,
     StatementEffect,
 )
 from kingbus.statements.query_events import QueryEvent
 from kingbus.statements.reach import read_referenced_objects
 from kingbus.statements.reader import (
     ParsedTableName,
-    RefusedStatementError,
-    StatementReader,
+    StatementTokenCursor,
+    UnfilterableStatementError,
     make_unparsable_statement_error,
     possible_dialects_for_event,
 )
 from kingbus.statements.side_effects import ViewAndTriggerTracker
-from kingbus.statements.statement import DDL, parse
+from kingbus.statements.statement import CHANGE_KIND_DDL, parse_statement_from_tokens
 from kingbus.statements.table_definitions import (
-    ForeignKey,
+    ForeignKeyClause,
     only_recreates_foreign_keys,
-    read_definition,
+    parse_table_ddl_body,
     remove_foreign_keys_from_text,
 )
 from kingbus.texts import escape_and_truncate
@@ -79,7 +79,9 @@ class FilterDecision:
     """Whether the filter removed foreign keys from the DDL statement, because they reference tables
     outside the user's `--tables` list.
     """
-    parents: Sequence[ParsedTableName] = field(default=(), compare=False, repr=False)
+    unlisted_foreign_key_parents: Sequence[ParsedTableName] = field(
+        default=(), compare=False, repr=False
+    )
     """The tables outside `--tables` that the refused statement references with foreign keys. Their
     names must not be shown to the restricted user.
     """
@@ -93,7 +95,7 @@ class FilterDecision:
     """
 
 
-class _UnskippableError(RefusedStatementError):
+class _UnskippableStatementError(UnfilterableStatementError):
     """The table filter refuses a statement that must not be skipped. The only remedy is to change
     the user's `--tables` list.
     """
@@ -102,7 +104,7 @@ class _UnskippableError(RefusedStatementError):
 _KEEP_DECISION: Final = FilterDecision(FilterAction.KEEP)
 _DROP_DECISION: Final = FilterDecision(FilterAction.DROP)
 
-_DDL_OBJECTS_NOT_SENT: Final = STORED_PROGRAM_KINDS | SERVER_WIDE_OBJECT_KINDS
+_DDL_OBJECTS_NOT_SENT: Final = VIEW_AND_STORED_PROGRAM_KINDS | SERVER_WIDE_OBJECT_KINDS
 """The kinds of objects whose DDL the table filter never sends. The definitions of views and stored
 programs may quote hidden tables, and the data changes that they make are logged as row events
 anyway.
@@ -165,13 +167,15 @@ def decide_on_statement(
     side_effects = side_effects or ViewAndTriggerTracker()
     try:
         judges = [
-            _StatementJudge(StatementReader(text, database, dialect), patterns, side_effects)
+            _StatementFilterDecider(
+                StatementTokenCursor(text, database, dialect), patterns, side_effects
+            )
             for dialect in possible_dialects_for_event(text, sql_mode, charset)
         ]
         side_effects.track_statement(judges[0].statement)
         verdict, *others = (each.decide_filter_action(was_not_run, opened) for each in judges)
-    except RefusedStatementError as error:
-        return _refuse_decision(error)
+    except UnfilterableStatementError as error:
+        return _build_refuse_decision(error)
     if any(other != verdict for other in others):
         return FilterDecision(FilterAction.REFUSE, reason=str(make_unparsable_statement_error()))
     if (
@@ -183,16 +187,19 @@ def decide_on_statement(
     return verdict
 
 
-def _refuse_decision(
-    error: RefusedStatementError, parents: Sequence[ParsedTableName] = ()
+def _build_refuse_decision(
+    error: UnfilterableStatementError, parents: Sequence[ParsedTableName] = ()
 ) -> FilterDecision:
-    is_lasting = isinstance(error, _UnskippableError)
+    is_lasting = isinstance(error, _UnskippableStatementError)
     return FilterDecision(
-        FilterAction.REFUSE, reason=str(error), is_unsafe_to_skip=is_lasting, parents=parents
+        FilterAction.REFUSE,
+        reason=str(error),
+        is_unsafe_to_skip=is_lasting,
+        unlisted_foreign_key_parents=parents,
     )
 
 
-def _replace_decision(*pieces: bytes) -> FilterDecision:
+def _build_replace_decision(*pieces: bytes) -> FilterDecision:
     return FilterDecision(FilterAction.REPLACE, text=b" ".join(piece for piece in pieces if piece))
 
 
@@ -203,25 +210,25 @@ def _anonymize_name(name: str) -> bytes:
     return b"`_kingbus_%s`" % hashlib.sha256(ascii(name).encode()).hexdigest()[:16].encode()
 
 
-def _crosses_filter_error(own: ParsedTableName, what: str) -> RefusedStatementError:
-    name = escape_and_truncate(f"{own.db}.{own.table}")
-    return RefusedStatementError(
+def _unlisted_table_involved_error(own: ParsedTableName, what: str) -> UnfilterableStatementError:
+    name = escape_and_truncate(f"{own.schema_name}.{own.table}")
+    return UnfilterableStatementError(
         f"the transaction has a statement by which {name} {what} outside {TABLES_OPTION_NAME}"
     )
 
 
-def _depends_on_other_error(
+def _depends_on_unlisted_table_error(
     own: ParsedTableName, what: str, patterns: TablePatterns
-) -> RefusedStatementError:
-    unexcluded = ", with no ! that matches it," if patterns.exclusions else ""
+) -> UnfilterableStatementError:
+    unexcluded = ", with no ! that matches it," if patterns.excluding_patterns else ""
     advice = (
         "do not skip it, but add that table to "
         f"{TABLES_OPTION_NAME}{unexcluded} and copy the tables again"
     )
-    return _UnskippableError(f"{_crosses_filter_error(own, what)}; {advice}")
+    return _UnskippableStatementError(f"{_unlisted_table_involved_error(own, what)}; {advice}")
 
 
-class _StatementJudge:
+class _StatementFilterDecider:
     """Decides what the table filter does with one SQL statement, parsed under one assumption about
     the server's SQL dialect.
 
@@ -229,23 +236,26 @@ class _StatementJudge:
     """
 
     def __init__(
-        self, reader: StatementReader, patterns: TablePatterns, side_effects: ViewAndTriggerTracker
+        self,
+        reader: StatementTokenCursor,
+        patterns: TablePatterns,
+        side_effects: ViewAndTriggerTracker,
     ) -> None:
         self._side_effects = side_effects
         self._reader = reader
         self._patterns = patterns
-        self.statement = parse(reader)
+        self.statement = parse_statement_from_tokens(reader)
 
     def decide_filter_action(self, was_not_run: bool, opened: Sequence[str]) -> FilterDecision:
         statement = self.statement
         verb, what = statement.verb, statement.object_kind
-        if statement.kind not in {"", DDL} or statement.effect is StatementEffect.CALLS:
-            return self._judge_data_change(was_not_run, opened)
+        if statement.kind not in {"", CHANGE_KIND_DDL} or statement.effect is StatementEffect.CALLS:
+            return self._filter_statement_based_dml(was_not_run, opened)
         if what in _DDL_OBJECTS_NOT_SENT and (verb, what) != ("DROP", "VIEW"):
             # Never send DDL for views, stored programs or server-wide objects to a user who may see
             # only some tables. The rest of the statement need not be parsed for that.
             return _DROP_DECISION
-        if statement.is_unreadable or (statement.effect is StatementEffect.NONE and verb):
+        if statement.is_unparsable or (statement.effect is StatementEffect.NONE and verb):
             raise make_unparsable_statement_error()
         # Drop statements that name no schema object, such as GRANT and FLUSH, and the comments that
         # MariaDB logs in place of an event.
@@ -254,41 +264,46 @@ class _StatementJudge:
         if what == "DATABASE":
             return self._judge_database_ddl()
         if verb == "RENAME":
-            return self._judge_rename(
-                self._reader.text(0, statement.names[0].start_token_index), statement.renames
+            return self._filter_rename_table(
+                self._reader.text(0, statement.names[0].start_token_index), statement.table_renames
             )
         return (
-            self._judge_create_or_alter()
+            self._filter_create_or_alter()
             if verb in {"CREATE", "ALTER"} and what != "INDEX"
-            else self._judge_table_list()
+            else self._filter_table_list_statement()
         )
 
     def _is_allowed_table(self, name: ParsedTableName) -> bool:
-        if not name.db:
+        if not name.schema_name:
             raise make_unparsable_statement_error()
-        if message := self._patterns.case_error(name.db, name.table):
-            raise _UnskippableError(message)
-        return self._patterns.matches(name.db, name.table)
+        if message := self._patterns.describe_letter_case_mismatch(name.schema_name, name.table):
+            raise _UnskippableStatementError(message)
+        return self._patterns.matches(name.schema_name, name.table)
 
-    def _judge_data_change(self, was_not_run: bool, opened: Sequence[str]) -> FilterDecision:
+    def _filter_statement_based_dml(
+        self, was_not_run: bool, opened: Sequence[str]
+    ) -> FilterDecision:
         """Decide what the table filter does with a data change that was logged as an SQL statement
         instead of row events.
 
         The statement is dropped if it cannot have touched an allowed table. The server's own
-        statement for emptying an allowed table is kept. Anything else raises RefusedStatementError.
+        statement for emptying an allowed table is kept. Anything else raises
+        UnfilterableStatementError.
         """
         statement = self.statement
-        kind = classify_internal_statement(self._reader, statement, was_not_run=was_not_run)
+        kind = classify_housekeeping_statement(self._reader, statement, was_not_run=was_not_run)
         if kind is InternalStatementKind.EMPTYING:
             return _KEEP_DECISION if self._is_allowed_table(statement.names[0]) else _DROP_DECISION
-        if statement.has_unknown_tables or any(map(self._is_allowed_table, statement.names)):
-            raise RefusedStatementError(_STATEMENT_FORMAT_REASON)
+        if statement.may_change_unlisted_tables or any(
+            map(self._is_allowed_table, statement.names)
+        ):
+            raise UnfilterableStatementError(_STATEMENT_FORMAT_REASON)
         shared = {db.casefold() for db in opened if self._has_allowed_tables_in(db)}
         if kind is InternalStatementKind.RDS or (opened and not shared):
             return _DROP_DECISION
         known, table = self._side_effects, statement.names[0]
-        if kind is InternalStatementKind.CHECKSUM and not known.writing_has_side_effects(
-            table.db, table.table
+        if kind is InternalStatementKind.CHECKSUM and not known.is_view_or_has_trigger(
+            table.schema_name, table.table
         ):
             # A write to pt-table-checksum's table can normally be dropped, because that table has
             # no triggers. But if the event lists an allowed database that the statement does not
@@ -296,11 +311,11 @@ class _StatementJudge:
             reach = read_referenced_objects(self._reader)
             named = {each.schema.casefold() for each in (*statement.tables, *reach.tables_read)}
             reads_view = any(
-                known.reading_has_side_effects(each.schema, each.name) for each in reach.tables_read
+                known.is_tracked_view(each.schema, each.name) for each in reach.tables_read
             )
-            if not (reach.functions or reads_view) and shared <= named:
+            if not (reach.possible_stored_functions or reads_view) and shared <= named:
                 return replace(_DROP_DECISION, assumes_table_has_no_trigger=True)
-        raise RefusedStatementError(_STATEMENT_FORMAT_REASON)
+        raise UnfilterableStatementError(_STATEMENT_FORMAT_REASON)
 
     def _has_allowed_tables_in(self, db: str) -> bool:
         return self._patterns.may_match_in_database(db) or self._is_allowed_table(
@@ -309,7 +324,7 @@ class _StatementJudge:
 
     def _judge_database_ddl(self) -> FilterDecision:
         assert self.statement.defined_object_name is not None
-        db = self.statement.defined_object_name.db
+        db = self.statement.defined_object_name.schema_name
         reader, statement, end = self._reader, self.statement, self._reader.index
         reader.skip_remaining_tokens()
         if not self._has_allowed_tables_in(db):
@@ -318,10 +333,10 @@ class _StatementJudge:
         if must_exist and not self._patterns.has_exact_database_name(db):
             # Rewrite the statement to DROP DATABASE IF EXISTS. A replica that holds only the tables
             # matching a pattern such as `*.orders` may never have had this database.
-            return _replace_decision(b"DROP DATABASE IF EXISTS", reader.text(end - 1, end))
+            return _build_replace_decision(b"DROP DATABASE IF EXISTS", reader.text(end - 1, end))
         return _KEEP_DECISION
 
-    def _judge_table_list(self) -> FilterDecision:
+    def _filter_table_list_statement(self) -> FilterDecision:
         """Decide about a statement such as `DROP TABLE a, b` that lists tables. Tables outside the
         filter are removed from the list, and the statement is dropped if none remains.
         """
@@ -337,18 +352,20 @@ class _StatementJudge:
         # because the filtered replica has such objects only if its initial copy included them.
         may_fail = must_exist and (
             is_view
-            or not all(self._patterns.most_specific_pattern(name.db, name.table) for name in own)
+            or not all(
+                self._patterns.most_specific_pattern(name.schema_name, name.table) for name in own
+            )
         )
         if own == names and not may_fail:
             return _KEEP_DECISION
-        return _replace_decision(
+        return _build_replace_decision(
             reader.text(0, names[0].start_token_index),
             b"IF EXISTS" if may_fail else b"",
             b",".join(name.raw_qualified_name for name in own),
             reader.text(names[-1].end, reader.index),
         )
 
-    def _judge_rename(
+    def _filter_rename_table(
         self, head: bytes, pairs: Sequence[tuple[ParsedTableName, ParsedTableName]]
     ) -> FilterDecision:
         """Decide what the table filter sends for a RENAME TABLE, by tracing the allowed tables
@@ -366,22 +383,26 @@ class _StatementJudge:
         ]
         others = [name for name in touching if not self._is_allowed_table(name)]
         for old, new in pairs:
-            here = old if self._is_allowed_table(old) else away.pop((old.db, old.table), None)
+            here = (
+                old if self._is_allowed_table(old) else away.pop((old.schema_name, old.table), None)
+            )
             if self._is_allowed_table(new):
                 if here is None:
-                    refusal = _refuse_decision(
-                        _crosses_filter_error(new, "receives, by RENAME, the rows of a table")
+                    refusal = _build_refuse_decision(
+                        _unlisted_table_involved_error(
+                            new, "receives, by RENAME, the rows of a table"
+                        )
                     )
                     return replace(refusal, hidden_rename_names=others)
                 steps.append((here, new))
             elif here is old:
-                alias = _anonymize_name(f"{new.db}.{new.table}")
-                away[new.db, new.table] = old._replace(
+                alias = _anonymize_name(f"{new.schema_name}.{new.table}")
+                away[new.schema_name, new.table] = old._replace(
                     raw_name_parts=(*old.raw_name_parts[:-1], alias)
                 )
-                steps.append((old, away[new.db, new.table]))
+                steps.append((old, away[new.schema_name, new.table]))
             elif here is not None:
-                away[new.db, new.table] = here
+                away[new.schema_name, new.table] = here
         if not steps:
             return _DROP_DECISION
         # Every allowed table in this RENAME gets a name outside the filter. For the replica the
@@ -391,63 +412,65 @@ class _StatementJudge:
                 self.statement.verb == "RENAME" and "EXISTS" in self.statement.modifier_keywords
             )
             drop = b"DROP TABLE IF EXISTS" if is_conditional else b"DROP TABLE"
-            gone = _replace_decision(drop, b",".join(old.raw_qualified_name for old, _ in steps))
+            gone = _build_replace_decision(
+                drop, b",".join(old.raw_qualified_name for old, _ in steps)
+            )
             return replace(gone, hidden_rename_names=others)
         # Refuse a RENAME that moves some allowed table outside the filter while it keeps others.
         # Foreign keys follow the renamed table, and the replica would miss the changes that they
         # cascade.
         if away:
-            refusal = _refuse_decision(
-                _depends_on_other_error(
+            refusal = _build_refuse_decision(
+                _depends_on_unlisted_table_error(
                     next(iter(away.values())), "becomes a table", self._patterns
                 )
             )
             return replace(refusal, hidden_rename_names=others)
-        return _replace_decision(
+        return _build_replace_decision(
             head,
             b", ".join(a.raw_qualified_name + b" TO " + b.raw_qualified_name for a, b in steps),
         )
 
-    def _judge_create_or_alter(self) -> FilterDecision:
+    def _filter_create_or_alter(self) -> FilterDecision:
         reader, statement = self._reader, self.statement
         table, *others = statement.names
-        new_names = [new for _, new in statement.renames]
+        new_names = [new for _, new in statement.table_renames]
         is_own = self._is_allowed_table(table)
-        found = read_definition(reader, table, is_new=statement.verb == "CREATE")
-        if found.has_query:
-            raise RefusedStatementError(_STATEMENT_FORMAT_REASON)
+        found = parse_table_ddl_body(reader, table, is_new=statement.verb == "CREATE")
+        if found.has_select_query:
+            raise UnfilterableStatementError(_STATEMENT_FORMAT_REASON)
         for other in (*found.merge_union_tables, *others):
             if other not in new_names and self._is_allowed_table(other) != is_own:
-                raise _depends_on_other_error(
+                raise _depends_on_unlisted_table_error(
                     table if is_own else other, "trades rows with a table", self._patterns
                 )
         if any(self._is_allowed_table(name) != is_own for name in new_names):
             if len(new_names) > 1:
                 raise make_unparsable_statement_error()
-            return self._judge_rename(b"RENAME TABLE", statement.renames)
+            return self._filter_rename_table(b"RENAME TABLE", statement.table_renames)
         if not is_own:
             return _DROP_DECISION
         if not all(map(self._is_allowed_table, found.required_objects)):
-            raise _crosses_filter_error(table, "has a definition that depends on a table")
+            raise _unlisted_table_involved_error(table, "has a definition that depends on a table")
         return self._remove_hidden_foreign_keys(table, found.foreign_keys, found.start_token_index)
 
     def _remove_hidden_foreign_keys(
-        self, table: ParsedTableName, keys: list[ForeignKey], body: int
+        self, table: ParsedTableName, keys: list[ForeignKeyClause], body: int
     ) -> FilterDecision:
         """Decide about a fully parsed CREATE or ALTER TABLE that may define foreign keys.
 
         Foreign keys that reference tables outside the filter are removed from the statement. The
         statement is refused if such a key cascades or has an automatically numbered name.
         """
-        outward = [key for key in keys if not self._is_allowed_table(key.parent)]
-        parents = [key.parent for key in outward]
+        outward = [key for key in keys if not self._is_allowed_table(key.referenced_table)]
+        parents = [key.referenced_table for key in outward]
         # Refuse a cascading foreign key to a table outside the user's `--tables` list. Cascaded
         # changes are not written to the binlog, so the filtered replica would miss them.
         if any(key.has_cascading_action for key in outward):
-            error = _depends_on_other_error(
+            error = _depends_on_unlisted_table_error(
                 table, "gets a cascading foreign key to a table", self._patterns
             )
-            return _refuse_decision(error, parents)
+            return _build_refuse_decision(error, parents)
         if not outward:
             return _KEEP_DECISION
         # The temporary table of gh-ost or pt-online-schema-change needs special treatment. Its
@@ -460,10 +483,11 @@ class _StatementJudge:
         if not is_copied and any(key.has_generated_name for key in outward):
             # Refuse to remove an unnamed foreign key. The replica would generate different
             # `_ibfk_N` names for later keys, so a later DROP FOREIGN KEY could drop the wrong key.
-            return _refuse_decision(
-                _crosses_filter_error(table, "gets an unnamed foreign key to a table"), parents
+            return _build_refuse_decision(
+                _unlisted_table_involved_error(table, "gets an unnamed foreign key to a table"),
+                parents,
             )
         text = remove_foreign_keys_from_text(self._reader, outward, body)
         return replace(
-            _replace_decision(text) if text else _DROP_DECISION, removes_foreign_keys=True
+            _build_replace_decision(text) if text else _DROP_DECISION, removes_foreign_keys=True
         )

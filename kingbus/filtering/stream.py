@@ -16,8 +16,13 @@ import numpy as np
 from kingbus.binlog.boundary import IndexArray
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.header import EVENT_SIZE_OFFSET, EVENT_TYPE_OFFSET, HEADER_BYTES, BytesLike
-from kingbus.binlog.payload import PayloadReader
+from kingbus.binlog.header import (
+    EVENT_HEADER_BYTES,
+    EVENT_SIZE_OFFSET,
+    EVENT_TYPE_OFFSET,
+    BytesLike,
+)
+from kingbus.binlog.payload import TransactionPayloadDecompressor
 from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX
 from kingbus.filtering import kinds
 from kingbus.filtering.event_filter import EventFilter, TriggerHistoryNeededError
@@ -25,8 +30,8 @@ from kingbus.filtering.outbox import (
     OUTPUT_CHUNK_BYTES,
     FilteredPacketBuffer,
     FilteredPackets,
-    PositionOverrun,
-    UnfilterableError,
+    LengthenedTransactionMarker,
+    UnfilterableTransactionError,
 )
 from kingbus.filtering.row_runs import PACKET_EVENT_OFFSET, BulkRowFilter
 from kingbus.filtering.statements import StatementFilter
@@ -37,7 +42,7 @@ BULK_FILTER_EVENTS_MIN: Final = 40
 """The fewest consecutive binlog events for which the numpy-based bulk filter is used. Fewer events
 are filtered faster one by one.
 """
-EVENTS_PER_STEP: Final = 256
+EVENTS_BETWEEN_TASK_YIELDS: Final = 256
 """The table filter yields to other tasks after this many individually filtered events, which take
 one or two milliseconds.
 """
@@ -45,11 +50,11 @@ _DECOMPRESSED_BYTES_PER_WORK_UNIT: Final = 4 << 10
 """When the table filter counts its work to decide when to yield to other tasks, decompressing this
 many bytes counts as much as filtering one event.
 """
-_STATEMENT_BYTES_PER_EVENT: Final = 16
+_SQL_BYTES_COUNTED_AS_ONE_EVENT: Final = 16
 """When the table filter counts its work to decide when to yield to other tasks, parsing this many
 bytes of SQL counts as much as filtering one event.
 """
-_HOLD_BACK_PAUSES_MAX: Final = 16
+_YIELDS_WHILE_BUFFERING_MAX: Final = 16
 """The table filter buffers an unfinished transaction while it yields to other tasks up to this many
 times. If the transaction is refused within that time, the replica has received none of it.
 """
@@ -66,12 +71,12 @@ class FilterYieldPoint(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class XidLookupRequest:
+class XaTransactionLookupRequest:
     """The table filter's request to find out whether the earlier XA transaction `xid` was sent as
     an ordinary empty transaction. If so, its XA COMMIT must be replaced too.
 
     The caller searches the binlog before `position`, and stores the answer in
-    `FilteredStream.emptied_xa_transactions`.
+    `TableFilteredBinlogStream.emptied_xa_transactions`.
     """
 
     xid: bytes
@@ -79,7 +84,7 @@ class XidLookupRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class TriggerLookupRequest:
+class ViewAndTriggerLookupRequest:
     """The table filter's request to find the views and triggers that were created in the binlog
     before `position`. The caller stores them in `statements.side_effects`.
     """
@@ -88,12 +93,16 @@ class TriggerLookupRequest:
     position: int
 
 
-FilterStep = (
-    FilteredPackets | PositionOverrun | FilterYieldPoint | XidLookupRequest | TriggerLookupRequest
+FilterOutputItem = (
+    FilteredPackets
+    | LengthenedTransactionMarker
+    | FilterYieldPoint
+    | XaTransactionLookupRequest
+    | ViewAndTriggerLookupRequest
 )
 
 
-class FilteredStream:
+class TableFilteredBinlogStream:
     """Applies a user's `--tables` filter to the binlog packets that are streamed to one replica.
 
     The packets must arrive in order, beginning at the start of a transaction or of a binlog file.
@@ -117,7 +126,7 @@ class FilteredStream:
         self._events = EventFilter(patterns, self.out)
         self._is_in_event = False
         self._work = self._pauses = 0
-        self._payload: PayloadReader | None = None
+        self._payload: TransactionPayloadDecompressor | None = None
         self._unpacked = bytearray()
         # This many bytes of a large event inside a compressed transaction have yet to be
         # decompressed.
@@ -131,7 +140,7 @@ class FilteredStream:
         return self._events.is_begun and not (self.out.size or self._events.is_holding_back_gtid)
 
     @property
-    def is_before_transaction(self) -> bool:
+    def is_at_transaction_start(self) -> bool:
         """Whether the caller has received all packets before the current transaction, and nothing
         of that transaction, not even its GTID event.
         """
@@ -165,14 +174,14 @@ class FilteredStream:
 
     def filter_packets(
         self, data: memoryview, offsets: IndexArray, first: int, last: int
-    ) -> Iterator[FilterStep]:
+    ) -> Iterator[FilterOutputItem]:
         """Apply the user's table filter to the binlog packets with the indexes `first` to `last` -
         1. Yield the packets to send, and requests that the caller let other tasks run or search
         earlier binlog events.
 
-        Raises UnfilterableError for a transaction that cannot be filtered safely, after yielding
-        all earlier transactions. Raises InvalidStartPositionError if the replica's start position
-        is not an event boundary.
+        Raises UnfilterableTransactionError for a transaction that cannot be filtered safely, after
+        yielding all earlier transactions. Raises InvalidStartPositionError if the replica's start
+        position is not an event boundary.
         """
         self.packet = first
         sizes = np.diff(offsets[first : last + 1])
@@ -181,20 +190,20 @@ class FilteredStream:
             for stop in (*full.tolist(), last):
                 if self._is_in_event and self.packet < stop:
                     yield from self._filter_packet(data, offsets)
-                yield from self._filter_whole_events(data, offsets, stop)
+                yield from self._filter_single_packet_events(data, offsets, stop)
                 if stop < last:
                     yield from self._filter_packet(data, offsets)
-        except (UnfilterableError, MalformedEventError) as error:
+        except (UnfilterableTransactionError, MalformedEventError) as error:
             self.out.discard_open_transaction()
             yield from self.out.drain_packets()
-            if isinstance(error, UnfilterableError):
+            if isinstance(error, UnfilterableTransactionError):
                 raise
-            raise UnfilterableError(f"a binlog event cannot be read: {error}") from error
+            raise UnfilterableTransactionError(f"a binlog event cannot be read: {error}") from error
         yield from self.out.drain_packets()
 
-    def _filter_whole_events(
+    def _filter_single_packet_events(
         self, data: memoryview, offsets: IndexArray, stop: int
-    ) -> Iterator[FilterStep]:
+    ) -> Iterator[FilterOutputItem]:
         """Filter the packets up to the index `stop`, each of which holds one complete binlog event.
         Long runs of row transactions are filtered in bulk, and other events one by one.
         """
@@ -210,7 +219,7 @@ class FilteredStream:
                 and self._events.is_between_statements
                 and self.position >= out.start
             ):
-                last, odd = runs.find_bulk_range(first)
+                last, odd = runs.find_bulk_filterable_range(first)
                 runs.is_empty = self._events.is_empty
                 if last - first >= self._run_events_min and (
                     packets := runs.filter_event_range(
@@ -225,14 +234,14 @@ class FilteredStream:
                     self._events.sync_after_bulk_filter(
                         ends_any=bool(ends.any()), is_begun=not ends[-1], is_empty=runs.is_empty
                     )
-                    if len(packets.offsets):
+                    if len(packets.packet_offsets):
                         out.position = packets.end_position
                         yield packets
                     yield FilterYieldPoint.SHORT
                     continue
             yield from self._filter_packet(data, offsets)
 
-    def _filter_packet(self, data: memoryview, offsets: IndexArray) -> Iterator[FilterStep]:
+    def _filter_packet(self, data: memoryview, offsets: IndexArray) -> Iterator[FilterOutputItem]:
         part = data[offsets.item(self.packet) + PACKET_HEADER_BYTES : offsets.item(self.packet + 1)]
         continues, self._is_in_event = self._is_in_event, len(part) == PACKET_LENGTH_MAX
         if not continues:
@@ -243,11 +252,11 @@ class FilteredStream:
             )
             self._start, self.position = self.position, self.position + size
             if kind == kinds.FILE:
-                self.out.add_unchanged(part, self.position)
+                self.out.add_unchanged_event(part, self.position)
                 self.out.mark_transaction_complete()
             elif kind == kinds.PAYLOAD:
                 self._events.begin_compressed_payload(self._start, self.position)
-                self._payload = PayloadReader()
+                self._payload = TransactionPayloadDecompressor()
             else:
                 size -= self.out.crc_bytes
                 yield from self._filter_event(part[:size], size)
@@ -257,32 +266,32 @@ class FilteredStream:
             yield from self._filter_compressed_part(self._payload, part)
         self.packet += 1
 
-    def _filter_event(self, event: BytesLike, size: int) -> Iterator[FilterStep]:
+    def _filter_event(self, event: BytesLike, size: int) -> Iterator[FilterOutputItem]:
         type_ = event[EVENT_TYPE_OFFSET]
         if kinds.KIND_OF_EVENT_TYPE[type_] == kinds.QUERY:
-            self._work += size // _STATEMENT_BYTES_PER_EVENT
+            self._work += size // _SQL_BYTES_COUNTED_AS_ONE_EVENT
             if size > _LONG_STATEMENT_BYTES or type_ == EventType.QUERY_COMPRESSED:
-                self._work = EVENTS_PER_STEP
+                self._work = EVENTS_BETWEEN_TASK_YIELDS
                 yield FilterYieldPoint.LONG
             elif self.out.is_for_mysql and not self._events.is_begun:
-                xid = get_completed_xa_id(QueryEvent.decode(event).stored_text)
+                xid = get_completed_xa_id(QueryEvent.decode(event).possibly_compressed_text)
                 if xid and xid not in self.emptied_xa_transactions:
                     yield from self.out.drain_packets()
-                    yield XidLookupRequest(xid, self._start)
+                    yield XaTransactionLookupRequest(xid, self._start)
         try:
             self._events.filter_event(event, size, self.position)
         except TriggerHistoryNeededError:
-            yield TriggerLookupRequest(self._events.statements, self._start)
+            yield ViewAndTriggerLookupRequest(self._events.statements, self._start)
             self._events.filter_event(event, size, self.position)
         self._work += 1
-        if self._work >= EVENTS_PER_STEP:
-            yield from self._pause()
+        if self._work >= EVENTS_BETWEEN_TASK_YIELDS:
+            yield from self._yield_to_other_tasks()
 
-    def _pause(self) -> Iterator[FilterStep]:
+    def _yield_to_other_tasks(self) -> Iterator[FilterOutputItem]:
         self._work, self._pauses = 0, self._pauses + 1
         if (
             self.out.size > OUTPUT_CHUNK_BYTES
-            or self._pauses > _HOLD_BACK_PAUSES_MAX
+            or self._pauses > _YIELDS_WHILE_BUFFERING_MAX
             or not self._events.is_begun
         ):
             self._pauses = 0
@@ -290,8 +299,8 @@ class FilteredStream:
         yield FilterYieldPoint.SHORT
 
     def _filter_compressed_part(
-        self, payload: PayloadReader, part: memoryview
-    ) -> Iterator[FilterStep]:
+        self, payload: TransactionPayloadDecompressor, part: memoryview
+    ) -> Iterator[FilterOutputItem]:
         unpacked = self._unpacked
         for data in payload.decompress_raw_bytes(bytes(part)):
             rest = min(self._unpacked_left, len(data))
@@ -299,7 +308,7 @@ class FilteredStream:
                 self._unpacked_left -= rest
                 self.out.add_event_continuation(memoryview(data)[:rest])
             unpacked += memoryview(data)[rest:]
-            while len(unpacked) >= HEADER_BYTES:
+            while len(unpacked) >= EVENT_HEADER_BYTES:
                 size = _declared_event_size(unpacked)
                 if len(unpacked) < min(size, PACKET_LENGTH_MAX):
                     break
@@ -308,8 +317,8 @@ class FilteredStream:
                 self._unpacked_left = size - len(event)
                 yield from self._filter_event(event, size)
             self._work += 1 + len(data) // _DECOMPRESSED_BYTES_PER_WORK_UNIT
-            if self._work >= EVENTS_PER_STEP:
-                yield from self._pause()
+            if self._work >= EVENTS_BETWEEN_TASK_YIELDS:
+                yield from self._yield_to_other_tasks()
         if not self._is_in_event:
             self._payload = None
             if unpacked or self._unpacked_left or self._events.is_begun:
@@ -320,6 +329,6 @@ class FilteredStream:
 
 def _declared_event_size(event: BytesLike) -> int:
     size = int.from_bytes(event[EVENT_SIZE_OFFSET : EVENT_SIZE_OFFSET + 4], "little")
-    if size < HEADER_BYTES:
+    if size < EVENT_HEADER_BYTES:
         raise MalformedEventError(f"an event of {size} bytes is shorter than an event header")
     return size

@@ -5,15 +5,20 @@ each channel's database servers. This module does no I/O.
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from kingbus.health.checks.finding import Finding, group_findings
-from kingbus.health.site import PRIMARY, SEVERITIES, ChannelServersSummary, worst_severity
+from kingbus.health.checks.finding import HealthFinding, condense_findings_for_display
+from kingbus.health.site import (
+    PRIMARY_ROLE_LABEL,
+    SEVERITIES,
+    ChannelServersSummary,
+    worst_severity,
+)
 from kingbus.health.summary import format_duration_rounded_down
-from kingbus.health.verdict import OK, Verdict
+from kingbus.health.verdict import OK, ClusterHealthVerdict
 from kingbus.inputs.units import parse_time
 from kingbus.texts import format_count_with_noun
 
-SCREEN_COLUMNS: Final = 100
-PROBLEM_ROWS_MAX: Final = 12
+ASSUMED_TERMINAL_WIDTH: Final = 100
+PROBLEM_LIST_TERMINAL_ROWS_MAX: Final = 12
 """The most terminal rows that the list of problems may take at the top of `kingbus status`. The
 other half of a 24-row screen is left for the summary of the database servers.
 """
@@ -33,36 +38,45 @@ _FAILOVER_UNREADY_PREFIX: Final = "would not work: "
 
 
 def split_problems_for_screen(
-    verdict: Verdict, findings: Sequence[Finding], sites: Sequence[ChannelServersSummary]
-) -> tuple[list[Finding], list[Finding]]:
+    verdict: ClusterHealthVerdict,
+    findings: Sequence[HealthFinding],
+    sites: Sequence[ChannelServersSummary],
+) -> tuple[list[HealthFinding], list[HealthFinding]]:
     """Split the problems of `kingbus status` into those printed at the top and those printed
     further down.
 
     A long list would otherwise push the summary of the database servers off the first screen. The
     most severe problem is always at the top.
     """
-    merged = group_findings(findings)
+    merged = condense_findings_for_display(findings)
     if (
         not sites
-        or _count_terminal_rows(format_verdict_and_problems(verdict, merged, 0)) <= PROBLEM_ROWS_MAX
+        or _count_terminal_rows(format_verdict_and_problems(verdict, merged, 0))
+        <= PROBLEM_LIST_TERMINAL_ROWS_MAX
     ):
         return merged, []
     count = 1
     while (
         _count_terminal_rows(format_verdict_and_problems(verdict, merged[: count + 1], 1))
-        <= PROBLEM_ROWS_MAX
+        <= PROBLEM_LIST_TERMINAL_ROWS_MAX
     ):
         count += 1
     return merged[:count], merged[count:]
 
 
 def _count_terminal_rows(lines: Sequence[str]) -> int:
-    """Return how many terminal rows `lines` occupy when long lines wrap at `SCREEN_COLUMNS`."""
-    return sum(1 + (len(line) - 1) // SCREEN_COLUMNS for line in lines)
+    """Return how many terminal rows `lines` occupy when long lines wrap at
+    `ASSUMED_TERMINAL_WIDTH`.
+    """
+    return sum(1 + (len(line) - 1) // ASSUMED_TERMINAL_WIDTH for line in lines)
 
 
 def format_verdict_and_problems(
-    verdict: Verdict, findings: Sequence[Finding], left_out: int, *, is_site: bool = True
+    verdict: ClusterHealthVerdict,
+    findings: Sequence[HealthFinding],
+    left_out: int,
+    *,
+    is_site: bool = True,
 ) -> list[str]:
     """Return the top lines of `kingbus status`: the overall status, the problems, and the number of
     further problems (`left_out`) that are listed below.
@@ -74,7 +88,7 @@ def format_verdict_and_problems(
     headline = str(verdict)
     if is_site and findings and verdict.status == OK:
         headline += f". But note {format_count_with_noun(len(findings) + left_out, 'warning')}:"
-    lines = list(problem_lines(findings))
+    lines = list(format_problems_with_remedies(findings))
     if findings and findings[0].text in verdict.reason:
         del lines[0]
     if left_out:
@@ -82,7 +96,7 @@ def format_verdict_and_problems(
     return [headline, *lines]
 
 
-def problem_lines(findings: Sequence[Finding]) -> Iterator[str]:
+def format_problems_with_remedies(findings: Sequence[HealthFinding]) -> Iterator[str]:
     """Yield two lines of `kingbus status` output for each health problem: the description, and the
     suggested remedy.
     """
@@ -107,7 +121,9 @@ def sort_channels_worst_first(
     return sorted(sites, key=worst_severity_rank, reverse=True)
 
 
-def format_channel_summary(site: ChannelServersSummary, above: Sequence[Finding]) -> list[str]:
+def format_channel_summary(
+    site: ChannelServersSummary, above: Sequence[HealthFinding]
+) -> list[str]:
     """Return the summary lines of `kingbus status` for one channel, labelled Primary, Commits,
     Automatic failover and Guards.
 
@@ -131,7 +147,9 @@ def _channel_name_suffix(site: ChannelServersSummary) -> str:
     return f" of channel {site['channel']}" if site["channel"] else ""
 
 
-def _describe_automatic_failover(site: ChannelServersSummary, above: Sequence[Finding]) -> str:
+def _describe_automatic_failover(
+    site: ChannelServersSummary, above: Sequence[HealthFinding]
+) -> str:
     """Return the text of the "Automatic failover" line in `kingbus status`. If a problem in `above`
     already explains why a failover would not work, the reason is replaced by "see above".
     """
@@ -139,7 +157,7 @@ def _describe_automatic_failover(site: ChannelServersSummary, above: Sequence[Fi
     primaries = {
         f"source {row['address']}{_channel_name_suffix(site)}"
         for row in site["instances"]
-        if row["role"] == PRIMARY
+        if row["role"] == PRIMARY_ROLE_LABEL
     }
     is_explained = any(
         each.code in {"failover-unready", "cool-down"} and each.subject in primaries
@@ -152,7 +170,7 @@ def _describe_automatic_failover(site: ChannelServersSummary, above: Sequence[Fi
     )
 
 
-def instance_columns(sites: Sequence[ChannelServersSummary]) -> dict[str, str]:
+def database_server_table_columns(sites: Sequence[ChannelServersSummary]) -> dict[str, str]:
     """Return the column headings, by row key, for the table of database servers in `kingbus
     status`. The CHANNEL column is included only if a replication channel other than the unnamed
     default is shown.
@@ -161,7 +179,9 @@ def instance_columns(sites: Sequence[ChannelServersSummary]) -> dict[str, str]:
     return {key: name for key, name in _INSTANCE_COLUMNS.items() if is_named or key != "channel"}
 
 
-def instance_rows(sites: Sequence[ChannelServersSummary], now: float) -> list[dict[str, Any]]:
+def database_server_table_rows(
+    sites: Sequence[ChannelServersSummary], now: float
+) -> list[dict[str, Any]]:
     """Return the database servers of all channels as the rows of one table for `kingbus status`."""
     return [
         {
@@ -182,7 +202,7 @@ def _format_time_ago(time: str | None, now: float) -> str:
 
 
 def format_unfit_server_reasons(
-    sites: Sequence[ChannelServersSummary], findings: Sequence[Finding]
+    sites: Sequence[ChannelServersSummary], findings: Sequence[HealthFinding]
 ) -> Iterator[str]:
     """Yield, for `kingbus status`, the reason why each database server marked `unfit` cannot be
     promoted to source. Servers that are down, or that already have a listed problem, are skipped.

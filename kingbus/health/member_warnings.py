@@ -7,7 +7,7 @@ from typing import Final
 
 from kingbus.membership.cluster import Cluster
 from kingbus.pb.command_pb2 import MemberAttributes
-from kingbus.state.retention import reserve_warning
+from kingbus.state.retention import describe_too_small_disk_budget
 
 FAULT_TOLERANT_VOTERS_MIN: Final = 3
 """The fewest voters with which a cluster survives the loss of one voter."""
@@ -24,7 +24,7 @@ def warn_if_reserve_size_too_small(
     reserves = {
         each.name: announced[each.id].reserve_bytes for each in cluster if each.id in announced
     }
-    return reserve_warning(reserves, max_binlog_size)
+    return describe_too_small_disk_budget(reserves, max_binlog_size)
 
 
 def warn_if_redundancy_lost(cluster: Cluster) -> str:

@@ -10,7 +10,7 @@ from kingbus.api_types import ClusterMemberData
 NO_FAULT_TOLERANCE_TEXT: Final = "one more failure stops the cluster"
 
 
-class Quorum:
+class RaftQuorumStatus:
     """Counts the cluster members that are up, and determines whether they form a Raft majority with
     a leader.
 

@@ -39,7 +39,7 @@ _CODE_BY_SOURCE_ERROR_PATTERN: Final = {
     r"\(error 1045\)": "source-password",
     r"has purged transactions": "source-purged",
 }
-_CODE_BY_RUNNING_ERROR_PATTERN: Final = {
+_CODE_BY_RUNNING_SOURCE_ERROR: Final = {
     r"of the replication group can be pulled from": "source-role"
 }
 _CODE_BY_API_ERROR_PATTERN: Final = {
@@ -61,7 +61,7 @@ def _match_code_for_text(patterns: dict[str, str], text: str, otherwise: str) ->
     return next((code for pattern, code in patterns.items() if re.search(pattern, text)), otherwise)
 
 
-def code_of_warning(text: str) -> str:
+def derive_problem_code_from_warning(text: str) -> str:
     """Return the problem code, such as `disk-full`, for a warning that an older kingbus version
     sent only as text. An unrecognized text gets the generic warning code.
     """
@@ -90,11 +90,11 @@ def derive_search_warning_codes(last: Mapping[str, Any]) -> set[str]:
     }
 
 
-def code_of_journal_warning(subject: str, text: str) -> str:
+def derive_journal_warning_code(subject: str, text: str) -> str:
     """Return the problem code for a warning in the cluster's event journal that an older version
     recorded only as text. The text begins with the member name `subject`.
     """
-    return code_of_warning(text.removeprefix(f"{subject}: "))
+    return derive_problem_code_from_warning(text.removeprefix(f"{subject}: "))
 
 
 def derive_divergence_kind(reason: str) -> str:
@@ -115,7 +115,7 @@ def iter_member_problems(member: MemberStatusData | NodeStatusData) -> Iterator[
     texts = {problem["text"] for problem in coded}
     for text in member.get("warnings", ()):
         if text not in texts:
-            code = code_of_warning(text)
+            code = derive_problem_code_from_warning(text)
             yield {
                 "code": code,
                 "severity": PROBLEM_KINDS_BY_CODE[code].severity,
@@ -136,7 +136,7 @@ def get_receiver_error_code(source: SyncerStatusData) -> str:
         return code
     error = source.get("error") or ""
     if source["status"] == "running":
-        return _match_code_for_text(_CODE_BY_RUNNING_ERROR_PATTERN, error, "source-setting")
+        return _match_code_for_text(_CODE_BY_RUNNING_SOURCE_ERROR, error, "source-setting")
     is_connecting = source["status"] == "connecting"
     return _match_code_for_text(
         _CODE_BY_SOURCE_ERROR_PATTERN,

@@ -9,15 +9,15 @@ the replica has applied.
 from typing import Final, Literal, TypeAlias
 
 from kingbus.api_types import ArchiveData, ClusterReplicaData, SeenReplicaData
-from kingbus.health.summary import LAG_WARNING_SECONDS
+from kingbus.health.summary import REPLICA_LAG_WARNING_SECONDS
 
-State: TypeAlias = Literal["refused", "cut off", "lagging", "away", "attached"]
+ReplicaState: TypeAlias = Literal["refused", "cut off", "lagging", "away", "attached"]
 """The states of a replica, in the order in which `kingbus status` sorts them. "away" means
 disconnected, and "cut off" that a needed binlog file is purged. The admin API's `/events` and
 `/live` use the same words.
 """
 
-PROBLEM_CODE_BY_REPLICA_STATE: Final[dict[State, str]] = {
+PROBLEM_CODE_BY_REPLICA_STATE: Final[dict[ReplicaState, str]] = {
     "away": "replica-away",
     "cut off": "replica-cut-off",
     "refused": "replica-does-not-fit",
@@ -27,24 +27,26 @@ reports for that state.
 """
 
 
-def state_of_attached_replica(replica: ClusterReplicaData) -> State:
-    """Return "lagging" if a connected replica is more than `LAG_WARNING_SECONDS` behind in
+def state_of_connected_replica(replica: ClusterReplicaData) -> ReplicaState:
+    """Return "lagging" if a connected replica is more than `REPLICA_LAG_WARNING_SECONDS` behind in
     receiving events. Otherwise, or if the lag is unknown, return "attached".
     """
-    return "lagging" if (replica["lag_seconds"] or 0) > LAG_WARNING_SECONDS else "attached"
+    return "lagging" if (replica["lag_seconds"] or 0) > REPLICA_LAG_WARNING_SECONDS else "attached"
 
 
-def state_of_absent_replica(replica: SeenReplicaData, archive: ArchiveData | None) -> State:
+def state_of_disconnected_replica(
+    replica: SeenReplicaData, archive: ArchiveData | None
+) -> ReplicaState:
     """Return the state of a disconnected replica: "cut off" if it needs purged binlogs, "refused"
     if it got error 1236 for another reason, and otherwise "away".
     """
     is_purged = replica["is_cut_off"] and not does_archive_serve_channel(
         replica["channel"], archive
     )
-    return state_from_absence_cause(replica.get("refusal"), is_purged=is_purged)
+    return state_from_disconnect_cause(replica.get("refusal"), is_purged=is_purged)
 
 
-def state_from_absence_cause(refusal: str | None, *, is_purged: bool) -> State:
+def state_from_disconnect_cause(refusal: str | None, *, is_purged: bool) -> ReplicaState:
     """Return the state of a disconnected replica: "cut off" if it needs purged binlogs, "refused"
     if it got error 1236 for another reason, and otherwise "away".
 

@@ -17,7 +17,7 @@ from kingbus.api_types import (
 
 
 @final
-class UnknownSource(TypedDict):
+class UnknownSourceStatus(TypedDict):
     """The placeholder for a source's replication status when the admin API request for that status
     failed. `error` says why.
     """
@@ -27,7 +27,7 @@ class UnknownSource(TypedDict):
     forbidden: NotRequired[bool]
 
 
-SourceStatus: TypeAlias = SyncerStatusData | UnknownSource
+SourceStatus: TypeAlias = SyncerStatusData | UnknownSourceStatus
 
 
 AdminPortProbeResult: TypeAlias = Literal["led", "answers", "hangs", "closed", "unknown"]
@@ -64,7 +64,7 @@ class ClusterHealthReport(TypedDict):
     """
 
 
-def refresh_member_states(
+def merge_newer_member_states(
     status: ClusterStatusData | None, cluster: list[ClusterMemberData]
 ) -> list[ClusterMemberData]:
     """Return the member list from `GET /cluster`, with each member's up and leader flags taken from
@@ -83,7 +83,7 @@ def refresh_member_states(
     return list(map(seen, cluster))
 
 
-def attached_replicas(report: ClusterHealthReport) -> list[ClusterReplicaData]:
+def list_connected_replicas(report: ClusterHealthReport) -> list[ClusterReplicaData]:
     """List the replicas that are connected to any member of the cluster. If the report lacks the
     cluster-wide status, list only the replicas of the queried node.
     """

@@ -10,16 +10,16 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, Literal, TypeAlias, TypedDict, get_args
 
 from kingbus.api_types import InstanceData, SyncerStatusData
-from kingbus.health.checks.finding import LISTED_NAMES_MAX, Finding
-from kingbus.health.quorum import Quorum
+from kingbus.health.checks.finding import LISTED_NAMES_MAX, HealthFinding
+from kingbus.health.quorum import RaftQuorumStatus
 from kingbus.health.released_texts import get_receiver_error_code
-from kingbus.health.report import ClusterHealthReport, attached_replicas
+from kingbus.health.report import ClusterHealthReport, list_connected_replicas
 from kingbus.health.source_effects import blocks_commits_for_long, describe_waiting_commits
 from kingbus.health.status_rows import describe_failover_readiness, receiver_status_by_channel
 from kingbus.health.summary import format_duration_rounded_down
 from kingbus.inputs.units import parse_time
 from kingbus.state.identity import derive_server_identity
-from kingbus.texts import add_channel_option
+from kingbus.texts import add_channel_option_to_commands
 
 RECENT_FAILOVER_SECONDS: Final = 3600
 """For this many seconds after a replica was promoted to source, `kingbus status` shows a "Last
@@ -29,14 +29,14 @@ promotion" line.
 Severity: TypeAlias = Literal["ok", "warning", "degraded", "down"]
 SEVERITIES: Final[Sequence[Severity]] = get_args(Severity)
 
-PRIMARY: Final = "primary"
+PRIMARY_ROLE_LABEL: Final = "primary"
 SUCCESSOR_FITNESS_LABEL: Final = "successor"
-_ROLE_DISPLAY_NAMES: Final = {"source": PRIMARY, "former-source": "former primary"}
+_ROLE_DISPLAY_NAMES: Final = {"source": PRIMARY_ROLE_LABEL, "former-source": "former primary"}
 _COMMITS_WAITING_TEXT: Final = "WAITING: applications cannot write at the primary"
 _UNFINISHED_PROMOTION_STATES: Final = frozenset({"begun", "switched", "calling-off"})
 
 
-class SummaryLine(TypedDict):
+class StatusSummaryLine(TypedDict):
     """The text and severity of one summary line in `kingbus status`. Each replication channel has
     four such lines: Primary, Commits, Automatic failover and Guards.
     """
@@ -45,7 +45,7 @@ class SummaryLine(TypedDict):
     severity: Severity
 
 
-class InstanceRow(TypedDict):
+class DatabaseServerTableRow(TypedDict):
     """One row of the table of MySQL servers in `kingbus status`, describing a primary, a replica or
     a former primary that kingbus manages.
     """
@@ -77,7 +77,7 @@ class InstanceRow(TypedDict):
     """
 
 
-class GuardRow(TypedDict):
+class FailoverGuardTableRow(TypedDict):
     """The status of one `kingbus source guard` process, which performs automatic failovers. `state`
     is `running`, or `missing` if a guard is expected but none runs; `name` is then None.
     """
@@ -94,20 +94,20 @@ class ChannelServersSummary(TypedDict):
     """
 
     channel: str
-    primary: SummaryLine
-    commits: SummaryLine
-    successor: SummaryLine
-    guards: SummaryLine
-    instances: list[InstanceRow]
+    primary: StatusSummaryLine
+    commits: StatusSummaryLine
+    successor: StatusSummaryLine
+    guards: StatusSummaryLine
+    instances: list[DatabaseServerTableRow]
     """The channel's database servers in display order: the primary, the replica that would replace
     it in a failover, the servers with a problem, and then the rest.
     """
-    guard_rows: list[GuardRow]
+    guard_rows: list[FailoverGuardTableRow]
     recent_failover: str | None
 
 
 def summarize_channels(
-    report: ClusterHealthReport, findings: Sequence[Finding], now: float
+    report: ClusterHealthReport, findings: Sequence[HealthFinding], now: float
 ) -> list[ChannelServersSummary]:
     """Return the `kingbus status` summary for each channel whose database servers are managed by
     kingbus. `now` is a Unix time.
@@ -142,7 +142,7 @@ def _summarize_channel(
     report: ClusterHealthReport,
     channel: str,
     source: SyncerStatusData,
-    findings: Sequence[Finding],
+    findings: Sequence[HealthFinding],
     now: float,
 ) -> ChannelServersSummary:
     site: ChannelServersSummary = {
@@ -152,17 +152,17 @@ def _summarize_channel(
         "successor": _describe_failover_candidate(source, channel),
         "guards": _describe_running_guards(source),
         "instances": [],
-        "guard_rows": _guard_rows(source),
+        "guard_rows": _build_failover_guard_rows(source),
         "recent_failover": _describe_recent_failover(source, now),
     }
     members = _serving_node_by_replica(report, channel)
     for instance in source.get("instances") or ():
-        row = _instance_row(instance, source, members)
+        row = _build_database_server_row(instance, source, members)
         severities = [row["severity"], *_list_server_severities(findings, instance, channel)]
         row["severity"] = worst_severity(severities)
         site["instances"].append(row)
-    if not Quorum(report["cluster"]).has_leader:
-        _mark_unknown(site, _current_source_address(source))
+    if not RaftQuorumStatus(report["cluster"]).has_leader:
+        _mark_channel_summary_unknown(site, _current_source_address(source))
     site["instances"].sort(key=_server_display_order_key)
     return site
 
@@ -172,7 +172,7 @@ def worst_severity(severities: Iterable[Severity]) -> Severity:
     return max(severities, key=SEVERITIES.index, default="ok")
 
 
-def _mark_unknown(site: ChannelServersSummary, address: str) -> None:
+def _mark_channel_summary_unknown(site: ChannelServersSummary, address: str) -> None:
     """Set a channel's summary lines and server states to "unknown", because the cluster has lost
     the leader that reported them. `address` is the last known primary.
     """
@@ -192,7 +192,7 @@ def _mark_unknown(site: ChannelServersSummary, address: str) -> None:
 # guards.
 
 
-def _make_summary_line(text: str, severity: Severity) -> SummaryLine:
+def _make_summary_line(text: str, severity: Severity) -> StatusSummaryLine:
     return {"text": text, "severity": severity}
 
 
@@ -208,7 +208,7 @@ def _collect_problem_codes(source: SyncerStatusData, address: str | None = None)
     return {each["code"] for each in problems if address in {None, each["subject"]}}
 
 
-def _primary_state(source: SyncerStatusData) -> tuple[str, Severity]:
+def _primary_state_and_severity(source: SyncerStatusData) -> tuple[str, Severity]:
     """Return the source server's state for the table in `kingbus status` (up, down, unknown,
     read-only or suspect), and the severity of that state.
     """
@@ -224,14 +224,14 @@ def _primary_state(source: SyncerStatusData) -> tuple[str, Severity]:
     return "up", "ok"
 
 
-def _describe_primary(source: SyncerStatusData) -> SummaryLine:
+def _describe_primary(source: SyncerStatusData) -> StatusSummaryLine:
     address, promotion = _current_source_address(source), source.get("promotion")
     if promotion and promotion["state"] in _UNFINISHED_PROMOTION_STATES:
         change = f"{promotion['candidate']} in place of {promotion['replaces']}"
         return _make_summary_line(
             f"undecided: the promotion of {change} as the new primary has not ended", "degraded"
         )
-    state, severity = _primary_state(source)
+    state, severity = _primary_state_and_severity(source)
     if state == "up" and "second-writer" in _collect_problem_codes(source):
         return _make_summary_line(
             f"{address}, but another server takes writes too (split brain)", "down"
@@ -246,7 +246,7 @@ def _describe_primary(source: SyncerStatusData) -> SummaryLine:
     return _make_summary_line(address + remark, severity)
 
 
-def _describe_commit_safety(source: SyncerStatusData) -> SummaryLine:
+def _describe_commit_safety(source: SyncerStatusData) -> StatusSummaryLine:
     is_pulled = source["status"] == "running"
     # Blocked commits are reported even if the relay is connected, or is not configured for
     # semi-sync. A full relay disk, or semi-sync that was enabled directly on the source, blocks
@@ -260,7 +260,7 @@ def _describe_commit_safety(source: SyncerStatusData) -> SummaryLine:
             "NOT protected: without semi-sync, a failover may lose commits", "warning"
         )
     if not is_pulled:
-        return _describe_unrelayed_commits(source)
+        return _describe_commits_without_relay(source)
     is_safe = source.get("commits_are_safe")
     if is_safe is False or "second-writer" in _collect_problem_codes(source):
         return _make_summary_line(
@@ -275,7 +275,7 @@ def _describe_commit_safety(source: SyncerStatusData) -> SummaryLine:
     return _describe_safe_commits(source)
 
 
-def _describe_safe_commits(source: SyncerStatusData) -> SummaryLine:
+def _describe_safe_commits(source: SyncerStatusData) -> StatusSummaryLine:
     """Return the "Commits" line of `kingbus status` for a source that currently waits for the
     relay's semi-sync acknowledgements.
 
@@ -295,12 +295,12 @@ def _describe_safe_commits(source: SyncerStatusData) -> SummaryLine:
     return _make_summary_line("safe: every confirmed commit is in the relay", "ok")
 
 
-def _describe_unrelayed_commits(source: SyncerStatusData) -> SummaryLine:
+def _describe_commits_without_relay(source: SyncerStatusData) -> StatusSummaryLine:
     """Return the "Commits" line of `kingbus status` for a semi-sync source from which the relay is
     not receiving. Its commits are then either blocked or unprotected.
     """
     if blocks_commits_for_long(source):
-        condition = ", even if it is up" if _primary_state(source)[0] == "down" else ""
+        condition = ", even if it is up" if _primary_state_and_severity(source)[0] == "down" else ""
         return _make_summary_line(_COMMITS_WAITING_TEXT + condition, "down")
     if waiting := describe_waiting_commits(source):
         return _make_summary_line(f"NOT safe: {waiting}", "degraded")
@@ -309,7 +309,7 @@ def _describe_unrelayed_commits(source: SyncerStatusData) -> SummaryLine:
     )
 
 
-def _guard_failover_candidate(source: SyncerStatusData) -> str | None:
+def _candidate_chosen_by_guards(source: SyncerStatusData) -> str | None:
     """Return the address of the replica that the failover guards would promote. Return None if they
     have no candidate, or if that replica has since become unreachable or may have lost rows.
     """
@@ -323,7 +323,7 @@ def _guard_failover_candidate(source: SyncerStatusData) -> str | None:
     return None if is_ruled_out else named
 
 
-def _describe_failover_candidate(source: SyncerStatusData, channel: str) -> SummaryLine:
+def _describe_failover_candidate(source: SyncerStatusData, channel: str) -> StatusSummaryLine:
     """Return the "Automatic failover" line of `kingbus status`, which names the replica that would
     replace a dead source.
 
@@ -336,17 +336,17 @@ def _describe_failover_candidate(source: SyncerStatusData, channel: str) -> Summ
             "unknown: the leader's kingbus version is too old to report failover readiness",
             "warning",
         )
-    if failover["candidate"] != _guard_failover_candidate(source):
+    if failover["candidate"] != _candidate_chosen_by_guards(source):
         return _make_summary_line(
             f"unknown: {failover['candidate']} has just become unfit for promotion", "warning"
         )
     text = describe_failover_readiness(failover)
     if "--channel" not in text:
-        text = add_channel_option(text, channel)
+        text = add_channel_option_to_commands(text, channel)
     return _make_summary_line(text, "ok" if failover["candidate"] else "warning")
 
 
-def _describe_running_guards(source: SyncerStatusData) -> SummaryLine:
+def _describe_running_guards(source: SyncerStatusData) -> StatusSummaryLine:
     failover = source.get("failover")
     if not failover:
         return _make_summary_line(
@@ -365,7 +365,7 @@ def _describe_running_guards(source: SyncerStatusData) -> SummaryLine:
     return _make_summary_line("none: a dead primary has to be replaced by hand", "warning")
 
 
-def _guard_rows(source: SyncerStatusData) -> list[GuardRow]:
+def _build_failover_guard_rows(source: SyncerStatusData) -> list[FailoverGuardTableRow]:
     failover = source.get("failover")
     if not failover:
         return []
@@ -395,18 +395,22 @@ def _serving_node_by_replica(report: ClusterHealthReport, channel: str) -> dict[
     """
     return {
         identity: each["node"]
-        for each in attached_replicas(report)
+        for each in list_connected_replicas(report)
         if each["channel"] == channel
         for identity in (each["uuid"].lower(), derive_server_identity("", each["server_id"]))
         if identity
     }
 
 
-def _instance_row(
+def _build_database_server_row(
     instance: InstanceData, source: SyncerStatusData, members: Mapping[str, str]
-) -> InstanceRow:
+) -> DatabaseServerTableRow:
     is_primary = instance["role"] == "source"
-    state, severity = _primary_state(source) if is_primary else _replica_state(instance, source)
+    state, severity = (
+        _primary_state_and_severity(source)
+        if is_primary
+        else _replica_state_and_severity(instance, source)
+    )
     fitness = None if is_primary else _promotion_fitness_label(instance, source)
     is_absent = is_primary or state in {"down", "lost"}
     return {
@@ -427,7 +431,9 @@ def _may_have_wrong_rows(instance: InstanceData) -> bool:
     return bool(instance.get("suspect") or instance["lacks"] or instance.get("is_unexamined"))
 
 
-def _replica_state(instance: InstanceData, source: SyncerStatusData) -> tuple[str, Severity]:
+def _replica_state_and_severity(
+    instance: InstanceData, source: SyncerStatusData
+) -> tuple[str, Severity]:
     """Return the state label, such as "replicating" or "down", and the severity that `kingbus
     status` shows for a replica or former primary.
     """
@@ -446,14 +452,14 @@ def _replica_state(instance: InstanceData, source: SyncerStatusData) -> tuple[st
 
 
 def _promotion_fitness_label(instance: InstanceData, source: SyncerStatusData) -> str:
-    if instance["address"] == _guard_failover_candidate(source):
+    if instance["address"] == _candidate_chosen_by_guards(source):
         return SUCCESSOR_FITNESS_LABEL
     verdict = instance.get("verdict", "unchecked")
     return "unfit" if verdict == "unreachable" else verdict
 
 
 def _list_server_severities(
-    findings: Sequence[Finding], instance: InstanceData, channel: str
+    findings: Sequence[HealthFinding], instance: InstanceData, channel: str
 ) -> list[Severity]:
     """List the severities of the health problems of one replica or former source, for its row in
     `kingbus status`.
@@ -465,9 +471,9 @@ def _list_server_severities(
     return [each.severity for each in findings if each.subject == subject]
 
 
-def _server_display_order_key(row: InstanceRow) -> tuple[bool, bool, int]:
+def _server_display_order_key(row: DatabaseServerTableRow) -> tuple[bool, bool, int]:
     return (
-        row["role"] != PRIMARY,
+        row["role"] != PRIMARY_ROLE_LABEL,
         row["fitness"] != SUCCESSOR_FITNESS_LABEL,
         -SEVERITIES.index(row["severity"]),
     )

@@ -8,11 +8,11 @@ from typing import Final
 
 from kingbus.api_types import SyncerStatusData
 from kingbus.health.summary import format_duration_rounded_down
-from kingbus.problems import LOGIN_REFUSAL_CODES
+from kingbus.problems import SOURCE_LOGIN_REFUSED_PROBLEM_CODES
 from kingbus.texts import quote_shell_word
 
 COMMITS_WAIT_TEXT: Final = "commits at the source wait for the relay"
-OUTAGE_TIMEOUT_THRESHOLD_SECONDS: Final = 60
+BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS: Final = 60
 """If the source's semi-sync timeout is at least this long, commits that wait for the relay are
 reported as an outage. With a shorter timeout, the source falls back to asynchronous replication
 before anybody could react.
@@ -54,11 +54,11 @@ def describe_waiting_commits(source: SyncerStatusData) -> str:
 
 def blocks_commits_for_long(source: SyncerStatusData) -> bool:
     """Return whether the source's known semi-sync settings block its commits for at least
-    `OUTAGE_TIMEOUT_THRESHOLD_SECONDS` when the relay stops acknowledging.
+    `BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS` when the relay stops acknowledging.
     """
     settings: Mapping[str, str] = source.get("source_semi_sync") or {}
     timeout = settings.get("timeout", "")
-    is_long = timeout.isdecimal() and int(timeout) >= OUTAGE_TIMEOUT_THRESHOLD_SECONDS * 1000
+    is_long = timeout.isdecimal() and int(timeout) >= BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS * 1000
     return is_long and bool(describe_waiting_commits(source))
 
 
@@ -67,6 +67,6 @@ def find_refused_login_problem(source: SyncerStatusData) -> tuple[str, str] | No
     a running replication could not reconnect. Otherwise return None.
     """
     for problem in source.get("problems") or ():
-        if problem["code"] in LOGIN_REFUSAL_CODES:
+        if problem["code"] in SOURCE_LOGIN_REFUSED_PROBLEM_CODES:
             return problem["text"], problem["action"]
     return None

@@ -7,8 +7,12 @@ from typing import Any, Final, TypeGuard, get_args
 
 from kingbus.api_types import ClusterReplicaData, FailoverReadinessData, SyncerStatusData
 from kingbus.health import replica_states
-from kingbus.health.report import ClusterHealthReport, SourceStatus, attached_replicas
-from kingbus.health.summary import ReplicaNames, cut_off_urgency_key, format_duration_rounded_down
+from kingbus.health.report import ClusterHealthReport, SourceStatus, list_connected_replicas
+from kingbus.health.summary import (
+    ReplicaDisplayNames,
+    format_duration_rounded_down,
+    soonest_purge_sort_key,
+)
 from kingbus.inputs.units import parse_time
 
 MEMBER_COLUMNS: Final = {
@@ -40,7 +44,7 @@ REPLICA_COLUMNS: Final = {
 }
 
 
-def member_rows(report: ClusterHealthReport) -> list[dict[str, Any]]:
+def build_member_table_rows(report: ClusterHealthReport) -> list[dict[str, Any]]:
     """Return one row for each cluster member for the table in `kingbus status`. If the cluster-wide
     status is unavailable, as on older versions, the rows come from the plain member list and lack
     the SINCE column.
@@ -76,14 +80,14 @@ def receiver_status_by_channel(report: ClusterHealthReport) -> dict[str, SyncerS
     default channel's name is "".
     """
     sources = {"": report["source"], **report["named_sources"]}
-    return {channel: each for channel, each in sources.items() if _is_configured(each)}
+    return {channel: each for channel, each in sources.items() if _is_source_configured(each)}
 
 
-def _is_configured(source: SourceStatus) -> TypeGuard[SyncerStatusData]:
+def _is_source_configured(source: SourceStatus) -> TypeGuard[SyncerStatusData]:
     return bool(source.get("mysql_addr"))
 
 
-def source_rows(report: ClusterHealthReport) -> list[dict[str, Any]]:
+def build_source_table_rows(report: ClusterHealthReport) -> list[dict[str, Any]]:
     """Return one row for each source server for the table in `kingbus status`. The table has no
     error column, because errors are printed at the top of the output.
     """
@@ -100,7 +104,9 @@ def source_rows(report: ClusterHealthReport) -> list[dict[str, Any]]:
     ]
 
 
-def failover_lines(report: ClusterHealthReport, *, answered: Collection[str]) -> list[str]:
+def format_failover_readiness_lines(
+    report: ClusterHealthReport, *, answered: Collection[str]
+) -> list[str]:
     """Return the lines of `kingbus status` that say whether an automatic failover would work, and
     which replicas could lose rows in a crash because of lax flush settings.
 
@@ -175,7 +181,7 @@ def _describe_semi_sync_state(source: SyncerStatusData) -> str:
     ]
 
 
-def replica_rows(report: ClusterHealthReport) -> list[dict[str, Any]]:
+def build_replica_table_rows(report: ClusterHealthReport) -> list[dict[str, Any]]:
     """Return one table row for each known replica, sorted by state and then by how soon a binlog
     file that it needs will be purged.
     """
@@ -183,26 +189,26 @@ def replica_rows(report: ClusterHealthReport) -> list[dict[str, Any]]:
     rows: list[dict[str, Any]] = [
         {
             **replica,
-            "state": replica_states.state_of_attached_replica(replica),
+            "state": replica_states.state_of_connected_replica(replica),
             "sent": _describe_send_lag(replica),
             "cut_off": format_duration_rounded_down(replica.get("seconds_until_cut_off")),
         }
-        for replica in sorted(attached_replicas(report), key=cut_off_urgency_key)
+        for replica in sorted(list_connected_replicas(report), key=soonest_purge_sort_key)
     ]
     rows += [
         {
             **absent,
             "server_id": None,
             "node": None,
-            "state": replica_states.state_of_absent_replica(absent, report["archive"]),
+            "state": replica_states.state_of_disconnected_replica(absent, report["archive"]),
             "sent": f"last seen {absent['last_seen']}",
             "cut_off": None
             if absent["is_cut_off"]
             else format_duration_rounded_down(absent["seconds_until_cut_off"]),
         }
-        for absent in sorted(status["away"] if status else (), key=cut_off_urgency_key)
+        for absent in sorted(status["away"] if status else (), key=soonest_purge_sort_key)
     ]
-    return sorted(rows, key=lambda row: get_args(replica_states.State).index(row["state"]))
+    return sorted(rows, key=lambda row: get_args(replica_states.ReplicaState).index(row["state"]))
 
 
 def _describe_send_lag(replica: ClusterReplicaData) -> str:
@@ -215,9 +221,13 @@ def _describe_send_lag(replica: ClusterReplicaData) -> str:
     return f"{behind} behind" if behind else "unknown"
 
 
-def replica_names(report: ClusterHealthReport) -> ReplicaNames:
-    """Return a `ReplicaNames` object, which gives each replica in `report` a unique display name
-    for health messages.
+def build_replica_display_names(report: ClusterHealthReport) -> ReplicaDisplayNames:
+    """Return a `ReplicaDisplayNames` object, which gives each replica in `report` a unique display
+    name for health messages.
     """
     status = report["cluster_status"]
-    return ReplicaNames.in_cluster(status) if status else ReplicaNames(report["server"]["slaves"])
+    return (
+        ReplicaDisplayNames.from_cluster_status(status)
+        if status
+        else ReplicaDisplayNames(report["server"]["slaves"])
+    )

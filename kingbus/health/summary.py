@@ -13,8 +13,8 @@ from kingbus.api_types import (
 )
 from kingbus.inputs.units import format_size
 
-CUT_OFF_WARNING_SECONDS: Final = 3600
-LAG_WARNING_SECONDS: Final = 60
+NEEDED_FILE_PURGE_WARNING_SECONDS: Final = 3600
+REPLICA_LAG_WARNING_SECONDS: Final = 60
 _DURATION_UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"))
 
 
@@ -63,7 +63,7 @@ class ReplicaNameFields(TypedDict):
     uuid: str
 
 
-class ReplicaNames:
+class ReplicaDisplayNames:
     """Gives replicas unambiguous names for messages: the host, followed by the UUID if several
     replicas share that host.
     """
@@ -73,7 +73,7 @@ class ReplicaNames:
         self._on_host = Counter(host for host, _ in distinct)
 
     @classmethod
-    def in_cluster(cls, status: ClusterStatusData) -> Self:
+    def from_cluster_status(cls, status: ClusterStatusData) -> Self:
         """Create the display names for all MySQL replicas in the cluster's status, both connected
         and disconnected.
         """
@@ -104,7 +104,7 @@ def _replica_uuid_or_server_id(replica: ReplicaNameFields) -> str:
     return replica["uuid"] or f"server id {replica.get('server_id')}"
 
 
-def cut_off_urgency_key(replica: ClusterReplicaData | SeenReplicaData) -> tuple[float, str]:
+def soonest_purge_sort_key(replica: ClusterReplicaData | SeenReplicaData) -> tuple[float, str]:
     """Return a sort key that puts first the replica whose next binlog file will be purged
     soonest.
     """

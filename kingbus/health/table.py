@@ -10,15 +10,15 @@ from typing import Final, NamedTuple
 
 from kingbus.problems import (
     GENERIC_WARNING_CODE,
-    LOCKOUT_RISK_CODE,
-    TAKEOVER_UNREADY_CODE,
-    Problem,
+    NO_STANDBY_CONNECTION_PROBLEM_CODE,
+    SOURCE_LOCKOUT_RISK_PROBLEM_CODE,
+    HealthProblem,
     Severity,
 )
 from kingbus.texts import format_instance_seed_command
 
 
-class Alert(NamedTuple):
+class PrometheusAlertRule(NamedTuple):
     """The Prometheus alerting rule for a health problem. The alert `name` fires once the problem
     has lasted for the duration `after`, such as "5m".
     """
@@ -37,7 +37,7 @@ class ProblemKind:
     """
 
     severity: Severity
-    alert: Alert | None
+    alert: PrometheusAlertRule | None
     """The Prometheus alert for this health problem. None if only a command such as `kingbus doctor`
     can detect the problem, so that no node exports it as a metric.
     """
@@ -61,22 +61,22 @@ class ProblemKind:
     """
 
 
-_NO_LEADER_ALERT: Final = Alert("KingbusNoLeader", "30s")
-_NODE_DOWN_ALERT: Final = Alert("KingbusNodeDown", "1m")
-NODE_NOT_READY_ALERT: Final = Alert("KingbusNodeNotReady", "5m")
-_STATUS_UNKNOWN_ALERT: Final = Alert("KingbusStatusUnknown", "5m")
-_RECEIVER_FAILED_ALERT: Final = Alert("KingbusReceiverFailed", "30s")
-_SEMI_SYNC_OFF_ALERT: Final = Alert("KingbusSemiSyncOff", "5m")
-_SOURCE_SETTING_ALERT: Final = Alert("KingbusSourceSetting", "10m")
-_SERVERS_DIVERGE_ALERT: Final = Alert("KingbusServersDiverge", "30s")
-_SOURCE_ROLE_ALERT: Final = Alert("KingbusSourceRole", "2m")
-_INSTANCE_LOST_ALERT: Final = Alert("KingbusInstanceLost", "2m")
-_REPLICAS_LOCKED_OUT_ALERT: Final = Alert("KingbusReplicasLockedOut", "2m")
-_RESERVE_TOO_SMALL_ALERT: Final = Alert("KingbusReserveTooSmall", "10m")
-_VERSIONS_DIFFER_ALERT: Final = Alert("KingbusVersionsDiffer", "1d")
-_CERTIFICATE_UNUSABLE_ALERT: Final = Alert("KingbusCertificateUnusable", "5m")
-_ARCHIVE_ENCRYPTION_ALERT: Final = Alert("KingbusArchiveEncryption", "5m")
-_ARCHIVE_INCOMPLETE_ALERT: Final = Alert("KingbusArchiveIncomplete", "5m")
+_NO_LEADER_ALERT: Final = PrometheusAlertRule("KingbusNoLeader", "30s")
+_NODE_DOWN_ALERT: Final = PrometheusAlertRule("KingbusNodeDown", "1m")
+NODE_NOT_READY_ALERT: Final = PrometheusAlertRule("KingbusNodeNotReady", "5m")
+_STATUS_UNKNOWN_ALERT: Final = PrometheusAlertRule("KingbusStatusUnknown", "5m")
+_RECEIVER_FAILED_ALERT: Final = PrometheusAlertRule("KingbusReceiverFailed", "30s")
+_SEMI_SYNC_OFF_ALERT: Final = PrometheusAlertRule("KingbusSemiSyncOff", "5m")
+_SOURCE_SETTING_ALERT: Final = PrometheusAlertRule("KingbusSourceSetting", "10m")
+_SERVERS_DIVERGE_ALERT: Final = PrometheusAlertRule("KingbusServersDiverge", "30s")
+_SOURCE_ROLE_ALERT: Final = PrometheusAlertRule("KingbusSourceRole", "2m")
+_INSTANCE_LOST_ALERT: Final = PrometheusAlertRule("KingbusInstanceLost", "2m")
+_REPLICAS_LOCKED_OUT_ALERT: Final = PrometheusAlertRule("KingbusReplicasLockedOut", "2m")
+_DISK_RESERVE_TOO_SMALL_ALERT: Final = PrometheusAlertRule("KingbusReserveTooSmall", "10m")
+_VERSIONS_DIFFER_ALERT: Final = PrometheusAlertRule("KingbusVersionsDiffer", "1d")
+_CERTIFICATE_UNUSABLE_ALERT: Final = PrometheusAlertRule("KingbusCertificateUnusable", "5m")
+_ARCHIVE_ENCRYPTION_ALERT: Final = PrometheusAlertRule("KingbusArchiveEncryption", "5m")
+_ARCHIVE_INCOMPLETE_ALERT: Final = PrometheusAlertRule("KingbusArchiveIncomplete", "5m")
 
 _SYNCHRONIZE_CLOCKS_ADVICE: Final = (
     "synchronize the clocks: `chronyc tracking` or `timedatectl` shows their state"
@@ -97,7 +97,7 @@ SEMI_SYNC_OFF_ADVICE: Final = (
     "If commits wait for the relay, and must go on without it: "
     "`kingbus source semi-sync off HOST:PORT --as USER`"
 )
-AWAIT_COOL_DOWN_ADVICE: Final = (
+AWAIT_FAILOVER_COOL_DOWN_ADVICE: Final = (
     "wait for the cool-down; if the source dies meanwhile, promote by hand"
 )
 LIST_INSTANCES_COMMAND: Final = "kingbus instance list"
@@ -166,7 +166,7 @@ _MEMBER_PROBLEM_KINDS: Final = {
     ),
     "no-redundancy": ProblemKind(
         "degraded",
-        Alert("KingbusNoRedundancy", "15m"),
+        PrometheusAlertRule("KingbusNoRedundancy", "15m"),
         "voters were removed or lost and not replaced, so any failure stops the cluster",
         "add members until three vote, with kingbus token create and kingbus join",
         ADD_VOTERS_ADVICE.format(via="URL"),
@@ -226,13 +226,13 @@ _MEMBER_PROBLEM_KINDS: Final = {
     ),
     "task-failed": ProblemKind(
         "degraded",
-        Alert("KingbusTaskFailed", "5m"),
+        PrometheusAlertRule("KingbusTaskFailed", "5m"),
         "a member's background task has failed and is restarted; commits are not affected",
         "check the member's log for 'a task failed', and restart the member if it goes on",
     ),
     GENERIC_WARNING_CODE: ProblemKind(
         "warning",
-        Alert("KingbusMemberWarns", "1h"),
+        PrometheusAlertRule("KingbusMemberWarns", "1h"),
         "a member reports a warning that has no code of its own, usually about its configuration",
         "correct what the warning names, and restart the member",
         "if the warning names a configuration key, correct it, run `kingbus config check FILE` and "
@@ -243,7 +243,7 @@ _MEMBER_PROBLEM_KINDS: Final = {
 _MACHINE_PROBLEM_KINDS: Final = {
     "disk-full": ProblemKind(
         "degraded",
-        Alert("KingbusDiskFull", "30s"),
+        PrometheusAlertRule("KingbusDiskFull", "30s"),
         "a member's disk is full",
         "free some space on the disk of the member's data-dir",
         "free some space on the disk of the member's data-dir: the member then continues by "
@@ -254,14 +254,14 @@ _MACHINE_PROBLEM_KINDS: Final = {
     ),
     "disk-small": ProblemKind(
         "warning",
-        Alert("KingbusDiskTooSmall", "10m"),
+        PrometheusAlertRule("KingbusDiskTooSmall", "10m"),
         "a disk will be full before old files are purged",
         "on the member's disk: free space there, or set a smaller reserve-data-size and restart "
         "the member",
     ),
     "disk-stalls": ProblemKind(
         "degraded",
-        Alert("KingbusDiskStalls", "30s"),
+        PrometheusAlertRule("KingbusDiskStalls", "30s"),
         "a write to a member's log has been going on for 5 s or more",
         "repair that machine's disk, which has stopped completing writes, or replace the member",
         "look at the disk of the member's machine: `iostat -x 1`, `dmesg`. The member continues "
@@ -272,7 +272,7 @@ _MACHINE_PROBLEM_KINDS: Final = {
     ),
     "log-damaged": ProblemKind(
         "degraded",
-        Alert("KingbusLogDamaged", "30s"),
+        PrometheusAlertRule("KingbusLogDamaged", "30s"),
         "a member has found that a part of its Raft log or index is corrupt on disk",
         "check that machine's disk, and start the members that are down",
         "check the disk of the damaged member, and start the members that are down. The member "
@@ -285,7 +285,7 @@ _MACHINE_PROBLEM_KINDS: Final = {
     ),
     "disk-slow": ProblemKind(
         "warning",
-        Alert("KingbusDiskSlow", "10m"),
+        PrometheusAlertRule("KingbusDiskSlow", "10m"),
         "in the last five minutes, one write to the log in a hundred took over half a second",
         "give data-dir its own disk with a fast fdatasync",
         "give data-dir its own disk with a fast fdatasync; `iostat -x 1` shows the current "
@@ -305,7 +305,7 @@ _MACHINE_PROBLEM_KINDS: Final = {
     ),
     "reserve-small": ProblemKind(
         "warning",
-        _RESERVE_TOO_SMALL_ALERT,
+        _DISK_RESERVE_TOO_SMALL_ALERT,
         "a single binlog file of the source will fill reserve-data-size",
         "set a larger reserve-data-size on every member, or a smaller max_binlog_size at the "
         "source",
@@ -314,21 +314,21 @@ _MACHINE_PROBLEM_KINDS: Final = {
     ),
     "reserve-short": ProblemKind(
         "warning",
-        _RESERVE_TOO_SMALL_ALERT,
+        _DISK_RESERVE_TOO_SMALL_ALERT,
         "at the source's write rate of the last ten minutes, reserve-data-size holds less "
         "history than `retain.replicas-for` asks for",
         "set a larger reserve-data-size on every member, or let an archive serve older files",
     ),
     "open-files": ProblemKind(
         "warning",
-        Alert("KingbusFilesRunOut", "5m"),
+        PrometheusAlertRule("KingbusFilesRunOut", "5m"),
         "a member uses three quarters of its limit of open files",
         _RAISE_FILE_LIMIT_ADVICE,
         cause="each connected replica needs two file descriptors",
     ),
     "clock-differs": ProblemKind(
         "warning",
-        Alert("KingbusClocksDiffer", "5m"),
+        PrometheusAlertRule("KingbusClocksDiffer", "5m"),
         "a member's clock differs by 5 s or more from that of the queried node, or a source's "
         "clock from the leader's",
         "synchronize the clocks",
@@ -346,7 +346,7 @@ _MACHINE_PROBLEM_KINDS: Final = {
     ),
     "certificate-expires": ProblemKind(
         "warning",
-        Alert("KingbusCertificateExpires", "10m"),
+        PrometheusAlertRule("KingbusCertificateExpires", "10m"),
         "a TLS certificate that you configured, or that of a replica, expires within 14 days",
         _RENEW_CERTIFICATE_ADVICE,
         cause="once the certificate has expired, clients that verify it refuse the connection",
@@ -374,7 +374,7 @@ def _make_divergence_problem_kind(meaning: str, severity: Severity = "degraded")
 _SOURCE_PROBLEM_KINDS: Final = {
     "commits-wait": ProblemKind(
         "down",
-        Alert("KingbusCommitsWait", "15s"),
+        PrometheusAlertRule("KingbusCommitsWait", "15s"),
         "commits at the source wait, so applications cannot write",
         "remove the cause that kingbus status names; do not shut the source down, which would "
         "confirm the waiting commits",
@@ -389,14 +389,14 @@ _SOURCE_PROBLEM_KINDS: Final = {
     ),
     "source-stopped": ProblemKind(
         "degraded",
-        Alert("KingbusReceiverStopped", "15m"),
+        PrometheusAlertRule("KingbusReceiverStopped", "15m"),
         "the receiver is stopped, so the relay pulls no binlogs from the source",
         "kingbus source start",
         cause="the receiver, which pulls binlogs from the source, was stopped or never started",
     ),
     "source-unreachable": ProblemKind(
         "degraded",
-        Alert("KingbusSourceUnreachable", "2m"),
+        PrometheusAlertRule("KingbusSourceUnreachable", "2m"),
         "the source cannot be reached",
         "bring the source back, or promote a replica with kingbus source failover --promote",
         "bring it back, or promote another server: "
@@ -444,7 +444,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
     ),
     "source-lag": ProblemKind(
         "warning",
-        Alert("KingbusRelayLags", "5m"),
+        PrometheusAlertRule("KingbusRelayLags", "5m"),
         "the relay is more than a minute behind the source",
         "wait while the relay catches up with the source; otherwise check the network and the "
         "members' disks",
@@ -454,7 +454,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
     ),
     "source-purges": ProblemKind(
         "warning",
-        Alert("KingbusSourcePurgesSoon", "5m"),
+        PrometheusAlertRule("KingbusSourcePurgesSoon", "5m"),
         "the relay is behind, and within a day the source may purge transactions that the relay "
         "lacks",
         "at the source: SET GLOBAL binlog_expire_logs_seconds = 2592000",
@@ -501,16 +501,16 @@ _SOURCE_PROBLEM_KINDS: Final = {
     ),
     "failover-unready": ProblemKind(
         "warning",
-        Alert("KingbusFailoverUnready", "15m"),
+        PrometheusAlertRule("KingbusFailoverUnready", "15m"),
         "a failover guard was started, but could not replace the source if the source died now",
         _LIST_CANDIDATES_COMMAND,
     ),
     "cool-down": ProblemKind(
         "warning",
-        Alert("KingbusFailoverCoolDown", "0s"),
+        PrometheusAlertRule("KingbusFailoverCoolDown", "0s"),
         "a failover guard has promoted a server, and no further automatic failover happens until "
         "`--cool-down` has passed",
-        AWAIT_COOL_DOWN_ADVICE,
+        AWAIT_FAILOVER_COOL_DOWN_ADVICE,
         "wait until the cool-down after the last failover ends, or restart the guards with a "
         "shorter --cool-down. If the source dies meanwhile: `kingbus source failover --to "
         "HOST:PORT --promote USER`",
@@ -607,16 +607,16 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "be lost",
         _SEMI_SYNC_ON_COMMAND,
     ),
-    LOCKOUT_RISK_CODE: ProblemKind(
+    SOURCE_LOCKOUT_RISK_PROBLEM_CODE: ProblemKind(
         "warning",
         _SOURCE_SETTING_ALERT,
         "if commits that wait for semi-sync used up all connections of the source, the relay "
         "could not log in to release them",
         _SEMI_SYNC_ON_COMMAND,
     ),
-    TAKEOVER_UNREADY_CODE: ProblemKind(
+    NO_STANDBY_CONNECTION_PROBLEM_CODE: ProblemKind(
         "degraded",
-        Alert("KingbusTakeoverUnready", "2m"),
+        PrometheusAlertRule("KingbusTakeoverUnready", "2m"),
         "a voting member has no spare connections to the source, so commits may stop if that "
         "member has to lead the cluster",
         "make sure that this member can reach the source and log in; if its login was denied, "
@@ -659,7 +659,7 @@ _FEW_REPLICAS_AWAY_CONDITION: Final = (
 _REPLICA_PROBLEM_KINDS: Final = {
     "replica-away": ProblemKind(
         "degraded",
-        Alert("KingbusReplicaAway", "10m"),
+        PrometheusAlertRule("KingbusReplicaAway", "10m"),
         "a replica is away: it was connected within `retain.replicas-for`, but is not connected "
         "to any member now",
         _START_REPLICA_ADVICE,
@@ -670,7 +670,7 @@ _REPLICA_PROBLEM_KINDS: Final = {
     ),
     "replica-cut-off-soon": ProblemKind(
         "degraded",
-        Alert("KingbusReplicaCutOffSoon", "2m"),
+        PrometheusAlertRule("KingbusReplicaCutOffSoon", "2m"),
         "a replica will be cut off within the hour, when a binlog file that it needs is purged",
         _START_REPLICA_ADVICE,
         "on the replica: `SHOW REPLICA STATUS` has Last_IO_Error; then `START REPLICA`",
@@ -678,7 +678,7 @@ _REPLICA_PROBLEM_KINDS: Final = {
     ),
     "replica-cut-off": ProblemKind(
         "degraded",
-        Alert("KingbusReplicaCutOff", "0s"),
+        PrometheusAlertRule("KingbusReplicaCutOff", "0s"),
         "a replica is cut off: a binlog file that it needs has been purged",
         f"rebuild the replica: {format_instance_seed_command()}",
         cause="the relay has purged the binlog files that the replica still needs",
@@ -686,7 +686,7 @@ _REPLICA_PROBLEM_KINDS: Final = {
     ),
     "replica-does-not-fit": ProblemKind(
         "degraded",
-        Alert("KingbusReplicaRefused", "30s"),
+        PrometheusAlertRule("KingbusReplicaRefused", "30s"),
         "a replica is refused: it has stopped with error 1236 for another reason than a purge",
         "on the replica: remove the cause in Last_IO_Error, then START REPLICA",
         "on the replica: `SHOW REPLICA STATUS`; remove the cause, then `START REPLICA`",
@@ -694,7 +694,7 @@ _REPLICA_PROBLEM_KINDS: Final = {
     ),
     "replica-slow": ProblemKind(
         "warning",
-        Alert("KingbusReplicaLags", "5m"),
+        PrometheusAlertRule("KingbusReplicaLags", "5m"),
         "a replica is lagging: it receives transactions more than a minute after the relay does",
         "check the replica's applier, its relay log space and the network",
         "on the replica: `SHOW REPLICA STATUS` has Replica_SQL_Running, Last_SQL_Error and "
@@ -760,7 +760,7 @@ _REPLICA_PROBLEM_KINDS: Final = {
 _ARCHIVE_PROBLEM_KINDS: Final = {
     "archive-behind": ProblemKind(
         "warning",
-        Alert("KingbusArchiveBehind", "5m"),
+        PrometheusAlertRule("KingbusArchiveBehind", "5m"),
         "binlog files are not being archived, or are archived more than ten minutes late",
         "make the archive writable",
         "make the archive writable: missing files are then written automatically; `kingbus archive "
@@ -800,7 +800,7 @@ _ARCHIVE_PROBLEM_KINDS: Final = {
     ),
     "archive-over-limit": ProblemKind(
         "warning",
-        Alert("KingbusArchiveOverLimit", "1h"),
+        PrometheusAlertRule("KingbusArchiveOverLimit", "1h"),
         "the binlog archive stays over archive.keep or archive.keep-size, since its old files "
         "are needed and cannot be deleted",
         "remove whatever still needs the oldest archived files, as the problem describes, or "
@@ -829,7 +829,7 @@ PROBLEM_KINDS_BY_CODE: Final = (
 )
 
 
-def severity_of(problem: Problem) -> Severity:
+def get_problem_severity(problem: HealthProblem) -> Severity:
     """Return the severity of a health problem: "warning" if it is marked as only a warning, and
     otherwise the default for its code. The code must be in `PROBLEM_KINDS_BY_CODE`.
     """

@@ -7,17 +7,17 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.api_types import ClusterMemberData
-from kingbus.health.checks.finding import Finding, merge_identical_problems
-from kingbus.health.quorum import NO_FAULT_TOLERANCE_TEXT, Quorum
+from kingbus.health.checks.finding import HealthFinding, merge_identical_problems
+from kingbus.health.quorum import NO_FAULT_TOLERANCE_TEXT, RaftQuorumStatus
 
 OK: Final = "OK"
 DEGRADED: Final = "DEGRADED"
 DOWN: Final = "DOWN"
-EXIT_CODES: Final = {OK: 0, DEGRADED: 1, DOWN: 2}
+EXIT_CODE_BY_STATUS: Final = {OK: 0, DEGRADED: 1, DOWN: 2}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Verdict:
+class ClusterHealthVerdict:
     """The cluster's overall status: OK, DEGRADED or DOWN. `reason` names the faults, or says how
     many failures the cluster can still tolerate.
     """
@@ -27,25 +27,25 @@ class Verdict:
 
     @property
     def exit_code(self) -> int:
-        return EXIT_CODES[self.status]
+        return EXIT_CODE_BY_STATUS[self.status]
 
     def __str__(self) -> str:
         return f"{self.status} {self.reason}"
 
 
 def derive_cluster_verdict(
-    members: Sequence[ClusterMemberData], findings: Sequence[Finding]
-) -> Verdict:
+    members: Sequence[ClusterMemberData], findings: Sequence[HealthFinding]
+) -> ClusterHealthVerdict:
     """Return the cluster's overall status (OK, DEGRADED or DOWN), according to the most severe
     health problem.
 
     The reason lists the problems that are worse than warnings, or the number of members that are up
     if there are none.
     """
-    quorum = Quorum(members)
+    quorum = RaftQuorumStatus(members)
     faults = [found for found in findings if found.severity != "warning"]
     if not faults:
-        return Verdict(status=OK, reason=str(quorum))
+        return ClusterHealthVerdict(status=OK, reason=str(quorum))
     worst = [found for found in faults if found.severity == "down"]
     # If the cluster has no leader, name only the problems of severity "down". Lesser problems are
     # then mere consequences, or are based on outdated information.
@@ -57,4 +57,4 @@ def derive_cluster_verdict(
     causes = [reasons.index(found.headline) for found in merged if found.leaves_no_fault_tolerance]
     if causes:
         reasons.insert(max(causes) + 1, NO_FAULT_TOLERANCE_TEXT)
-    return Verdict(status=DOWN if worst else DEGRADED, reason="; ".join(reasons))
+    return ClusterHealthVerdict(status=DOWN if worst else DEGRADED, reason="; ".join(reasons))

@@ -22,7 +22,7 @@ SOURCE_PORT: Final = 3306
 DEFAULT_LISTENER_PORT: Final = 3390
 DEFAULT_METRICS_PORT: Final = 2728
 
-_HOST_BYTES_MAX: Final = 253  # RFC 1035 limits a host name to this length.
+_HOST_NAME_BYTES_MAX: Final = 253  # RFC 1035 limits a host name to this length.
 
 # This matches 0.0.0.0 in every form that inet_aton reads: one to four numbers, in decimal, octal or
 # hexadecimal.
@@ -40,10 +40,10 @@ def is_valid_host(host: str) -> bool:
         encoded = host.encode("idna")
     except UnicodeError:
         return False
-    return host.isprintable() and len(encoded.removesuffix(b".")) <= _HOST_BYTES_MAX
+    return host.isprintable() and len(encoded.removesuffix(b".")) <= _HOST_NAME_BYTES_MAX
 
 
-def check_host(host: str) -> None:
+def validate_host_name(host: str) -> None:
     """Raise ValueError if a host name that a user has entered is malformed, or contains an
     unexpanded variable such as `$HOST`.
     """
@@ -140,7 +140,7 @@ class Address:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Url:
+class MemberUrl:
     """The URL of a cluster member's peer port or admin API, in the form `http://HOST:PORT` or
     `https://HOST:PORT`.
     """
@@ -179,7 +179,7 @@ class Url:
         return cls(address=address, scheme=parts.scheme)
 
     @property
-    def is_secure(self) -> bool:
+    def is_https(self) -> bool:
         """Whether the URL is https."""
         return self.scheme == "https"
 

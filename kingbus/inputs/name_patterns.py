@@ -5,7 +5,7 @@ from typing import Final, Self
 
 
 @dataclass(frozen=True, slots=True)
-class NamePattern:
+class WildcardNamePattern:
     """A pattern for a database or table name, stored as the literal texts around its `*` wildcards.
 
     For example, `order_*` is `("order_", "")`.
@@ -14,7 +14,7 @@ class NamePattern:
     literal_pieces: tuple[str, ...]
 
     @property
-    def literal(self) -> str | None:
+    def exact_name(self) -> str | None:
         """The only name that the pattern matches, or None if the pattern has a wildcard."""
         return self.literal_pieces[0] if len(self.literal_pieces) == 1 else None
 
@@ -40,16 +40,16 @@ class NamePattern:
             start = found + len(piece)
         return True
 
-    def matches_all_names_of(self, other: "NamePattern") -> bool:
+    def matches_all_names_of(self, other: "WildcardNamePattern") -> bool:
         """Return whether this pattern matches every name that the other pattern matches."""
         # Test the other pattern as if it were a name, with a NUL character for each `*`. No literal
         # text contains NUL, so only a `*` of this pattern can match there.
         return self.matches("\0".join(other.literal_pieces))
 
-    def may_begin_with(self, start: str) -> bool:
+    def may_match_name_with_prefix(self, start: str) -> bool:
         """Return whether the pattern matches some name that begins with this text."""
         first = self.literal_pieces[0]
-        return first.startswith(start) or (self.literal is None and start.startswith(first))
+        return first.startswith(start) or (self.exact_name is None and start.startswith(first))
 
 
-ANY_NAME_PATTERN: Final = NamePattern(("", ""))
+ANY_NAME_PATTERN: Final = WildcardNamePattern(("", ""))

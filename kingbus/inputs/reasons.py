@@ -36,8 +36,8 @@ _WRONG_TYPE_MESSAGES = {
     "list": "must be a list",
     "tuple": "must be a list",
 }
-_EXCEPTION_CHAIN_MAX = 16
-_LIBRARY_NOISE_PATTERN = re.compile(r"\[(Errno -?\d+|SSL(: \w+)?)\] | \(_ssl\.c:\d+\)")
+_EXCEPTION_CHAIN_LENGTH_MAX = 16
+_ERRNO_AND_SSL_TAG_PATTERN = re.compile(r"\[(Errno -?\d+|SSL(: \w+)?)\] | \(_ssl\.c:\d+\)")
 
 
 def describe_invalid_value(detail: Mapping[str, Any]) -> str:
@@ -77,12 +77,14 @@ def describe_connection_failure(error: BaseException) -> str:
 
 def pymysql_error_text(error: Exception) -> str:
     """Return the text of a PyMySQL error: the server's message, or why the connection was lost."""
-    return _LIBRARY_NOISE_PATTERN.sub("", str(error.args[1]) if len(error.args) > 1 else str(error))
+    return _ERRNO_AND_SSL_TAG_PATTERN.sub(
+        "", str(error.args[1]) if len(error.args) > 1 else str(error)
+    )
 
 
 def _exception_chain(error: BaseException) -> Iterator[BaseException]:
     cause: BaseException | None = error
-    for _ in range(_EXCEPTION_CHAIN_MAX):
+    for _ in range(_EXCEPTION_CHAIN_LENGTH_MAX):
         if cause is None:
             return
         yield cause

@@ -10,11 +10,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, Self
 
-from kingbus.inputs.name_patterns import ANY_NAME_PATTERN, NamePattern
+from kingbus.inputs.name_patterns import ANY_NAME_PATTERN, WildcardNamePattern
 from kingbus.texts import escape_and_truncate, is_valid_utf8
 
 TABLE_PATTERNS_MAX: Final = 1000
-NAME_CHARACTERS_MAX: Final = 64
+IDENTIFIER_CHARACTERS_MAX: Final = 64
 _CACHED_MATCHES_MAX: Final = 4096
 
 _LITERAL_NAME_REGEX: Final = r"`(?:[^`\0]|``)++` | (?:[\w$-]|[^\0-\x9f\s])++"
@@ -25,7 +25,7 @@ _TABLE_PATTERN_REGEX: Final = re.compile(
 )
 _BACKTICKED_NAME_REGEX: Final = re.compile(r"`[^`]*+`")
 _LIST_ITEM_REGEX: Final = re.compile(r"(?:^|,)((?:`[^`]*+`?|[^,`]++)*+)")
-_OSC_COPY_NAME_REGEX: Final = re.compile(r"(_+)(.+)_(gho|del|new|old)", re.DOTALL)
+_SCHEMA_CHANGE_COPY_NAME_REGEX: Final = re.compile(r"(_+)(.+)_(gho|del|new|old)", re.DOTALL)
 _GHOST_HELPER_TABLE_REGEX: Final = re.compile(r"_(.+)_gh[ck]", re.DOTALL)
 """Matches the names of gh-ost's changelog table (`_T_ghc`) and checkpoint table (`_T_ghk`) for a
 table `T`. The checkpoint table contains key values from `T`.
@@ -44,8 +44,8 @@ class TablePattern:
     """
 
     text: str
-    db: NamePattern
-    table: NamePattern
+    db: WildcardNamePattern
+    table: WildcardNamePattern
 
     @property
     def exact_lookup_key(self) -> _DatabaseAndTable | None:
@@ -53,9 +53,9 @@ class TablePattern:
         table) for `DB.TABLE`, and (database, None) for `DB.*`. None if the pattern has any other
         wildcard.
         """
-        is_plain = self.table.literal is not None or self.table == ANY_NAME_PATTERN
-        db = self.db.literal
-        return (db, self.table.literal) if db is not None and is_plain else None
+        is_plain = self.table.exact_name is not None or self.table == ANY_NAME_PATTERN
+        db = self.db.exact_name
+        return (db, self.table.exact_name) if db is not None and is_plain else None
 
     def lower(self) -> Self:
         return replace(self, db=self.db.lower(), table=self.table.lower())
@@ -74,9 +74,9 @@ class _PatternIndex:
             if key := pattern.exact_lookup_key:
                 self._plain[key] = pattern
             else:
-                self._by_db.setdefault(pattern.db.literal, []).append(pattern)
+                self._by_db.setdefault(pattern.db.exact_name, []).append(pattern)
 
-    def matching(self, db: str, table: str) -> list[TablePattern]:
+    def find_matching_patterns(self, db: str, table: str) -> list[TablePattern]:
         """Return the patterns that match the table `db`.`table`: first an exact `DB.TABLE`, then
         wildcard patterns, and last `DB.*`.
         """
@@ -104,8 +104,8 @@ class _PatternIndex:
         return [
             pattern
             for name in originals
-            for pattern in self.matching(db, name)
-            if name != stamped or pattern.table.literal
+            for pattern in self.find_matching_patterns(db, name)
+            if name != stamped or pattern.table.exact_name
         ]
 
     def patterns_including(self, db: str, table: str) -> list[TablePattern]:
@@ -116,7 +116,7 @@ class _PatternIndex:
         pattern such as `*_new` must not expose those copies' rows. So a copy matches only a pattern
         that spells out the leading underscore, or `DB.*`.
         """
-        found = self.matching(db, table)
+        found = self.find_matching_patterns(db, table)
         if found and (is_schema_change_copy(table) or _GHOST_HELPER_TABLE_REGEX.fullmatch(table)):
             return [
                 each
@@ -125,7 +125,7 @@ class _PatternIndex:
             ]
         return found
 
-    def patterns_excluding(self, db: str, table: str) -> list[TablePattern]:
+    def find_matches_for_exclusion(self, db: str, table: str) -> list[TablePattern]:
         """Return the patterns that match the table, for use as exclusions.
 
         If the table may be a temporary table of gh-ost or pt-online-schema-change, the patterns
@@ -133,14 +133,14 @@ class _PatternIndex:
         """
         if not self.patterns:
             return []
-        found = self.matching(db, table) + self.patterns_for_original_table(db, table)
+        found = self.find_matching_patterns(db, table) + self.patterns_for_original_table(db, table)
         if bookkeeping := _GHOST_HELPER_TABLE_REGEX.fullmatch(table):
-            found += self.matching(db, bookkeeping[1])
-        if starts := _starts_of_long_originals(table):
+            found += self.find_matching_patterns(db, bookkeeping[1])
+        if starts := _original_table_name_prefixes(table):
             found += (
                 it
                 for it in self.patterns_for_database(db)
-                if any(map(it.table.may_begin_with, starts))
+                if any(map(it.table.may_match_name_with_prefix, starts))
             )
         return found
 
@@ -220,14 +220,14 @@ class TablePatterns:
         return ",".join(self.texts)
 
     @property
-    def inclusions(self) -> tuple[TablePattern, ...]:
+    def including_patterns(self) -> tuple[TablePattern, ...]:
         """The patterns that include tables in the list, which are those without `!`. With
         `ignore_case`, their names are in lower case.
         """
         return self._inclusion_index.patterns
 
     @property
-    def exclusions(self) -> tuple[TablePattern, ...]:
+    def excluding_patterns(self) -> tuple[TablePattern, ...]:
         """The patterns that exclude tables from the list, which are those that begin with `!`. With
         `ignore_case`, their names are in lower case.
         """
@@ -241,14 +241,16 @@ class TablePatterns:
         Other patterns are left out, so the pairs describe the whole list only if
         `has_wildcards_or_exclusions` is false.
         """
-        return [key for pattern in self.inclusions if (key := pattern.exact_lookup_key)]
+        return [key for pattern in self.including_patterns if (key := pattern.exact_lookup_key)]
 
     def most_specific_pattern(self, db: str, table: str) -> str:
         """Return the text of the most specific pattern that puts `db`.`table` in this table list,
         preferring `DB.TABLE` to wildcards. Return "" if the table is not in the list.
         """
-        found = self._inclusion_index.matching(self._fold_case(db), self._fold_case(table))
-        return found[0].text if found and not self.excludes(db, table) else ""
+        found = self._inclusion_index.find_matching_patterns(
+            self._lowercase_if_ignoring_case(db), self._lowercase_if_ignoring_case(table)
+        )
+        return found[0].text if found and not self.is_table_excluded(db, table) else ""
 
     def matches(self, db: str, table: str) -> bool:
         """Return whether the table is in the list, or is the temporary copy that gh-ost or
@@ -259,26 +261,30 @@ class TablePatterns:
         """
         return (self._match_cache.get((db, table)) or self._match_and_cache(db, table))[0]
 
-    def excludes(self, db: str, table: str) -> bool:
+    def is_table_excluded(self, db: str, table: str) -> bool:
         """Return whether an exclusion pattern (`!`) matches the table. For a temporary table of an
         online schema change, the original table's name counts too.
         """
         return bool(
-            self._exclusion_index.patterns_excluding(self._fold_case(db), self._fold_case(table))
+            self._exclusion_index.find_matches_for_exclusion(
+                self._lowercase_if_ignoring_case(db), self._lowercase_if_ignoring_case(table)
+            )
         )
 
     def is_blocked_by_exclusion(self, db: str, table: str) -> bool:
         """Return whether an exclusion pattern (one that begins with `!`) matches the table, even in
         a different letter case. Adding such a table to the list would have no effect.
         """
-        slips = self._lowercase_exclusion_index.patterns_excluding(db.lower(), table.lower())
-        return bool(slips) or self.excludes(db, table)
+        slips = self._lowercase_exclusion_index.find_matches_for_exclusion(
+            db.lower(), table.lower()
+        )
+        return bool(slips) or self.is_table_excluded(db, table)
 
     def may_match_in_database(self, db: str) -> bool:
         """Return whether this table list could match some table in the database `db`, including
         tables that do not exist yet.
         """
-        db = self._fold_case(db)
+        db = self._lowercase_if_ignoring_case(db)
         excluded = [
             *self._exclusion_index.patterns_for_database(db),
             *(
@@ -296,10 +302,10 @@ class TablePatterns:
         """Return whether an inclusion pattern spells out the database name `db`, as `shop.*` does,
         instead of matching it through a wildcard, as `*.orders` does.
         """
-        db = self._fold_case(db)
-        return any(pattern.db.literal == db for pattern in self.inclusions)
+        db = self._lowercase_if_ignoring_case(db)
+        return any(pattern.db.exact_name == db for pattern in self.including_patterns)
 
-    def case_error(self, db: str, table: str) -> str:
+    def describe_letter_case_mismatch(self, db: str, table: str) -> str:
         """Return an error message if a pattern would match this table except for letter case, such
         as `Shop.*` for the database `shop`. Otherwise return "".
         """
@@ -310,7 +316,7 @@ class TablePatterns:
         typo. Tables that an exclusion removes do not count as matches.
         """
         return self._patterns_without_match(
-            self._inclusion_index, (it for it in tables if not self.excludes(*it))
+            self._inclusion_index, (it for it in tables if not self.is_table_excluded(*it))
         )
 
     def exclusions_without_match(self, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
@@ -328,9 +334,9 @@ class TablePatterns:
         """
         lifted = {
             (exclusion.db, exclusion.table)
-            for text in (more if self.exclusions else ())
+            for text in (more if self.excluding_patterns else ())
             for db, table in TablePatterns.from_patterns([text], self.ignore_case).exact_names
-            for exclusion in self._exclusion_index.patterns_excluding(db, table or "")
+            for exclusion in self._exclusion_index.find_matches_for_exclusion(db, table or "")
         }
 
         def is_lifted(text: str) -> bool:
@@ -350,7 +356,9 @@ class TablePatterns:
         for db, table in tables:
             if not left:
                 break
-            for pattern in index.matching(self._fold_case(db), self._fold_case(table)):
+            for pattern in index.find_matching_patterns(
+                self._lowercase_if_ignoring_case(db), self._lowercase_if_ignoring_case(table)
+            ):
                 left.pop(pattern.text, None)
         return tuple(left)
 
@@ -358,15 +366,20 @@ class TablePatterns:
         """Compute, cache and return whether the table is in this table list, together with an error
         message if a pattern differs from the table's name only in letter case.
         """
-        included, names = self._inclusion_index, (self._fold_case(db), self._fold_case(table))
-        if self.excludes(db, table):
+        included, names = (
+            self._inclusion_index,
+            (self._lowercase_if_ignoring_case(db), self._lowercase_if_ignoring_case(table)),
+        )
+        if self.is_table_excluded(db, table):
             is_listed, slips = False, []
         elif included.patterns_including(*names) or (
             is_schema_change_copy(table) and included.patterns_for_original_table(*names)
         ):
             # Treat the table as excluded if a `!` pattern matches it in a different letter case. A
             # typo in the case must not reveal a table that the user meant to hide.
-            slips = self._lowercase_exclusion_index.patterns_excluding(db.lower(), table.lower())
+            slips = self._lowercase_exclusion_index.find_matches_for_exclusion(
+                db.lower(), table.lower()
+            )
             is_listed = not slips
         else:
             is_listed, slips = (
@@ -379,7 +392,7 @@ class TablePatterns:
         self._match_cache[db, table] = verdict
         return verdict
 
-    def _fold_case(self, name: str) -> str:
+    def _lowercase_if_ignoring_case(self, name: str) -> str:
         return name.lower() if self.ignore_case else name
 
 
@@ -420,7 +433,7 @@ def _original_table_names(table: str) -> list[str]:
     pt-online-schema-change. For example, `_orders_gho` gives `["orders"]`. Any other name gives an
     empty list.
     """
-    found = _OSC_COPY_NAME_REGEX.fullmatch(table)
+    found = _SCHEMA_CHANGE_COPY_NAME_REGEX.fullmatch(table)
     if not found:
         return []
     prefix, name, suffix = found.groups()
@@ -432,7 +445,7 @@ def _original_table_names(table: str) -> list[str]:
     return [name, _TIMESTAMP_SUFFIX_REGEX.sub("", name)] if suffix == "del" else [name]
 
 
-def _starts_of_long_originals(table: str) -> list[str]:
+def _original_table_name_prefixes(table: str) -> list[str]:
     """Return the possible prefixes of the original table's name, if `table` may be the truncated
     name of an online schema change's temporary table.
 
@@ -440,7 +453,7 @@ def _starts_of_long_originals(table: str) -> list[str]:
     suffix, and pt-online-schema-change at the end. gh-ost counts bytes.
     """
     lengths = len(table), len(table.encode(errors="replace"))
-    if not table.startswith("_") or NAME_CHARACTERS_MAX not in lengths:
+    if not table.startswith("_") or IDENTIFIER_CHARACTERS_MAX not in lengths:
         return []
     if originals := _original_table_names(table):
         return originals
@@ -455,10 +468,12 @@ def _parse_table_pattern(text: str) -> TablePattern:
     if not found or not is_valid_utf8(text):
         raise ValueError(_syntax_error_text(text))
     sign, db, table = found.groups()
-    return TablePattern(f"{sign}{db}.{table}", _parse_name(db, text), _parse_name(table, text))
+    return TablePattern(
+        f"{sign}{db}.{table}", _parse_name_pattern(db, text), _parse_name_pattern(table, text)
+    )
 
 
-def _parse_name(name: str, text: str) -> NamePattern:
+def _parse_name_pattern(name: str, text: str) -> WildcardNamePattern:
     """Parse `name`, the database part or the table part of the pattern `text`, handling `*`
     wildcards and backticks. Raises ValueError if the name is malformed or too long.
     """
@@ -470,12 +485,12 @@ def _parse_name(name: str, text: str) -> NamePattern:
             pieces[-1] += part[1:-1].replace("``", "`") if part.startswith("`") else part
     if len(pieces) == 1 and len(parts) > 1:
         raise ValueError(_syntax_error_text(text))
-    if sum(map(len, pieces)) > NAME_CHARACTERS_MAX:
+    if sum(map(len, pieces)) > IDENTIFIER_CHARACTERS_MAX:
         raise ValueError(
             f"has '{escape_and_truncate(text, 140)}': a database or table name has at most "
-            f"{NAME_CHARACTERS_MAX} characters"
+            f"{IDENTIFIER_CHARACTERS_MAX} characters"
         )
-    return NamePattern(tuple(pieces))
+    return WildcardNamePattern(tuple(pieces))
 
 
 def _syntax_error_text(text: str) -> str:

@@ -23,7 +23,7 @@ class TextFileError(KingbusError):
     """
 
 
-def read_text(path: Path, bytes_max: int) -> str:
+def read_normalized_text_file(path: Path, bytes_max: int) -> str:
     """Read a text file, dropping a byte order mark and turning all line ends into line feeds.
 
     The encoding is UTF-8 unless a byte order mark says otherwise, as in files that PowerShell

@@ -62,7 +62,7 @@ def parse_duration(value: object, *, needs_unit: bool = False) -> float:
     return total
 
 
-def parse_seconds(value: object) -> int:
+def parse_whole_seconds(value: object) -> int:
     """Parse a duration such as `30s` or `2h` into whole seconds. Raises ValueError if the text is
     invalid or has a fraction of a second.
     """

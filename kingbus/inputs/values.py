@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Final
 
 SOURCE_TLS_MODES: Final = ("disabled", "preferred", "required", "verify-ca", "verify-identity")
-SOURCE_MODES: Final = ("gtid", "position")
+SOURCE_REPLICATION_MODES: Final = ("gtid", "position")
 UNEXPANDED_VARIABLE_MESSAGE: Final = (
     "has a variable that was not expanded: kingbus substitutes none"
 )
@@ -58,7 +58,7 @@ def parse_boolean(value: object) -> bool:
     return word in _TRUE_SPELLINGS
 
 
-def is_off(value: object) -> bool:
+def is_off_or_synonym(value: object) -> bool:
     """Return whether a value is `off` or a synonym, for settings that can be switched off."""
     return _normalize_word(value) in _OFF_SPELLINGS
 
@@ -73,13 +73,13 @@ def parse_choice(value: object, choices: Sequence[str]) -> str:
     for choice in choices if word is not None else ():
         if _normalize_word(choice) in {word, _CHOICE_SYNONYMS.get(word or "", word)}:
             return choice
-        if is_off(choice) and is_off(word):
+        if is_off_or_synonym(choice) and is_off_or_synonym(word):
             return choice
     *first, last = (repr(choice) for choice in choices if choice)
     raise ValueError(f"must be {', '.join(first)} or {last}" if first else f"must be {last}")
 
 
-def parse_list(value: object) -> list[str]:
+def parse_comma_separated_list(value: object) -> list[str]:
     """Split a string, or each string in a list, at commas and line breaks, and return the non-empty
     items. Raises ValueError for any other type.
     """
@@ -95,7 +95,7 @@ def has_unexpanded_variable(text: str) -> bool:
     return _TEMPLATE_VARIABLE_REGEX.search(text[:4096]) is not None
 
 
-def may_hold_password(text: str) -> bool:
+def may_contain_password(text: str) -> bool:
     """Return whether an invalid input value looks as if it contains a password, as in
     USER:PASSWORD@HOST. Such a value must not be quoted in an error message.
     """
@@ -106,7 +106,7 @@ def quote_unless_password(text: str) -> str:
     """Return an invalid input value in quotes for an error message, or just the words "the value"
     if the input may contain a password.
     """
-    return "the value" if may_hold_password(text) else repr(text)
+    return "the value" if may_contain_password(text) else repr(text)
 
 
 def _normalize_word(value: object) -> str | None:

@@ -57,7 +57,7 @@ class PeerAddress:
             raise PeerUrlError(
                 f"{quote_unless_password(url)} is not a URL with a host and a port up to 65535"
             ) from None
-        _check_url_parts(url, parts)
+        _validate_peer_url_parts(url, parts)
         if not host:
             raise PeerUrlError(f"{quote_unless_password(url)} names no host")
         if not port:
@@ -70,7 +70,7 @@ class PeerAddress:
         return cls(scheme=parts.scheme, host=host, port=port)
 
 
-def _check_url_parts(url: str, parts: SplitResult) -> None:
+def _validate_peer_url_parts(url: str, parts: SplitResult) -> None:
     if parts.scheme not in {"http", "https"}:
         raise PeerUrlError(f"{quote_unless_password(url)} does not begin with http:// or https://")
     if parts.path not in {"", "/"} or parts.query or parts.fragment or parts.username is not None:

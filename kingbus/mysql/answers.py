@@ -7,14 +7,14 @@ from typing import Final
 
 from kingbus.mysql.constants import Command, ServerStatus
 from kingbus.mysql.errors import PacketTooLargeError
-from kingbus.mysql.messages import decode_err, decode_utf8_lossy
-from kingbus.mysql.packet import HEADER_SIZE, PacketReader
+from kingbus.mysql.messages import decode_err_packet, decode_utf8_lossy
+from kingbus.mysql.packet import PACKET_HEADER_BYTES, PacketReader
 from kingbus.mysql.raw_result import RawResult
 from kingbus.mysql.result_charsets import COLUMN_CATALOG_NAME, UTF8, WIDE_CHARSETS, Charset
 from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.mysql.wire import PayloadFieldReader, PayloadWriter
 
-ANSWER_BYTES_MAX: Final = 8 << 20
+BUFFERED_RESPONSE_BYTES_MAX: Final = 8 << 20
 """The size limit for one response that kingbus buffers from a MySQL server. It is twice the size of
 a SHOW VARIABLES result that contains two GTID sets of 100,000 intervals each.
 """
@@ -31,7 +31,7 @@ def encode_query_command(sql: str) -> bytes:
     return bytes((Command.QUERY,)) + sql.encode()
 
 
-class AnswerReader:
+class ServerResponseReader:
     """Collects the packets of one response from a MySQL server, such as an OK packet or a result
     set, and detects where the response ends.
 
@@ -40,7 +40,9 @@ class AnswerReader:
     """
 
     def __init__(self, *, prepares: bool = False) -> None:
-        self._packets = PacketReader(payload_bytes_max=ANSWER_BYTES_MAX, expected_sequence=1)
+        self._packets = PacketReader(
+            payload_bytes_max=BUFFERED_RESPONSE_BYTES_MAX, expected_sequence=1
+        )
         self._size = 0
         self._prepares = prepares
         self._lists_left = 0
@@ -58,8 +60,8 @@ class AnswerReader:
         malformed or too large.
         """
         self._size += len(data)
-        if self._size > ANSWER_BYTES_MAX:
-            raise PacketTooLargeError(self._size, ANSWER_BYTES_MAX)
+        if self._size > BUFFERED_RESPONSE_BYTES_MAX:
+            raise PacketTooLargeError(self._size, BUFFERED_RESPONSE_BYTES_MAX)
         self._packets.feed(data)
         while (packet := self._packets.next_packet()) is not None:
             self._handle_payload(packet.payload)
@@ -69,7 +71,7 @@ class AnswerReader:
 
     def _handle_payload(self, payload: bytes) -> None:
         if payload.startswith(b"\xff"):
-            raise decode_err(payload)
+            raise decode_err_packet(payload)
         if not self.payloads:
             self._read_first_packet(PayloadFieldReader(payload))
         elif payload.startswith(b"\xfe") and len(payload) == _EOF_PAYLOAD_BYTES:
@@ -82,15 +84,18 @@ class AnswerReader:
     def _read_first_packet(self, reader: PayloadFieldReader) -> None:
         if self._prepares:
             reader.read_bytes(5, "statement id")
-            counts = reader.uint(2, "number of columns"), reader.uint(2, "number of parameters")
+            counts = (
+                reader.read_uint(2, "number of columns"),
+                reader.read_uint(2, "number of parameters"),
+            )
             self._lists_left = sum(map(bool, counts))
-        elif reader.lenenc_int("number of columns"):
+        elif reader.read_lenenc_int("number of columns"):
             # A result set has two lists that each end with an EOF packet: the columns and the rows.
             self._lists_left = 2
         else:
-            reader.lenenc_int("affected rows")
-            reader.lenenc_int("last id")
-            self.status = ServerStatus(reader.uint(2, "status") & _SESSION_STATUS_FLAGS)
+            reader.read_lenenc_int("affected rows")
+            reader.read_lenenc_int("last id")
+            self.status = ServerStatus(reader.read_uint(2, "status") & _SESSION_STATUS_FLAGS)
 
 
 def decode_text_result_set(payloads: Sequence[bytes]) -> ResultSet | None:
@@ -108,19 +113,22 @@ def decode_text_result_set(payloads: Sequence[bytes]) -> ResultSet | None:
     )
 
 
-def seems_to_end_answer(block: bytes) -> bool:
+def looks_like_end_of_response(block: bytes) -> bool:
     """Guess whether the received bytes `block` finish a MySQL server's response, because they end
     with an EOF packet or consist of a single first packet.
 
     This is only a guess, because row data may contain the same bytes.
     """
-    tail = block[-HEADER_SIZE - _EOF_PAYLOAD_BYTES :]
-    if tail.startswith(b"\x05\0\0") and tail.startswith(b"\xfe", HEADER_SIZE):
+    tail = block[-PACKET_HEADER_BYTES - _EOF_PAYLOAD_BYTES :]
+    if tail.startswith(b"\x05\0\0") and tail.startswith(b"\xfe", PACKET_HEADER_BYTES):
         return True
-    return block[3:4] == b"\x01" and int.from_bytes(block[:3], "little") == len(block) - HEADER_SIZE
+    return (
+        block[3:4] == b"\x01"
+        and int.from_bytes(block[:3], "little") == len(block) - PACKET_HEADER_BYTES
+    )
 
 
-class SentinelQuery:
+class EndOfResponseMarkerQuery:
     """An extra query that is sent after forwarded statements. Its response marks where the earlier
     responses end, so that those need not be parsed.
 
@@ -136,7 +144,9 @@ class SentinelQuery:
 
     def __init__(self, name: str) -> None:
         self.command = encode_query_command(f"SELECT _utf8mb4'' AS `{name}`")
-        self._forms = {_encode_column_names(name, charset) for charset in (UTF8, *WIDE_CHARSETS)}
+        self._forms = {
+            _encode_column_name_fields(name, charset) for charset in (UTF8, *WIDE_CHARSETS)
+        }
         self._held = b""
         self.answer = b""
         """The first bytes of the server's response to the sentinel query itself. Empty until that
@@ -159,11 +169,11 @@ class SentinelQuery:
         return data[:end]
 
 
-def _encode_column_names(label: str, charset: Charset) -> bytes:
+def _encode_column_name_fields(label: str, charset: Charset) -> bytes:
     """Encode the first five fields (catalog, schema, table, original table and name) of a MySQL
     column definition, for a computed column named `label`.
     """
     writer = PayloadWriter()
     for name in (COLUMN_CATALOG_NAME, "", "", "", label):
-        writer.lenenc_bytes(charset.encode(name))
-    return writer.finish()
+        writer.append_lenenc_bytes(charset.encode(name))
+    return writer.build_payload()

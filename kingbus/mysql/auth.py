@@ -22,8 +22,8 @@ from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from kingbus.errors import KingbusError
 from kingbus.mysql.constants import SALT_SIZE
 
-SHA1_SIZE = 20
-SHA256_SIZE = 32
+SHA1_DIGEST_BYTES = 20
+SHA256_DIGEST_BYTES = 32
 PASSWORD_BYTES_MAX = 256
 """The longest password that MySQL accepts (MAX_PLAINTEXT_LENGTH). The limit also bounds the time
 spent hashing a password during a login.
@@ -34,10 +34,10 @@ _SCRYPT_COST = (1 << 14, 8, 1)
 but only a user's first login after a restart needs it.
 """
 
-_VERIFIER_FORMAT_VERSION = b"\x01"
+_PASSWORD_HASH_FORMAT_VERSION = b"\x01"
 
 
-class VerifierError(KingbusError):
+class PasswordHashError(KingbusError):
     """A new password is invalid and cannot be hashed for storage, or a stored password hash is
     malformed.
     """
@@ -45,7 +45,7 @@ class VerifierError(KingbusError):
     hint = "Set the user's password again."
 
 
-def _xor(left: bytes, right: bytes) -> bytes:
+def _xor_bytes(left: bytes, right: bytes) -> bytes:
     return bytes(a ^ b for a, b in zip(left, right, strict=True))
 
 
@@ -58,7 +58,7 @@ def _sha256(*parts: bytes) -> bytes:
     return hashlib.sha256(b"".join(parts)).digest()
 
 
-def make_salt(randomness: bytes) -> bytes:
+def make_handshake_salt(randomness: bytes) -> bytes:
     """Turn 20 random bytes into a salt with bytes from 1 to 127, as MySQL sends it."""
     assert len(randomness) == SALT_SIZE
     return bytes(byte % 127 + 1 for byte in randomness)
@@ -68,22 +68,22 @@ def make_salt(randomness: bytes) -> bytes:
 # stores.
 
 
-def native_digest(password: bytes) -> bytes:
+def native_password_digest(password: bytes) -> bytes:
     """Return SHA1(SHA1(password)), which a server stores for `mysql_native_password`."""
     return _sha1(_sha1(password))
 
 
-def check_native_scramble(scramble: bytes, salt: bytes, digest: bytes) -> bool:
+def is_native_scramble_valid(scramble: bytes, salt: bytes, digest: bytes) -> bool:
     """Return whether a client's `mysql_native_password` response `scramble` to the challenge `salt`
     is correct. `digest` is the stored SHA1(SHA1(password)).
     """
-    if len(scramble) != SHA1_SIZE:
+    if len(scramble) != SHA1_DIGEST_BYTES:
         return False
-    stage1 = _xor(scramble, _sha1(salt, digest))
+    stage1 = _xor_bytes(scramble, _sha1(salt, digest))
     return hmac.compare_digest(_sha1(stage1), digest)
 
 
-def build_certificate_proof(digest: bytes, salt: bytes, fingerprint: bytes) -> str:
+def build_mariadb_certificate_proof(digest: bytes, salt: bytes, fingerprint: bytes) -> str:
     """Build the hash with which a MariaDB client can trust a self-signed TLS certificate. The hash
     proves that the server presenting the certificate knows the user's password.
 
@@ -93,18 +93,18 @@ def build_certificate_proof(digest: bytes, salt: bytes, fingerprint: bytes) -> s
     return "\x01" + _sha256(digest, salt, fingerprint).hex().upper()
 
 
-def sha2_fast_digest(password: bytes) -> bytes:
+def caching_sha2_fast_auth_digest(password: bytes) -> bytes:
     """Return SHA256(SHA256(password)), which fast logins with `caching_sha2_password` need."""
     return _sha256(_sha256(password))
 
 
-def check_sha2_fast_scramble(scramble: bytes, salt: bytes, fast_digest: bytes) -> bool:
+def is_sha2_fast_scramble_valid(scramble: bytes, salt: bytes, fast_digest: bytes) -> bool:
     """Return whether a client's `caching_sha2_password` response `scramble` to the challenge `salt`
     is correct. `fast_digest` is the cached SHA256(SHA256(password)).
     """
-    if len(scramble) != SHA256_SIZE:
+    if len(scramble) != SHA256_DIGEST_BYTES:
         return False
-    stage1 = _xor(scramble, _sha256(fast_digest, salt))
+    stage1 = _xor_bytes(scramble, _sha256(fast_digest, salt))
     return hmac.compare_digest(_sha256(stage1), fast_digest)
 
 
@@ -127,7 +127,7 @@ class RsaKey(Protocol):
         ...
 
 
-class PrivateKey:
+class RsaPrivateKey:
     """An RSA key pair for the `caching_sha2_password` password exchange. It wraps an existing key,
     or is created by `generate`, which takes about 0.1 s.
     """
@@ -141,7 +141,7 @@ class PrivateKey:
         )
 
     @classmethod
-    def generate(cls) -> "PrivateKey":
+    def generate(cls) -> "RsaPrivateKey":
         """Generate a key of 2048 bits, the size that MySQL generates for itself."""
         return cls(rsa.generate_private_key(public_exponent=65537, key_size=2048))
 
@@ -194,84 +194,89 @@ class Verifier:
     scrypt_digest: bytes = field(repr=False)
     native: bytes | None = field(repr=False)
 
-    def check_password(self, password: bytes) -> bool:
+    def matches_password(self, password: bytes) -> bool:
         """Return whether `password` matches the stored scrypt hash. Hashing takes about 50 ms, so
         call this method in a worker thread.
         """
-        return hmac.compare_digest(_scrypt(password, self.salt), self.scrypt_digest)
+        return hmac.compare_digest(_hash_with_scrypt(password, self.salt), self.scrypt_digest)
 
     @property
     def encoded_scrypt_hash(self) -> bytes:
         """The stored form of the salted password hash: the version byte 1, 20 bytes of salt, and 32
         bytes of scrypt digest.
         """
-        return _VERIFIER_FORMAT_VERSION + self.salt + self.scrypt_digest
+        return _PASSWORD_HASH_FORMAT_VERSION + self.salt + self.scrypt_digest
 
     @classmethod
     def stored(cls, *, sha2: bytes, native: bytes) -> "Verifier":
         """Decode the password hashes that the Raft log stores for a user.
 
         `sha2` is the version byte, salt and scrypt digest. `native` is the 20-byte
-        `mysql_native_password` hash, or empty. Raises VerifierError, whose message contains neither
-        value.
+        `mysql_native_password` hash, or empty. Raises PasswordHashError, whose message contains
+        neither value.
         """
-        if sha2[:1] != _VERIFIER_FORMAT_VERSION:
-            raise VerifierError("the stored verifier of a password has an unknown version")
-        if len(sha2) != 1 + SALT_SIZE + SHA256_SIZE or len(native) not in {0, SHA1_SIZE}:
-            raise VerifierError("the stored verifier of a password is damaged")
+        if sha2[:1] != _PASSWORD_HASH_FORMAT_VERSION:
+            raise PasswordHashError("the stored verifier of a password has an unknown version")
+        if len(sha2) != 1 + SALT_SIZE + SHA256_DIGEST_BYTES or len(native) not in {
+            0,
+            SHA1_DIGEST_BYTES,
+        }:
+            raise PasswordHashError("the stored verifier of a password is damaged")
         return cls(
             salt=sha2[1 : 1 + SALT_SIZE], scrypt_digest=sha2[1 + SALT_SIZE :], native=native or None
         )
 
 
-def check_password(password: bytes) -> None:
-    """Raise VerifierError if `password` is empty, contains a NUL byte, or is longer than MySQL's
-    limit of 256 bytes.
+def validate_new_password(password: bytes) -> None:
+    """Raise PasswordHashError if `password` is empty, contains a NUL byte, or is longer than
+    MySQL's limit of 256 bytes.
     """
     if not password or b"\0" in password or len(password) > PASSWORD_BYTES_MAX:
-        raise VerifierError(
+        raise PasswordHashError(
             "the password is empty, has a NUL in it, or is longer than 256 bytes",
             hint="Choose another password.",
         )
 
 
-def make_verifier(password: bytes, *, salt: bytes, native: bool = True) -> Verifier:
+def hash_password_for_storage(password: bytes, *, salt: bytes, native: bool = True) -> Verifier:
     """Hash a password for storage, using the 20 random bytes in `salt`. This takes about 50 ms.
     With `native`, also compute the `mysql_native_password` hash.
 
-    Raises VerifierError if the password is empty, too long, or contains a NUL byte.
+    Raises PasswordHashError if the password is empty, too long, or contains a NUL byte.
     """
     assert len(salt) == SALT_SIZE
-    check_password(password)
+    validate_new_password(password)
     return Verifier(
         salt=salt,
-        scrypt_digest=_scrypt(password, salt),
-        native=native_digest(password) if native else None,
+        scrypt_digest=_hash_with_scrypt(password, salt),
+        native=native_password_digest(password) if native else None,
     )
 
 
-def _scrypt(password: bytes, salt: bytes) -> bytes:
+def _hash_with_scrypt(password: bytes, salt: bytes) -> bytes:
     cost, block_size, parallel = _SCRYPT_COST
-    return hashlib.scrypt(password, salt=salt, n=cost, r=block_size, p=parallel, dklen=SHA256_SIZE)
+    return hashlib.scrypt(
+        password, salt=salt, n=cost, r=block_size, p=parallel, dklen=SHA256_DIGEST_BYTES
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Account:
+class LoginAccount:
     """The user name and password hashes against which a MySQL client's login is checked.
 
-    `fast_digest` caches SHA256(SHA256(password)) after a successful full `caching_sha2_password`
-    login. `previous_password_account` holds the old password while RETAIN CURRENT PASSWORD keeps it
-    valid. An unknown user gets an account that rejects every password, so that clients cannot tell
-    whether the user exists.
+    `cached_fast_auth_digest` caches SHA256(SHA256(password)) after a successful full
+    `caching_sha2_password` login. `previous_password_account` holds the old password while RETAIN
+    CURRENT PASSWORD keeps it valid. An unknown user gets an account that rejects every password, so
+    that clients cannot tell whether the user exists.
     """
 
     user: str
-    verifier: Verifier | None = field(repr=False)
-    fast_digest: bytes | None = field(default=None, repr=False)
-    previous_password_account: "Account | None" = field(default=None, repr=False)
+    password_hashes: Verifier | None = field(repr=False)
+    cached_fast_auth_digest: bytes | None = field(default=None, repr=False)
+    previous_password_account: "LoginAccount | None" = field(default=None, repr=False)
 
     @property
-    def current_and_retained(self) -> "tuple[Account, ...]":
+    def current_and_retained_passwords(self) -> "tuple[LoginAccount, ...]":
         """The account variants that a login is checked against: first with the current password,
         then with the old password if RETAIN CURRENT PASSWORD has kept it valid.
         """
@@ -282,6 +287,6 @@ class Account:
         )
 
     @property
-    def has_sha2_only(self) -> bool:
+    def allows_only_caching_sha2(self) -> bool:
         """Whether the user cannot use `mysql_native_password`."""
-        return self.verifier is not None and self.verifier.native is None
+        return self.password_hashes is not None and self.password_hashes.native is None

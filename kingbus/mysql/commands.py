@@ -8,13 +8,13 @@ file name in a binlog dump command is cut at the first NUL, because some clients
 from dataclasses import dataclass, field
 
 from kingbus.mysql.constants import (
-    BINARY_VALUE_WIDTHS,
-    LATIN1_CHARSETS,
+    BINARY_VALUE_BYTES_BY_COLUMN_TYPE,
+    LATIN1_COLLATION_IDS,
     Capability,
     Command,
     DumpFlag,
 )
-from kingbus.mysql.errors import MalformedPacketError, TooManyServersError
+from kingbus.mysql.errors import MalformedPacketError, TooManyGtidUuidsError
 from kingbus.mysql.messages import decode_utf8_lossy
 from kingbus.mysql.wire import PayloadFieldReader, PayloadWriter
 
@@ -24,7 +24,7 @@ few. The count is checked before reading the NULL bitmap, whose size depends on 
 """
 
 
-GTID_SERVERS_MAX = 4096
+DUMP_GTID_SET_UUIDS_MAX = 4096
 """The most source UUIDs and tags that the GTID set in a COM_BINLOG_DUMP_GTID may contain.
 
 The number of intervals is not limited, because an interval is far cheaper to process than a UUID or
@@ -36,7 +36,7 @@ _GTID_SERVER_ENTRY_BYTES = 24
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Query:
+class QueryCommand:
     """COM_QUERY. The text may contain a password, so repr does not show it."""
 
     sql: str = field(repr=False)
@@ -59,7 +59,7 @@ class ExecuteStatement:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class CloseStatement:
+class CloseStatementCommand:
     """The COM_STMT_CLOSE command, with which a client discards a prepared statement. The server
     sends no response.
     """
@@ -68,19 +68,19 @@ class CloseStatement:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ResetStatement:
+class ResetStatementCommand:
     """The COM_STMT_RESET command, with which a client resets a prepared statement."""
 
     statement_id: int
 
 
 @dataclass(frozen=True, slots=True)
-class Ping:
+class PingCommand:
     """The COM_PING command, with which a client checks that the connection is alive."""
 
 
 @dataclass(frozen=True, slots=True)
-class Quit:
+class QuitCommand:
     """The COM_QUIT command, with which a client announces that it is closing the connection."""
 
 
@@ -92,26 +92,26 @@ class StatisticsCommand:
 
 
 @dataclass(frozen=True, slots=True)
-class ResetConnection:
+class ResetConnectionCommand:
     """COM_RESET_CONNECTION, which resets the session's variables."""
 
 
 @dataclass(frozen=True, slots=True)
-class SetOption:
+class SetOptionCommand:
     """The COM_SET_OPTION command, with which a client turns multi-statement support on or off.
     kingbus replies with an EOF packet and ignores the option.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class InitDb:
+class InitDbCommand:
     """The COM_INIT_DB command, with which a client selects its default database."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RegisterReplica:
+class RegisterReplicaCommand:
     """The COM_REGISTER_SLAVE command, with which a replica announces its server id, host and port.
     The packet's user and password fields are discarded.
     """
@@ -123,7 +123,7 @@ class RegisterReplica:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BinlogDump:
+class BinlogDumpCommand:
     """The COM_BINLOG_DUMP command, with which a replica requests binlog events from a file and
     position. An empty `file` means the oldest binlog file.
     """
@@ -135,7 +135,7 @@ class BinlogDump:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BinlogDumpGtid:
+class BinlogDumpGtidCommand:
     """The COM_BINLOG_DUMP_GTID command, with which a replica requests all transactions outside
     `gtid_set`. That set is still in binary form, and may be empty or malformed.
     """
@@ -155,20 +155,20 @@ class UnknownCommand:
 
 
 AnyCommand = (
-    Query
+    QueryCommand
     | PrepareStatement
     | ExecuteStatement
-    | CloseStatement
-    | ResetStatement
-    | Ping
-    | Quit
+    | CloseStatementCommand
+    | ResetStatementCommand
+    | PingCommand
+    | QuitCommand
     | StatisticsCommand
-    | ResetConnection
-    | SetOption
-    | InitDb
-    | RegisterReplica
-    | BinlogDump
-    | BinlogDumpGtid
+    | ResetConnectionCommand
+    | SetOptionCommand
+    | InitDbCommand
+    | RegisterReplicaCommand
+    | BinlogDumpCommand
+    | BinlogDumpGtidCommand
     | UnknownCommand
 )
 
@@ -180,30 +180,30 @@ def decode_command(payload: bytes, *, capabilities: Capability, charset: int) ->
     or truncated packet.
     """
     reader = PayloadFieldReader(payload)
-    code = reader.uint(1, "command")
+    code = reader.read_uint(1, "command")
     match code:
         case Command.QUERY:
             return _decode_query(reader, capabilities, charset)
         case Command.STMT_PREPARE:
             return PrepareStatement(sql=_decode_sql_text(reader.read_remaining_bytes(), charset))
         case Command.STMT_EXECUTE:
-            return ExecuteStatement(statement_id=reader.uint(4, "statement id"))
+            return ExecuteStatement(statement_id=reader.read_uint(4, "statement id"))
         case Command.STMT_CLOSE:
-            return CloseStatement(statement_id=reader.uint(4, "statement id"))
+            return CloseStatementCommand(statement_id=reader.read_uint(4, "statement id"))
         case Command.STMT_RESET:
-            return ResetStatement(statement_id=reader.uint(4, "statement id"))
+            return ResetStatementCommand(statement_id=reader.read_uint(4, "statement id"))
         case Command.PING:
-            return Ping()
+            return PingCommand()
         case Command.QUIT:
-            return Quit()
+            return QuitCommand()
         case Command.INIT_DB:
-            return InitDb(name=decode_utf8_lossy(reader.read_remaining_bytes()))
+            return InitDbCommand(name=decode_utf8_lossy(reader.read_remaining_bytes()))
         case Command.STATISTICS:
             return StatisticsCommand()
         case Command.RESET_CONNECTION:
-            return ResetConnection()
+            return ResetConnectionCommand()
         case Command.SET_OPTION:
-            return SetOption()
+            return SetOptionCommand()
         case Command.REGISTER_SLAVE:
             return _decode_register_replica(reader)
         case Command.BINLOG_DUMP:
@@ -214,16 +214,18 @@ def decode_command(payload: bytes, *, capabilities: Capability, charset: int) ->
             return UnknownCommand(code=code)
 
 
-def _decode_query(reader: PayloadFieldReader, capabilities: Capability, charset: int) -> Query:
+def _decode_query(
+    reader: PayloadFieldReader, capabilities: Capability, charset: int
+) -> QueryCommand:
     if capabilities & Capability.QUERY_ATTRIBUTES:
         _skip_query_attributes(reader)
-    return Query(sql=_decode_sql_text(reader.read_remaining_bytes(), charset))
+    return QueryCommand(sql=_decode_sql_text(reader.read_remaining_bytes(), charset))
 
 
 def _decode_sql_text(text: bytes, charset: int) -> str:
     # Remove a trailing NUL byte, which some MySQL clients append to the SQL text.
     text = text.removesuffix(b"\0")
-    return text.decode("latin-1") if charset in LATIN1_CHARSETS else decode_utf8_lossy(text)
+    return text.decode("latin-1") if charset in LATIN1_COLLATION_IDS else decode_utf8_lossy(text)
 
 
 _TEMPORAL_TYPES = frozenset({0x07, 0x0A, 0x0B, 0x0C})
@@ -236,8 +238,8 @@ def _skip_query_attributes(reader: PayloadFieldReader) -> None:
     """Read past the query attributes that precede the SQL text in a COM_QUERY packet. kingbus
     ignores these attributes.
     """
-    count = reader.lenenc_int("number of query attributes")
-    reader.lenenc_int("number of query attribute sets")
+    count = reader.read_lenenc_int("number of query attributes")
+    reader.read_lenenc_int("number of query attribute sets")
     if count == 0:
         return
     if count > QUERY_ATTRIBUTES_MAX:
@@ -245,32 +247,32 @@ def _skip_query_attributes(reader: PayloadFieldReader) -> None:
             f"the query has {count} query attributes, at most {QUERY_ATTRIBUTES_MAX} are allowed"
         )
     nulls = reader.read_bytes((count + 7) // 8, "null bitmap of query attributes")
-    if reader.uint(1, "new-parameters flag") != 1:
+    if reader.read_uint(1, "new-parameters flag") != 1:
         raise MalformedPacketError("the client sent query attributes without their types")
     types = []
     for _ in range(count):
-        types.append(reader.uint(2, "type of a query attribute") & 0xFF)
-        reader.lenenc_bytes("name of a query attribute")
+        types.append(reader.read_uint(2, "type of a query attribute") & 0xFF)
+        reader.read_lenenc_bytes("name of a query attribute")
     for index, column_type in enumerate(types):
         if nulls[index // 8] >> (index % 8) & 1:
             continue
-        if column_type in BINARY_VALUE_WIDTHS:
-            reader.read_bytes(BINARY_VALUE_WIDTHS[column_type], "query attribute")
+        if column_type in BINARY_VALUE_BYTES_BY_COLUMN_TYPE:
+            reader.read_bytes(BINARY_VALUE_BYTES_BY_COLUMN_TYPE[column_type], "query attribute")
         elif column_type in _TEMPORAL_TYPES:
-            reader.length_prefixed_bytes("query attribute")
+            reader.read_length_prefixed_bytes("query attribute")
         else:
-            reader.lenenc_bytes("query attribute")
+            reader.read_lenenc_bytes("query attribute")
 
 
-def _decode_register_replica(reader: PayloadFieldReader) -> RegisterReplica:
-    server_id = reader.uint(4, "server id")
-    host = decode_utf8_lossy(reader.length_prefixed_bytes("report host"))
-    reader.length_prefixed_bytes("report user")
-    reader.length_prefixed_bytes("report password")
-    port = reader.uint(2, "report port")
-    reader.uint(4, "replication rank")
-    source_id = reader.uint(4, "source id")
-    return RegisterReplica(server_id=server_id, host=host, port=port, source_id=source_id)
+def _decode_register_replica(reader: PayloadFieldReader) -> RegisterReplicaCommand:
+    server_id = reader.read_uint(4, "server id")
+    host = decode_utf8_lossy(reader.read_length_prefixed_bytes("report host"))
+    reader.read_length_prefixed_bytes("report user")
+    reader.read_length_prefixed_bytes("report password")
+    port = reader.read_uint(2, "report port")
+    reader.read_uint(4, "replication rank")
+    source_id = reader.read_uint(4, "source id")
+    return RegisterReplicaCommand(server_id=server_id, host=host, port=port, source_id=source_id)
 
 
 def _decode_file_name(value: bytes) -> str:
@@ -280,11 +282,11 @@ def _decode_file_name(value: bytes) -> str:
     return decode_utf8_lossy(value.partition(b"\0")[0])
 
 
-def _decode_binlog_dump(reader: PayloadFieldReader) -> BinlogDump:
-    position = reader.uint(4, "position")
-    flags = DumpFlag(reader.uint(2, "dump flags"))
-    server_id = reader.uint(4, "server id")
-    return BinlogDump(
+def _decode_binlog_dump(reader: PayloadFieldReader) -> BinlogDumpCommand:
+    position = reader.read_uint(4, "position")
+    flags = DumpFlag(reader.read_uint(2, "dump flags"))
+    server_id = reader.read_uint(4, "server id")
+    return BinlogDumpCommand(
         file=_decode_file_name(reader.read_remaining_bytes()),
         position=position,
         flags=flags,
@@ -292,20 +294,22 @@ def _decode_binlog_dump(reader: PayloadFieldReader) -> BinlogDump:
     )
 
 
-def _decode_binlog_dump_gtid(reader: PayloadFieldReader) -> BinlogDumpGtid:
-    flags = DumpFlag(reader.uint(2, "dump flags"))
-    server_id = reader.uint(4, "server id")
-    file = _decode_file_name(reader.read_bytes(reader.uint(4, "file name length"), "file name"))
-    position = reader.uint(8, "position")
-    gtid_set = reader.read_bytes(reader.uint(4, "GTID set length"), "GTID set")
-    if _count_gtid_servers(gtid_set) > GTID_SERVERS_MAX:
-        raise TooManyServersError(GTID_SERVERS_MAX)
-    return BinlogDumpGtid(
+def _decode_binlog_dump_gtid(reader: PayloadFieldReader) -> BinlogDumpGtidCommand:
+    flags = DumpFlag(reader.read_uint(2, "dump flags"))
+    server_id = reader.read_uint(4, "server id")
+    file = _decode_file_name(
+        reader.read_bytes(reader.read_uint(4, "file name length"), "file name")
+    )
+    position = reader.read_uint(8, "position")
+    gtid_set = reader.read_bytes(reader.read_uint(4, "GTID set length"), "GTID set")
+    if _count_uuids_in_gtid_set(gtid_set) > DUMP_GTID_SET_UUIDS_MAX:
+        raise TooManyGtidUuidsError(DUMP_GTID_SET_UUIDS_MAX)
+    return BinlogDumpGtidCommand(
         file=file, position=position, flags=flags, server_id=server_id, gtid_set=gtid_set
     )
 
 
-def _count_gtid_servers(gtid_set: bytes) -> int:
+def _count_uuids_in_gtid_set(gtid_set: bytes) -> int:
     """Return the number of UUIDs and tags that a binary GTID set declares, capped by the number of
     entries that fit into the set's length.
 
@@ -317,49 +321,49 @@ def _count_gtid_servers(gtid_set: bytes) -> int:
     return min(count, len(gtid_set) // _GTID_SERVER_ENTRY_BYTES)
 
 
-def encode_register_replica(command: RegisterReplica) -> bytes:
+def encode_register_replica(command: RegisterReplicaCommand) -> bytes:
     """Encode COM_REGISTER_SLAVE with an empty user and password, as replicas send it."""
     return (
         PayloadWriter()
-        .uint(1, Command.REGISTER_SLAVE)
-        .uint(4, command.server_id)
-        .length_prefixed_bytes(command.host.encode())
-        .length_prefixed_bytes(b"")
-        .length_prefixed_bytes(b"")
-        .uint(2, command.port)
-        .uint(4, 0)
-        .uint(4, command.source_id)
-        .finish()
+        .append_uint(1, Command.REGISTER_SLAVE)
+        .append_uint(4, command.server_id)
+        .append_length_prefixed_bytes(command.host.encode())
+        .append_length_prefixed_bytes(b"")
+        .append_length_prefixed_bytes(b"")
+        .append_uint(2, command.port)
+        .append_uint(4, 0)
+        .append_uint(4, command.source_id)
+        .build_payload()
     )
 
 
-def encode_dump(command: BinlogDump) -> bytes:
+def encode_binlog_dump_command(command: BinlogDumpCommand) -> bytes:
     """Encode COM_BINLOG_DUMP. The position must fit into four bytes."""
     return (
         PayloadWriter()
-        .uint(1, Command.BINLOG_DUMP)
-        .uint(4, command.position)
-        .uint(2, command.flags)
-        .uint(4, command.server_id)
-        .raw(command.file.encode())
-        .finish()
+        .append_uint(1, Command.BINLOG_DUMP)
+        .append_uint(4, command.position)
+        .append_uint(2, command.flags)
+        .append_uint(4, command.server_id)
+        .append_raw_bytes(command.file.encode())
+        .build_payload()
     )
 
 
-def encode_dump_gtid(command: BinlogDumpGtid) -> bytes:
+def encode_binlog_dump_gtid_command(command: BinlogDumpGtidCommand) -> bytes:
     """Encode a COM_BINLOG_DUMP_GTID packet payload, which asks a source server for the transactions
     outside the command's GTID set.
     """
     name = command.file.encode()
     return (
         PayloadWriter()
-        .uint(1, Command.BINLOG_DUMP_GTID)
-        .uint(2, command.flags)
-        .uint(4, command.server_id)
-        .uint(4, len(name))
-        .raw(name)
-        .uint(8, command.position)
-        .uint(4, len(command.gtid_set))
-        .raw(command.gtid_set)
-        .finish()
+        .append_uint(1, Command.BINLOG_DUMP_GTID)
+        .append_uint(2, command.flags)
+        .append_uint(4, command.server_id)
+        .append_uint(4, len(name))
+        .append_raw_bytes(name)
+        .append_uint(8, command.position)
+        .append_uint(4, len(command.gtid_set))
+        .append_raw_bytes(command.gtid_set)
+        .build_payload()
     )

@@ -21,9 +21,9 @@ from kingbus import zstd
 from kingbus.mysql.constants import PACKET_PAYLOAD_MAX, Capability
 from kingbus.mysql.errors import MalformedPacketError, PacketsOutOfOrderError
 
-HEADER_SIZE: Final = 7
+FRAME_HEADER_BYTES: Final = 7
 
-COMPRESS_BYTES_MIN: Final = 50
+COMPRESSIBLE_PAYLOAD_BYTES_MIN: Final = 50
 """Data shorter than this is sent uncompressed, like the server's MIN_COMPRESS_LENGTH."""
 
 UNCOMPRESSED_FRAME_BYTES: Final = 256 << 10
@@ -41,7 +41,7 @@ was used.
 _ZLIB_LEVEL: Final = 1
 
 
-class Algorithm(Enum):
+class CompressionAlgorithm(Enum):
     """The compression algorithms of the MySQL protocol. The values are the names used in MySQL's
     `protocol_compression_algorithms`.
     """
@@ -53,7 +53,7 @@ class Algorithm(Enum):
 BytesLike = bytes | bytearray | memoryview
 
 
-class Codec(Protocol):
+class CompressionCodec(Protocol):
     """Compresses and decompresses protocol frames with one algorithm at one level. It is not
     thread-safe.
     """
@@ -85,7 +85,7 @@ class ZlibCodec:
                 f"a compressed packet cannot be decompressed: {error}"
             ) from None
         if len(plain) != size or not stream.eof or stream.unused_data:
-            raise _wrong_size_error(size)
+            raise _uncompressed_size_error(size)
         return plain
 
 
@@ -96,7 +96,7 @@ class ZstdCodec:
         self._level = level
 
     def compress(self, data: BytesLike) -> bytes:
-        return zstd.compress(data, self._level)
+        return zstd.compress_to_zstd_frame(data, self._level)
 
     def decompress(self, data: bytes, size: int) -> bytes:
         try:
@@ -104,48 +104,50 @@ class ZstdCodec:
             # size over `bytes_max`, so a false header could bypass the memory limit.
             said = zstandard.frame_content_size(data)
             if said not in {-1, size}:
-                raise _wrong_size_error(size)
+                raise _uncompressed_size_error(size)
             plain = zstd.decompress(data, bytes_max=size, allow_extra_data=False)
         except zstandard.ZstdError as error:
             raise MalformedPacketError(
                 f"a compressed packet cannot be decompressed: {error}"
             ) from None
         if len(plain) != size:
-            raise _wrong_size_error(size)
+            raise _uncompressed_size_error(size)
         return plain
 
 
-def _wrong_size_error(size: int) -> MalformedPacketError:
+def _uncompressed_size_error(size: int) -> MalformedPacketError:
     return MalformedPacketError(f"a compressed packet does not have the {size} bytes in its header")
 
 
-def negotiated_algorithm(capabilities: Capability) -> Algorithm | None:
+def negotiated_algorithm(capabilities: Capability) -> CompressionAlgorithm | None:
     """Return the compression algorithm that the shared capability flags of client and server allow,
     or None. Like MySQL, prefer zlib to zstd.
     """
     if capabilities & Capability.COMPRESS:
-        return Algorithm.ZLIB
+        return CompressionAlgorithm.ZLIB
     if capabilities & Capability.ZSTD_COMPRESSION_ALGORITHM:
-        return Algorithm.ZSTD
+        return CompressionAlgorithm.ZSTD
     return None
 
 
-def codec(algorithm: Algorithm, *, zstd_level: int = ZSTD_LEVEL_DEFAULT) -> Codec:
+def codec(
+    algorithm: CompressionAlgorithm, *, zstd_level: int = ZSTD_LEVEL_DEFAULT
+) -> CompressionCodec:
     """Create the zlib or zstd compressor for a MySQL connection. `zstd_level` is the level that the
     client requested, and is capped at `ZSTD_LEVEL_MAX`.
     """
-    if algorithm is Algorithm.ZLIB:
+    if algorithm is CompressionAlgorithm.ZLIB:
         return ZlibCodec()
     return ZstdCodec(min(max(zstd_level, 1), ZSTD_LEVEL_MAX))
 
 
-def encode_frame(codec: Codec, plain: BytesLike, sequence: int) -> bytes:
+def encode_frame(codec: CompressionCodec, plain: BytesLike, sequence: int) -> bytes:
     """Wrap up to 16 MiB - 1 bytes in one frame of MySQL's compressed protocol. The data stays
     uncompressed if it is very short, or if compression would not shrink it.
     """
     size = len(plain)
     assert 0 < size <= PACKET_PAYLOAD_MAX
-    if size >= COMPRESS_BYTES_MIN:
+    if size >= COMPRESSIBLE_PAYLOAD_BYTES_MIN:
         compressed = codec.compress(plain)
         if len(compressed) < size:
             return _encode_frame_header(len(compressed), sequence, size) + compressed
@@ -166,14 +168,14 @@ def split_into_frames(data: BytesLike) -> Iterator[memoryview]:
         yield view[start : start + UNCOMPRESSED_FRAME_BYTES]
 
 
-class FrameReader:
+class CompressedFrameReader:
     """Incrementally parses received bytes into the frames of MySQL's compressed protocol, and
     decompresses each frame.
     """
 
     __slots__ = ("_buffer", "_checks_numbers", "_codec", "_next")
 
-    def __init__(self, codec: Codec, *, checks_numbers: bool = True) -> None:
+    def __init__(self, codec: CompressionCodec, *, checks_numbers: bool = True) -> None:
         self._codec = codec
         self._checks_numbers = checks_numbers
         self._buffer = bytearray()
@@ -200,7 +202,7 @@ class FrameReader:
         used again.
         """
         buffer = self._buffer
-        if len(buffer) < HEADER_SIZE:
+        if len(buffer) < FRAME_HEADER_BYTES:
             return None
         length = int.from_bytes(buffer[:3], "little")
         sequence = buffer[3]
@@ -209,10 +211,10 @@ class FrameReader:
         # new command.
         if self._checks_numbers and sequence not in {0, self._next}:
             raise PacketsOutOfOrderError(sequence, self._next)
-        end = HEADER_SIZE + length
+        end = FRAME_HEADER_BYTES + length
         if len(buffer) < end:
             return None
-        body = bytes(buffer[HEADER_SIZE:end])
+        body = bytes(buffer[FRAME_HEADER_BYTES:end])
         del buffer[:end]
         self._next = (sequence + 1) & 0xFF
         return self._codec.decompress(body, size) if size else body

@@ -7,7 +7,7 @@ from enum import IntEnum, IntFlag
 PROTOCOL_VERSION = 10
 """The only handshake version since MySQL 3.21."""
 
-LOGIN_PROBE_FILE_NAME = "kingbus-probe.000000"
+REPLICA_LOGIN_TEST_BINLOG_NAME = "kingbus-probe.000000"
 """A fake binlog file name that kingbus makes a MySQL server request, just to test whether that
 server can log in to kingbus as a replica. No real binlog file has the number 0.
 """
@@ -107,7 +107,7 @@ whenever it is offered. Compression is used only by clients that are told to. MU
 not offered, and neither is SESSION_TRACK, which changes the format of OK packets.
 """
 
-FORMAT_CHANGING_CAPABILITIES = Capability.DEPRECATE_EOF | Capability.QUERY_ATTRIBUTES
+PACKET_FORMAT_CAPABILITIES = Capability.DEPRECATE_EOF | Capability.QUERY_ATTRIBUTES
 """The capability flags that change the packet format of queries and results, and that older source
 servers lack.
 
@@ -115,7 +115,7 @@ They are offered to no client while any user's queries are forwarded to the sour
 handshake is sent before the user is known.
 """
 
-SESSION_CAPABILITIES = Capability.FOUND_ROWS | Capability.IGNORE_SPACE | Capability.INTERACTIVE
+SQL_BEHAVIOR_CAPABILITIES = Capability.FOUND_ROWS | Capability.IGNORE_SPACE | Capability.INTERACTIVE
 """The client capability flags that change the behavior of SQL statements. When kingbus forwards a
 client's queries to the source server, it sets the same flags on that connection.
 """
@@ -200,7 +200,7 @@ class ColumnFlag(IntFlag):
     BINARY = 0x0080
 
 
-BINARY_VALUE_WIDTHS = {
+BINARY_VALUE_BYTES_BY_COLUMN_TYPE = {
     0x01: 1,
     0x02: 2,
     0x0D: 2,
@@ -221,7 +221,7 @@ CHARSET_BINARY = 63
 CHARSET_UTF8MB4 = 255
 """The id of the collation utf8mb4_0900_ai_ci, the default of MySQL 8 and 9."""
 
-LATIN1_CHARSETS = frozenset({5, 8, 15, 31, 47, 48, 49, 94})
+LATIN1_COLLATION_IDS = frozenset({5, 8, 15, 31, 47, 48, 49, 94})
 """The ids of MySQL's latin1 collations. SQL text from clients with any other collation is decoded
 as UTF-8.
 """

@@ -88,7 +88,7 @@ class PacketTooLargeError(ProtocolError):
         )
 
 
-class TooManyServersError(ProtocolError):
+class TooManyGtidUuidsError(ProtocolError):
     """MySQL error 1236: the GTID set in a replica's binlog request has more server UUIDs and tags
     than kingbus accepts.
     """
@@ -99,7 +99,7 @@ class TooManyServersError(ProtocolError):
         )
 
 
-class MemoryExceededError(ProtocolError):
+class ClientMemoryExceededError(ProtocolError):
     """Error 4081: all connections together use more memory than the limit for clients."""
 
     def __init__(self, limit: int, consumed: int) -> None:
@@ -122,7 +122,7 @@ class PacketsOutOfOrderError(ProtocolError):
 # The following functions build the errors about connections, logins and privileges.
 
 
-def too_many_connections() -> MySQLError:
+def too_many_connections_error() -> MySQLError:
     """Build error 1040: the limit of connections is reached."""
     return MySQLError(1040, "08004", "Too many connections")
 
@@ -136,7 +136,7 @@ def insecure_transport_error() -> MySQLError:
     )
 
 
-def access_denied(user: str, host: str, *, using_password: bool) -> MySQLError:
+def access_denied_error(user: str, host: str, *, using_password: bool) -> MySQLError:
     """Build error 1045 for a wrong password, an unknown user, or no right to register as a
     replica.
     """
@@ -146,7 +146,7 @@ def access_denied(user: str, host: str, *, using_password: bool) -> MySQLError:
     )
 
 
-def access_denied_to_database(user: str, host: str, database: str) -> MySQLError:
+def database_access_denied_error(user: str, host: str, database: str) -> MySQLError:
     """Build MySQL error 1044 for a database that does not exist or that the user may not access.
     The message does not reveal which of the two applies.
     """
@@ -158,17 +158,17 @@ def access_denied_to_database(user: str, host: str, database: str) -> MySQLError
     )
 
 
-def unknown_database(database: str) -> MySQLError:
+def unknown_database_error(database: str) -> MySQLError:
     """Build error 1049 for a request for the tables of a database that does not exist."""
     return MySQLError(1049, "42000", f"Unknown database '{database[:64]}'")
 
 
-def no_database_selected() -> MySQLError:
+def no_database_selected_error() -> MySQLError:
     """Build error 1046: the statement needs a current database."""
     return MySQLError(1046, "3D000", "No database selected")
 
 
-def privilege_required(privilege: str) -> MySQLError:
+def privilege_required_error(privilege: str) -> MySQLError:
     """Build error 1227 for a user who lacks the privilege for an operation."""
     return MySQLError(
         1227,
@@ -188,7 +188,7 @@ def unsupported_auth_error() -> MySQLError:
     )
 
 
-def server_shutdown() -> MySQLError:
+def server_shutdown_error() -> MySQLError:
     """Build MySQL error 1053, "Server shutdown in progress", for clients of a kingbus node that is
     shutting down.
     """
@@ -217,7 +217,7 @@ def internal_error(message: str) -> MySQLError:
 # The following functions build the errors with which SQL statements and commands are refused.
 
 
-def unknown_command() -> MySQLError:
+def unknown_command_error() -> MySQLError:
     """Build error 1047 for an unsupported command."""
     return MySQLError(1047, "08S01", "Unknown command")
 
@@ -231,7 +231,7 @@ def unknown_prepared_stmt_error(statement_id: int) -> MySQLError:
     )
 
 
-def too_many_statements(limit: int) -> MySQLError:
+def too_many_prepared_statements_error(limit: int) -> MySQLError:
     """Build error 1461 for too many or too long prepared statements on one connection."""
     return MySQLError(
         1461,
@@ -306,7 +306,7 @@ def source_session_ended_error(reason: str) -> MySQLError:
     return MySQLError(1152, "08S01", f"The session at the source has ended: {reason}")
 
 
-def work_limit_exceeded_error(of: str, limit: int) -> MySQLError:
+def evaluation_step_limit_error(of: str, limit: int) -> MySQLError:
     """Build MySQL error 3170 (capacity exceeded) for an SQL statement whose evaluation takes more
     than `limit` steps. MySQL itself uses this number for memory limits.
     """
@@ -318,17 +318,17 @@ def work_limit_exceeded_error(of: str, limit: int) -> MySQLError:
     )
 
 
-def unknown_column(name: str, where: str) -> MySQLError:
+def unknown_column_error(name: str, where: str) -> MySQLError:
     """Build error 1054 for an unknown column. `where` names the clause, such as "field list"."""
     return MySQLError(1054, "42S22", f"Unknown column '{name[:64]}' in '{where}'")
 
 
-def unknown_variable(name: str) -> MySQLError:
+def unknown_system_variable_error(name: str) -> MySQLError:
     """Build error 1193 for an unknown system variable."""
     return MySQLError(1193, "HY000", f"Unknown system variable '{name[:64]}'")
 
 
-def unknown_character_set(name: str) -> MySQLError:
+def unknown_character_set_error(name: str) -> MySQLError:
     """Build error 1115 for an unknown character set."""
     return MySQLError(1115, "42000", f"Unknown character set: '{name[:64]}'")
 
@@ -340,22 +340,22 @@ def wrong_variable_value_error(name: str, value: str) -> MySQLError:
     )
 
 
-def illegal_user_variable(name: str) -> MySQLError:
+def user_variable_name_too_long_error(name: str) -> MySQLError:
     """Build error 3061: the name of a user variable is too long."""
     return MySQLError(3061, "42000", f"User variable name '{name[:100]}' is illegal")
 
 
-def read_only_variable(name: str) -> MySQLError:
+def read_only_variable_error(name: str) -> MySQLError:
     """Build error 1238 for an attempt to set a read-only variable."""
     return MySQLError(1238, "HY000", f"Variable '{name[:64]}' is a read only variable")
 
 
-def unknown_function(name: str) -> MySQLError:
+def unknown_function_error(name: str) -> MySQLError:
     """Build error 1305 for an unknown function."""
     return MySQLError(1305, "42000", f"FUNCTION {name[:64]} does not exist")
 
 
-def wrong_parameter_count(name: str) -> MySQLError:
+def wrong_parameter_count_error(name: str) -> MySQLError:
     """Build error 1582 for a function call with the wrong number of arguments."""
     return MySQLError(
         1582,
@@ -364,7 +364,7 @@ def wrong_parameter_count(name: str) -> MySQLError:
     )
 
 
-def result_too_large(of: str, limit: int) -> MySQLError:
+def function_result_too_large_error(of: str, limit: int) -> MySQLError:
     """Build MySQL error 1301 for an SQL function `of` whose result exceeds `limit` bytes. MySQL
     itself returns NULL in this case, and reports 1301 only as a warning.
     """
@@ -394,7 +394,7 @@ def unknown_thread_error(thread_id: int) -> MySQLError:
     return MySQLError(1094, "HY000", f"Unknown thread id: {thread_id}")
 
 
-def not_owner_of_thread(thread_id: int) -> MySQLError:
+def kill_denied_error(thread_id: int) -> MySQLError:
     """Build error 1095 for KILL of another user's connection."""
     return MySQLError(1095, "HY000", f"You are not owner of thread {thread_id}")
 
@@ -418,7 +418,7 @@ def select_denied_error(user: str, host: str, table: str) -> MySQLError:
     )
 
 
-def host_too_long(host: str) -> MySQLError:
+def account_host_too_long_error(host: str) -> MySQLError:
     """Build error 1470: the host of an account is longer than MySQL allows."""
     return MySQLError(
         1470,
@@ -434,7 +434,7 @@ def empty_require_option_error(option: str) -> MySQLError:
     return MySQLError(1210, "HY000", f"Incorrect arguments to REQUIRE {option}: it is empty")
 
 
-def user_name_too_long(name: str) -> MySQLError:
+def user_name_too_long_error(name: str) -> MySQLError:
     """Build error 1470 for a user name of more than 32 characters."""
     return MySQLError(
         1470,
@@ -443,19 +443,19 @@ def user_name_too_long(name: str) -> MySQLError:
     )
 
 
-def user_operation_failed(operation: str, users: str) -> MySQLError:
+def user_operation_failed_error(operation: str, users: str) -> MySQLError:
     """Build error 1396 for CREATE USER of an existing user, or ALTER or DROP USER of an unknown
     one.
     """
     return MySQLError(1396, "HY000", f"Operation {operation} failed for {users[:300]}")
 
 
-def cannot_create_by_grant() -> MySQLError:
+def grant_to_unknown_user_error() -> MySQLError:
     """Build error 1410 for GRANT to an unknown user."""
     return MySQLError(1410, "42000", "You are not allowed to create a user with GRANT")
 
 
-def no_such_grant(user: str, host: str) -> MySQLError:
+def no_such_grant_error(user: str, host: str) -> MySQLError:
     """Build error 1141 for SHOW GRANTS or REVOKE with an unknown user."""
     return MySQLError(
         1141, "42000", f"There is no such grant defined for user '{user}' on host '{host}'"
@@ -471,7 +471,7 @@ def password_policy_error() -> MySQLError:
     )
 
 
-def no_such_channel(channel: str) -> MySQLError:
+def no_such_channel_error(channel: str) -> MySQLError:
     """Build MySQL error 3074 for a statement that names a replication channel that does not
     exist.
     """
@@ -488,7 +488,7 @@ def no_source_configured_error() -> MySQLError:
     )
 
 
-def receiver_running_error() -> MySQLError:
+def io_thread_running_error() -> MySQLError:
     """Build MySQL error 3021 for a CHANGE REPLICATION SOURCE statement that arrives while kingbus
     is still replicating from its source.
     """
@@ -512,27 +512,27 @@ def replication_running_error() -> MySQLError:
     )
 
 
-def wrong_source_option(option: str, reason: str) -> MySQLError:
+def invalid_source_option_error(option: str, reason: str) -> MySQLError:
     """Build error 1210 for an invalid value of an option of CHANGE REPLICATION SOURCE."""
     return MySQLError(1210, "HY000", f"Incorrect arguments to {option}: {reason}")
 
 
-def unknown_log_file() -> MySQLError:
+def unknown_binlog_file_error() -> MySQLError:
     """Build error 1373 for a statement, such as PURGE BINARY LOGS, that names an unknown file."""
     return MySQLError(1373, "HY000", "Target log not found in binlog index")
 
 
-def incorrect_datetime(value: str) -> MySQLError:
+def incorrect_datetime_error(value: str) -> MySQLError:
     """Build error 1292 for an invalid date and time."""
     return MySQLError(1292, "22007", f"Incorrect datetime value: '{value[:64]}'")
 
 
-def show_binlog_events_failed(reason: str) -> MySQLError:
+def show_binlog_events_error(reason: str) -> MySQLError:
     """Build error 1220 for SHOW BINLOG EVENTS with an unknown file or position."""
     return MySQLError(1220, "HY000", f"Error when executing command SHOW BINLOG EVENTS: {reason}")
 
 
-def malformed_gtid_set(text: str) -> MySQLError:
+def malformed_gtid_set_error(text: str) -> MySQLError:
     """Build error 1772 for a malformed GTID set in text form."""
     return MySQLError(1772, "HY000", f"Malformed GTID set specification '{text[:200]}'.")
 
@@ -540,7 +540,7 @@ def malformed_gtid_set(text: str) -> MySQLError:
 # The following functions build the errors that refuse or end a replica's binlog stream.
 
 
-def malformed_gtid_encoding() -> MySQLError:
+def malformed_gtid_encoding_error() -> MySQLError:
     """Build MySQL error 1773 for a COM_BINLOG_DUMP_GTID whose binary GTID set is malformed or has
     zero length.
     """
@@ -554,7 +554,9 @@ def fatal_dump_error(text: str, stop: DumpStopReason | None = None) -> MySQLErro
     return MySQLError(1236, "HY000", text, stop=stop)
 
 
-def gap_reached_error(missing: str, following: str, *, by_position: bool) -> MySQLError:
+def lost_transactions_reached_error(
+    missing: str, following: str, *, by_position: bool
+) -> MySQLError:
     """Build MySQL error 1236 for a replica whose next transactions, `missing`, never reached
     kingbus, because an operator accepted their loss with `kingbus source accept-gap`.
     """
@@ -567,7 +569,7 @@ def gap_reached_error(missing: str, following: str, *, by_position: bool) -> MyS
     )
 
 
-def new_gap_reconnect_error() -> MySQLError:
+def reconnect_after_accepted_loss_error() -> MySQLError:
     """Build MySQL error 1105, which makes a replica reconnect, when an operator accepts the loss of
     some transactions while the replica is streaming. The replica then sends its current GTID set,
     which shows whether it already has those transactions.
@@ -690,7 +692,7 @@ def replica_diverged_error(what: str) -> MySQLError:
     )
 
 
-def ambiguous_file_name_error(name: str, rising_name: str) -> MySQLError:
+def ambiguous_binlog_name_error(name: str, rising_name: str) -> MySQLError:
     """Build error 1236 for a CDC connector whose binlog file name is ambiguous after a failover.
 
     The name may mean a file of the first source that never reached the relay, or the new source's
@@ -704,7 +706,7 @@ def ambiguous_file_name_error(name: str, rising_name: str) -> MySQLError:
     )
 
 
-def dump_replaced_error(
+def duplicate_replica_id_error(
     first_file: str, first_position: int, last_file: str, last_position: int
 ) -> MySQLError:
     """Build MySQL error 1236 to end a replica's old binlog stream, after a replica with the same
@@ -718,7 +720,7 @@ def dump_replaced_error(
     )
 
 
-def mariadb_dump_replaced_error(
+def mariadb_duplicate_replica_id_error(
     first_file: str, first_position: int, last_file: str, last_position: int
 ) -> MySQLError:
     """Build MariaDB error 4052 to end a replica's old binlog stream, after a replica with the same
@@ -776,7 +778,7 @@ def mariadb_diverged_error(gtid: str) -> MySQLError:
     )
 
 
-def next_log_not_found(
+def next_binlog_purged_error(
     first_file: str, first_position: int, last_file: str, last_position: int
 ) -> MySQLError:
     """Build MySQL error 1236 for a replica whose next binlog file was purged while it was
@@ -790,19 +792,19 @@ def next_log_not_found(
     )
 
 
-def unknown_dump_file() -> MySQLError:
+def dump_file_not_found_error() -> MySQLError:
     """Build MySQL error 1236 for a replica that requests a binlog file that does not exist."""
     return fatal_dump_error("Could not find first log file name in binary log index file")
 
 
-def position_before_first_event() -> MySQLError:
+def position_before_first_event_error() -> MySQLError:
     """Build MySQL error 1236 for a replica that requests a binlog position below 4, which is before
     the file's first event.
     """
     return fatal_dump_error("Client requested source to start replication from position < 4")
 
 
-def position_past_end_error() -> MySQLError:
+def position_past_end_of_file_error() -> MySQLError:
     """Build MySQL error 1236 for a replica that requests a position beyond the end of the binlog
     file.
     """
@@ -811,7 +813,7 @@ def position_past_end_error() -> MySQLError:
     )
 
 
-def position_inside_event(file: str, start: int, position: int) -> MySQLError:
+def position_inside_event_error(file: str, start: int, position: int) -> MySQLError:
     """Build MySQL error 1236 for a replica that requests a binlog position in the middle of an
     event.
     """
@@ -833,7 +835,7 @@ def checksum_unsupported_error(file: str, start: int, position: int) -> MySQLErr
     )
 
 
-def gtid_mode_not_on(mode: str) -> MySQLError:
+def gtid_mode_not_on_error(mode: str) -> MySQLError:
     """Build MySQL error 1236 for a replica that uses GTID auto-positioning although the source's
     GTID_MODE is not ON.
     """

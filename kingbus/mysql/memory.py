@@ -8,9 +8,9 @@ stores that data.
 import sys
 from typing import Final
 
-from kingbus.mysql.errors import MemoryExceededError
+from kingbus.mysql.errors import ClientMemoryExceededError
 
-CLIENT_MEMORY_BYTES_MAX: Final = 256 << 20
+TOTAL_CLIENT_MEMORY_BYTES_MAX: Final = 256 << 20
 """The memory limit for all clients together: enough for a hundred replicas that reconnect at once,
 each with 100,000 GTID intervals (1.6 MB).
 """
@@ -23,19 +23,19 @@ def text_memory_size(text: str) -> int:
     return len(text) if text.isascii() else sys.getsizeof(text)
 
 
-def value_memory_size(value: object) -> int:
+def variable_value_memory_bytes(value: object) -> int:
     """Return how many bytes the value of an SQL variable counts towards the client memory limit.
     Only strings count, because other values are small.
     """
     return text_memory_size(value) if isinstance(value, str) else 0
 
 
-class ClientMemory:
+class ClientMemoryLimiter:
     """Counts the memory that all clients use, and enforces the limit."""
 
     __slots__ = ("_all_max", "held")
 
-    def __init__(self, all_max: int = CLIENT_MEMORY_BYTES_MAX) -> None:
+    def __init__(self, all_max: int = TOTAL_CLIENT_MEMORY_BYTES_MAX) -> None:
         self._all_max = all_max
         self.held = 0
 
@@ -45,11 +45,11 @@ class ClientMemory:
         """
         held = self.held + after - before
         if after > before and held > self._all_max:
-            raise MemoryExceededError(self._all_max, held)
+            raise ClientMemoryExceededError(self._all_max, held)
         self.held = held
 
 
-SHARED_CLIENT_MEMORY: Final = ClientMemory()
+GLOBAL_CLIENT_MEMORY_LIMITER: Final = ClientMemoryLimiter()
 """The process-wide counter that limits the total memory of all MySQL client connections, across all
 listening ports.
 """
@@ -62,13 +62,14 @@ class Share:
 
     __slots__ = ("_memory", "held")
 
-    def __init__(self, memory: ClientMemory = SHARED_CLIENT_MEMORY) -> None:
+    def __init__(self, memory: ClientMemoryLimiter = GLOBAL_CLIENT_MEMORY_LIMITER) -> None:
         self._memory = memory
         self.held = 0
 
     def set_reserved_bytes(self, size: int) -> None:
-        """Change this client's memory reservation to `size` bytes. Raises MemoryExceededError, and
-        keeps the old reservation, if all clients together would exceed the memory limit.
+        """Change this client's memory reservation to `size` bytes. Raises
+        ClientMemoryExceededError, and keeps the old reservation, if all clients together would
+        exceed the memory limit.
         """
         if size != self.held:
             self._memory.update_usage(self.held, size)

@@ -22,7 +22,7 @@ from kingbus.mysql.errors import BadHandshakeError, MalformedPacketError, MySQLE
 from kingbus.mysql.wire import PayloadFieldReader, PayloadWriter
 
 _SALT_FIRST_PART_BYTES = 8
-_SSL_REQUEST_SIZE = 32
+_SSL_REQUEST_PAYLOAD_BYTES = 32
 
 
 def decode_utf8_lossy(value: bytes) -> str:
@@ -31,7 +31,7 @@ def decode_utf8_lossy(value: bytes) -> str:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Greeting:
+class InitialHandshakePacket:
     """The server's first packet (HandshakeV10). `salt` is 20 bytes without NUL."""
 
     server_version: str
@@ -48,39 +48,39 @@ class Greeting:
         assert b"\0" not in self.salt, "the salt travels NUL-terminated"
         return (
             PayloadWriter()
-            .uint(1, PROTOCOL_VERSION)
-            .nul_terminated_bytes(self.server_version.encode())
-            .uint(4, self.thread_id & 0xFFFFFFFF)
-            .nul_terminated_bytes(self.salt[:_SALT_FIRST_PART_BYTES])
-            .uint(2, self.capabilities & 0xFFFF)
-            .uint(1, self.charset)
-            .uint(2, self.status)
-            .uint(2, self.capabilities >> 16)
-            .uint(1, SALT_SIZE + 1)
-            .raw(bytes(10))
-            .nul_terminated_bytes(self.salt[_SALT_FIRST_PART_BYTES:])
-            .nul_terminated_bytes(self.auth_plugin.encode())
-            .finish()
+            .append_uint(1, PROTOCOL_VERSION)
+            .append_nul_terminated_bytes(self.server_version.encode())
+            .append_uint(4, self.thread_id & 0xFFFFFFFF)
+            .append_nul_terminated_bytes(self.salt[:_SALT_FIRST_PART_BYTES])
+            .append_uint(2, self.capabilities & 0xFFFF)
+            .append_uint(1, self.charset)
+            .append_uint(2, self.status)
+            .append_uint(2, self.capabilities >> 16)
+            .append_uint(1, SALT_SIZE + 1)
+            .append_raw_bytes(bytes(10))
+            .append_nul_terminated_bytes(self.salt[_SALT_FIRST_PART_BYTES:])
+            .append_nul_terminated_bytes(self.auth_plugin.encode())
+            .build_payload()
         )
 
     @classmethod
-    def decode(cls, payload: bytes) -> "Greeting":
+    def decode(cls, payload: bytes) -> "InitialHandshakePacket":
         """Decode a server's greeting. Raises MalformedPacketError."""
         reader = PayloadFieldReader(payload)
-        version = reader.uint(1, "protocol version")
+        version = reader.read_uint(1, "protocol version")
         if version != PROTOCOL_VERSION:
             raise MalformedPacketError(f"protocol version {version} is not {PROTOCOL_VERSION}")
-        server_version = decode_utf8_lossy(reader.nul_terminated_bytes("server version"))
-        thread_id = reader.uint(4, "thread id")
+        server_version = decode_utf8_lossy(reader.read_nul_terminated_bytes("server version"))
+        thread_id = reader.read_uint(4, "thread id")
         head = reader.read_bytes(_SALT_FIRST_PART_BYTES, "salt")
         reader.read_bytes(1, "filler")
-        low = reader.uint(2, "capabilities")
-        charset = reader.uint(1, "character set")
-        status = ServerStatus(reader.uint(2, "status") & 0x3)
-        high = reader.uint(2, "capabilities")
+        low = reader.read_uint(2, "capabilities")
+        charset = reader.read_uint(1, "character set")
+        status = ServerStatus(reader.read_uint(2, "status") & 0x3)
+        high = reader.read_uint(2, "capabilities")
         reader.read_bytes(11, "filler")
-        tail = reader.nul_terminated_bytes("salt")
-        plugin = decode_utf8_lossy(reader.nul_bytes_or_rest())
+        tail = reader.read_nul_terminated_bytes("salt")
+        plugin = decode_utf8_lossy(reader.read_until_nul_or_end())
         return cls(
             server_version=server_version,
             thread_id=thread_id,
@@ -106,11 +106,11 @@ class SslRequest:
         """Encode this SSLRequest as its fixed 32-byte MySQL packet payload."""
         return (
             PayloadWriter()
-            .uint(4, self.capabilities)
-            .uint(4, self.max_packet_size)
-            .uint(1, self.charset)
-            .raw(bytes(23))
-            .finish()
+            .append_uint(4, self.capabilities)
+            .append_uint(4, self.max_packet_size)
+            .append_uint(1, self.charset)
+            .append_raw_bytes(bytes(23))
+            .build_payload()
         )
 
 
@@ -140,30 +140,30 @@ class HandshakeResponse:
         """
         writer = (
             PayloadWriter()
-            .uint(4, self.capabilities)
-            .uint(4, self.max_packet_size)
-            .uint(1, self.charset)
-            .raw(bytes(23))
-            .nul_terminated_bytes(self.user.encode())
+            .append_uint(4, self.capabilities)
+            .append_uint(4, self.max_packet_size)
+            .append_uint(1, self.charset)
+            .append_raw_bytes(bytes(23))
+            .append_nul_terminated_bytes(self.user.encode())
         )
         if self.capabilities & Capability.PLUGIN_AUTH_LENENC_CLIENT_DATA:
-            writer.lenenc_bytes(self.auth_response)
+            writer.append_lenenc_bytes(self.auth_response)
         elif self.capabilities & Capability.SECURE_CONNECTION:
-            writer.length_prefixed_bytes(self.auth_response)
+            writer.append_length_prefixed_bytes(self.auth_response)
         else:
-            writer.nul_terminated_bytes(self.auth_response)
+            writer.append_nul_terminated_bytes(self.auth_response)
         if self.capabilities & Capability.CONNECT_WITH_DB:
-            writer.nul_terminated_bytes(self.database.encode())
+            writer.append_nul_terminated_bytes(self.database.encode())
         if self.capabilities & Capability.PLUGIN_AUTH:
-            writer.nul_terminated_bytes(self.auth_plugin.encode())
+            writer.append_nul_terminated_bytes(self.auth_plugin.encode())
         if self.capabilities & Capability.CONNECT_ATTRS:
             inner = PayloadWriter()
             for key, value in self.attributes.items():
-                inner.lenenc_bytes(key.encode()).lenenc_bytes(value.encode())
-            writer.lenenc_bytes(inner.finish())
+                inner.append_lenenc_bytes(key.encode()).append_lenenc_bytes(value.encode())
+            writer.append_lenenc_bytes(inner.build_payload())
         if self.capabilities & Capability.ZSTD_COMPRESSION_ALGORITHM:
-            writer.uint(1, self.zstd_level)
-        return writer.finish()
+            writer.append_uint(1, self.zstd_level)
+        return writer.build_payload()
 
 
 def decode_handshake_response(payload: bytes) -> HandshakeResponse | SslRequest:
@@ -175,31 +175,31 @@ def decode_handshake_response(payload: bytes) -> HandshakeResponse | SslRequest:
     """
     reader = PayloadFieldReader(payload)
     try:
-        capabilities = Capability(reader.uint(4, "capabilities"))
+        capabilities = Capability(reader.read_uint(4, "capabilities"))
         if not capabilities & Capability.PROTOCOL_41:
             raise BadHandshakeError("the client does not speak the 4.1 protocol")
-        max_packet_size = reader.uint(4, "maximum packet size")
-        charset = reader.uint(1, "character set")
+        max_packet_size = reader.read_uint(4, "maximum packet size")
+        charset = reader.read_uint(1, "character set")
         reader.read_bytes(23, "filler")
-        if capabilities & Capability.SSL and len(payload) == _SSL_REQUEST_SIZE:
+        if capabilities & Capability.SSL and len(payload) == _SSL_REQUEST_PAYLOAD_BYTES:
             return SslRequest(
                 capabilities=capabilities, max_packet_size=max_packet_size, charset=charset
             )
-        user = decode_utf8_lossy(reader.nul_terminated_bytes("user name"))
+        user = decode_utf8_lossy(reader.read_nul_terminated_bytes("user name"))
         auth_response = _read_auth_response(reader, capabilities)
     except MalformedPacketError as error:
         raise BadHandshakeError(error.detail) from None
     database = plugin = ""
     if capabilities & Capability.CONNECT_WITH_DB:
-        database = decode_utf8_lossy(reader.nul_bytes_or_rest())
+        database = decode_utf8_lossy(reader.read_until_nul_or_end())
     if capabilities & Capability.PLUGIN_AUTH:
-        plugin = decode_utf8_lossy(reader.nul_bytes_or_rest())
+        plugin = decode_utf8_lossy(reader.read_until_nul_or_end())
     attributes = {}
     if capabilities & Capability.CONNECT_ATTRS:
         attributes = _read_connection_attributes(reader)
     zstd_level = 0
-    if capabilities & Capability.ZSTD_COMPRESSION_ALGORITHM and reader.remaining:
-        zstd_level = reader.uint(1, "zstd level")
+    if capabilities & Capability.ZSTD_COMPRESSION_ALGORITHM and reader.remaining_byte_count:
+        zstd_level = reader.read_uint(1, "zstd level")
     return HandshakeResponse(
         capabilities=capabilities,
         max_packet_size=max_packet_size,
@@ -215,10 +215,10 @@ def decode_handshake_response(payload: bytes) -> HandshakeResponse | SslRequest:
 
 def _read_auth_response(reader: PayloadFieldReader, capabilities: Capability) -> bytes:
     if capabilities & Capability.PLUGIN_AUTH_LENENC_CLIENT_DATA:
-        return reader.lenenc_bytes("auth response")
+        return reader.read_lenenc_bytes("auth response")
     if capabilities & Capability.SECURE_CONNECTION:
-        return reader.length_prefixed_bytes("auth response")
-    return reader.nul_bytes_or_rest()
+        return reader.read_length_prefixed_bytes("auth response")
+    return reader.read_until_nul_or_end()
 
 
 def _read_connection_attributes(reader: PayloadFieldReader) -> dict[str, str]:
@@ -227,16 +227,16 @@ def _read_connection_attributes(reader: PayloadFieldReader) -> dict[str, str]:
     """
     attributes: dict[str, str] = {}
     try:
-        inner = PayloadFieldReader(reader.lenenc_bytes("connection attributes"))
-        while inner.remaining and len(attributes) < CONNECTION_ATTRIBUTES_MAX:
-            key = decode_utf8_lossy(inner.lenenc_bytes("attribute name"))
-            attributes[key] = decode_utf8_lossy(inner.lenenc_bytes("attribute value"))
+        inner = PayloadFieldReader(reader.read_lenenc_bytes("connection attributes"))
+        while inner.remaining_byte_count and len(attributes) < CONNECTION_ATTRIBUTES_MAX:
+            key = decode_utf8_lossy(inner.read_lenenc_bytes("attribute name"))
+            attributes[key] = decode_utf8_lossy(inner.read_lenenc_bytes("attribute value"))
     except MalformedPacketError:
         return attributes
     return attributes
 
 
-def encode_ok(
+def encode_ok_packet(
     *,
     affected_rows: int = 0,
     status: ServerStatus = ServerStatus.AUTOCOMMIT,
@@ -248,35 +248,47 @@ def encode_ok(
     """
     packet = (
         PayloadWriter()
-        .raw(b"\x00")
-        .lenenc_int(affected_rows)
-        .lenenc_int(0)
-        .uint(2, status)
-        .uint(2, warnings)
+        .append_raw_bytes(b"\x00")
+        .append_lenenc_int(affected_rows)
+        .append_lenenc_int(0)
+        .append_uint(2, status)
+        .append_uint(2, warnings)
     )
-    return (packet.lenenc_bytes(info.encode()) if info else packet).finish()
+    return (packet.append_lenenc_bytes(info.encode()) if info else packet).build_payload()
 
 
 def encode_prepare_ok(statement_id: int) -> bytes:
     """Encode the OK response to COM_STMT_PREPARE. It declares no parameters and no columns, because
     the column definitions are sent when the statement is executed.
     """
-    return PayloadWriter().raw(b"\x00").uint(4, statement_id).raw(bytes(7)).finish()
+    return (
+        PayloadWriter()
+        .append_raw_bytes(b"\x00")
+        .append_uint(4, statement_id)
+        .append_raw_bytes(bytes(7))
+        .build_payload()
+    )
 
 
-def encode_eof(status: ServerStatus = ServerStatus.AUTOCOMMIT) -> bytes:
+def encode_eof_packet(status: ServerStatus = ServerStatus.AUTOCOMMIT) -> bytes:
     """Encode a 5-byte MySQL EOF packet. It ends a non-blocking binlog dump, or a result set for a
     client without CLIENT_DEPRECATE_EOF.
     """
-    return PayloadWriter().raw(b"\xfe").uint(2, 0).uint(2, status).finish()
+    return (
+        PayloadWriter()
+        .append_raw_bytes(b"\xfe")
+        .append_uint(2, 0)
+        .append_uint(2, status)
+        .build_payload()
+    )
 
 
-def encode_result_end(status: ServerStatus = ServerStatus.AUTOCOMMIT) -> bytes:
+def encode_result_set_terminator(status: ServerStatus = ServerStatus.AUTOCOMMIT) -> bytes:
     """Encode the OK packet with the header 0xFE that ends a result set under DEPRECATE_EOF."""
-    return b"\xfe" + encode_ok(status=status)[1:]
+    return b"\xfe" + encode_ok_packet(status=status)[1:]
 
 
-def encode_err(error: MySQLError, *, with_sqlstate: bool = True) -> bytes:
+def encode_err_packet(error: MySQLError, *, with_sqlstate: bool = True) -> bytes:
     """Encode a MySQL ERR packet, truncating the message to 511 bytes at a character boundary.
 
     Pass `with_sqlstate=False` only for an error that is sent instead of the handshake, when the
@@ -284,18 +296,18 @@ def encode_err(error: MySQLError, *, with_sqlstate: bool = True) -> bytes:
     """
     text = error.message.encode("utf-8", errors="replace")[:ERROR_TEXT_BYTES_MAX]
     text = text.decode("utf-8", errors="ignore").encode()
-    writer = PayloadWriter().raw(b"\xff").uint(2, error.code)
+    writer = PayloadWriter().append_raw_bytes(b"\xff").append_uint(2, error.code)
     if with_sqlstate:
-        writer.raw(b"#").raw(error.sqlstate.encode("ascii"))
-    return writer.raw(text).finish()
+        writer.append_raw_bytes(b"#").append_raw_bytes(error.sqlstate.encode("ascii"))
+    return writer.append_raw_bytes(text).build_payload()
 
 
-def decode_err(payload: bytes) -> MySQLError:
+def decode_err_packet(payload: bytes) -> MySQLError:
     """Decode an ERR packet into a MySQLError. Raises MalformedPacketError."""
     reader = PayloadFieldReader(payload)
-    if reader.uint(1, "packet type") != 0xFF:
+    if reader.read_uint(1, "packet type") != 0xFF:
         raise MalformedPacketError("expected a MySQL error packet, but this is not an ERR packet")
-    code = reader.uint(2, "error number")
+    code = reader.read_uint(2, "error number")
     text = reader.read_remaining_bytes()
     if text[:1] == b"#":
         return MySQLError(
@@ -310,10 +322,10 @@ def encode_auth_switch(plugin: str, salt: bytes) -> bytes:
     """Encode a request to the client to authenticate again with another plugin."""
     return (
         PayloadWriter()
-        .raw(b"\xfe")
-        .nul_terminated_bytes(plugin.encode())
-        .nul_terminated_bytes(salt)
-        .finish()
+        .append_raw_bytes(b"\xfe")
+        .append_nul_terminated_bytes(plugin.encode())
+        .append_nul_terminated_bytes(salt)
+        .build_payload()
     )
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from kingbus.mysql.constants import PACKET_PAYLOAD_MAX
 from kingbus.mysql.errors import PacketsOutOfOrderError, PacketTooLargeError
 
-HEADER_SIZE = 4
+PACKET_HEADER_BYTES = 4
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,7 +23,7 @@ class Packet:
     payload: bytes
 
 
-def encode_payload(payload: bytes, sequence: int) -> tuple[bytes, int]:
+def frame_payload_as_packets(payload: bytes, sequence: int) -> tuple[bytes, int]:
     """Frame `payload` as one or more MySQL packets whose sequence numbers start at `sequence`.
     Return the bytes to send and the next sequence number.
     """
@@ -79,17 +79,17 @@ class PacketReader:
         Raises PacketsOutOfOrderError or PacketTooLargeError, after which this reader must not be
         used again.
         """
-        while len(self._buffer) >= HEADER_SIZE:
+        while len(self._buffer) >= PACKET_HEADER_BYTES:
             length = int.from_bytes(self._buffer[:3], "little")
             sequence = self._buffer[3]
             if sequence != self.expected_sequence:
                 raise PacketsOutOfOrderError(sequence, self.expected_sequence)
             if self._parts_size + length > self.payload_bytes_max:
                 raise PacketTooLargeError(self._parts_size + length, self.payload_bytes_max)
-            end = HEADER_SIZE + length
+            end = PACKET_HEADER_BYTES + length
             if len(self._buffer) < end:
                 return None
-            part = bytes(self._buffer[HEADER_SIZE:end])
+            part = bytes(self._buffer[PACKET_HEADER_BYTES:end])
             del self._buffer[:end]
             self.expected_sequence = (sequence + 1) & 0xFF
             if length == PACKET_PAYLOAD_MAX:
@@ -103,7 +103,7 @@ class PacketReader:
             return Packet(sequence=sequence, payload=part)
         return None
 
-    def take_unread_bytes(self) -> bytes:
+    def pop_unparsed_bytes(self) -> bytes:
         """Remove and return the received bytes that have not been parsed as packets, for example
         the start of a TLS handshake.
         """

@@ -47,7 +47,7 @@ def backup_program_refusal(attributes: Mapping[str, str]) -> MySQLError | None:
     return relay_has_no_tables_error(program) if program in BACKUP_PROGRAM_NAMES else None
 
 
-def replica_identifier(attributes: Mapping[str, str], host: str) -> str:
+def replica_channel_fingerprint(attributes: Mapping[str, str], host: str) -> str:
     """Return an identifier that is the same for all connections of one replica's replication
     channel, hashed from its host, process id and channel name.
 

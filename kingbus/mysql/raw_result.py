@@ -10,21 +10,21 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Self
 
-from kingbus.mysql.constants import BINARY_VALUE_WIDTHS, NULL_BITMAP_OFFSET
+from kingbus.mysql.constants import BINARY_VALUE_BYTES_BY_COLUMN_TYPE, NULL_BITMAP_OFFSET
 from kingbus.mysql.messages import decode_utf8_lossy
 from kingbus.mysql.result_charsets import (
     CHARSET_BY_COLLATION,
-    CHARSET_BY_ENCODED_CATALOG,
+    CHARSET_BY_ENCODED_CATALOG_NAME,
     UTF8,
     Charset,
 )
-from kingbus.mysql.wire import PayloadFieldReader, lenenc_int
+from kingbus.mysql.wire import PayloadFieldReader, encode_lenenc_int
 
-Row = list[bytes | None]
+RawRow = list[bytes | None]
 
 _NULL_VALUE_MARKER: Final = b"\xfb"
 _LABEL, _ORIGINAL_NAME = 4, 5
-_COLLATION_SLICE: Final = slice(1, 3)
+_COLLATION_ID_BYTE_SLICE: Final = slice(1, 3)
 _COLUMN_TYPE_OFFSET: Final = 7
 
 
@@ -40,17 +40,17 @@ class RawColumn:
     """The character set in which the server encoded this column's names, if that is UTF-16, UTF-32
     or UCS-2. Otherwise None.
     """
-    has_wide_values: bool = False
+    has_wide_charset_values: bool = False
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
         reader = PayloadFieldReader(payload)
-        names = [reader.lenenc_bytes("name of a column") for _ in range(6)]
+        names = [reader.read_lenenc_bytes("name of a column") for _ in range(6)]
         fields = (
             reader.read_bytes(_COLUMN_TYPE_OFFSET + 1, "type of a column")
             + reader.read_remaining_bytes()
         )
-        return cls(names, fields, CHARSET_BY_ENCODED_CATALOG.get(names[0]))
+        return cls(names, fields, CHARSET_BY_ENCODED_CATALOG_NAME.get(names[0]))
 
     def encode(self) -> bytes:
         return b"".join(map(_encode_lenenc_bytes, self.names)) + self.fixed_length_fields
@@ -60,17 +60,17 @@ class RawColumn:
         """The character set that this column's definition declares for its text values. An unknown
         collation counts as the character set of the column's names.
         """
-        collation = int.from_bytes(self.fixed_length_fields[_COLLATION_SLICE], "little")
+        collation = int.from_bytes(self.fixed_length_fields[_COLLATION_ID_BYTE_SLICE], "little")
         return CHARSET_BY_COLLATION.get(collation, self.wide_charset or UTF8)
 
     def _decode_name_at(self, at: int) -> str:
-        return self.names[at].decode((self.wide_charset or UTF8).codec, "replace")
+        return self.names[at].decode((self.wide_charset or UTF8).python_codec_name, "replace")
 
     def to_original_charset(self, cell: bytes | None) -> bytes | None:
         """Convert a value of this column from UTF-8 back to the UTF-16 or UTF-32 in which the
         server sent it. Other values are returned unchanged.
         """
-        if cell and self.wide_charset and self.has_wide_values:
+        if cell and self.wide_charset and self.has_wide_charset_values:
             return self.wide_charset.encode(decode_utf8_lossy(cell))
         return cell
 
@@ -78,10 +78,10 @@ class RawColumn:
     def label(self) -> str:
         return self._decode_name_at(_LABEL)
 
-    def rename(self, label: str) -> None:
+    def set_label(self, label: str) -> None:
         self.names[_LABEL] = (self.wide_charset or UTF8).encode(label)
 
-    def is_named(self, *names: str) -> bool:
+    def has_label_or_original_name(self, *names: str) -> bool:
         """Return whether the column's label or original name is one of these lower-case names."""
         return any(self._decode_name_at(at).lower() in names for at in (_LABEL, _ORIGINAL_NAME))
 
@@ -90,7 +90,9 @@ class RawColumn:
         """The size in bytes of this column's values in MySQL's binary row format, or 0 if the
         values are prefixed with their length.
         """
-        return BINARY_VALUE_WIDTHS.get(self.fixed_length_fields[_COLUMN_TYPE_OFFSET], 0)
+        return BINARY_VALUE_BYTES_BY_COLUMN_TYPE.get(
+            self.fixed_length_fields[_COLUMN_TYPE_OFFSET], 0
+        )
 
 
 @dataclass(slots=True)
@@ -103,7 +105,7 @@ class RawResult:
     """
 
     columns: list[RawColumn]
-    rows: list[Row]
+    rows: list[RawRow]
     eof_packets: tuple[bytes, bytes]
     binary: bool
 
@@ -112,7 +114,7 @@ class RawResult:
         """Parse the packets of a MySQL server's response as a result set. Return None if the
         response is an OK packet, and raise MalformedPacketError if it is invalid.
         """
-        count = PayloadFieldReader(payloads[0]).lenenc_int("number of columns")
+        count = PayloadFieldReader(payloads[0]).read_lenenc_int("number of columns")
         if not count:
             return None
         columns = list(map(RawColumn.decode, payloads[1 : count + 1]))
@@ -123,7 +125,9 @@ class RawResult:
         ]
         for at, column in enumerate(columns):
             if column.wide_charset and not (binary and column.binary_value_width):
-                column.has_wide_values = _convert_to_utf8(rows, at, column.wide_charset)
+                column.has_wide_charset_values = _convert_column_to_utf8(
+                    rows, at, column.wide_charset
+                )
         return cls(columns, rows, (payloads[len(columns) + 1], payloads[-1]), binary)
 
     @property
@@ -135,19 +139,19 @@ class RawResult:
         texts = (
             (at, column) for at, column in enumerate(self.columns) if not column.binary_value_width
         )
-        return next((at for at, column in texts if column.is_named(*names)), None)
+        return next((at for at, column in texts if column.has_label_or_original_name(*names)), None)
 
     def encode(self) -> list[bytes]:
         """Encode the result set again, as the payloads of its packets in order."""
         return [
-            lenenc_int(len(self.columns)),
+            encode_lenenc_int(len(self.columns)),
             *(column.encode() for column in self.columns),
             self.eof_packets[0],
             *map(self._encode_row, self.rows),
             self.eof_packets[1],
         ]
 
-    def _encode_row(self, row: Row) -> bytes:
+    def _encode_row(self, row: RawRow) -> bytes:
         row = list(map(RawColumn.to_original_charset, self.columns, row))
         if not self.binary:
             return b"".join(
@@ -162,7 +166,7 @@ class RawResult:
         return b"\0" + nulls.to_bytes(_null_bitmap_size(self.columns), "little") + b"".join(cells)
 
 
-def _convert_to_utf8(rows: Sequence[Row], at: int, wide: Charset) -> bool:
+def _convert_column_to_utf8(rows: Sequence[RawRow], at: int, wide: Charset) -> bool:
     """Convert the values in column `at` of `rows` from the character set `wide` to UTF-8, in place.
     Return False, and change nothing, if the values are not really in that character set.
 
@@ -173,7 +177,7 @@ def _convert_to_utf8(rows: Sequence[Row], at: int, wide: Charset) -> bool:
     if filled and not any(b"\0" in cell for _, cell in filled):
         return False
     try:
-        texts = [(row, cell.decode(wide.codec)) for row, cell in filled]
+        texts = [(row, cell.decode(wide.python_codec_name)) for row, cell in filled]
     except UnicodeDecodeError:
         return False
     for row, text in texts:
@@ -182,7 +186,7 @@ def _convert_to_utf8(rows: Sequence[Row], at: int, wide: Charset) -> bool:
 
 
 def _encode_lenenc_bytes(value: bytes) -> bytes:
-    return lenenc_int(len(value)) + value
+    return encode_lenenc_int(len(value)) + value
 
 
 def _null_bitmap_size(columns: Sequence[RawColumn]) -> int:
@@ -191,26 +195,28 @@ def _null_bitmap_size(columns: Sequence[RawColumn]) -> int:
 
 def _decode_text_row(
     reader: PayloadFieldReader, payload: bytes, columns: Sequence[RawColumn]
-) -> Row:
-    row: Row = []
+) -> RawRow:
+    row: RawRow = []
     for _ in columns:
-        if payload.startswith(_NULL_VALUE_MARKER, len(payload) - reader.remaining):
+        if payload.startswith(_NULL_VALUE_MARKER, len(payload) - reader.remaining_byte_count):
             reader.read_bytes(1, "NULL")
             row.append(None)
         else:
-            row.append(reader.lenenc_bytes("value"))
+            row.append(reader.read_lenenc_bytes("value"))
     return row
 
 
-def _decode_binary_row(reader: PayloadFieldReader, _: bytes, columns: Sequence[RawColumn]) -> Row:
+def _decode_binary_row(
+    reader: PayloadFieldReader, _: bytes, columns: Sequence[RawColumn]
+) -> RawRow:
     reader.read_bytes(1, "header of a row")
     nulls = int.from_bytes(reader.read_bytes(_null_bitmap_size(columns), "NULL bitmap"), "little")
-    row: Row = []
+    row: RawRow = []
     for at, column in enumerate(columns, NULL_BITMAP_OFFSET):
         if nulls >> at & 1:
             row.append(None)
         elif column.binary_value_width:
             row.append(reader.read_bytes(column.binary_value_width, "value"))
         else:
-            row.append(reader.lenenc_bytes("value"))
+            row.append(reader.read_lenenc_bytes("value"))
     return row

@@ -3,25 +3,25 @@
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.mysql.constants import CHARSET_BINARY, CHARSET_UTF8MB4, LATIN1_CHARSETS
+from kingbus.mysql.constants import CHARSET_BINARY, CHARSET_UTF8MB4, LATIN1_COLLATION_IDS
 
 
 @dataclass(frozen=True, slots=True)
 class Charset:
     """A MySQL character set and its Python codec.
 
-    `collation` is the id of its default collation, and `bytes_per_char_max` the most bytes per
-    character.
+    `default_collation_id` is the id of its default collation, and `bytes_per_char_max` the most
+    bytes per character.
     """
 
     name: str
-    collation: int
+    default_collation_id: int
     bytes_per_char_max: int
-    codec: str
+    python_codec_name: str
 
     def encode(self, text: str) -> bytes:
         """Encode text, with a question mark for each character that the set lacks."""
-        return text.encode(self.codec, "replace")
+        return text.encode(self.python_codec_name, "replace")
 
 
 UTF8: Final = Charset("utf8mb4", CHARSET_UTF8MB4, 4, "utf-8")
@@ -43,9 +43,9 @@ _SUPPORTED_CHARSETS: Final = (
 )
 CHARSET_BY_NAME: Final = {each.name: each for each in _SUPPORTED_CHARSETS}
 CHARSET_BY_COLLATION: Final = {
-    each.collation: each for each in _SUPPORTED_CHARSETS
-} | dict.fromkeys(LATIN1_CHARSETS, _LATIN1)
-_UNCONVERTED_CHARSET_NAMES: Final = (
+    each.default_collation_id: each for each in _SUPPORTED_CHARSETS
+} | dict.fromkeys(LATIN1_COLLATION_IDS, _LATIN1)
+_CHARSET_NAMES_ANSWERED_IN_UTF8: Final = (
     "armscii8 ascii big5 cp1250 cp1251 cp1256 cp1257 cp850 cp852 cp866 cp932 dec8 eucjpms euckr "
     "gb18030 gb2312 gbk geostd8 greek hebrew hp8 keybcs2 koi8r koi8u latin2 latin5 latin7 macce "
     "macroman sjis swe7 tis620 ujis utf8 utf8mb3"
@@ -53,11 +53,13 @@ _UNCONVERTED_CHARSET_NAMES: Final = (
 """The MySQL character sets that the relay accepts in `character_set_results` but does not convert
 to. Such clients get UTF-8, and the column definitions declare UTF-8.
 """
-KNOWN_CHARSET_NAMES: Final = frozenset((*CHARSET_BY_NAME, *_UNCONVERTED_CHARSET_NAMES.split()))
+ACCEPTED_CHARSET_NAMES: Final = frozenset(
+    (*CHARSET_BY_NAME, *_CHARSET_NAMES_ANSWERED_IN_UTF8.split())
+)
 COLUMN_CATALOG_NAME: Final = "def"
 """The catalog name, which is the first field of every MySQL column definition and is always "def".
 Servers encode it in `character_set_results`, like other text.
 """
-CHARSET_BY_ENCODED_CATALOG: Final = {
+CHARSET_BY_ENCODED_CATALOG_NAME: Final = {
     each.encode(COLUMN_CATALOG_NAME): each for each in reversed(WIDE_CHARSETS)
 }

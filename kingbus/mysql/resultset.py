@@ -15,9 +15,9 @@ from kingbus.mysql.constants import (
     ColumnType,
     ServerStatus,
 )
-from kingbus.mysql.messages import encode_eof, encode_result_end
+from kingbus.mysql.messages import encode_eof_packet, encode_result_set_terminator
 from kingbus.mysql.result_charsets import COLUMN_CATALOG_NAME, UTF8, Charset
-from kingbus.mysql.wire import PayloadWriter, lenenc_int
+from kingbus.mysql.wire import PayloadWriter, encode_lenenc_int
 
 _NO_FLAGS = ColumnFlag(0)
 _TEXT_COLUMN_TYPES = {
@@ -29,7 +29,7 @@ _TEXT_COLUMN_TYPES = {
     ColumnType.LONG_BLOB,
 }
 
-_BINARY_INTEGER_WIDTHS = {ColumnType.LONG: 4, ColumnType.LONGLONG: 8}
+_BINARY_INTEGER_BYTES_BY_TYPE = {ColumnType.LONG: 4, ColumnType.LONGLONG: 8}
 """The size in bytes of each integer type in a row of the binary protocol."""
 
 _DISPLAY_WIDTHS = {
@@ -46,7 +46,7 @@ _DISPLAY_WIDTHS = {
 and NULL type.
 """
 
-Value = str | int | Decimal | None
+CellValue = str | int | Decimal | None
 """The value of one cell in a result set, with None for SQL NULL. Use None with care: a replica
 crashes on a NULL where it expects a value.
 """
@@ -82,25 +82,25 @@ class Column:
         flags = self.flags if text else self.flags | ColumnFlag.BINARY
         return (
             PayloadWriter()
-            .lenenc_bytes(charset.encode(COLUMN_CATALOG_NAME))
-            .lenenc_bytes(b"")
-            .lenenc_bytes(charset.encode(self.table))
-            .lenenc_bytes(charset.encode(self.table))
-            .lenenc_bytes(charset.encode(self.name))
-            .lenenc_bytes(b"")
-            .lenenc_int(0x0C)
-            .uint(2, charset.collation if text else CHARSET_BINARY)
-            .uint(
+            .append_lenenc_bytes(charset.encode(COLUMN_CATALOG_NAME))
+            .append_lenenc_bytes(b"")
+            .append_lenenc_bytes(charset.encode(self.table))
+            .append_lenenc_bytes(charset.encode(self.table))
+            .append_lenenc_bytes(charset.encode(self.name))
+            .append_lenenc_bytes(b"")
+            .append_lenenc_int(0x0C)
+            .append_uint(2, charset.default_collation_id if text else CHARSET_BINARY)
+            .append_uint(
                 4,
                 self.length * charset.bytes_per_char_max // UTF8.bytes_per_char_max
                 if text
                 else _DISPLAY_WIDTHS[self.type],
             )
-            .uint(1, self.type)
-            .uint(2, flags)
-            .uint(1, 31 if text else 0)
-            .uint(2, 0)
-            .finish()
+            .append_uint(1, self.type)
+            .append_uint(2, flags)
+            .append_uint(1, 31 if text else 0)
+            .append_uint(2, 0)
+            .build_payload()
         )
 
 
@@ -111,7 +111,7 @@ class ResultSet:
     """
 
     columns: Sequence[Column]
-    rows: Sequence[Sequence[Value]] = ()
+    rows: Sequence[Sequence[CellValue]] = ()
 
     def __post_init__(self) -> None:
         assert self.columns, "a result set has at least one column"
@@ -129,10 +129,10 @@ class ResultSet:
         """Encode this result set as a list of MySQL packet payloads. Set `binary` to use the binary
         row format of prepared statements.
         """
-        payloads = [PayloadWriter().lenenc_int(len(self.columns)).finish()]
+        payloads = [PayloadWriter().append_lenenc_int(len(self.columns)).build_payload()]
         payloads += (column.encode(charset) for column in self.columns)
         if not deprecate_eof:
-            payloads.append(encode_eof(status))
+            payloads.append(encode_eof_packet(status))
         charsets = [
             charset if column.uses_result_charset(is_mariadb=is_mariadb) else UTF8
             for column in self.columns
@@ -141,23 +141,25 @@ class ResultSet:
             payloads += (_encode_binary_row(self.columns, row, charsets) for row in self.rows)
         else:
             payloads += (_encode_text_row(row, charsets) for row in self.rows)
-        payloads.append(encode_result_end(status) if deprecate_eof else encode_eof(status))
+        payloads.append(
+            encode_result_set_terminator(status) if deprecate_eof else encode_eof_packet(status)
+        )
         return payloads
 
 
-def _encode_text_row(values: Sequence[Value], charsets: Sequence[Charset]) -> bytes:
+def _encode_text_row(values: Sequence[CellValue], charsets: Sequence[Charset]) -> bytes:
     parts: list[bytes] = []
     for value, charset in zip(values, charsets, strict=True):
         if value is None:
             parts.append(b"\xfb")
             continue
         text = charset.encode(str(value))
-        parts += (lenenc_int(len(text)), text)
+        parts += (encode_lenenc_int(len(text)), text)
     return b"".join(parts)
 
 
 def _encode_binary_row(
-    columns: Sequence[Column], values: Sequence[Value], charsets: Sequence[Charset]
+    columns: Sequence[Column], values: Sequence[CellValue], charsets: Sequence[Charset]
 ) -> bytes:
     nulls = bytearray((len(columns) + NULL_BITMAP_OFFSET + 7) // 8)
     writer = PayloadWriter()
@@ -165,16 +167,16 @@ def _encode_binary_row(
     for number, (column, value, charset) in enumerate(cells, NULL_BITMAP_OFFSET):
         if value is None:
             nulls[number // 8] |= 1 << number % 8
-        elif column.type in _BINARY_INTEGER_WIDTHS:
-            width = _BINARY_INTEGER_WIDTHS[column.type]
-            writer.raw((int(value) & (1 << 8 * width) - 1).to_bytes(width, "little"))
+        elif column.type in _BINARY_INTEGER_BYTES_BY_TYPE:
+            width = _BINARY_INTEGER_BYTES_BY_TYPE[column.type]
+            writer.append_raw_bytes((int(value) & (1 << 8 * width) - 1).to_bytes(width, "little"))
         elif column.type in {ColumnType.DATETIME, ColumnType.TIMESTAMP, ColumnType.DATE}:
-            writer.raw(_encode_binary_datetime(str(value)))
+            writer.append_raw_bytes(_encode_binary_datetime(str(value)))
         elif column.type is ColumnType.TIME:
-            writer.raw(_encode_binary_time(str(value)))
+            writer.append_raw_bytes(_encode_binary_time(str(value)))
         else:
-            writer.lenenc_bytes(charset.encode(str(value)))
-    return b"\0" + bytes(nulls) + writer.finish()
+            writer.append_lenenc_bytes(charset.encode(str(value)))
+    return b"\0" + bytes(nulls) + writer.build_payload()
 
 
 def _encode_binary_datetime(text: str) -> bytes:
@@ -184,10 +186,14 @@ def _encode_binary_datetime(text: str) -> bytes:
     whole, _, digits = text.partition(".")
     year, *parts = whole.replace(" ", "-").replace(":", "-").split("-")
     microseconds = int(digits.ljust(6, "0"))
-    writer = PayloadWriter().uint(1, 11 if microseconds else 2 + len(parts)).uint(2, int(year))
+    writer = (
+        PayloadWriter()
+        .append_uint(1, 11 if microseconds else 2 + len(parts))
+        .append_uint(2, int(year))
+    )
     for part in parts:
-        writer.uint(1, int(part))
-    return (writer.uint(4, microseconds) if microseconds else writer).finish()
+        writer.append_uint(1, int(part))
+    return (writer.append_uint(4, microseconds) if microseconds else writer).build_payload()
 
 
 def _encode_binary_time(text: str) -> bytes:
@@ -197,6 +203,12 @@ def _encode_binary_time(text: str) -> bytes:
     whole, _, digits = text.partition(".")
     hours, minutes, seconds = map(int, whole.removeprefix("-").split(":"))
     microseconds = int(digits.ljust(6, "0"))
-    writer = PayloadWriter().uint(1, 12 if microseconds else 8).uint(1, text.startswith("-"))
-    writer.uint(4, hours // 24).uint(1, hours % 24).uint(1, minutes).uint(1, seconds)
-    return (writer.uint(4, microseconds) if microseconds else writer).finish()
+    writer = (
+        PayloadWriter()
+        .append_uint(1, 12 if microseconds else 8)
+        .append_uint(1, text.startswith("-"))
+    )
+    writer.append_uint(4, hours // 24).append_uint(1, hours % 24).append_uint(
+        1, minutes
+    ).append_uint(1, seconds)
+    return (writer.append_uint(4, microseconds) if microseconds else writer).build_payload()

@@ -10,9 +10,10 @@ until it returns NEED_DATA (more bytes are needed) or PAUSED (the caller must re
 bytes of a `SendToClient` event at once. After a `ProtocolError`, send `send_error(error)` and close
 the connection.
 
-During the login, answer `LoginRequest` with `set_account`, and any `PasswordCheckRequest` with
-`password_checked`. Finally answer `LoginAccepted` with `accept_login`, or `LoginRefused` with
-`send_error`. An unknown user goes through the same exchange.
+During the login, answer `LoginRequest` with `authenticate_against_account`, and any
+`PasswordCheckRequest` with `report_password_check_result`. Finally answer `LoginAccepted` with
+`accept_login`, or `LoginRefused` with `build_error_response`. An unknown user goes through the same
+exchange.
 """
 
 from collections.abc import Iterable, Mapping
@@ -21,21 +22,31 @@ from enum import Enum, auto
 from typing import Final, Literal
 
 from kingbus.mysql import auth, programs
-from kingbus.mysql.commands import AnyCommand, BinlogDump, BinlogDumpGtid, decode_command
-from kingbus.mysql.compression import ZSTD_LEVEL_DEFAULT, Codec, codec, negotiated_algorithm
+from kingbus.mysql.commands import (
+    AnyCommand,
+    BinlogDumpCommand,
+    BinlogDumpGtidCommand,
+    decode_command,
+)
+from kingbus.mysql.compression import (
+    ZSTD_LEVEL_DEFAULT,
+    CompressionCodec,
+    codec,
+    negotiated_algorithm,
+)
 from kingbus.mysql.constants import (
     CACHING_SHA2_PASSWORD,
     COMMAND_PAYLOAD_BYTES_MAX,
-    FORMAT_CHANGING_CAPABILITIES,
     LOGIN_PAYLOAD_BYTES_MAX,
     MYSQL_NATIVE_PASSWORD,
+    PACKET_FORMAT_CAPABILITIES,
     SERVER_CAPABILITIES,
     Capability,
     ServerStatus,
 )
 from kingbus.mysql.errors import (
     BadHandshakeError,
-    MemoryExceededError,
+    ClientMemoryExceededError,
     MySQLError,
     PacketTooLargeError,
     ProtocolError,
@@ -44,18 +55,18 @@ from kingbus.mysql.errors import (
 )
 from kingbus.mysql.memory import Share
 from kingbus.mysql.messages import (
-    Greeting,
     HandshakeResponse,
+    InitialHandshakePacket,
     SslRequest,
     decode_handshake_response,
     encode_auth_more_data,
     encode_auth_switch,
-    encode_eof,
-    encode_err,
-    encode_ok,
+    encode_eof_packet,
+    encode_err_packet,
+    encode_ok_packet,
     encode_prepare_ok,
 )
-from kingbus.mysql.packet import PacketReader, encode_payload
+from kingbus.mysql.packet import PacketReader, frame_payload_as_packets
 from kingbus.mysql.result_charsets import UTF8, Charset
 from kingbus.mysql.resultset import ResultSet
 from kingbus.mysql.versions import parse_server_version
@@ -111,16 +122,17 @@ class SendToClient:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsRequested:
     """A protocol event: the client has asked to switch to TLS. The caller performs the TLS
-    handshake, whose first bytes are in `unread`, and then calls `tls_started`.
+    handshake, whose first bytes are in `tls_handshake_prefix`, and then calls
+    `continue_login_after_tls`.
     """
 
-    unread: bytes = field(repr=False)
+    tls_handshake_prefix: bytes = field(repr=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoginRequest:
     """A protocol event: a MySQL client has sent its user name to log in. The caller must look up
-    the account and pass it to `set_account`.
+    the account and pass it to `authenticate_against_account`.
     """
 
     user: str
@@ -131,7 +143,7 @@ class LoginRequest:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PasswordCheckRequest:
     """A protocol event: a MySQL client has sent its full password. The caller must check it against
-    the stored hash, and report the result with `password_checked`.
+    the stored hash, and report the result with `report_password_check_result`.
     """
 
     password: bytes = field(repr=False)
@@ -140,7 +152,7 @@ class PasswordCheckRequest:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoginAccepted:
     """A protocol event: a MySQL client's password is correct. The caller must complete the login
-    with `accept_login`, or reject it for another reason with `send_error`.
+    with `accept_login`, or reject it for another reason with `build_error_response`.
     """
 
     user: str
@@ -150,7 +162,7 @@ class LoginAccepted:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoginRefused:
     """A protocol event: a MySQL client's login has failed, and the caller must respond with
-    `send_error`.
+    `build_error_response`.
 
     `error` is None for a wrong password or an unknown user. The caller then builds the "Access
     denied" error, because only the caller knows the client's host.
@@ -170,7 +182,7 @@ class ClientPacketDuringDump:
     payload: bytes
 
 
-Event = (
+ProtocolEvent = (
     SendToClient
     | TlsRequested
     | LoginRequest
@@ -207,11 +219,11 @@ class ServerConnection:
         offered = (
             SERVER_CAPABILITIES
             if offer_newer_forms
-            else SERVER_CAPABILITIES & ~FORMAT_CHANGING_CAPABILITIES
+            else SERVER_CAPABILITIES & ~PACKET_FORMAT_CAPABILITIES
         )
         if offer_tls:
             offered |= Capability.SSL
-        self._greeting = Greeting(
+        self._greeting = InitialHandshakePacket(
             server_version=server_version,
             thread_id=thread_id,
             salt=salt,
@@ -227,11 +239,11 @@ class ServerConnection:
         self._tls = False
         self._fingerprint = b""
         self._response: HandshakeResponse | None = None
-        self._account: auth.Account | None = None
+        self._account: auth.LoginAccount | None = None
         self._plugin = auth_plugin
         self._fast_path = False
         self._key_sent = False
-        self._events: list[Event] = []
+        self._events: list[ProtocolEvent] = []
         self._read_dump_input = False
         self._passes_through = False
         self._last_command = b""
@@ -259,12 +271,12 @@ class ServerConnection:
         """Whether the client has sent an incomplete packet."""
         return self._reader.has_partial_packet
 
-    def next_event(self) -> Event | NoEventReason:
+    def next_event(self) -> ProtocolEvent | NoEventReason:
         """Parse the buffered input and return the next protocol event, such as a login request or a
         command.
 
         Return NEED_DATA if more bytes are needed, or PAUSED while the caller has not answered the
-        previous event. After a ProtocolError, only `send_error` may be called.
+        previous event. After a ProtocolError, only `build_error_response` may be called.
         """
         if self._events:
             return self._events.pop(0)
@@ -281,7 +293,7 @@ class ServerConnection:
                 return NEED_DATA
             self._sequence = (packet.sequence + 1) & 0xFF
             return self._handle_packet(packet.payload)
-        except (PacketTooLargeError, MemoryExceededError):
+        except (PacketTooLargeError, ClientMemoryExceededError):
             self._sequence = (self._reader.expected_sequence + 1) & 0xFF
             self.phase = ConnectionPhase.FAILED
             raise
@@ -289,14 +301,14 @@ class ServerConnection:
             self.phase = ConnectionPhase.FAILED
             raise
 
-    def _handle_packet(self, payload: bytes) -> Event | NoEventReason:
+    def _handle_packet(self, payload: bytes) -> ProtocolEvent | NoEventReason:
         match self.phase:
             case ConnectionPhase.LOGIN:
                 return self._handle_handshake_response(payload)
             case ConnectionPhase.AUTH_SWITCH:
                 self._check_scramble(payload)
             case ConnectionPhase.FULL_AUTH:
-                self._handle_full_auth(payload)
+                self._handle_sha2_full_auth_packet(payload)
             case ConnectionPhase.COMMAND:
                 self.phase = ConnectionPhase.ANSWER
                 self._reader.expected_sequence = 0
@@ -309,7 +321,7 @@ class ServerConnection:
         return self.next_event()
 
     @property
-    def charset(self) -> int:
+    def client_collation_id(self) -> int:
         """The id of the MySQL collation, and so of the character set, that the client chose in its
         handshake response.
         """
@@ -320,9 +332,11 @@ class ServerConnection:
         if self._passes_through:
             self._share.set_reserved_bytes(self._reader.buffered_byte_count + len(payload))
             self._last_command = payload
-        return decode_command(payload, capabilities=self.capabilities, charset=self.charset)
+        return decode_command(
+            payload, capabilities=self.capabilities, charset=self.client_collation_id
+        )
 
-    def take_command_payload(self) -> bytes:
+    def pop_last_command_payload(self) -> bytes:
         """Return the undecoded packet of the client's last command, so that it can be forwarded to
         the source server, and clear the stored copy. Empty unless this user's queries are
         forwarded.
@@ -341,7 +355,7 @@ class ServerConnection:
         self._reader.expected_sequence = 1
         return self._frame_payload(self._greeting.encode())
 
-    def tls_started(self, fingerprint: bytes = b"") -> None:
+    def continue_login_after_tls(self, fingerprint: bytes = b"") -> None:
         """Continue the MySQL login after the caller has completed the TLS handshake.
 
         `fingerprint` is the SHA-256 digest of the server's certificate. It is used to prove to
@@ -352,13 +366,13 @@ class ServerConnection:
         self._fingerprint = fingerprint
         self.phase = ConnectionPhase.LOGIN
 
-    def _handle_handshake_response(self, payload: bytes) -> Event:
+    def _handle_handshake_response(self, payload: bytes) -> ProtocolEvent:
         response = decode_handshake_response(payload)
         if isinstance(response, SslRequest):
             if self._tls or not self._greeting.capabilities & Capability.SSL:
                 raise BadHandshakeError("TLS was asked for but not offered")
             self.phase = ConnectionPhase.TLS
-            return TlsRequested(unread=self._reader.take_unread_bytes())
+            return TlsRequested(tls_handshake_prefix=self._reader.pop_unparsed_bytes())
         self._response = response
         # Keep only the capability flags that both sides support, because clients also send flags
         # that the server did not offer.
@@ -371,7 +385,9 @@ class ServerConnection:
             user=response.user, database=response.database, attributes=response.attributes
         )
 
-    def set_account(self, account: auth.Account, *, passes_through: bool = False) -> None:
+    def authenticate_against_account(
+        self, account: auth.LoginAccount, *, passes_through: bool = False
+    ) -> None:
         """Continue a MySQL login by checking the client's credentials against `account`. For an
         unknown user, pass an account without a password hash.
 
@@ -389,7 +405,7 @@ class ServerConnection:
                 return
             self._plugin = MYSQL_NATIVE_PASSWORD
             self._check_scramble(response.auth_response)
-        elif response.auth_plugin == MYSQL_NATIVE_PASSWORD and account.has_sha2_only:
+        elif response.auth_plugin == MYSQL_NATIVE_PASSWORD and account.allows_only_caching_sha2:
             self._plugin = CACHING_SHA2_PASSWORD
             self._request_auth_switch()
         elif response.auth_plugin in {MYSQL_NATIVE_PASSWORD, CACHING_SHA2_PASSWORD}:
@@ -409,7 +425,7 @@ class ServerConnection:
         # Repeat the handshake's random challenge in the AuthSwitchRequest, because some MySQL
         # clients ignore a new challenge.
         switch = encode_auth_switch(self._plugin, self._greeting.salt)
-        self._send_auth_packet(switch, then=ConnectionPhase.AUTH_SWITCH)
+        self._queue_auth_packet(switch, then=ConnectionPhase.AUTH_SWITCH)
 
     def _check_scramble(self, scramble: bytes) -> None:
         assert self._account is not None
@@ -418,12 +434,12 @@ class ServerConnection:
             self._refuse_login()
             return
         if self._plugin == MYSQL_NATIVE_PASSWORD:
-            for each in account.current_and_retained:
-                native = each.verifier.native if each.verifier is not None else None
+            for each in account.current_and_retained_passwords:
+                native = each.password_hashes.native if each.password_hashes is not None else None
                 # Run the check even for an unknown user, so that the timing does not reveal whether
                 # the user exists.
-                matches = auth.check_native_scramble(
-                    scramble, salt, native or bytes(auth.SHA1_SIZE)
+                matches = auth.is_native_scramble_valid(
+                    scramble, salt, native or bytes(auth.SHA1_DIGEST_BYTES)
                 )
                 if matches and native is not None:
                     self._account = each
@@ -431,9 +447,11 @@ class ServerConnection:
                     return
             self._finish_authentication(accepted=False)
             return
-        for each in account.current_and_retained:
-            fast = each.fast_digest if each.verifier is not None else None
-            matches = auth.check_sha2_fast_scramble(scramble, salt, fast or bytes(auth.SHA256_SIZE))
+        for each in account.current_and_retained_passwords:
+            fast = each.cached_fast_auth_digest if each.password_hashes is not None else None
+            matches = auth.is_sha2_fast_scramble_valid(
+                scramble, salt, fast or bytes(auth.SHA256_DIGEST_BYTES)
+            )
             if matches and fast is not None:
                 self._fast_path = True
                 self._finish_authentication(accepted=True)
@@ -442,15 +460,15 @@ class ServerConnection:
         # user and a missing cached digest all get this reply, so that clients cannot probe for user
         # names.
         request = encode_auth_more_data(_PERFORM_FULL_AUTHENTICATION)
-        self._send_auth_packet(request, then=ConnectionPhase.FULL_AUTH)
+        self._queue_auth_packet(request, then=ConnectionPhase.FULL_AUTH)
 
-    def _handle_full_auth(self, payload: bytes) -> None:
+    def _handle_sha2_full_auth_packet(self, payload: bytes) -> None:
         if self._tls:
             password = auth.parse_cleartext_password(payload)
         elif payload == _REQUEST_PUBLIC_KEY and not self._key_sent:
             # Send the public key only once, so that a client cannot keep requesting it.
             self._key_sent = True
-            self._send_auth_packet(
+            self._queue_auth_packet(
                 encode_auth_more_data(self._rsa_key.public_pem), then=ConnectionPhase.FULL_AUTH
             )
             return
@@ -462,13 +480,13 @@ class ServerConnection:
         self.phase = ConnectionPhase.CHECK_PASSWORD
         self._events.append(PasswordCheckRequest(password=password))
 
-    def password_checked(self, *, matches: bool) -> None:
+    def report_password_check_result(self, *, matches: bool) -> None:
         """Continue the login after the caller has handled a PasswordCheckRequest event. `matches`
         says whether the client's password matched the stored hash.
         """
         self._assert_phase(ConnectionPhase.CHECK_PASSWORD)
         assert self._account is not None
-        self._finish_authentication(accepted=matches and self._account.verifier is not None)
+        self._finish_authentication(accepted=matches and self._account.password_hashes is not None)
 
     def _finish_authentication(self, *, accepted: bool) -> None:
         assert self._response is not None
@@ -494,7 +512,7 @@ class ServerConnection:
             LoginRefused(user=self._response.user, using_password=using_password, error=error)
         )
 
-    def compression(self) -> Codec | None:
+    def compression(self) -> CompressionCodec | None:
         """Return the zlib or zstd codec for the protocol compression that the client negotiated, or
         None if the connection is uncompressed. Compression starts after the login.
         """
@@ -514,13 +532,13 @@ class ServerConnection:
         data = b""
         if self._fast_path:
             data = self._frame_payload(encode_auth_more_data(_FAST_AUTH_SUCCESS))
-        data += self._frame_payload(encode_ok(info=self._certificate_proof()))
+        data += self._frame_payload(encode_ok_packet(info=self._mariadb_certificate_proof()))
         self.phase = ConnectionPhase.COMMAND
         self._reader.payload_bytes_max = COMMAND_PAYLOAD_BYTES_MAX
         self._reader.expected_sequence = 0
         return data
 
-    def _certificate_proof(self) -> str:
+    def _mariadb_certificate_proof(self) -> str:
         """Return the hash with which a MariaDB 11.4 or later client verifies the server's TLS
         certificate by means of its own password.
 
@@ -530,36 +548,38 @@ class ServerConnection:
         if not self._fingerprint or self._plugin != MYSQL_NATIVE_PASSWORD:
             return ""
         assert account is not None
-        assert account.verifier is not None
-        assert account.verifier.native is not None, "the login used it"
-        return auth.build_certificate_proof(
-            account.verifier.native, self._greeting.salt, self._fingerprint
+        assert account.password_hashes is not None
+        assert account.password_hashes.native is not None, "the login used it"
+        return auth.build_mariadb_certificate_proof(
+            account.password_hashes.native, self._greeting.salt, self._fingerprint
         )
 
     # The following methods encode the responses to a client's commands.
 
-    def send_ok(self, *, affected_rows: int = 0, warnings: int = 0, info: str = "") -> bytes:
+    def build_ok_response(
+        self, *, affected_rows: int = 0, warnings: int = 0, info: str = ""
+    ) -> bytes:
         """Return an encoded OK packet as the response to the client's current command. `warnings`
         is the number of rows that SHOW WARNINGS would return.
         """
-        ok = encode_ok(
+        ok = encode_ok_packet(
             affected_rows=affected_rows, status=self.status, warnings=warnings, info=info
         )
-        return self._frame_answer([ok])
+        return self._frame_response_packets([ok])
 
     def send_eof(self) -> bytes:
         """Return an encoded EOF packet as the response to the client's current command, which
         COM_SET_OPTION requires.
         """
-        return self._frame_answer([encode_eof(self.status)])
+        return self._frame_response_packets([encode_eof_packet(self.status)])
 
-    def send_text(self, text: str) -> bytes:
+    def build_plain_text_response(self, text: str) -> bytes:
         """Return a packet with only `text` as the response to the client's current command, which
         COM_STATISTICS requires.
         """
-        return self._frame_answer([text.encode()])
+        return self._frame_response_packets([text.encode()])
 
-    def send_result_set(
+    def build_result_set_response(
         self, result: ResultSet, *, binary: bool = False, charset: Charset = UTF8
     ) -> bytes:
         """Return `result` encoded as the response to the client's current command, in the format
@@ -573,25 +593,25 @@ class ServerConnection:
             charset=charset,
             is_mariadb=parse_server_version(self._greeting.server_version).is_mariadb,
         )
-        return self._frame_answer(payloads)
+        return self._frame_response_packets(payloads)
 
-    def send_payloads(self, payloads: Iterable[bytes]) -> bytes:
+    def build_response_from_payloads(self, payloads: Iterable[bytes]) -> bytes:
         """Return `payloads` framed as MySQL packets, as the response to the client's current
         command. This relays a response that the source server has already encoded.
         """
-        return self._frame_answer(payloads)
+        return self._frame_response_packets(payloads)
 
-    def send_prepared(self, statement_id: int) -> bytes:
+    def build_prepare_ok_response(self, statement_id: int) -> bytes:
         """Return the bytes of the answer to COM_STMT_PREPARE, with the new statement's id."""
-        return self._frame_answer([encode_prepare_ok(statement_id)])
+        return self._frame_response_packets([encode_prepare_ok(statement_id)])
 
-    def send_nothing(self) -> bytes:
+    def finish_command_without_response(self) -> bytes:
         """Finish a client command that gets no response, such as COM_STMT_CLOSE, so that the next
         command can be read. Returns empty bytes.
         """
-        return self._frame_answer([])
+        return self._frame_response_packets([])
 
-    def send_error(self, error: MySQLError) -> bytes:
+    def build_error_response(self, error: MySQLError) -> bytes:
         """Return `error` encoded as a MySQL ERR packet.
 
         If the error answers a command, the connection stays usable. During the login or a binlog
@@ -601,7 +621,7 @@ class ServerConnection:
             "nothing may follow the end of a connection"
         )
         before_greeting = self.phase is ConnectionPhase.GREETING
-        data = self._frame_payload(encode_err(error, with_sqlstate=not before_greeting))
+        data = self._frame_payload(encode_err_packet(error, with_sqlstate=not before_greeting))
         self.phase = (
             ConnectionPhase.COMMAND
             if self.phase is ConnectionPhase.ANSWER
@@ -609,7 +629,7 @@ class ServerConnection:
         )
         return data
 
-    def _frame_answer(self, payloads: Iterable[bytes]) -> bytes:
+    def _frame_response_packets(self, payloads: Iterable[bytes]) -> bytes:
         self._assert_phase(ConnectionPhase.ANSWER)
         payloads = list(payloads)
         self._share.set_reserved_bytes(self._reader.buffered_byte_count + sum(map(len, payloads)))
@@ -618,7 +638,9 @@ class ServerConnection:
 
     # The following methods handle the binlog dump, in which the server streams events to a replica.
 
-    def begin_dump(self, command: BinlogDump | BinlogDumpGtid, *, read_input: bool = False) -> None:
+    def begin_dump(
+        self, command: BinlogDumpCommand | BinlogDumpGtidCommand, *, read_input: bool = False
+    ) -> None:
         """Switch the connection to streaming binlog events, after the client has sent
         COM_BINLOG_DUMP or COM_BINLOG_DUMP_GTID.
 
@@ -627,14 +649,14 @@ class ServerConnection:
         source does.
         """
         self._assert_phase(ConnectionPhase.ANSWER)
-        assert isinstance(command, (BinlogDump, BinlogDumpGtid))
+        assert isinstance(command, (BinlogDumpCommand, BinlogDumpGtidCommand))
         self.phase = ConnectionPhase.DUMP
         self._read_dump_input = read_input
         # Lower the packet limit, because the client now sends only semi-sync acknowledgements,
         # which hold a position and a file name.
         self._reader.payload_bytes_max = 1024
         if not read_input:
-            self._reader.take_unread_bytes()
+            self._reader.pop_unparsed_bytes()
 
     @property
     def next_sequence(self) -> int:
@@ -648,16 +670,16 @@ class ServerConnection:
         self._assert_phase(ConnectionPhase.DUMP)
         self._sequence = sequence & 0xFF
 
-    def end_dump(self) -> bytes:
+    def build_end_of_dump_packet(self) -> bytes:
         """Return the EOF packet that ends a binlog dump with the NON_BLOCK flag once all events are
         sent. The caller must then close the connection.
         """
         self._assert_phase(ConnectionPhase.DUMP)
-        data = self._frame_payload(encode_eof(self.status))
+        data = self._frame_payload(encode_eof_packet(self.status))
         self.phase = ConnectionPhase.CLOSED
         return data
 
-    def _send_auth_packet(
+    def _queue_auth_packet(
         self,
         payload: bytes,
         *,
@@ -671,7 +693,7 @@ class ServerConnection:
         self.phase = then
 
     def _frame_payload(self, payload: bytes) -> bytes:
-        data, self._sequence = encode_payload(payload, self._sequence)
+        data, self._sequence = frame_payload_as_packets(payload, self._sequence)
         return data
 
     def _assert_phase(self, phase: ConnectionPhase) -> None:

@@ -7,7 +7,7 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-MANAGED_SOURCE_LIST_VERSION: Final = (8, 0, 23)
+MANAGED_FAILOVER_MYSQL_VERSION_MIN: Final = (8, 0, 23)
 """The first MySQL version with `asynchronous_connection_failover_add_managed`, which lets a replica
 discover and fail over to the other servers of a group.
 """

@@ -19,7 +19,7 @@ class PayloadFieldReader:
         self._offset = offset
 
     @property
-    def remaining(self) -> int:
+    def remaining_byte_count(self) -> int:
         """The number of bytes that have not been read yet."""
         return len(self._data) - self._offset
 
@@ -27,9 +27,10 @@ class PayloadFieldReader:
         """Read the next `count` bytes of the packet. Raises MalformedPacketError, naming `field`,
         if fewer bytes are left.
         """
-        if count > self.remaining:
+        if count > self.remaining_byte_count:
             raise MalformedPacketError(
-                f"the packet's field {field} needs {count} bytes, {self.remaining} are left"
+                f"the packet's field {field} needs {count} bytes, "
+                f"{self.remaining_byte_count} are left"
             )
         start = self._offset
         self._offset += count
@@ -37,31 +38,31 @@ class PayloadFieldReader:
 
     def read_remaining_bytes(self) -> bytes:
         """Read all remaining bytes, which may be none."""
-        return self.read_bytes(self.remaining, "rest")
+        return self.read_bytes(self.remaining_byte_count, "rest")
 
-    def uint(self, width: int, field: str) -> int:
+    def read_uint(self, width: int, field: str) -> int:
         """Read a little-endian unsigned integer of `width` bytes."""
         return int.from_bytes(self.read_bytes(width, field), "little")
 
-    def lenenc_int(self, field: str) -> int:
+    def read_lenenc_int(self, field: str) -> int:
         """Read a length-encoded integer."""
-        first = self.uint(1, field)
+        first = self.read_uint(1, field)
         if first < 0xFB:
             return first
         widths = {0xFC: 2, 0xFD: 3, 0xFE: 8}
         if first not in widths:
             raise MalformedPacketError(f"{field} begins with 0x{first:02x}, which is not a length")
-        return self.uint(widths[first], field)
+        return self.read_uint(widths[first], field)
 
-    def lenenc_bytes(self, field: str) -> bytes:
+    def read_lenenc_bytes(self, field: str) -> bytes:
         """Read a string that is preceded by its length as a length-encoded integer."""
-        return self.read_bytes(self.lenenc_int(field), field)
+        return self.read_bytes(self.read_lenenc_int(field), field)
 
-    def length_prefixed_bytes(self, field: str) -> bytes:
+    def read_length_prefixed_bytes(self, field: str) -> bytes:
         """Read a string that is preceded by its length in one byte."""
-        return self.read_bytes(self.uint(1, field), field)
+        return self.read_bytes(self.read_uint(1, field), field)
 
-    def nul_terminated_bytes(self, field: str) -> bytes:
+    def read_nul_terminated_bytes(self, field: str) -> bytes:
         """Read a string up to the next NUL, and skip the NUL."""
         end = self._data.find(b"\0", self._offset)
         if end < 0:
@@ -70,15 +71,15 @@ class PayloadFieldReader:
         self._offset = end + 1
         return value
 
-    def nul_bytes_or_rest(self) -> bytes:
+    def read_until_nul_or_end(self) -> bytes:
         """Read a string up to the next NUL, or up to the end if there is none."""
         end = self._data.find(b"\0", self._offset)
         if end >= 0:
-            return self.nul_terminated_bytes("string")
+            return self.read_nul_terminated_bytes("string")
         return self.read_remaining_bytes()
 
 
-def lenenc_int(value: int) -> bytes:
+def encode_lenenc_int(value: int) -> bytes:
     """Encode an integer below 2**64 as a length-encoded integer."""
     assert 0 <= value < 1 << 64, value
     if value < 0xFB:
@@ -100,41 +101,41 @@ class PayloadWriter:
     def __init__(self) -> None:
         self._data = bytearray()
 
-    def raw(self, value: bytes) -> Self:
+    def append_raw_bytes(self, value: bytes) -> Self:
         """Append bytes as they are."""
         self._data += value
         return self
 
-    def uint(self, width: int, value: int) -> Self:
+    def append_uint(self, width: int, value: int) -> Self:
         """Append a little-endian unsigned integer of `width` bytes."""
         self._data += value.to_bytes(width, "little")
         return self
 
-    def lenenc_int(self, value: int) -> Self:
+    def append_lenenc_int(self, value: int) -> Self:
         """Append a length-encoded integer."""
-        self._data += lenenc_int(value)
+        self._data += encode_lenenc_int(value)
         return self
 
-    def lenenc_bytes(self, value: bytes) -> Self:
+    def append_lenenc_bytes(self, value: bytes) -> Self:
         """Append a string that is preceded by its length as a length-encoded integer."""
-        self._data += lenenc_int(len(value))
+        self._data += encode_lenenc_int(len(value))
         self._data += value
         return self
 
-    def length_prefixed_bytes(self, value: bytes) -> Self:
+    def append_length_prefixed_bytes(self, value: bytes) -> Self:
         """Append a string of at most 255 bytes that is preceded by its length in one byte."""
         assert len(value) <= 0xFF, "too long for its length byte"
         self._data.append(len(value))
         self._data += value
         return self
 
-    def nul_terminated_bytes(self, value: bytes) -> Self:
+    def append_nul_terminated_bytes(self, value: bytes) -> Self:
         """Append a string and a terminating NUL."""
         assert b"\0" not in value, "a NUL inside would end the string early"
         self._data += value
         self._data.append(0)
         return self
 
-    def finish(self) -> bytes:
+    def build_payload(self) -> bytes:
         """Return the payload that has been built."""
         return bytes(self._data)

@@ -15,15 +15,15 @@ from typing import Self
 import trio
 
 from kingbus import log, metrics
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 
 _log = log.get_logger("ports")
 
-CONCURRENT_REFUSALS_MAX = 64
+CONCURRENT_REFUSAL_REPLIES_MAX = 64
 """When a port is full, at most this many refused clients at a time are sent a "too many
 connections" error. Further clients are disconnected without a message.
 """
-REFUSAL_SECONDS_MAX = 2.0
+REFUSAL_REPLY_TIMEOUT_SECONDS = 2.0
 ACCEPT_RETRY_SECONDS = 0.1
 """The pause after accept() fails, which prevents a busy loop while the process is out of file
 descriptors.
@@ -32,7 +32,7 @@ REFUSAL_WARNING_SECONDS = 300.0
 """For this many seconds after a port refused a client because of its connection limit, `kingbus
 status` reports a problem.
 """
-LOG_INTERVAL_SECONDS = 60.0
+REPEATED_WARNING_INTERVAL_SECONDS = 60.0
 """Minimum time between two log lines about the same problem."""
 
 OUT_OF_FILES_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE})
@@ -46,7 +46,7 @@ class ConnectionLimits:
 
     total: int
     per_client_address: int
-    unauthenticated: int
+    unauthenticated_connections_max: int
 
     @classmethod
     def from_total(cls, total: int) -> Self:
@@ -58,7 +58,7 @@ class ConnectionLimits:
         return cls(
             total=total,
             per_client_address=max(1, total * 3 // 4),
-            unauthenticated=max(1, total // 2),
+            unauthenticated_connections_max=max(1, total // 2),
         )
 
 
@@ -98,7 +98,7 @@ RefusalHandler = Callable[[trio.SocketStream], Awaitable[None]]
 
 
 @dataclass(slots=True, eq=False)
-class SharedLimits:
+class CrossPortConnectionLimits:
     """Connection limits that apply to the sum of the connections of several ports, in addition to
     each port's own limits.
     """
@@ -115,7 +115,7 @@ class ConnectionLimiter:
     """
 
     def __init__(
-        self, what: str, limits: ConnectionLimits, shared: SharedLimits | None = None
+        self, what: str, limits: ConnectionLimits, shared: CrossPortConnectionLimits | None = None
     ) -> None:
         self.what = what
         self.limits = limits
@@ -135,9 +135,9 @@ class ConnectionLimiter:
     def __len__(self) -> int:
         return len(self._slots)
 
-    def count_from(self, address: str) -> int:
+    def count_connections_from(self, address: str) -> int:
         """Return the number of open connections from a client address. `address` is a key from
-        `address_group`, so IPv6 clients are counted per /64 network.
+        `per_address_limit_key`, so IPv6 clients are counted per /64 network.
         """
         return self._counts.get(address, 0)
 
@@ -148,23 +148,25 @@ class ConnectionLimiter:
         """
         return self._idle
 
-    def problems(self) -> Iterator[Problem]:
+    def problems(self) -> Iterator[HealthProblem]:
         """Yield a health problem if this port has refused a client within the last
         `REFUSAL_WARNING_SECONDS` because too many connections were open.
         """
         if trio.current_time() < self._refused_at + REFUSAL_WARNING_SECONDS:
             text = f"{self.what} were refused: {len(self)} connections are open"
-            yield Problem(code="replicas-refused", text=text)
+            yield HealthProblem(code="replicas-refused", text=text)
 
     def admit_connection(self, host: str) -> ConnectionSlot | None:
         """Register a new connection from `host` and return its slot. If a connection limit is
         reached, close an idle connection to make room, or return None if there is no idle
         connection.
         """
-        address, shared = address_group(host), self._shared
-        if not self._make_room(address, self.limits, [self]):
+        address, shared = per_address_limit_key(host), self._shared
+        if not self._try_make_room_for_connection(address, self.limits, [self]):
             return None
-        if shared is not None and not self._make_room(address, shared.limits, shared.limiters):
+        if shared is not None and not self._try_make_room_for_connection(
+            address, shared.limits, shared.limiters
+        ):
             return None
         slot = ConnectionSlot(self, address)
         self._slots.add(slot)
@@ -210,18 +212,22 @@ class ConnectionLimiter:
             self.unauthenticated -= 1
         slot.is_authenticated = True
 
-    def _make_room(
+    def _try_make_room_for_connection(
         self, address: str, limits: ConnectionLimits, limiters: Sequence["ConnectionLimiter"]
     ) -> bool:
         """Return whether a new connection from `address` can be admitted under `limits`, counting
         the connections of all `limiters`. If a limit is reached, try to close an idle connection to
         make room.
         """
-        if sum(limiter.count_from(address) for limiter in limiters) >= limits.per_client_address:
+        if (
+            sum(limiter.count_connections_from(address) for limiter in limiters)
+            >= limits.per_client_address
+        ):
             waiting = [limiter.idle_connections_by_address.get(address, {}) for limiter in limiters]
         elif (
             sum(map(len, limiters)) >= limits.total
-            or sum(limiter.unauthenticated for limiter in limiters) >= limits.unauthenticated
+            or sum(limiter.unauthenticated for limiter in limiters)
+            >= limits.unauthenticated_connections_max
         ):
             waiting = [
                 idle
@@ -230,9 +236,9 @@ class ConnectionLimiter:
             ]
         else:
             return True
-        return self._close_oldest_idle(max(waiting, key=len, default=None))
+        return self._close_oldest_idle_connection(max(waiting, key=len, default=None))
 
-    def _close_oldest_idle(self, idle: Mapping[ConnectionSlot, None] | None) -> bool:
+    def _close_oldest_idle_connection(self, idle: Mapping[ConnectionSlot, None] | None) -> bool:
         """Close the oldest of the `idle` connections to make room for a new client. Return False if
         there is no connection to close.
         """
@@ -278,7 +284,7 @@ class ConnectionLimiter:
 
     async def _handle_accept_error(self, error: OSError) -> None:
         if error.errno in OUT_OF_FILES_ERRNOS:
-            self._close_oldest_idle(max(self._idle.values(), key=len, default=None))
+            self._close_oldest_idle_connection(max(self._idle.values(), key=len, default=None))
         if self._is_log_line_due("accept"):
             _log.error("no connection can be accepted", port=self.what, reason=error.strerror)
         await trio.sleep(ACCEPT_RETRY_SECONDS)
@@ -297,7 +303,7 @@ class ConnectionLimiter:
                 return
             slot = self.admit_connection(host)
             if slot is None:
-                await self._refuse(stream, host, refuse)
+                await self._refuse_connection(stream, host, refuse)
                 return
             try:
                 with slot.scope:
@@ -311,7 +317,9 @@ class ConnectionLimiter:
         finally:
             await trio.aclose_forcefully(stream)
 
-    async def _refuse(self, stream: trio.SocketStream, host: str, refuse: RefusalHandler) -> None:
+    async def _refuse_connection(
+        self, stream: trio.SocketStream, host: str, refuse: RefusalHandler
+    ) -> None:
         metrics.CONNECTIONS_REFUSED.labels(self.what).inc()
         self._refused_at = trio.current_time()
         if self._is_log_line_due("refuse"):
@@ -321,11 +329,11 @@ class ConnectionLimiter:
                 host=host,
                 connections=len(self),
             )
-        if self._refusing >= CONCURRENT_REFUSALS_MAX:
+        if self._refusing >= CONCURRENT_REFUSAL_REPLIES_MAX:
             return
         self._refusing += 1
         try:
-            with trio.move_on_after(REFUSAL_SECONDS_MAX):
+            with trio.move_on_after(REFUSAL_REPLY_TIMEOUT_SECONDS):
                 await refuse(stream)
         finally:
             self._refusing -= 1
@@ -334,11 +342,11 @@ class ConnectionLimiter:
         now = trio.current_time()
         if now < self._logged.get(what, now):
             return False
-        self._logged[what] = now + LOG_INTERVAL_SECONDS
+        self._logged[what] = now + REPEATED_WARNING_INTERVAL_SECONDS
         return True
 
 
-def address_group(host: str) -> str:
+def per_address_limit_key(host: str) -> str:
     """Return the key under which a client's connections count towards the per-address limit: the
     IPv4 address, or the /64 network of an IPv6 address.
     """

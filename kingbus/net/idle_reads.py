@@ -19,7 +19,7 @@ from typing import Final
 
 import trio
 
-CONSECUTIVE_READS_MAX: Final = 32
+CONSECUTIVE_SOCKET_READS_MAX: Final = 32
 """The most socket reads that `IdleReadingClock` performs in a row before it returns to trio's event
 loop. Without this limit, busy sockets would starve all of trio's other sockets.
 """
@@ -76,7 +76,7 @@ class IdleReadingClock(trio.abc.Clock, trio.abc.Instrument):
             return deadline - self.current_time()
         until = min(deadline - self._offset, perf_counter() + _SLEEP_SECONDS_MAX)
         self._has_task, reads = False, 0
-        while reads < CONSECUTIVE_READS_MAX and (seconds := until - perf_counter()) > 0:
+        while reads < CONSECUTIVE_SOCKET_READS_MAX and (seconds := until - perf_counter()) > 0:
             watch.before_io_wait(seconds)
             ready, before = self._poll.poll(seconds * 1000), reads
             watch.after_io_wait(seconds)

@@ -19,7 +19,7 @@ from typing import Self
 from kingbus.errors import KingbusError
 from kingbus.net.connection_limits import OUT_OF_FILES_ERRNOS, ConnectionLimits
 
-RESERVED_FILES = 192
+RESERVED_FILE_DESCRIPTORS = 192
 """The number of file descriptors that are kept free of client connections: 64 for the index
 database, 32 for reading the Raft log, and the rest for connections to other members, the source
 server and the binlog archive.
@@ -44,7 +44,7 @@ class PortConnectionLimits:
     """The connection limits for replicas of the default replication channel. The replicas of all
     named channels together get a second allowance of the same size.
     """
-    all_replicas: ConnectionLimits
+    all_channels_replica_limits: ConnectionLimits
     """The limits on the total number of replica connections, across all replication channels."""
     peers: ConnectionLimits
     admin: ConnectionLimits
@@ -55,16 +55,16 @@ class PortConnectionLimits:
         """Compute the connection limits of the replica, peer, admin API and metrics ports by
         dividing up `open_files`, the process's file descriptor limit.
         """
-        free = max(open_files - RESERVED_FILES, open_files // 4)
+        free = max(open_files - RESERVED_FILE_DESCRIPTORS, open_files // 4)
         # Divide by two, because each connected replica needs two open files: its socket, and the
         # log segment file from which its events are read.
         replicas = max(4, free * 3 // 4 // 2)
         return cls(
             replicas=ConnectionLimits.from_total(min(REPLICA_CONNECTIONS_MAX, replicas)),
-            all_replicas=ConnectionLimits.from_total(replicas),
+            all_channels_replica_limits=ConnectionLimits.from_total(replicas),
             peers=ConnectionLimits.from_total(max(4, min(PEER_CONNECTIONS_MAX, free // 10))),
-            admin=_http_limits(max(4, min(ADMIN_CONNECTIONS_MAX, free // 10))),
-            metrics=_http_limits(max(2, min(METRICS_CONNECTIONS_MAX, free // 20))),
+            admin=_http_connection_limits(max(4, min(ADMIN_CONNECTIONS_MAX, free // 10))),
+            metrics=_http_connection_limits(max(2, min(METRICS_CONNECTIONS_MAX, free // 20))),
         )
 
     @classmethod
@@ -75,12 +75,14 @@ class PortConnectionLimits:
         return cls.from_open_files_limit(limit())
 
 
-def _http_limits(total: int) -> ConnectionLimits:
+def _http_connection_limits(total: int) -> ConnectionLimits:
     """Return the connection limits for an HTTP port that accepts `total` connections. HTTP has no
     login phase, so all of them may be unauthenticated.
     """
     return ConnectionLimits(
-        total=total, per_client_address=max(1, total * 3 // 4), unauthenticated=total
+        total=total,
+        per_client_address=max(1, total * 3 // 4),
+        unauthenticated_connections_max=total,
     )
 
 
@@ -95,12 +97,12 @@ def raise_open_files_limit() -> int:
         # the very value that they report as the hard limit.
         except (OSError, ValueError):
             pass
-    return _finite_limit(soft)
+    return _replace_infinite_rlimit(soft)
 
 
 def limit() -> int:
     """Return how many files this process may have open."""
-    return _finite_limit(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+    return _replace_infinite_rlimit(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
 
 
 def count_open_files() -> int | None:
@@ -113,7 +115,7 @@ def count_open_files() -> int | None:
         return None
 
 
-def _finite_limit(limit: int) -> int:
+def _replace_infinite_rlimit(limit: int) -> int:
     return limit if limit != resource.RLIM_INFINITY else 1 << 20
 
 

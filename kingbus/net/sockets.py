@@ -1,8 +1,8 @@
 """Opens the TCP sockets on which a kingbus node listens, and raises ListenError with the address if
 that fails.
 
-`bind` and `listen` block, and are used during startup. `open_listeners` is async, and is used for
-ports that are opened while the node runs.
+`open_bound_socket` and `open_listening_socket` block, and are used during startup. `open_listeners`
+is async, and is used for ports that are opened while the node runs.
 """
 
 import errno
@@ -31,14 +31,14 @@ class AddressInUseError(ListenError):
     """
 
 
-def listen(address: Address, *, what: str) -> socket.socket:
+def open_listening_socket(address: Address, *, what: str) -> socket.socket:
     """Open a listening socket; `what` names the configuration key in errors. Raises ListenError."""
-    opened = bind(address, what=what)
+    opened = open_bound_socket(address, what=what)
     start_listening(opened, address, what=what)
     return opened
 
 
-def bind(address: Address, *, what: str) -> socket.socket:
+def open_bound_socket(address: Address, *, what: str) -> socket.socket:
     """Return a TCP socket that is bound to `address` but not yet listening, so that clients are
     still refused. Raises ListenError, which names the configuration key `what`.
     """

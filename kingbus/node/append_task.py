@@ -24,15 +24,16 @@ import trio
 
 from kingbus import metrics
 from kingbus.node.compaction import LogCompaction
-from kingbus.node.machine import DiskSpace, Log, LogWriterThread, ThreadRunner
+from kingbus.node.machine import DiskSpaceWaiter, DurableRaftLog, LogWriterThread, ThreadRunner
 from kingbus.node.writes import combine_queued_writes
 from kingbus.raft.types import Entry, HardState, Message, Snapshot
 from kingbus.storage.errors import DiskFullError
-from kingbus.storage.log import LogWrite
+from kingbus.storage.log import RaftLogWriteRequest
 
-LOG_IDLE_SECONDS = 1.0
+LOG_IDLE_THRESHOLD_SECONDS = 1.0
 """After this many seconds without a write, the Raft log counts as idle. It then records on disk
-that all its entries are durable (`Log.note_idle`), so that later damage to them can be recognized.
+that all its entries are durable (`DurableRaftLog.note_idle`), so that later damage to them can be
+recognized.
 """
 
 
@@ -57,7 +58,7 @@ class _SlowLogWrite:
     is_running: bool = True
 
 
-class AppendTask:
+class RaftLogAppendTask:
     """A background task that writes Raft entries and the hard state (term, vote and commit index)
     to the Raft log in batches.
 
@@ -68,13 +69,13 @@ class AppendTask:
     def __init__(
         self,
         *,
-        log: Log,
+        log: DurableRaftLog,
         compaction: LogCompaction,
         runner: ThreadRunner,
         recorded: HardState,
         install: SnapshotInstaller,
         deliver: Callable[[Sequence[Message]], None],
-        room: DiskSpace | None = None,
+        room: DiskSpaceWaiter | None = None,
         writer: LogWriterThread | None = None,
     ) -> None:
         self.is_idle = False
@@ -181,14 +182,14 @@ class AppendTask:
             self._late = _SlowLogWrite(entry, hard_state, responses(), resume)
             self._writing_since, self.is_idle = time.perf_counter(), False
             self._write_began = trio.current_time()
-            writer.call_when_write_ends(partial(self._complete_late_write, self._late))
+            writer.call_when_write_ends(partial(self._publish_and_ack_slow_write, self._late))
             return False
         self._log.publish_single_entry(entry, hard_state)
         self._saved, self._write_seconds = hard_state, 0.0
         self._steady_seconds += (writer.seconds,)
         return True
 
-    def _complete_late_write(self, late: _SlowLogWrite) -> None:
+    def _publish_and_ack_slow_write(self, late: _SlowLogWrite) -> None:
         """Make the entry of a slow Raft log write visible to readers once the write has ended, and
         send the Raft responses that waited for the write.
 
@@ -203,21 +204,21 @@ class AppendTask:
             return
         self._late, self._writing_since, self.is_idle = None, None, True
         try:
-            self._publish_late_write(late)
+            self._publish_slow_write_entry(late)
             if not late.resume_fast_path():
                 self._deliver(late.responses)
         except Exception as error:  # noqa: BLE001  # the task raises it
             self._failure = error
             self._wake()
 
-    def _publish_late_write(self, late: _SlowLogWrite) -> None:
+    def _publish_slow_write_entry(self, late: _SlowLogWrite) -> None:
         assert self._writer is not None
         self._log.publish_single_entry(late.entry, late.hard_state)
         self._saved = late.hard_state
         self._record_write_duration()
         self._steady_seconds.append(self._writer.seconds)
 
-    def tick(self) -> None:
+    def export_inline_write_metrics(self) -> None:
         """On each Raft tick, export the durations of the fast-path log writes since the last tick
         as metrics. If there were such writes, restart the timer after which the Raft log counts as
         idle.
@@ -231,7 +232,7 @@ class AppendTask:
             # Wake the log-writing task. It is sleeping without a timeout, and would otherwise never
             # notice the idle deadline that is set below.
             self._wake()
-        self._idle_at = trio.current_time() + LOG_IDLE_SECONDS
+        self._idle_at = trio.current_time() + LOG_IDLE_THRESHOLD_SECONDS
 
     def recheck_disk_space(self) -> None:
         """Ask the log-writing task to check for free disk space again, once its current write has
@@ -252,12 +253,12 @@ class AppendTask:
         """
         try:
             while True:
-                await self._wait_for_work()
+                await self._wait_for_storage_requests()
                 if self._failure is not None:
                     raise self._failure
                 self._work = trio.Event()
                 if self._late is not None:
-                    await self._finish_late_write(self._late)
+                    await self._await_and_finish_slow_write(self._late)
                     self._late = None
                 if self._queue:
                     await self._write_queued_messages()
@@ -274,10 +275,10 @@ class AppendTask:
                 # Wait for the running write even when cancelled, because the log must not be closed
                 # during a write.
                 with trio.CancelScope(shield=True):
-                    await self._wait_for_writer(self._late)
+                    await self._wait_for_slow_write(self._late)
 
-    async def _wait_for_work(self) -> None:
-        self._idle_at = trio.current_time() + LOG_IDLE_SECONDS
+    async def _wait_for_storage_requests(self) -> None:
+        self._idle_at = trio.current_time() + LOG_IDLE_THRESHOLD_SECONDS
         if self._queue:
             self._work.set()
         while True:
@@ -295,7 +296,7 @@ class AppendTask:
         gathered = combine_queued_writes(self._queue, self._saved)
         if gathered.hard_state is not None:
             self._latest = gathered.hard_state
-        write = LogWrite(
+        write = RaftLogWriteRequest(
             entries=gathered.entries,
             hard_state=self._latest,
             snapshot=gathered.snapshot,
@@ -303,32 +304,34 @@ class AppendTask:
         )
         if gathered.snapshot is not None:
             await self._install(gathered.snapshot, lambda: self._write(write))
-        elif gathered.needs_write:
+        elif gathered.needs_disk_write:
             await self._write(write)
         # Send the Raft acknowledgements and votes only after the log write, because they promise
         # other members that the data is durable.
         self._deliver(gathered.responses)
 
-    async def _finish_late_write(self, late: _SlowLogWrite) -> None:
-        error = await self._wait_for_writer(late)
+    async def _await_and_finish_slow_write(self, late: _SlowLogWrite) -> None:
+        error = await self._wait_for_slow_write(late)
         if isinstance(error, DiskFullError):
-            await self._write(LogWrite(entries=[late.entry], hard_state=late.hard_state))
+            await self._write(RaftLogWriteRequest(entries=[late.entry], hard_state=late.hard_state))
         elif error is not None:
             raise error
         if self._queue or not late.resume_fast_path():
             self._deliver(late.responses)
 
-    async def _wait_for_writer(self, late: _SlowLogWrite) -> Exception | None:
+    async def _wait_for_slow_write(self, late: _SlowLogWrite) -> Exception | None:
         assert self._writer is not None
         error = await self._runner(self._writer.finish)
         late.is_running, self._writing_since = False, None
         if error is None:
-            self._publish_late_write(late)
+            self._publish_slow_write_entry(late)
         return error
 
-    async def _write(self, write: LogWrite) -> None:
+    async def _write(self, write: RaftLogWriteRequest) -> None:
         self._write_began = trio.current_time()
-        seconds = await self._retry_on_full_disk(lambda: self._runner(self._timed_write, write))
+        seconds = await self._retry_on_full_disk(
+            lambda: self._runner(self._write_and_measure_seconds, write)
+        )
         self._record_write_duration()
         metrics.STORAGE_FSYNC_SECONDS.observe(seconds)
         self._log.publish(write)
@@ -344,7 +347,7 @@ class AppendTask:
                     raise
                 await self._room.wait_for_log_space(error)
 
-    def _timed_write(self, write: LogWrite) -> float:
+    def _write_and_measure_seconds(self, write: RaftLogWriteRequest) -> float:
         with self._track_write_time():
             self._log.write(write)
             return self.running_write_seconds
@@ -363,5 +366,5 @@ class AppendTask:
 
     async def _save_hard_state_and_mark_idle(self) -> None:
         if self._latest != self._saved:
-            await self._write(LogWrite(hard_state=self._latest))
+            await self._write(RaftLogWriteRequest(hard_state=self._latest))
         await self._runner(self._mark_log_idle)

@@ -13,7 +13,7 @@ import trio
 
 from kingbus.node.compaction import LogCompaction
 from kingbus.node.copy_gate import BulkCopyMessageFilter
-from kingbus.node.machine import DiskSpace, StateMachine
+from kingbus.node.machine import DiskSpaceWaiter, StateMachine
 from kingbus.raft.types import Entry, Message
 
 APPLY_GROUP_ENTRIES_MAX, APPLY_GROUP_BYTES_MAX = 128, 4 << 20
@@ -22,7 +22,7 @@ Applying takes about 0.1 ms per entry and a few ms per megabyte.
 """
 
 
-class ApplyTask:
+class StateMachineApplyTask:
     """A background task that applies committed Raft entries to the state machine, in groups that
     are small enough not to block the event loop.
 
@@ -39,7 +39,7 @@ class ApplyTask:
         apply: Callable[[Sequence[Entry]], None],
         deliver: Callable[[Sequence[Message]], None],
         weigh: Callable[[Entry], int],
-        room: DiskSpace | None = None,
+        room: DiskSpaceWaiter | None = None,
         gate: BulkCopyMessageFilter | None = None,
     ) -> None:
         self._machine = machine
@@ -70,7 +70,7 @@ class ApplyTask:
             await self._finish_postponed_apply_work()
             while self._queue:
                 message = self._queue.popleft()
-                for entries in _split_into_groups(message.entries, self._weigh):
+                for entries in _split_entries_into_batches(message.entries, self._weigh):
                     if entries[0] is not message.entries[0]:
                         await trio.lowlevel.checkpoint()
                         await self._finish_postponed_apply_work()
@@ -90,10 +90,10 @@ class ApplyTask:
         must not be copying a peer's files or installing a snapshot.
         """
         if self._gate is not None:
-            await self._gate.wait_to_apply()
+            await self._gate.wait_until_file_copy_ends()
         if self._room is not None:
             await self._room.for_state()
-        await self._compaction.wait_installed()
+        await self._compaction.wait_for_snapshot_install()
 
     async def _finish_postponed_apply_work(self) -> None:
         while self._machine.has_postponed:
@@ -102,7 +102,7 @@ class ApplyTask:
             await trio.lowlevel.checkpoint()
 
 
-def _split_into_groups(
+def _split_entries_into_batches(
     entries: Sequence[Entry], weigh: Callable[[Entry], int]
 ) -> Iterator[Sequence[Entry]]:
     """Split committed Raft entries into groups of limited count and size, so that applying one

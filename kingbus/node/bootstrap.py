@@ -22,29 +22,33 @@ from google.protobuf.message import DecodeError
 from kingbus.errors import KingbusError
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member, normalize_url, normalize_urls
-from kingbus.node.discovery import ClusterAnswer, ask_cluster
+from kingbus.node.discovery import ClusterInfoReply, fetch_cluster_info
 from kingbus.node.errors import (
     BootstrapError,
     MemberRemovedError,
     RestartError,
-    StaleDirectoryError,
+    StaleDataDirectoryError,
 )
 from kingbus.node.machine import ThreadRunner
 from kingbus.pb import record_pb2
 from kingbus.raft.types import HardState
 from kingbus.storage.directory import DataDirectory, NodeIdentity
-from kingbus.storage.layout import JOINED_MEMBERS_FILE, LOST_LOG_MARKER_FILE, REMOVED_MARKER_FILE
+from kingbus.storage.layout import (
+    LOST_LOG_MARKER_FILE,
+    MEMBERS_AT_JOIN_FILE,
+    NODE_REMOVED_MARKER_FILE,
+)
 from kingbus.texts import format_shell_arguments
 from kingbus.transport.errors import TransportError
 
-JOIN_SECONDS_MAX = 10.0
+JOIN_TIMEOUT_SECONDS = 10.0
 """How long a joining node keeps asking the cluster's members until one of them lists the node.
 Retries are needed because a follower may not yet have applied the membership change that added the
 node.
 """
-_JOIN_PAUSE_SECONDS = 0.25
+_JOIN_RETRY_PAUSE_SECONDS = 0.25
 
-ClusterQuery = Callable[[str], Awaitable[ClusterAnswer]]
+ClusterInfoFetcher = Callable[[str], Awaitable[ClusterInfoReply]]
 """An async function that fetches the cluster's member list and leader from the member at a peer
 URL. It raises TransportError if that member cannot be reached.
 """
@@ -144,7 +148,7 @@ def decide_start_mode(
     rules out creating a cluster. Raises RestartError, BootstrapError, MemberRemovedError or
     MembershipError if the node must not start.
     """
-    check_directory_owner(config.name, identity, is_removed=is_removed)
+    require_directory_of_member(config.name, identity, is_removed=is_removed)
     if has_log:
         if identity is None:
             raise RestartError(
@@ -167,7 +171,7 @@ def decide_start_mode(
             f" {config.name}",
             hint="Repeat kingbus join. To start a new cluster instead, use an empty data-dir.",
         )
-    decision = _decide_start(config)
+    decision = _decide_new_cluster_membership(config)
     if identity is not None and identity.member_id != decision.member.id:
         raise RestartError(
             f"the data directory belongs to member {identity.member_id:x}, but the settings name "
@@ -177,7 +181,9 @@ def decide_start_mode(
     return decision
 
 
-def check_directory_owner(name: str, identity: NodeIdentity | None, *, is_removed: bool) -> None:
+def require_directory_of_member(
+    name: str, identity: NodeIdentity | None, *, is_removed: bool
+) -> None:
     """Raise MemberRemovedError if the data directory's member was removed from the cluster, or
     RestartError if the directory belongs to a member other than `name`.
     """
@@ -190,7 +196,7 @@ def check_directory_owner(name: str, identity: NodeIdentity | None, *, is_remove
         )
 
 
-def _decide_start(config: BootstrapConfig) -> NewClusterDecision:
+def _decide_new_cluster_membership(config: BootstrapConfig) -> NewClusterDecision:
     cluster = Cluster.initial(config.initial_cluster)
     names = [name for name, _ in config.initial_cluster]
     urls = [url for member in cluster for url in member.peer_urls]
@@ -218,7 +224,7 @@ async def prepare_node_start(
     *,
     members: record_pb2.Members | None,
     runner: ThreadRunner,
-    ask: ClusterQuery = ask_cluster,
+    ask: ClusterInfoFetcher = fetch_cluster_info,
     admit: Callable[[BootstrapResult], Awaitable[None]] = _skip_cluster_key_fetch,
 ) -> BootstrapResult:
     """Decide whether this node creates a cluster, joins a cluster or restarts, verify that with the
@@ -231,7 +237,7 @@ async def prepare_node_start(
     if (directory.path / LOST_LOG_MARKER_FILE).exists():
         raise emptied_directory_error(config.name, "the log", took_part_again=True)
     torn, identity = directory.has_torn_log, directory.identity
-    joined = read_joined_membership(directory)
+    joined = read_membership_saved_at_join(directory)
     decision = decide_start_mode(
         config,
         identity=identity,
@@ -239,9 +245,9 @@ async def prepare_node_start(
         # existing cluster restarts from that partial log. A founding member of a new cluster starts
         # from scratch instead.
         has_log=directory.has_log or (torn and (joined is not None or not config.is_new)),
-        is_removed=is_marked_removed(directory),
+        is_removed=has_member_removed_marker(directory),
         joined=joined,
-        asked_to_join=(directory.path / JOINED_MEMBERS_FILE).exists(),
+        asked_to_join=(directory.path / MEMBERS_AT_JOIN_FILE).exists(),
     )
     if members is not None and not isinstance(decision, RestartDecision):
         raise RestartError(
@@ -249,7 +255,7 @@ async def prepare_node_start(
             hint=f"Restore the log, or replace the member: {_member_replace_command(config.name)}",
         )
     answers = (
-        await ask_all_members(config.other_peer_urls, ask)
+        await fetch_cluster_info_from_members(config.other_peer_urls, ask)
         if isinstance(decision, NewClusterDecision)
         else {}
     )
@@ -271,14 +277,14 @@ async def prepare_node_start(
             prepared = await _prepare_join(config, decision, ask, identity)
             assert prepared.expected_membership is not None
             await admit(prepared)
-            await runner(_store_joined_membership, directory, prepared.expected_membership)
+            await runner(_save_membership_at_join, directory, prepared.expected_membership)
         case RestartDecision():
             return await _prepare_restart(config, decision, members, joined, ask)
-    await runner(directory.set_identity, prepared.identity)
+    await runner(directory.write_identity_file, prepared.identity)
     return prepared
 
 
-def _build_identity(
+def _build_node_identity(
     name: str, member: Member, cluster: Cluster, *, origin_id: int = 0
 ) -> NodeIdentity:
     return NodeIdentity(
@@ -290,7 +296,7 @@ def _build_identity(
     )
 
 
-def _was_replaced_in_cluster(member: Member, answers: Mapping[str, ClusterAnswer]) -> bool:
+def _was_replaced_in_cluster(member: Member, answers: Mapping[str, ClusterInfoReply]) -> bool:
     """Return whether a running cluster has a member with this node's name and peer URL but another
     member id, as after `kingbus member replace`.
     """
@@ -306,8 +312,8 @@ def _was_replaced_in_cluster(member: Member, answers: Mapping[str, ClusterAnswer
 async def _prepare_new_cluster(
     config: BootstrapConfig,
     decision: NewClusterDecision,
-    ask: ClusterQuery,
-    answers: Mapping[str, ClusterAnswer],
+    ask: ClusterInfoFetcher,
+    answers: Mapping[str, ClusterInfoReply],
     *,
     torn: bool,
 ) -> BootstrapResult:
@@ -320,7 +326,9 @@ async def _prepare_new_cluster(
     """
     cluster, member = decision.cluster, decision.member
     own = normalize_urls([config.peer_url])[0]
-    for url in await ask_all_members([each for each in member.peer_urls if each != own], ask):
+    for url in await fetch_cluster_info_from_members(
+        [each for each in member.peer_urls if each != own], ask
+    ):
         raise BootstrapError(
             f"initial-cluster gives {url} to {config.name}, but another node answers there",
             hint="Give every node its own name, in `name` and in initial-cluster.",
@@ -331,7 +339,7 @@ async def _prepare_new_cluster(
         if theirs.cluster_id != cluster.cluster_id:
             raise BootstrapError(
                 f"{url} belongs to cluster {theirs.cluster_id:x} (members: "
-                f"{_member_names(theirs)});"
+                f"{_format_member_names(theirs)});"
                 f" by initial-cluster this is {cluster.cluster_id:x}",
                 hint="initial-cluster must be the same on all members of a new cluster; to add a "
                 "member to an existing one, use `kingbus join`.",
@@ -341,7 +349,7 @@ async def _prepare_new_cluster(
             raise emptied_directory_error(config.name, url)
     return BootstrapResult(
         path="start",
-        identity=_build_identity(config.name, member, cluster),
+        identity=_build_node_identity(config.name, member, cluster),
         cluster=cluster.emptied(),
         bootstrap=cluster.members,
         # The membership that the new cluster will have once its first Raft entries, one for each
@@ -353,7 +361,7 @@ async def _prepare_new_cluster(
 async def _prepare_join(
     config: BootstrapConfig,
     decision: JoinDecision,
-    ask: ClusterQuery,
+    ask: ClusterInfoFetcher,
     identity: NodeIdentity | None,
 ) -> BootstrapResult:
     """Ask the cluster's members until one of them lists this node as a member, and return the
@@ -363,9 +371,9 @@ async def _prepare_join(
     BootstrapError if joining is impossible.
     """
     problem = "no member of initial-cluster answers"
-    with trio.move_on_after(JOIN_SECONDS_MAX):
+    with trio.move_on_after(JOIN_TIMEOUT_SECONDS):
         while True:
-            answers = await ask_all_members(decision.peer_urls, ask)
+            answers = await fetch_cluster_info_from_members(decision.peer_urls, ask)
             for url, answer in answers.items():
                 _check_cluster_key_matches(config, url, answer)
                 if identity is not None:
@@ -389,7 +397,7 @@ async def _prepare_join(
                     assert member is not None
                     return BootstrapResult(
                         path="join",
-                        identity=_build_identity(
+                        identity=_build_node_identity(
                             config.name, member, cluster, origin_id=newest.origin_id
                         ),
                         cluster=cluster.emptied(),
@@ -401,11 +409,11 @@ async def _prepare_join(
                     # Stop retrying. The cluster already lists this node, so the mismatch lies in
                     # the node's configuration and waiting cannot fix it.
                     break
-            await trio.sleep(_JOIN_PAUSE_SECONDS)
+            await trio.sleep(_JOIN_RETRY_PAUSE_SECONDS)
     raise BootstrapError(f"cannot join: {problem}")
 
 
-def _check_cluster_key_matches(config: BootstrapConfig, url: str, answer: ClusterAnswer) -> None:
+def _check_cluster_key_matches(config: BootstrapConfig, url: str, answer: ClusterInfoReply) -> None:
     """Raise BootstrapError if the encryption key in `cluster-key-file` differs from the key that
     the cluster uses.
 
@@ -420,12 +428,14 @@ def _check_cluster_key_matches(config: BootstrapConfig, url: str, answer: Cluste
         )
 
 
-def _check_not_removed(name: str, member_id: int, url: str, answer: ClusterAnswer) -> None:
+def _check_not_removed(name: str, member_id: int, url: str, answer: ClusterInfoReply) -> None:
     if member_id in answer.cluster.removed:
         raise MemberRemovedError(f"{url} says that {name} was removed from the cluster")
 
 
-def _check_no_earlier_participation(member: Member, answers: Mapping[str, ClusterAnswer]) -> None:
+def _check_no_earlier_participation(
+    member: Member, answers: Mapping[str, ClusterInfoReply]
+) -> None:
     """Raise BootstrapError if this node's Raft log is empty, but a peer says that the member has
     run before.
 
@@ -490,7 +500,7 @@ async def _prepare_restart(
     decision: RestartDecision,
     members: record_pb2.Members | None,
     joined: Cluster | None,
-    ask: ClusterQuery,
+    ask: ClusterInfoFetcher,
 ) -> BootstrapResult:
     identity = decision.identity
     notes = ["there is a log on disk, so initial-cluster and initial-cluster-state are ignored"]
@@ -512,7 +522,7 @@ async def _prepare_restart(
     own = cluster.get(identity.member_id)
     url = normalize_urls([config.peer_url])[0]
     if own is not None and url not in own.peer_urls:
-        await _check_peer_url_was_updated(identity, url, own, cluster, ask)
+        await _require_new_peer_url_registered(identity, url, own, cluster, ask)
         notes.append(f"peer-url {url} was set in the cluster while this member was down")
     return BootstrapResult(
         path="restart",
@@ -523,14 +533,14 @@ async def _prepare_restart(
     )
 
 
-def _store_joined_membership(directory: DataDirectory, cluster: Cluster) -> None:
+def _save_membership_at_join(directory: DataDirectory, cluster: Cluster) -> None:
     """Save the cluster's membership to a file when this node joins, for use until the node's Raft
     log contains the membership. This function blocks.
     """
-    directory.write_file(JOINED_MEMBERS_FILE, cluster.to_record().SerializeToString())
+    directory.write_file(MEMBERS_AT_JOIN_FILE, cluster.to_record().SerializeToString())
 
 
-def read_joined_membership(directory: DataDirectory) -> Cluster | None:
+def read_membership_saved_at_join(directory: DataDirectory) -> Cluster | None:
     """Read the member list that was saved in the data directory when this node joined its cluster.
     Return None if the file is missing or unreadable, or does not list this node.
 
@@ -541,7 +551,7 @@ def read_joined_membership(directory: DataDirectory) -> Cluster | None:
     if identity is None:
         return None
     try:
-        record = record_pb2.Members.FromString((directory.path / JOINED_MEMBERS_FILE).read_bytes())
+        record = record_pb2.Members.FromString((directory.path / MEMBERS_AT_JOIN_FILE).read_bytes())
         cluster = Cluster.from_record(record)
     except (OSError, ValueError, DecodeError, KingbusError):
         return None
@@ -549,14 +559,14 @@ def read_joined_membership(directory: DataDirectory) -> Cluster | None:
     return cluster if fits else None
 
 
-async def _check_peer_url_was_updated(
-    identity: NodeIdentity, url: str, own: Member, cluster: Cluster, ask: ClusterQuery
+async def _require_new_peer_url_registered(
+    identity: NodeIdentity, url: str, own: Member, cluster: Cluster, ask: ClusterInfoFetcher
 ) -> None:
     """When a node restarts with a changed `peer-url`, raise RestartError unless another member
     confirms that the cluster has registered the new `url`.
     """
     others = [each for m in cluster if m.id != identity.member_id for each in m.peer_urls]
-    for answer in (await ask_all_members(others, ask)).values():
+    for answer in (await fetch_cluster_info_from_members(others, ask)).values():
         known = answer.cluster.get(identity.member_id)
         if answer.cluster.cluster_id == identity.cluster_id and known and url in known.peer_urls:
             return
@@ -567,11 +577,13 @@ async def _check_peer_url_was_updated(
     )
 
 
-async def ask_all_members(urls: Sequence[str], ask: ClusterQuery) -> dict[str, ClusterAnswer]:
+async def fetch_cluster_info_from_members(
+    urls: Sequence[str], ask: ClusterInfoFetcher
+) -> dict[str, ClusterInfoReply]:
     """Fetch the cluster's member list from all `urls` concurrently, and return the replies by URL.
     Members that fail to answer are left out.
     """
-    answers: dict[str, ClusterAnswer] = {}
+    answers: dict[str, ClusterInfoReply] = {}
 
     async def one(url: str) -> None:
         try:
@@ -585,43 +597,43 @@ async def ask_all_members(urls: Sequence[str], ask: ClusterQuery) -> dict[str, C
     return answers
 
 
-async def check_log_not_stale(
+async def require_acked_entries_in_log(
     prepared: BootstrapResult,
     hard_state: HardState,
     last_index: int,
     *,
-    ask: ClusterQuery = ask_cluster,
+    ask: ClusterInfoFetcher = fetch_cluster_info,
 ) -> None:
-    """At a restart, raise StaleDirectoryError if this node's Raft log lacks entries that the node
-    acknowledged earlier, as after restoring an old copy of the data directory.
+    """At a restart, raise StaleDataDirectoryError if this node's Raft log lacks entries that the
+    node acknowledged earlier, as after restoring an old copy of the data directory.
 
     The check asks the other members, because current and former leaders remember acknowledgements
     until they restart. If no member answers, the check passes.
     """
     own = prepared.identity.member_id
     urls = [url for m in prepared.cluster if m.id != own for url in m.peer_urls]
-    for url, answer in (await ask_all_members(urls, ask)).items():
+    for url, answer in (await fetch_cluster_info_from_members(urls, ask)).items():
         if answer.cluster.cluster_id != prepared.identity.cluster_id:
             continue
         known = answer.acknowledged.get(own, (0, 0))
         if (hard_state.term, last_index) < known:
             term, index = known
-            raise StaleDirectoryError(
+            raise StaleDataDirectoryError(
                 f"Raft entries are missing: the log here ends in term {hard_state.term} at index "
                 f"{last_index}, but this member has acknowledged index {index} in term {term} to "
                 f"the member at {url}"
             )
 
 
-def _member_names(cluster: Cluster) -> str:
+def _format_member_names(cluster: Cluster) -> str:
     return ", ".join(member.name for member in cluster) or "none yet"
 
 
-def is_marked_removed(directory: DataDirectory) -> bool:
+def has_member_removed_marker(directory: DataDirectory) -> bool:
     """Return whether the data directory has the marker file which says that its node was removed
     from the cluster.
     """
-    return (directory.path / REMOVED_MARKER_FILE).exists()
+    return (directory.path / NODE_REMOVED_MARKER_FILE).exists()
 
 
 def emptied_directory_error(
@@ -647,7 +659,7 @@ def _member_replace_command(name: str) -> str:
     return f"kingbus member replace {format_shell_arguments(name)}"
 
 
-def mark_data_lost(directory: DataDirectory) -> None:
+def write_data_lost_marker(directory: DataDirectory) -> None:
     """Write a marker file into the data directory of a node that has lost its Raft log, so that the
     node refuses to start until `kingbus member replace` is used. Does blocking I/O.
     """
@@ -655,7 +667,7 @@ def mark_data_lost(directory: DataDirectory) -> None:
     directory.write_file(LOST_LOG_MARKER_FILE, (json.dumps(note) + "\n").encode())
 
 
-def mark_removed(directory: DataDirectory, *, told_by: int) -> None:
+def write_member_removed_marker(directory: DataDirectory, *, told_by: int) -> None:
     """Write a marker file into the data directory of a node that was removed from the cluster, so
     that the node never starts from it again. `told_by` is the member that reported the removal.
     Does blocking I/O.
@@ -664,4 +676,4 @@ def mark_removed(directory: DataDirectory, *, told_by: int) -> None:
         "removed": datetime.now(tz=UTC).isoformat(timespec="seconds"),
         "told_by": f"{told_by:x}",
     }
-    directory.write_file(REMOVED_MARKER_FILE, (json.dumps(note) + "\n").encode())
+    directory.write_file(NODE_REMOVED_MARKER_FILE, (json.dumps(note) + "\n").encode())

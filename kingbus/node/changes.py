@@ -24,7 +24,7 @@ from kingbus.raft.types import (
     decode_conf_change,
 )
 
-NO_OP_CHANGE = ConfChangeV2(changes=(ConfChangeSingle(ConfChangeType.ADD_NODE, 0),))
+NO_OP_CONF_CHANGE = ConfChangeV2(changes=(ConfChangeSingle(ConfChangeType.ADD_NODE, 0),))
 """A Raft configuration change that has no effect: it adds the nonexistent member id 0. An empty
 change cannot serve this purpose, because in Raft it means "leave the joint configuration".
 """
@@ -63,10 +63,10 @@ def to_member_change(change: ConfChange | ConfChangeV2, cluster: Cluster) -> Mem
     Raises MembershipError if the change is malformed.
     """
     operations = change.as_v2().changes
-    if not operations or operations == NO_OP_CHANGE.changes:
+    if not operations or operations == NO_OP_CONF_CHANGE.changes:
         return None
     if len(operations) > 1:
-        return _parse_replacement(operations, change.context)
+        return _parse_member_replacement_change(operations, change.context)
     operation = operations[0]
     member = _parse_member_context(change.context, operation.node_id)
     match operation.type:
@@ -86,7 +86,9 @@ def to_member_change(change: ConfChange | ConfChangeV2, cluster: Cluster) -> Mem
             return MemberChange(kind=ChangeKind.ADD, member=member)
 
 
-def _parse_replacement(operations: Sequence[ConfChangeSingle], context: bytes) -> MemberChange:
+def _parse_member_replacement_change(
+    operations: Sequence[ConfChangeSingle], context: bytes
+) -> MemberChange:
     kinds = [operation.type for operation in operations]
     if kinds != [ConfChangeType.ADD_NODE, ConfChangeType.REMOVE_NODE]:
         raise MembershipError(f"a change of {len(operations)} members at once is not supported")
@@ -120,10 +122,10 @@ def apply_conf_change_entry(
             # This empty configuration change ends Raft joint consensus. The leader appends it to
             # complete the replacement of a voter.
             if not cluster.is_joint:
-                return NO_OP_CHANGE, cluster, None
+                return NO_OP_CONF_CHANGE, cluster, None
             return change, cluster.left(entry.index), None
     except MembershipError as error:
-        return NO_OP_CHANGE, cluster, error
+        return NO_OP_CONF_CHANGE, cluster, error
     return change, cluster, None
 
 

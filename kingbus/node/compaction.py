@@ -10,17 +10,17 @@ the state means.
 import time
 from collections.abc import Awaitable, Callable
 
-from kingbus.broadcast import Broadcast
+from kingbus.broadcast import BroadcastNotification
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.membership.cluster import Cluster
 from kingbus.node.core import to_raft_conf_state
-from kingbus.node.machine import Log, SnapshotStateMachine, ThreadRunner
-from kingbus.node.status import CatchUpProgress
+from kingbus.node.machine import DurableRaftLog, SnapshotStateMachine, ThreadRunner
+from kingbus.node.status import SnapshotCatchUpProgress
 from kingbus.raft.errors import SnapshotTemporarilyUnavailableError
 from kingbus.raft.types import Message, Snapshot
 from kingbus.storage.errors import CorruptRecordError
-from kingbus.storage.snapshot_files import pack_snapshot, unpack_snapshot
+from kingbus.storage.snapshot_files import decode_snapshot_payload, encode_snapshot_payload
 from kingbus.transport.codec import ENTRY_BYTES_MAX
 
 _log = get_logger("node")
@@ -35,13 +35,13 @@ class LogCompaction:
     """Deletes purged entries from the start of the Raft log, and creates and installs Raft
     snapshots.
 
-    The Raft driver's loop calls `make_snapshot`, `can_install` and `schedule_truncation`. Only the
-    task that writes the log calls `truncate_log` and `install`, so that the log is never truncated
-    or replaced during a write.
+    The Raft driver's loop calls `make_snapshot`, `can_install_snapshot` and `schedule_truncation`.
+    Only the task that writes the log calls `truncate_log` and `install`, so that the log is never
+    truncated or replaced during a write.
     """
 
     def __init__(
-        self, *, log: Log, snapshots: SnapshotStateMachine | None, runner: ThreadRunner
+        self, *, log: DurableRaftLog, snapshots: SnapshotStateMachine | None, runner: ThreadRunner
     ) -> None:
         self._log = log
         self._snapshots = snapshots
@@ -51,7 +51,7 @@ class LogCompaction:
         # This is the log index of the Raft snapshot that is being installed, or 0 if no
         # installation is running.
         self._installing = 0
-        self._installed = Broadcast()
+        self._installed = BroadcastNotification()
         # The Raft index of the last installed snapshot, kept to report catch-up progress. It is
         # reset to 0 once this member has caught up with the leader.
         self._began_at = 0
@@ -68,7 +68,7 @@ class LogCompaction:
         """
         assert self._snapshots is not None
         index, state = self._snapshots.make_snapshot()
-        data = pack_snapshot(cluster.to_record(), state)
+        data = encode_snapshot_payload(cluster.to_record(), state)
         if len(data) > SNAPSHOT_BYTES_MAX:
             _log.error("a snapshot is too large to be sent", bytes=len(data))
             raise SnapshotTemporarilyUnavailableError
@@ -110,7 +110,7 @@ class LogCompaction:
         return self._cut_to != 0
 
     @property
-    def holds_purged_entries(self) -> bool:
+    def has_entries_of_purged_binlogs(self) -> bool:
         """Whether the Raft log still holds entries of binlog files that have been purged,
         regardless of whether their deletion is scheduled yet.
         """
@@ -136,7 +136,7 @@ class LogCompaction:
 
     # --- installing snapshots ---
 
-    def can_install(self, message: Message) -> bool:
+    def can_install_snapshot(self, message: Message) -> bool:
         """Return whether the Raft snapshot in the leader's `message` can be installed on this node.
         If not, log the reason; the caller then drops the message.
         """
@@ -168,7 +168,7 @@ class LogCompaction:
         began = time.perf_counter()
         _log.info("installing a snapshot", index=snapshot.index, applied=applied)
         self._installing = self._began_at = snapshot.index
-        members, _ = unpack_snapshot(snapshot)
+        members, _ = decode_snapshot_payload(snapshot)
         await self._snapshots.begin(snapshot)
         await write()
         await self._snapshots.finish(snapshot)
@@ -181,7 +181,7 @@ class LogCompaction:
             members_index=cluster.index,
             seconds=round(time.perf_counter() - began, 3),
         )
-        self._installed.notify()
+        self._installed.notify_all_waiters()
         return cluster
 
     @property
@@ -191,10 +191,10 @@ class LogCompaction:
         """
         return self._installing != 0
 
-    async def wait_installed(self) -> None:
+    async def wait_for_snapshot_install(self) -> None:
         """Wait until any running installation of a Raft snapshot has finished."""
         while self._installing:
-            await self._installed.wait()
+            await self._installed.wait_for_notification()
 
     # --- catching up after a snapshot ---
 
@@ -213,13 +213,13 @@ class LogCompaction:
             _log.info("caught up from a snapshot", index=self._began_at, applied=index)
             self._began_at = 0
 
-    def catch_up(self, applied: int) -> CatchUpProgress | None:
+    def catch_up(self, applied: int) -> SnapshotCatchUpProgress | None:
         """Return how far this member has caught up with the leader since it installed a Raft
         snapshot, or None if it is not catching up from a snapshot.
         """
         if not self._began_at:
             return None
-        return CatchUpProgress(
+        return SnapshotCatchUpProgress(
             installing=bool(self._installing),
             begin=self._began_at,
             applied=applied,

@@ -8,7 +8,7 @@ might, so it cannot break Raft's safety. This module must not depend on how file
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from kingbus.broadcast import Broadcast
+from kingbus.broadcast import BroadcastNotification
 from kingbus.raft.types import Message, MessageType
 
 
@@ -28,19 +28,19 @@ class BulkCopyMessageFilter:
         """
         self.committed = 0
         """The highest Raft commit index that this member has seen in a leader's append messages."""
-        self.declined = Broadcast()
+        self.declined = BroadcastNotification()
         self.is_copying = False
         self.is_engaged = False
         """Whether outgoing Raft messages need filtering, because this member is catching up by
         copying another member's data files, or is about to do so.
         """
-        self._copy_ended = Broadcast()
+        self._copy_ended = BroadcastNotification()
 
     @property
-    def _should_decline_appends(self) -> bool:
+    def _is_far_enough_behind_to_copy(self) -> bool:
         return 0 < self.entries_min <= self.committed - self._last_index()
 
-    def admits_message(self, message: Message) -> bool:
+    def should_process_message(self, message: Message) -> bool:
         """Return whether an incoming Raft message should be processed. Appends are dropped if this
         member is far enough behind to copy another member's files, and leadership transfers are
         dropped during that copy.
@@ -48,9 +48,9 @@ class BulkCopyMessageFilter:
         is_append = message.type is MessageType.APP
         if is_append:
             self.committed = max(self.committed, message.commit)
-        self.is_engaged = self.is_copying or self._should_decline_appends
-        if is_append and self._should_decline_appends:
-            self.declined.notify()
+        self.is_engaged = self.is_copying or self._is_far_enough_behind_to_copy
+        if is_append and self._is_far_enough_behind_to_copy:
+            self.declined.notify_all_waiters()
             return False
         return not (self.is_copying and message.type is MessageType.TIMEOUT_NOW)
 
@@ -64,7 +64,7 @@ class BulkCopyMessageFilter:
                 # Use the heartbeat response to tell the leader that this member declines new
                 # entries, because it will copy a peer's files instead. Otherwise the leader would
                 # resend the same entries after each heartbeat.
-                message.reject = self._should_decline_appends
+                message.reject = self._is_far_enough_behind_to_copy
         if self.is_copying:
             return [each for each in messages if each.type is not MessageType.PRE_VOTE]
         return messages
@@ -79,11 +79,11 @@ class BulkCopyMessageFilter:
             yield
         finally:
             self.is_copying = False
-            self._copy_ended.notify()
+            self._copy_ended.notify_all_waiters()
 
-    async def wait_to_apply(self) -> None:
+    async def wait_until_file_copy_ends(self) -> None:
         """Wait until this member is no longer copying a peer's files, so that Raft entries may be
         applied again.
         """
         while self.is_copying:
-            await self._copy_ended.wait()
+            await self._copy_ended.wait_for_notification()

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from kingbus.errors import REPLACE_MEMBER_ADVICE
 from kingbus.membership.cluster import Cluster
 from kingbus.node.errors import RestartError
-from kingbus.node.machine import Log
+from kingbus.node.machine import DurableRaftLog
 from kingbus.node.status import NodeSettings
 from kingbus.raft.config import RaftConfig
 from kingbus.raft.errors import UnreadableError
@@ -19,7 +19,7 @@ from kingbus.raft.types import ConfState, Entry, HardState, Snapshot
 from kingbus.storage.errors import CorruptRecordError
 
 
-class CoreLogger:
+class RaftLibraryLogger:
     """Forwards the Raft library's log messages to Python's logging, demoting info messages to debug
     and warnings to info.
 
@@ -49,7 +49,7 @@ class RaftStorageAdapter:
     node's initial Raft state.
     """
 
-    def __init__(self, log: Log, hard_state: HardState, conf_state: ConfState) -> None:
+    def __init__(self, log: DurableRaftLog, hard_state: HardState, conf_state: ConfState) -> None:
         self._initial = hard_state, conf_state
         self._log = log
         self.first_index = log.first_index
@@ -86,7 +86,7 @@ def to_raft_conf_state(cluster: Cluster) -> ConfState:
     )
 
 
-def initial_hard_state(recorded: HardState, *, applied: int, log: Log) -> HardState:
+def initial_hard_state(recorded: HardState, *, applied: int, log: DurableRaftLog) -> HardState:
     """Return the Raft term, vote and commit index with which a node starts. The `recorded` commit
     index is raised to `applied`, because applied entries must have been committed.
 
@@ -112,7 +112,7 @@ def initial_hard_state(recorded: HardState, *, applied: int, log: Log) -> HardSt
 def build_raft_config(
     *,
     member_id: int,
-    log: Log,
+    log: DurableRaftLog,
     hard_state: HardState,
     cluster: Cluster,
     applied: int,
@@ -128,13 +128,13 @@ def build_raft_config(
         id=member_id,
         storage=RaftStorageAdapter(log, hard_state, to_raft_conf_state(cluster)),
         random=random,
-        election_tick=settings.election_ticks,
+        election_tick=settings.election_timeout_ticks,
         heartbeat_tick=1,
         applied=applied,
         conf_index=cluster.index,
         async_storage_writes=True,
         max_size_per_msg=settings.message_bytes_max,
-        max_entries_per_msg=settings.message_entries_max,
+        max_entries_per_msg=settings.append_message_entries_max,
         max_committed_size_per_ready=settings.apply_bytes_max,
         max_uncommitted_entries_size=settings.uncommitted_bytes_max,
         max_inflight_msgs=settings.inflight_messages_max,
@@ -143,5 +143,5 @@ def build_raft_config(
         pre_vote=True,
         disable_proposal_forwarding=True,
         step_down_on_removal=True,
-        logger=CoreLogger(),
+        logger=RaftLibraryLogger(),
     )

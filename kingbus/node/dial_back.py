@@ -19,8 +19,8 @@ import trio
 
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
-from kingbus.node.discovery import HEALTH_CALL_METHOD, PEER_QUERY_SECONDS_MAX
-from kingbus.node.errors import DialBackError
+from kingbus.node.discovery import HEALTH_RPC_METHOD, PEER_QUERY_SECONDS_MAX
+from kingbus.node.errors import JoiningNodeUnreachableError
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import Dial, dial
 from kingbus.transport.errors import CallRefusedError, TransportError
@@ -29,10 +29,10 @@ from kingbus.transport.transport import Transport
 
 # This is the size of the random token with which a joining node identifies itself when the leader
 # connects back to it. It cannot be guessed in the few seconds for which it is valid.
-DIAL_BACK_TOKEN_BYTES = 16
+REACHABILITY_TOKEN_BYTES = 16
 
 
-async def answer_dial_back(
+async def answer_reachability_checks(
     listener: trio.SocketListener,
     *,
     name: str,
@@ -57,7 +57,7 @@ async def answer_dial_back(
     async def health(_caller: int, _body: bytes) -> bytes:
         return answer
 
-    transport.register(HEALTH_CALL_METHOD, health, strangers=True)
+    transport.register(HEALTH_RPC_METHOD, health, strangers=True)
     await transport.serve(listener, task_status=task_status)
 
 
@@ -70,19 +70,19 @@ async def dial_back(
     ssl_context: ssl.SSLContext | None = None,
     dial: Dial = dial,
 ) -> None:
-    """Connect to the peer URL of a node that wants to join, and raise DialBackError unless that
-    node answers with the expected name and token.
+    """Connect to the peer URL of a node that wants to join, and raise JoiningNodeUnreachableError
+    unless that node answers with the expected name and token.
     """
     try:
         reply = await call_url(
             url,
-            HEALTH_CALL_METHOD,
+            HEALTH_RPC_METHOD,
             timeout_seconds=timeout_seconds,
             ssl_context=ssl_context,
             dial=dial,
         )
     except TransportError as error:
-        raise DialBackError(
+        raise JoiningNodeUnreachableError(
             f"the joining node {name} cannot be reached from here at its peer URL {url}: {error}"
         ) from error
     try:
@@ -91,7 +91,7 @@ async def dial_back(
     except (ValueError, AttributeError, RecursionError):
         joining = theirs = None
     if joining != name or theirs != token:
-        raise DialBackError(
+        raise JoiningNodeUnreachableError(
             f"the node at {url} is not the node {name} that sent the request to join the cluster"
         )
 
@@ -103,7 +103,7 @@ def is_replacement_member(member: Member, cluster: Cluster) -> bool:
     return member.learner and member.name in cluster.removed_names
 
 
-def dial_back_token(secret: bytes) -> str:
+def derive_reachability_token(secret: bytes) -> str:
     """Derive the token that a new node returns when a member connects back to its peer URL, which
     proves that this node sent the request containing `secret`.
 
@@ -113,7 +113,7 @@ def dial_back_token(secret: bytes) -> str:
     return sha256(secret).hexdigest()
 
 
-async def check_replacement_address(
+async def verify_replacement_node_identity(
     cluster: Callable[[], Cluster], dial: Dial, caller: int, secret: bytes
 ) -> None:
     """Verify the identity of a node that replaces a removed member, by connecting back to its
@@ -127,13 +127,13 @@ async def check_replacement_address(
     if not is_replacement_member(member, cluster()):
         return
     for url in member.peer_urls if secret else ():
-        with suppress(DialBackError):
+        with suppress(JoiningNodeUnreachableError):
             # Allow the connection back to the calling node only half of `PEER_QUERY_SECONDS_MAX`,
             # because that node gives up on its own request after the full time.
             await dial_back(
                 url,
                 name=member.name,
-                token=dial_back_token(secret),
+                token=derive_reachability_token(secret),
                 timeout_seconds=PEER_QUERY_SECONDS_MAX / 2,
                 dial=dial,
             )

@@ -23,15 +23,15 @@ from kingbus.transport.connection import Dial, dial
 from kingbus.transport.errors import CallRefusedError, PeerUnreachableError
 from kingbus.transport.transport import Transport
 
-CLUSTER_CALL_METHOD = "cluster"
-HEALTH_CALL_METHOD = "health"
+CLUSTER_INFO_RPC_METHOD = "cluster"
+HEALTH_RPC_METHOD = "health"
 # The timeout for asking another node about its cluster or health. It is generous, because a running
 # member answers in milliseconds.
 PEER_QUERY_SECONDS_MAX = 3.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ClusterAnswer:
+class ClusterInfoReply:
     """A member's description of its cluster, sent to a node that is starting or joining: the member
     list, the leader, and the members known to have run before (`bootstrapped`).
 
@@ -81,7 +81,7 @@ class ClusterAnswer:
         ).encode()
 
     @classmethod
-    def decode(cls, data: bytes) -> "ClusterAnswer":
+    def decode(cls, data: bytes) -> "ClusterInfoReply":
         """Parse a member's JSON description of its cluster. Raises ValueError if the description is
         malformed.
         """
@@ -124,7 +124,7 @@ class ClusterAnswer:
             ) from None
 
 
-def register_discovery_calls(
+def register_discovery_rpc_handlers(
     transport: Transport,
     node: RaftDriver,
     *,
@@ -153,9 +153,9 @@ def register_discovery_calls(
         status = node.status()
         is_closed = requires_tls()
         if is_closed and not caller:
-            known = _membership_visible_to(body.decode(errors="replace"), known, seen)
+            known = _members_for_anonymous_caller(body.decode(errors="replace"), known, seen)
             seen &= {member.id for member in known}
-        return ClusterAnswer(
+        return ClusterInfoReply(
             cluster=known,
             requires_tls=is_closed,
             member_id=node.member_id,
@@ -166,7 +166,7 @@ def register_discovery_calls(
             acknowledged={
                 member.id: at
                 for member in known
-                if (at := node.peers.acknowledgement(member.id)) != (0, 0)
+                if (at := node.peers.last_acked_term_and_index(member.id)) != (0, 0)
             },
         ).encode()
 
@@ -185,11 +185,11 @@ def register_discovery_calls(
             }
         ).encode()
 
-    transport.register(CLUSTER_CALL_METHOD, cluster, strangers=True)
-    transport.register(HEALTH_CALL_METHOD, health, strangers=True)
+    transport.register(CLUSTER_INFO_RPC_METHOD, cluster, strangers=True)
+    transport.register(HEALTH_RPC_METHOD, health, strangers=True)
 
 
-def _membership_visible_to(name: str, cluster: Cluster, seen: Collection[int]) -> Cluster:
+def _members_for_anonymous_caller(name: str, cluster: Cluster, seen: Collection[int]) -> Cluster:
     """Return the part of the cluster's membership that an unauthenticated node called `name` may
     see.
 
@@ -203,7 +203,7 @@ def _membership_visible_to(name: str, cluster: Cluster, seen: Collection[int]) -
     return replace(cluster, members=() if member is None else (member,), removed_names=frozenset())
 
 
-async def ask_cluster(
+async def fetch_cluster_info(
     url: str,
     *,
     name: str = "",
@@ -211,7 +211,7 @@ async def ask_cluster(
     timeout_seconds: float = PEER_QUERY_SECONDS_MAX,
     ssl_context: ssl.SSLContext | None = None,
     dial: Dial = dial,
-) -> ClusterAnswer:
+) -> ClusterInfoReply:
     """Fetch the cluster's member list and leader from the member at the peer URL `url`. Raises
     TransportError on failure.
 
@@ -220,7 +220,7 @@ async def ask_cluster(
     """
     reply = await call_url(
         url,
-        CLUSTER_CALL_METHOD,
+        CLUSTER_INFO_RPC_METHOD,
         name.encode(),
         timeout_seconds=timeout_seconds,
         hello=hello,
@@ -230,6 +230,6 @@ async def ask_cluster(
     if reply.status != 200:
         raise PeerUnreachableError(f"{url}: {reply.message or f'status {reply.status}'}")
     try:
-        return ClusterAnswer.decode(reply.body)
+        return ClusterInfoReply.decode(reply.body)
     except ValueError as error:
         raise PeerUnreachableError(f"{url}: {error}") from None

@@ -32,7 +32,7 @@ class NoLeaderError(NotLeaderError):
         super().__init__(0)
 
 
-class ProposalLostError(NodeError):
+class ProposalLeadershipLostError(NodeError):
     """The leader lost its leadership before a proposed Raft entry was committed, so the entry may
     or may not be committed later.
 
@@ -51,7 +51,7 @@ class EntryTooLargeError(NodeError):
     """A Raft log entry is larger than the largest message that members can exchange."""
 
 
-class DialBackError(NodeError):
+class JoiningNodeUnreachableError(NodeError):
     """A node's request to join the cluster is refused, because the leader could not reach that node
     at its `peer-url`. The member list is unchanged.
     """
@@ -67,19 +67,19 @@ class LeaderRemovalError(NodeError):
     hint = "Bring another voter up, or transfer leadership by hand, then try again."
 
 
-class TransferError(NodeError):
+class LeadershipTransferError(NodeError):
     """A transfer of Raft leadership to another member has failed or was refused."""
 
     hint = "Check that the member is up and has caught up, then try again."
 
 
-class MembershipBusyError(NodeError):
+class MembershipChangeInProgressError(NodeError):
     """Another membership change is in progress. Only one is possible at a time."""
 
     hint = "Try again in a moment."
 
 
-class NotCaughtUpError(NodeError):
+class LearnerNotCaughtUpError(NodeError):
     """A Raft learner cannot be promoted to voter, because its log is still too far behind the
     leader's.
     """
@@ -87,7 +87,7 @@ class NotCaughtUpError(NodeError):
     hint = "Try again when its log has caught up with the leader's."
 
 
-class LaggingVoterError(NotCaughtUpError):
+class LaggingVoterError(LearnerNotCaughtUpError):
     """A membership change or leadership transfer is refused, because the cluster would then depend
     on a voter whose Raft log is far behind. Commits would stall until that voter caught up.
     """
@@ -101,7 +101,7 @@ class RestartError(NodeError):
     """
 
 
-class StaleDirectoryError(NodeError):
+class StaleDataDirectoryError(NodeError):
     """This member's Raft log lacks entries that the member has already acknowledged, probably
     because an older copy of its data directory was restored.
     """

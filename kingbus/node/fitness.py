@@ -11,17 +11,17 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-SLOW_WRITE_SECONDS: Final = 0.1
+SLOW_DISK_WRITE_THRESHOLD_SECONDS: Final = 0.1
 """A member whose Raft log writes take less than this many seconds never counts as having a slow
 disk when leadership is reassigned.
 """
 SLOW_DISK_DELAY_RATIO: Final = 3
-HUNG_WRITE_SECONDS: Final = 1.5
+HUNG_DISK_WRITE_THRESHOLD_SECONDS: Final = 1.5
 SUCCESSOR_WRITE_SECONDS_MAX: Final = 0.5
 """A voter whose Raft log writes take at least this many seconds is normally not offered leadership,
 because it might not persist its vote before the election times out.
 """
-FORCED_HANDOVER_SECONDS: Final = 10.0
+HUNG_WRITE_FORCED_TRANSFER_SECONDS: Final = 10.0
 """Once a disk write of the leader has hung this long, leadership is offered even to a voter whose
 own disk is slow.
 """
@@ -77,10 +77,12 @@ class VoterFaults(NamedTuple):
     semi_sync_access_deficit: int
     source_access_deficit: int
     is_damaged: bool
-    is_slow: bool
+    has_slow_disk: bool
 
 
-def find_fitter_voters(leader: VoterHealth, others: Mapping[int, VoterHealth]) -> dict[int, str]:
+def find_voters_healthier_than_leader(
+    leader: VoterHealth, others: Mapping[int, VoterHealth]
+) -> dict[int, str]:
     """Return the voters that would make a better Raft leader than the current leader, by member id.
     Each value is the leader's fault that justifies the transfer, such as "the disk is full".
     """
@@ -89,26 +91,31 @@ def find_fitter_voters(leader: VoterHealth, others: Mapping[int, VoterHealth]) -
         if other.is_disk_full or other.waiting >= SUCCESSOR_WRITE_SECONDS_MAX:
             continue
         is_slow = _has_much_slower_disk(leader, other) and (
-            other.delay < SUCCESSOR_WRITE_SECONDS_MAX or leader.delay >= FORCED_HANDOVER_SECONDS
+            other.delay < SUCCESSOR_WRITE_SECONDS_MAX
+            or leader.delay >= HUNG_WRITE_FORCED_TRANSFER_SECONDS
         )
-        hangs = is_slow and leader.delay >= HUNG_WRITE_SECONDS
+        hangs = is_slow and leader.delay >= HUNG_DISK_WRITE_THRESHOLD_SECONDS
         own = VoterFaults(
             bool(leader.is_disk_full) or hangs,
-            *_missing_source_access(leader, leader),
+            *_score_source_unreachability(leader, leader),
             leader.is_damaged,
             is_slow,
         )
-        theirs = VoterFaults(False, *_missing_source_access(other, leader), other.is_damaged, False)
+        theirs = VoterFaults(
+            False, *_score_source_unreachability(other, leader), other.is_damaged, False
+        )
         # Keep a leader whose disk only stalls occasionally if the other voter cannot reach a
         # semi-sync source. The stalls merely delay the source's commits, whereas that voter would
         # block them entirely.
         is_cut_off = theirs.semi_sync_access_deficit > own.semi_sync_access_deficit
-        still_writes = not leader.is_disk_full and leader.delay < FORCED_HANDOVER_SECONDS
+        still_writes = not leader.is_disk_full and leader.delay < HUNG_WRITE_FORCED_TRANSFER_SECONDS
         if theirs >= own or (is_cut_off and still_writes):
             continue
         if own.cannot_write_log:
             found[member_id] = "the disk is full" if leader.is_disk_full else "the disk stalls"
-        elif _missing_source_access(other, leader) < _missing_source_access(leader, leader):
+        elif _score_source_unreachability(other, leader) < _score_source_unreachability(
+            leader, leader
+        ):
             found[member_id] = "another member reaches a source that this one does not"
         elif own.is_damaged and not theirs.is_damaged:
             found[member_id] = "the log is damaged"
@@ -117,20 +124,20 @@ def find_fitter_voters(leader: VoterHealth, others: Mapping[int, VoterHealth]) -
     return found
 
 
-def successor_sort_key(
+def next_leader_sort_key(
     voter: VoterHealth, leader: VoterHealth, others: Mapping[int, VoterHealth]
 ) -> tuple[int, ...]:
     """Return a sort key that ranks `voter` as the next Raft leader by its disk health and its
     access to the source servers. The voter with the lowest key among `others` is chosen.
     """
-    # Ignore write delays up to `SLOW_WRITE_SECONDS`. Delays are sampled once per Raft tick, so even
-    # an entry that is just in transit can appear to be delayed that long.
-    is_slow = voter.delay > SLOW_WRITE_SECONDS and any(
+    # Ignore write delays up to `SLOW_DISK_WRITE_THRESHOLD_SECONDS`. Delays are sampled once per
+    # Raft tick, so even an entry that is just in transit can appear to be delayed that long.
+    is_slow = voter.delay > SLOW_DISK_WRITE_THRESHOLD_SECONDS and any(
         _has_much_slower_disk(voter, each) for each in others.values()
     )
     faults = VoterFaults(
         bool(voter.is_disk_full) or voter.waiting >= SUCCESSOR_WRITE_SECONDS_MAX,
-        *_missing_source_access(voter, leader),
+        *_score_source_unreachability(voter, leader),
         voter.is_damaged,
         is_slow,
     )
@@ -142,10 +149,12 @@ def successor_sort_key(
 
 
 def _has_much_slower_disk(voter: VoterHealth, other: VoterHealth) -> bool:
-    return voter.delay >= max(SLOW_WRITE_SECONDS, SLOW_DISK_DELAY_RATIO * other.delay)
+    return voter.delay >= max(
+        SLOW_DISK_WRITE_THRESHOLD_SECONDS, SLOW_DISK_DELAY_RATIO * other.delay
+    )
 
 
-def _missing_source_access(voter: VoterHealth, leader: VoterHealth) -> tuple[int, int]:
+def _score_source_unreachability(voter: VoterHealth, leader: VoterHealth) -> tuple[int, int]:
     """Score how poorly a voter can reach the MySQL sources. Return the score for the semi-sync
     sources, and the score for all sources.
 

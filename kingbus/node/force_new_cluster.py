@@ -26,10 +26,10 @@ from kingbus.node.changes import apply_conf_change_entry, to_conf_change
 from kingbus.node.errors import RestartError
 from kingbus.raft.types import ConfChangeV2, Entry, EntryType, HardState
 from kingbus.storage.directory import DataDirectory, NodeIdentity
-from kingbus.storage.log import LogStore, LogWrite
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.storage.state_store import StateStore
 
-LOG_READ_BYTES = 4 << 20
+LOG_READ_BATCH_BYTES = 4 << 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,7 +51,7 @@ class SurvivingMember:
     has_interrupted_attempt: bool
 
     @property
-    def is_alone(self) -> bool:
+    def is_only_member(self) -> bool:
         """Whether this member is already the cluster's only member and voter, so that there is no
         need to force a new cluster.
         """
@@ -59,7 +59,7 @@ class SurvivingMember:
         return {member.id for member in self.cluster} == {own} and self.cluster.voters == (own,)
 
 
-def examine(identity: NodeIdentity, database: StateStore, log: LogStore) -> SurvivingMember:
+def examine(identity: NodeIdentity, database: StateStore, log: RaftLogStore) -> SurvivingMember:
     """Read the member list and Raft state of a stopped member, before `--force-new-cluster` turns
     it into a new cluster. Does blocking I/O, and changes nothing.
 
@@ -100,10 +100,10 @@ def examine(identity: NodeIdentity, database: StateStore, log: LogStore) -> Surv
     )
 
 
-def _read_entries_from(log: LogStore, begin: int) -> Iterator[Entry]:
+def _read_entries_from(log: RaftLogStore, begin: int) -> Iterator[Entry]:
     last = log.last_index()
     while begin <= last:
-        found = log.read(begin, last + 1, LOG_READ_BYTES)
+        found = log.read(begin, last + 1, LOG_READ_BATCH_BYTES)
         yield from found
         begin = found[-1].index + 1
 
@@ -148,7 +148,7 @@ def convert_to_new_cluster(
     survivor: SurvivingMember,
     directory: DataDirectory,
     database: StateStore,
-    log: LogStore,
+    log: RaftLogStore,
     *,
     cluster_id: int,
 ) -> None:
@@ -169,15 +169,15 @@ def convert_to_new_cluster(
             former_ids=(*identity.former_ids, identity.cluster_id),
         )
         directory.replace_identity(identity)
-    _append_committed_changes(log, changes, survivor, member_id=identity.member_id)
+    _append_committed_conf_changes(log, changes, survivor, member_id=identity.member_id)
     members = database.members()
     cluster = Cluster.from_record(members) if members is not None else Cluster(cluster_id=0)
     cluster = replace(cluster, cluster_id=identity.cluster_id)
     database.replace_members(cluster.to_record())
 
 
-def _append_committed_changes(
-    log: LogStore, changes: Sequence[Entry], survivor: SurvivingMember, *, member_id: int
+def _append_committed_conf_changes(
+    log: RaftLogStore, changes: Sequence[Entry], survivor: SurvivingMember, *, member_id: int
 ) -> None:
     last = changes[-1] if changes else None
     term = last.term if last is not None else max(survivor.hard_state.term, survivor.last_term)
@@ -185,6 +185,6 @@ def _append_committed_changes(
     # Record a Raft vote for this member itself, as if it had been elected in the term of the
     # appended entries. That is safe, because it is the only member of the new cluster.
     vote = member_id if last is not None else survivor.hard_state.vote
-    write = LogWrite(entries=changes, hard_state=HardState(term, vote, end))
+    write = RaftLogWriteRequest(entries=changes, hard_state=HardState(term, vote, end))
     log.write(write)
     log.publish(write)

@@ -13,26 +13,26 @@ from typing import Final, Protocol
 import trio
 
 from kingbus import log
-from kingbus.backoff import Backoff
+from kingbus.backoff import ExponentialBackoff
 from kingbus.errors import KingbusError
-from kingbus.node.errors import LaggingVoterError, TransferError
+from kingbus.node.errors import LaggingVoterError, LeadershipTransferError
 from kingbus.node.fitness import (
-    HUNG_WRITE_SECONDS,
-    SLOW_WRITE_SECONDS,
+    HUNG_DISK_WRITE_THRESHOLD_SECONDS,
+    SLOW_DISK_WRITE_THRESHOLD_SECONDS,
     SUCCESSOR_WRITE_SECONDS_MAX,
     VoterHealth,
-    find_fitter_voters,
-    successor_sort_key,
+    find_voters_healthier_than_leader,
+    next_leader_sort_key,
 )
-from kingbus.node.leader_retry import LeaderRetry, RaftLeaderInterface
+from kingbus.node.leader_retry import LeaderOperationRetrier, RaftLeaderInterface
 from kingbus.node.peers import PeerTracker
-from kingbus.node.slow_disk import WriteDelay
+from kingbus.node.slow_disk import VoterWriteDelayTracker
 from kingbus.raft.raw_node import RawNode
 from kingbus.transport.peer import PeerFacts
 
 _log = log.get_logger("node")
 
-SURVEY_BACKOFF_SECONDS: Final = 0.1, 1.0
+VOTER_HEALTH_POLL_BACKOFF_SECONDS: Final = 0.1, 1.0
 """The initial and the maximum pause before a leader with a persistent problem, such as a full disk,
 asks the other voters about their health again.
 """
@@ -65,7 +65,7 @@ class LeaderHealthMonitor(Protocol):
         ...
 
 
-class Handover:
+class LeadershipTransferManager:
     """Transfers Raft leadership to another voter, on request or automatically when another voter is
     healthier than the leader.
 
@@ -79,7 +79,7 @@ class Handover:
         driver: RaftLeaderInterface,
         raw: RawNode,
         peers: PeerTracker,
-        retry: LeaderRetry,
+        retry: LeaderOperationRetrier,
         connection_to: Callable[[int], PeerFacts | None],
     ) -> None:
         self._driver = driver
@@ -88,21 +88,21 @@ class Handover:
         self._retry = retry
         self._connection_to = connection_to
         self.duties: LeaderHealthMonitor | None = None
-        self._delays: dict[int, WriteDelay] = defaultdict(WriteDelay)
+        self._delays: dict[int, VoterWriteDelayTracker] = defaultdict(VoterWriteDelayTracker)
         self._troubles: set[str] = set()
         self._due = trio.Event()
-        self._surveys, self._survey_at = Backoff(*SURVEY_BACKOFF_SECONDS), 0.0
-        self._retries, self._retry_at = Backoff(*TRANSFER_BACKOFF_SECONDS), 0.0
+        self._surveys, self._survey_at = ExponentialBackoff(*VOTER_HEALTH_POLL_BACKOFF_SECONDS), 0.0
+        self._retries, self._retry_at = ExponentialBackoff(*TRANSFER_BACKOFF_SECONDS), 0.0
         self._tried: set[int] = set()
 
-    def begin_leading(self) -> None:
+    def reset_voter_write_delays(self) -> None:
         """Discard the voters' disk write delays that were measured in earlier Raft terms. Called
         when this node becomes the leader.
         """
         self._delays.clear()
         self._survey_at = 0.0
 
-    def tick(self, *, written: int) -> None:
+    def update_write_delays_and_health(self, *, written: int) -> None:
         """On each Raft tick of the leader, update each voter's disk write delay. If the leader has
         a health problem, wake the task that looks for a better leader.
 
@@ -113,12 +113,20 @@ class Handover:
             return
         for member_id in driver.cluster.voters:
             if member_id == driver.member_id:
-                self._delays[member_id].tick(appended=raw.last_index, written=written)
+                self._delays[member_id].update_delay_on_tick(
+                    appended=raw.last_index, written=written
+                )
             elif progress := raw.progress(member_id):
-                self._delays[member_id].tick(appended=raw.last_index, written=progress.match)
+                self._delays[member_id].update_delay_on_tick(
+                    appended=raw.last_index, written=progress.match
+                )
         troubles = self.duties.suspected_problems() if self.duties is not None else set()
-        if self._own_write_delay() >= SLOW_WRITE_SECONDS:
-            troubles.update(find_fitter_voters(*self._add_write_delays(VoterHealth(), {})).values())
+        if self._leader_disk_write_seconds() >= SLOW_DISK_WRITE_THRESHOLD_SECONDS:
+            troubles.update(
+                find_voters_healthier_than_leader(
+                    *self._add_write_delays_to_health(VoterHealth(), {})
+                ).values()
+            )
         if troubles - self._troubles:
             self._surveys.reset()
             self._retries.reset()
@@ -135,24 +143,26 @@ class Handover:
         while True:
             await self._due.wait()
             term = self._raw.term
-            own, others = await self._survey_voter_fitness()
-            better = find_fitter_voters(own, others)
+            own, others = await self._collect_voter_health()
+            better = find_voters_healthier_than_leader(own, others)
             if (
                 better
                 and self._troubles
                 and term == self._raw.term
                 and not self._raw.lead_transferee
             ):
-                target = self._choose_best_successor(
+                target = self._choose_next_leader(
                     own, {each: others[each] for each in better}, self._tried
                 )
-                await self._transfer_or_back_off(target, better[target], others[target])
+                await self._transfer_leadership_or_back_off(target, better[target], others[target])
             self._due, self._survey_at = (
                 trio.Event(),
                 trio.current_time() + self._surveys.next_delay(),
             )
 
-    async def _transfer_or_back_off(self, target: int, reason: str, fitness: VoterHealth) -> None:
+    async def _transfer_leadership_or_back_off(
+        self, target: int, reason: str, fitness: VoterHealth
+    ) -> None:
         _log.warning("transferring leadership", reason=reason)
         try:
             await self.transfer(target)
@@ -168,25 +178,25 @@ class Handover:
         """Transfer Raft leadership to the voter `member_id`, or by default to the healthiest voter,
         and return the new leader's id.
 
-        Raises TransferError if no voter can take over, or if leadership has not moved within two
-        election timeouts. Because writes are blocked during a transfer, a voter that is down is
-        never tried, and a lagging `member_id` raises LaggingVoterError.
+        Raises LeadershipTransferError if no voter can take over, or if leadership has not moved
+        within two election timeouts. Because writes are blocked during a transfer, a voter that is
+        down is never tried, and a lagging `member_id` raises LaggingVoterError.
         """
         driver = self._driver
         driver.check_leader()
         if member_id is not None and driver.cluster.require(member_id).learner:
             name = driver.cluster.require(member_id).name
-            raise TransferError(f"{name} is a learner and cannot lead")
+            raise LeadershipTransferError(f"{name} is a learner and cannot lead")
         if member_id == driver.member_id:
             return member_id
         if member_id is None:
-            said = await self._survey_voter_fitness()
-            target = await self._retry.retry_until_possible(
-                lambda: self._choose_best_successor(*self._add_write_delays(*said))
+            said = await self._collect_voter_health()
+            target = await self._retry.retry_on_temporary_failure(
+                lambda: self._choose_next_leader(*self._add_write_delays_to_health(*said))
             )
         else:
-            target = await self._retry.retry_until_possible(
-                lambda: self._require_caught_up(member_id)
+            target = await self._retry.retry_on_temporary_failure(
+                lambda: self._require_target_up_and_caught_up(member_id)
             )
         member = driver.cluster.require(target)
         driver.begin_transfer(target)
@@ -195,58 +205,61 @@ class Handover:
                 await driver.wait_for_raft_progress()
         leader_id = self._raw.leader_id
         if leader_id in {0, driver.member_id} or (member_id is not None and leader_id != target):
-            raise TransferError(f"leadership did not move to {member.name}")
+            raise LeadershipTransferError(f"leadership did not move to {member.name}")
         return leader_id
 
-    def _require_caught_up(self, member_id: int) -> int:
+    def _require_target_up_and_caught_up(self, member_id: int) -> int:
         member = self._driver.cluster.require(member_id)
         if member_id not in self._peers.active():
-            raise TransferError(f"{member.name} is not up")
-        if self._peers.lags(member_id):
+            raise LeadershipTransferError(f"{member.name} is not up")
+        if self._peers.is_peer_lagging(member_id):
             raise LaggingVoterError(f"{member.name} has not caught up with the leader's log yet")
         return member_id
 
-    def _running_follower_ids(self) -> list[int]:
+    def _running_other_voter_ids(self) -> list[int]:
         """Return the ids of the other voters that are up."""
         up = self._peers.active() - {self._driver.member_id}
         return [each for each in self._driver.cluster.voters if each in up]
 
-    async def _survey_voter_fitness(self) -> tuple[VoterHealth, dict[int, VoterHealth]]:
-        if self.duties is None or not self._running_follower_ids():
-            return self._add_write_delays(VoterHealth(), {})
-        return self._add_write_delays(
-            *await self.duties.query_voter_health(self._running_follower_ids())
+    async def _collect_voter_health(self) -> tuple[VoterHealth, dict[int, VoterHealth]]:
+        if self.duties is None or not self._running_other_voter_ids():
+            return self._add_write_delays_to_health(VoterHealth(), {})
+        return self._add_write_delays_to_health(
+            *await self.duties.query_voter_health(self._running_other_voter_ids())
         )
 
-    def _own_write_delay(self) -> float:
+    def _leader_disk_write_seconds(self) -> float:
         """Return the usual time, in seconds, that this leader's disk takes to store a Raft entry.
 
         If one write is hanging and the other voters have already committed its entry, return how
         long that write has been hanging instead.
         """
         delay, tick = self._delays[self._driver.member_id], self._driver.settings.heartbeat_seconds
-        hangs = delay.waiting * tick >= HUNG_WRITE_SECONDS and self._raw.committed >= delay.index
+        hangs = (
+            delay.waiting * tick >= HUNG_DISK_WRITE_THRESHOLD_SECONDS
+            and self._raw.committed >= delay.index
+        )
         return (delay.waiting if hangs else delay.usual) * tick
 
-    def _add_write_delays(
+    def _add_write_delays_to_health(
         self, own: VoterHealth, said: Mapping[int, VoterHealth]
     ) -> tuple[VoterHealth, dict[int, VoterHealth]]:
         """Return the health reports of this Raft leader and of the running voters, completed with
         each one's measured disk write delay.
         """
         tick = self._driver.settings.heartbeat_seconds
-        return replace(own, delay=self._own_write_delay()), {
+        return replace(own, delay=self._leader_disk_write_seconds()), {
             each: replace(
                 said.get(each, VoterHealth()),
-                delay=self._delays[each].worst_case_delay * tick,
+                delay=self._delays[each].worst_case_delay_ticks * tick,
                 waiting=SUCCESSOR_WRITE_SECONDS_MAX
-                if self._peers.lags_in_applying(each)
+                if self._peers.has_large_apply_backlog(each)
                 else self._delays[each].waiting * tick,
             )
-            for each in self._running_follower_ids()
+            for each in self._running_other_voter_ids()
         }
 
-    def _choose_best_successor(
+    def _choose_next_leader(
         self, own: VoterHealth, others: Mapping[int, VoterHealth], tried: Collection[int] = ()
     ) -> int:
         def order(member_id: int) -> tuple[float, ...]:
@@ -257,14 +270,14 @@ class Handover:
             # does.
             return (
                 member_id in tried,
-                *successor_sort_key(others[member_id], own, others),
+                *next_leader_sort_key(others[member_id], own, others),
                 -progress.match if progress is not None else 0,
                 since if since is not None else float("inf"),
                 -member_id,
             )
 
         if not others:
-            raise TransferError(
+            raise LeadershipTransferError(
                 "no other voter is up to take over the cluster's leadership",
                 hint="Bring another voter up, or add one.",
             )

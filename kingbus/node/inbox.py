@@ -8,7 +8,7 @@ mean.
 
 from collections import deque
 
-from kingbus.broadcast import Broadcast
+from kingbus.broadcast import BroadcastNotification
 from kingbus.raft.types import Message
 
 INBOX_MESSAGES_MAX = 4096
@@ -22,13 +22,13 @@ follower.
 """
 
 
-class Inbox:
+class RaftMessageQueue:
     """A bounded queue of Raft messages, with a way to wait for free space."""
 
     def __init__(self) -> None:
         self._messages: deque[Message] = deque()
         self._bytes = 0
-        self._room = Broadcast()
+        self._room = BroadcastNotification()
 
     def __len__(self) -> int:
         return len(self._messages)
@@ -49,10 +49,10 @@ class Inbox:
         messages, self._messages = self._messages, deque()
         self._bytes = 0
         if messages:
-            self._room.notify()
+            self._room.notify_all_waiters()
         return messages
 
     async def wait_for_free_space(self) -> None:
         """Wait until the queue holds at most INBOX_BYTES_MAX bytes."""
         while self._bytes > INBOX_BYTES_MAX:
-            await self._room.wait()
+            await self._room.wait_for_notification()

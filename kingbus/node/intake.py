@@ -13,14 +13,14 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.node.inbox import INBOX_MESSAGES_MAX
-from kingbus.node.lag import FAR_BEHIND_ENTRIES
+from kingbus.node.lag import CATCHING_UP_THRESHOLD_ENTRIES
 from kingbus.raft.types import Message
 
-APPEND_SLICE_ENTRIES_MAX: Final = 512
+THROTTLED_APPEND_ENTRIES_MAX: Final = 512
 """The maximum number of entries in a delayed Raft append message. A larger message is split,
 because it could fill several log segment files at once.
 """
-RECORD_OVERHEAD_BYTES: Final = 128
+ENTRY_DISK_OVERHEAD_BYTES: Final = 128
 """An upper bound on the bytes of headers and framing that each Raft entry needs on disk in addition
 to its data.
 """
@@ -66,12 +66,12 @@ class AppendThrottle:
             self.clear()
         if not waiting:
             is_old = bool(entries) and entries[0].index <= message.commit
-            if not (is_old or (entries and self._backlog() > FAR_BEHIND_ENTRIES)):
+            if not (is_old or (entries and self._backlog() > CATCHING_UP_THRESHOLD_ENTRIES)):
                 return False
         if len(waiting) < INBOX_MESSAGES_MAX:
             index, term = message.index, message.log_term
-            for at in range(0, len(entries), APPEND_SLICE_ENTRIES_MAX):
-                part = entries[at : at + APPEND_SLICE_ENTRIES_MAX]
+            for at in range(0, len(entries), THROTTLED_APPEND_ENTRIES_MAX):
+                part = entries[at : at + THROTTLED_APPEND_ENTRIES_MAX]
                 waiting.append(replace(message, index=index, log_term=term, entries=part))
                 index, term = part[-1].index, part[-1].term
         return True
@@ -90,10 +90,12 @@ class AppendThrottle:
         # older kingbus version looks only at the stored entries, and would promote the learner to a
         # voter too early.
         while self.waiting and not (
-            self._backlog() > 2 * APPEND_SLICE_ENTRIES_MAX and self._is_learner()
+            self._backlog() > 2 * THROTTLED_APPEND_ENTRIES_MAX and self._is_learner()
         ):
             entries = self.waiting[0].entries
-            size = sum(len(entry.data) for entry in entries) + RECORD_OVERHEAD_BYTES * len(entries)
+            size = sum(len(entry.data) for entry in entries) + ENTRY_DISK_OVERHEAD_BYTES * len(
+                entries
+            )
             if self.must_wait(self._unwritten_bytes + size):
                 return
             unwritten.append((entries[-1].index, size))

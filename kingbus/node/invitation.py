@@ -17,7 +17,7 @@ from typing import Final
 
 import trio
 
-from kingbus.beat import next_aligned_time
+from kingbus.beat import next_aligned_wakeup_time
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.errors import MembershipError
 from kingbus.membership.member import Member, check_member_name, normalize_url
@@ -32,14 +32,14 @@ from kingbus.transport.security import Security
 from kingbus.transport.tls import CLUSTER_NAME
 from kingbus.transport.transport import Transport
 
-INVITE_CALL_METHOD: Final = "invite"
+INVITE_RPC_METHOD: Final = "invite"
 INVITATION_INTERVAL_SECONDS: Final = 0.5
 # Peeking at this many bytes of a new connection is enough to see a complete TLS ClientHello.
 _TLS_PEEK_BYTES: Final = 4096
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Invitation:
+class ClusterJoinInvitation:
     """A message from a running cluster to a node with an empty data directory, telling the node
     that it is registered as the member `name` at `peer_url`. The node then tries to join instead of
     creating a second cluster.
@@ -53,7 +53,7 @@ class Invitation:
     sender_url: str
 
     @classmethod
-    def decode(cls, body: bytes) -> "Invitation":
+    def decode(cls, body: bytes) -> "ClusterJoinInvitation":
         """Parse the JSON body of an `invite` RPC, with which a cluster tells an empty node that it
         is a member. Raises CallRefusedError if the body is malformed.
         """
@@ -76,7 +76,7 @@ class Invitation:
         return (self.name, (self.peer_url,)), (self.sender, (self.sender_url,))
 
 
-async def invite_absent_members(
+async def invite_disconnected_members(
     member_id: int,
     cluster: Callable[[], Cluster],
     connected: Callable[[], Collection[int]],
@@ -92,19 +92,19 @@ async def invite_absent_members(
 
     async def invite(member: Member, own: Member) -> None:
         for url in member.peer_urls:
-            invitation = Invitation(
+            invitation = ClusterJoinInvitation(
                 name=member.name, peer_url=url, sender=own.name, sender_url=own.peer_urls[0]
             )
             body = json.dumps(asdict(invitation)).encode()
             with suppress(TransportError):
                 await call_url(
-                    url, INVITE_CALL_METHOD, body, timeout_seconds=PEER_QUERY_SECONDS_MAX, dial=dial
+                    url, INVITE_RPC_METHOD, body, timeout_seconds=PEER_QUERY_SECONDS_MAX, dial=dial
                 )
         calling.discard(member.id)
 
     async with trio.open_nursery() as nursery:
         while True:
-            await trio.sleep_until(next_aligned_time(INVITATION_INTERVAL_SECONDS))
+            await trio.sleep_until(next_aligned_wakeup_time(INVITATION_INTERVAL_SECONDS))
             own = cluster().get(member_id)
             if own is None or len(cluster()) == 1:
                 continue
@@ -123,7 +123,7 @@ class InvitationListener:
     def __init__(self, name: str, security: Security) -> None:
         self._name = name
         self._security = security
-        self.invitation: Invitation | None = None
+        self.invitation: ClusterJoinInvitation | None = None
         self._has_members_hello = False
         self._is_for_another = False
         self._without_hello: set[str] = set()
@@ -150,11 +150,11 @@ class InvitationListener:
             cluster=Cluster(cluster_id=0),
             random=random.SystemRandom(),
             security=self._security,
-            greeted=self._record_hello,
+            greeted=self._record_peer_hello,
         )
 
         async def invited(_caller: int, body: bytes) -> bytes:
-            invitation = Invitation.decode(body)
+            invitation = ClusterJoinInvitation.decode(body)
             if invitation.name != self._name:
                 self._is_for_another = True
             elif invitation.sender != self._name:
@@ -172,11 +172,11 @@ class InvitationListener:
                     self._without_hello.add(name_of(stream))
             await transport.accept(stream, visitor)
 
-        transport.register(INVITE_CALL_METHOD, invited, strangers=True)
+        transport.register(INVITE_RPC_METHOD, invited, strangers=True)
         door = ConnectionLimiter("peers", PortConnectionLimits.for_current_process().peers)
         async with trio.open_nursery() as nursery:
             await door.serve([listener], accept, refuse=trio.aclose_forcefully, nursery=nursery)
 
-    def _record_hello(self, hello: peer_pb2.Hello, connection: Connection) -> None:
+    def _record_peer_hello(self, hello: peer_pb2.Hello, connection: Connection) -> None:
         self._without_hello.discard(connection.peer_name)
         self._has_members_hello |= bool(hello.cluster_id and hello.receiver)

@@ -14,20 +14,20 @@ import trio
 
 from kingbus.node.errors import NodeError
 
-CAUGHT_UP_LAG_SECONDS: Final = 1.0
+CAUGHT_UP_LAG_THRESHOLD_SECONDS: Final = 1.0
 """A lagging Raft voter counts as caught up again once it applies the leader's committed entries
 within this many seconds.
 """
-BEHIND_LAG_SECONDS: Final = 5.0
+LAGGING_THRESHOLD_SECONDS: Final = 5.0
 """A member counts as behind once applying a committed Raft entry takes longer than this. The margin
-over `CAUGHT_UP_LAG_SECONDS` prevents flapping under load. For a learner, which no commit waits for,
-this is the only limit.
+over `CAUGHT_UP_LAG_THRESHOLD_SECONDS` prevents flapping under load. For a learner, which no commit
+waits for, this is the only limit.
 """
 LEADER_SILENCE_SECONDS_MAX: Final = 10.0
 """A member no longer counts as caught up if no Raft leader has reported its commit index for this
 many seconds.
 """
-FAR_BEHIND_ENTRIES: Final = 2048
+CATCHING_UP_THRESHOLD_ENTRIES: Final = 2048
 """A member with more unapplied Raft entries than this counts as catching up. Applying this many
 takes a third of a second.
 """
@@ -47,13 +47,13 @@ class MemberLag:
 
     @property
     def is_known_to_be_behind(self) -> bool:
-        """Whether this member has measured a lag of more than `BEHIND_LAG_SECONDS` behind the Raft
-        leader. False if the member simply gets no answer from a leader.
+        """Whether this member has measured a lag of more than `LAGGING_THRESHOLD_SECONDS` behind
+        the Raft leader. False if the member simply gets no answer from a leader.
         """
-        return self.seconds > BEHIND_LAG_SECONDS
+        return self.seconds > LAGGING_THRESHOLD_SECONDS
 
 
-class LagEstimate:
+class FollowerLagEstimator:
     """Estimates a follower's lag as the time between the Raft leader reporting its commit index and
     the follower applying that index.
     """
@@ -75,7 +75,11 @@ class LagEstimate:
         leader last reported. The elapsed time decides whether the member counts as caught up.
         """
         lag = self.lag(now)
-        limit = BEHIND_LAG_SECONDS if lag.has_caught_up or is_learner else CAUGHT_UP_LAG_SECONDS
+        limit = (
+            LAGGING_THRESHOLD_SECONDS
+            if lag.has_caught_up or is_learner
+            else CAUGHT_UP_LAG_THRESHOLD_SECONDS
+        )
         self._had_caught_up = lag.seconds <= limit
         self._is_waiting, self._since = False, now
 
@@ -84,7 +88,7 @@ class LagEstimate:
         whether it counts as caught up.
         """
         passed = now - self._since
-        limit = BEHIND_LAG_SECONDS if self._is_waiting else LEADER_SILENCE_SECONDS_MAX
+        limit = LAGGING_THRESHOLD_SECONDS if self._is_waiting else LEADER_SILENCE_SECONDS_MAX
         return MemberLag(
             has_caught_up=self._had_caught_up and passed <= limit,
             seconds=passed if self._is_waiting else 0.0,
@@ -110,7 +114,7 @@ class LagMonitor:
         self._wait_applied = wait_applied
         self._leads = leads
         self._is_learner = is_learner
-        self._evidence = LagEstimate()
+        self._evidence = FollowerLagEstimator()
         self.was_answered = False
         """Whether a leader has reported its commit index since this node started."""
         self.told = 0

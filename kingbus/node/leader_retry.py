@@ -11,11 +11,11 @@ from kingbus.membership.cluster import Cluster
 from kingbus.membership.errors import JointConfigurationError, UnhealthyClusterError
 from kingbus.node.errors import (
     LaggingVoterError,
-    MembershipBusyError,
-    NotCaughtUpError,
-    TransferError,
+    LeadershipTransferError,
+    LearnerNotCaughtUpError,
+    MembershipChangeInProgressError,
 )
-from kingbus.node.leadership import Leadership
+from kingbus.node.leadership import LeadershipTracker
 from kingbus.node.peers import PeerTracker
 from kingbus.node.proposals import Proposal
 from kingbus.node.status import NodeSettings
@@ -34,7 +34,7 @@ class RaftLeaderInterface(Protocol):
     @property
     def settings(self) -> NodeSettings: ...
     @property
-    def leadership(self) -> Leadership: ...
+    def leadership(self) -> LeadershipTracker: ...
     @property
     def cluster(self) -> Cluster:
         """The cluster's membership, as of the last Raft entry that this node has applied."""
@@ -67,7 +67,7 @@ class RaftLeaderInterface(Protocol):
         ...
 
 
-class LeaderRetry:
+class LeaderOperationRetrier:
     """Retries a membership change or a leadership transfer on the Raft leader while it fails for a
     temporary reason, such as another change in progress.
     """
@@ -76,7 +76,7 @@ class LeaderRetry:
         self._driver = driver
         self._peers = peers
 
-    async def retry_until_possible(self, attempt: Callable[[], _T]) -> _T:
+    async def retry_on_temporary_failure(self, attempt: Callable[[], _T]) -> _T:
         """Call `attempt`, a membership change or leadership transfer on the Raft leader, and return
         its result. Retry temporary failures for up to two election timeouts.
 
@@ -89,11 +89,11 @@ class LeaderRetry:
                 driver.check_leader()
                 try:
                     return attempt()
-                except (MembershipBusyError, JointConfigurationError):
+                except (MembershipChangeInProgressError, JointConfigurationError):
                     pass
                 except LaggingVoterError:
                     pass  # Retry, because the lagging voter may catch up in a moment.
-                except (UnhealthyClusterError, NotCaughtUpError, TransferError):
+                except (UnhealthyClusterError, LearnerNotCaughtUpError, LeadershipTransferError):
                     if self._peers.can_judge_liveness:
                         raise
                 await driver.wait_for_next_iteration()

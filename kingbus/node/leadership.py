@@ -5,17 +5,17 @@ only then has it applied all earlier commits. When leadership is lost, this flag
 the pending proposals fail, so that no task retries a proposal in between.
 """
 
-from kingbus.broadcast import Broadcast
+from kingbus.broadcast import BroadcastNotification
 
 
-class Leadership:
+class LeadershipTracker:
     """Tracks whether this node is the Raft leader, and lets tasks wait until the node gains or
     loses leadership.
     """
 
     def __init__(self) -> None:
         self._term = 0
-        self._changed = Broadcast()
+        self._changed = BroadcastNotification()
 
     @property
     def is_ready(self) -> bool:
@@ -35,17 +35,17 @@ class Leadership:
         """
         if term != self._term:
             self._term = term
-            self._changed.notify()
+            self._changed.notify_all_waiters()
 
     async def wait_ready(self) -> int:
         """Wait until this node is the Raft leader and has applied all earlier commits, and return
         its term.
         """
         while not self._term:
-            await self._changed.wait()
+            await self._changed.wait_for_notification()
         return self._term
 
     async def wait_lost(self, term: int) -> None:
         """Wait until this node is no longer the Raft leader of `term`."""
         while self._term == term:
-            await self._changed.wait()
+            await self._changed.wait_for_notification()

@@ -13,7 +13,7 @@ from kingbus.pb import record_pb2
 from kingbus.raft.storage import Storage
 from kingbus.raft.types import ConfState, Entry, HardState, Message, Snapshot
 from kingbus.storage.errors import DiskFullError
-from kingbus.storage.log import LogWrite
+from kingbus.storage.log import RaftLogWriteRequest
 from kingbus.transport.peer import PeerFacts
 
 _Ts = TypeVarTuple("_Ts")
@@ -21,7 +21,7 @@ _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AppliedBatch:
+class CommittedEntryBatch:
     """A sequence of consecutive committed Raft entries to apply to the state machine.
 
     `members` maps the index of each membership change in the sequence to the resulting member list,
@@ -45,7 +45,7 @@ class StateMachine(Protocol):
         """
         ...
 
-    def apply(self, batch: AppliedBatch) -> None:
+    def apply(self, batch: CommittedEntryBatch) -> None:
         """Apply committed Raft entries to the state machine. This method runs on the event loop,
         and must not block.
 
@@ -109,7 +109,7 @@ class NodeTransport(Protocol):
     def facts(self, member_id: int) -> PeerFacts | None: ...
 
 
-class DiskSpace(Protocol):
+class DiskSpaceWaiter(Protocol):
     """The interface through which the tasks that write the Raft log and the applied state wait for
     free disk space. Without such an object, a full disk shuts down the node.
     """
@@ -132,7 +132,7 @@ class DiskSpace(Protocol):
         ...
 
 
-class Log(Storage, Protocol):
+class DurableRaftLog(Storage, Protocol):
     """The interface of the Raft log on disk, which adds writing to the read methods of
     `raft.Storage`.
 
@@ -140,7 +140,7 @@ class Log(Storage, Protocol):
     readers.
     """
 
-    def write(self, write: LogWrite) -> None:
+    def write(self, write: RaftLogWriteRequest) -> None:
         """Write Raft entries, state or a snapshot to the log, and sync them to disk. This method
         blocks, so call it in a worker thread, one call at a time.
 
@@ -148,7 +148,7 @@ class Log(Storage, Protocol):
         """
         ...
 
-    def publish(self, write: LogWrite) -> None:
+    def publish(self, write: RaftLogWriteRequest) -> None:
         """Make the Raft entries of a completed `write` visible to readers of the log. Call this on
         the event loop.
         """
@@ -203,9 +203,9 @@ class SnapshotStateMachine(Protocol):
     """The interface of a state machine that supports Raft snapshots, which replace the entries
     deleted from the start of the log.
 
-    `snapshot_files.pack_snapshot` builds a snapshot's data. To install a snapshot, the node calls
-    `begin`, replaces its Raft log, and calls `finish`. Nothing else may be written or applied in
-    between.
+    `snapshot_files.encode_snapshot_payload` builds a snapshot's data. To install a snapshot, the
+    node calls `begin`, replaces its Raft log, and calls `finish`. Nothing else may be written or
+    applied in between.
     """
 
     @property

@@ -21,14 +21,14 @@ from kingbus.node.changes import to_conf_change
 from kingbus.node.errors import (
     LaggingVoterError,
     LeaderRemovalError,
-    MembershipBusyError,
-    NotCaughtUpError,
+    LeadershipTransferError,
+    LearnerNotCaughtUpError,
+    MembershipChangeInProgressError,
     NotLeaderError,
-    TransferError,
 )
-from kingbus.node.handover import Handover
-from kingbus.node.lag import FAR_BEHIND_ENTRIES
-from kingbus.node.leader_retry import LeaderRetry, RaftLeaderInterface
+from kingbus.node.handover import LeadershipTransferManager
+from kingbus.node.lag import CATCHING_UP_THRESHOLD_ENTRIES
+from kingbus.node.leader_retry import LeaderOperationRetrier, RaftLeaderInterface
 from kingbus.node.peers import PeerTracker
 from kingbus.node.proposals import Proposal
 from kingbus.raft.errors import ProposalDroppedError
@@ -48,8 +48,8 @@ class MembershipChanger:
         driver: RaftLeaderInterface,
         raw: RawNode,
         peers: PeerTracker,
-        retry: LeaderRetry,
-        handover: Handover,
+        retry: LeaderOperationRetrier,
+        handover: LeadershipTransferManager,
     ) -> None:
         self._driver = driver
         self._raw = raw
@@ -71,7 +71,7 @@ class MembershipChanger:
 
         A new voter is also added as such a learner if the Raft log is long or the cluster has only
         one voter, because commits would otherwise wait for the new member. Raises MembershipError,
-        MembershipBusyError, NotLeaderError or ProposalLostError.
+        MembershipChangeInProgressError, NotLeaderError or ProposalLeadershipLostError.
         """
         urls = normalize_urls(peer_urls)
 
@@ -79,7 +79,7 @@ class MembershipChanger:
             member = self._build_new_member(name, urls, admin_urls)
             if learner:
                 member = replace(member, learner=True, promote=promote)
-            elif len(self._driver.cluster.voters) == 1 or self._is_log_long:
+            elif len(self._driver.cluster.voters) == 1 or self._is_log_too_long_for_quick_join:
                 member = replace(member, learner=True, promote=True)
             return MemberChange(kind=ChangeKind.ADD, member=member)
 
@@ -87,11 +87,11 @@ class MembershipChanger:
         return self._driver.cluster.require(done.member.id)
 
     @property
-    def _is_log_long(self) -> bool:
+    def _is_log_too_long_for_quick_join(self) -> bool:
         """Whether the Raft log has so many entries that a new, empty member would need more than a
         moment to catch up.
         """
-        return self._raw.last_index > FAR_BEHIND_ENTRIES
+        return self._raw.last_index > CATCHING_UP_THRESHOLD_ENTRIES
 
     def _build_new_member(
         self, name: str, urls: Sequence[str], admin_urls: Sequence[str]
@@ -107,22 +107,24 @@ class MembershipChanger:
         )
 
     async def promote(self, member_id: int) -> None:
-        """Promote a learner to a voter. Raises NotCaughtUpError if the learner lags, and the same
-        errors as `add`.
+        """Promote a learner to a voter. Raises LearnerNotCaughtUpError if the learner lags, and the
+        same errors as `add`.
         """
 
         def change() -> MemberChange:
             member = self._driver.cluster.require(member_id)
             change = MemberChange(kind=ChangeKind.PROMOTE, member=member.promoted())
             self._driver.cluster.check(change)
-            self._check_caught_up(member)
+            self._require_member_caught_up(member)
             return change
 
         await self._commit_member_change(change)
 
-    def _check_caught_up(self, member: Member) -> None:
+    def _require_member_caught_up(self, member: Member) -> None:
         if not self._peers.has_caught_up(member.id):
-            raise NotCaughtUpError(f"{member.name} has not caught up with the leader's log yet")
+            raise LearnerNotCaughtUpError(
+                f"{member.name} has not caught up with the leader's log yet"
+            )
 
     async def remove(self, member_id: int) -> None:
         """Remove a member from the cluster. Raises the same errors as `add`.
@@ -134,14 +136,15 @@ class MembershipChanger:
         member = self._driver.cluster.require(member_id)
         change = partial(self._build_removal_change, member_id)
         if member_id == self._driver.member_id:
-            await self._step_down_for_own_change(member, change)
+            await self._step_down_and_redirect_change(member, change)
         await self._commit_member_change(change)
 
     async def check_removal(self, member_id: int) -> None:
         """Check that the member could be removed from the cluster now, without removing it. Raises
-        MembershipError, MembershipBusyError, LaggingVoterError or NotLeaderError if it could not.
+        MembershipError, MembershipChangeInProgressError, LaggingVoterError or NotLeaderError if it
+        could not.
         """
-        await self._retry.retry_until_possible(
+        await self._retry.retry_on_temporary_failure(
             lambda: self._check_change_allowed(self._build_removal_change(member_id))
         )
 
@@ -177,17 +180,19 @@ class MembershipChanger:
             change = MemberChange(kind=ChangeKind.REPLACE, member=by.promoted(), replaced=member_id)
             driver.cluster.check(change)
             if not urls:
-                self._check_caught_up(by)
+                self._require_member_caught_up(by)
             return change
 
         added = driver.cluster.named(name)
         is_added = added is not None and added.promote and added.peer_urls == tuple(urls)
         if not is_added and member_id == driver.member_id:
-            await self._step_down_for_own_change(replaced, change)
-        if urls and self._is_log_long:
+            await self._step_down_and_redirect_change(replaced, change)
+        if urls and self._is_log_too_long_for_quick_join:
             # Add the new member only if an interrupted earlier attempt has not added it already.
             if not is_added:
-                await self._retry.retry_until_possible(lambda: self._check_change_allowed(change()))
+                await self._retry.retry_on_temporary_failure(
+                    lambda: self._check_change_allowed(change())
+                )
                 await self.add(name, urls, admin_urls)
             await self.remove(member_id)
             return driver.cluster.find(name)
@@ -212,7 +217,7 @@ class MembershipChanger:
             return MemberChange(kind=ChangeKind.UPDATE, member=member)
 
         if member_id == self._driver.member_id and len(self._driver.cluster.voters) > 1:
-            await self._step_down_for_own_change(known, change)
+            await self._step_down_and_redirect_change(known, change)
         await self._commit_member_change(change)
 
     def promote_caught_up_learner(self) -> None:
@@ -227,15 +232,15 @@ class MembershipChanger:
                     MemberChange(kind=ChangeKind.PROMOTE, member=member.promoted())
                 )
             except (
-                MembershipBusyError,
+                MembershipChangeInProgressError,
                 MembershipError,
-                NotCaughtUpError,
+                LearnerNotCaughtUpError,
                 ProposalDroppedError,
             ) as error:
                 _log.debug("promotion postponed", member=member.name, reason=str(error))
             return
 
-    async def _step_down_for_own_change(
+    async def _step_down_and_redirect_change(
         self, member: Member, change: Callable[[], MemberChange]
     ) -> NoReturn:
         """Hand over Raft leadership because the requested change removes or moves the leader
@@ -244,10 +249,10 @@ class MembershipChanger:
 
         The change is validated first. Raises LeaderRemovalError if no other voter can take over.
         """
-        await self._retry.retry_until_possible(lambda: self._check_change_allowed(change()))
+        await self._retry.retry_on_temporary_failure(lambda: self._check_change_allowed(change()))
         try:
             leader_id = await self._handover.transfer(None)
-        except TransferError as error:
+        except LeadershipTransferError as error:
             raise LeaderRemovalError(f"{member.name} leads, and {error}") from error
         raise NotLeaderError(leader_id)
 
@@ -263,7 +268,7 @@ class MembershipChanger:
             change = make()
             return change, self._propose_member_change(change)
 
-        change, proposal = await self._retry.retry_until_possible(attempt)
+        change, proposal = await self._retry.retry_on_temporary_failure(attempt)
         await proposal.applied()
         return change
 
@@ -280,21 +285,21 @@ class MembershipChanger:
         if not driver.leadership.is_ready or self._raw.may_have_pending_change:
             # Refuse a membership change while an earlier change may still be unapplied. The Raft
             # library would otherwise silently replace the new change with an empty entry.
-            raise MembershipBusyError("another membership change may be in progress")
+            raise MembershipChangeInProgressError("another membership change may be in progress")
         if self._raw.lead_transferee:
-            raise MembershipBusyError("leadership is being transferred")
+            raise MembershipChangeInProgressError("leadership is being transferred")
         # Check last that enough members are running. A member that a pending membership change
         # removes may already have exited, which would make the cluster look unhealthy when it is
         # only busy.
         driver.cluster.check_health(change, self._peers.active())
-        self._check_majority_caught_up(change)
+        self._require_caught_up_majority(change)
 
-    def _check_majority_caught_up(self, change: MemberChange) -> None:
+    def _require_caught_up_majority(self, change: MemberChange) -> None:
         """Raise LaggingVoterError if the voters would have no majority, before or after the
         membership change, without counting members whose Raft log is far behind.
         """
         cluster, active = self._driver.cluster, self._peers.active()
-        lagging = {each for each in active if each in cluster and self._peers.lags(each)}
+        lagging = {each for each in active if each in cluster and self._peers.is_peer_lagging(each)}
         try:
             cluster.check_health(change, active - lagging)
         except UnhealthyClusterError:

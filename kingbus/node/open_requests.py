@@ -13,7 +13,7 @@ from kingbus.raft.raw_node import RawNode
 from kingbus.raft.ready import Role
 from kingbus.raft.types import Message, MessageType
 
-REPEATED_MESSAGE_TYPES = frozenset((MessageType.VOTE, MessageType.TIMEOUT_NOW))
+RESENT_ELECTION_MESSAGE_TYPES = frozenset((MessageType.VOTE, MessageType.TIMEOUT_NOW))
 
 
 class PendingElectionRequests:
@@ -45,10 +45,12 @@ class PendingElectionRequests:
         """Return the Raft vote requests and leadership transfer requests that should be sent again,
         because their election or transfer is still in progress.
         """
-        self._sent = {to: each for to, each in self._sent.items() if self._is_still_pending(each)}
+        self._sent = {
+            to: each for to, each in self._sent.items() if self._is_request_still_pending(each)
+        }
         return list(self._sent.values())
 
-    def _is_still_pending(self, request: Message) -> bool:
+    def _is_request_still_pending(self, request: Message) -> bool:
         raw = self._raw
         if request.term != raw.term:
             return False

@@ -15,7 +15,7 @@ from kingbus.raft.raw_node import RawNode
 from kingbus.raft.types import Message, MessageType
 from kingbus.transport.peer import PeerFacts
 
-_MESSAGE_TYPES_WITHOUT_LOG = frozenset(
+_MESSAGE_TYPES_NEEDING_NO_LOG = frozenset(
     (
         MessageType.HEARTBEAT_RESP,
         MessageType.PRE_VOTE_RESP,
@@ -33,7 +33,7 @@ PEER_LAG_BYTES_MAX = 32 << 20
 if the missing entries are very recent. The limit is twice what a healthy follower has in flight at
 full load.
 """
-BACKLOG_ENTRIES_MAX = 128
+UNREPORTED_BACKLOG_ENTRIES_MAX = 128
 """If a follower has more unapplied Raft entries than this, it reports its backlog to the leader in
 each heartbeat response.
 
@@ -67,7 +67,7 @@ class PeerTracker:
         self._heard: dict[int, float] = {}
         self._acknowledged: dict[int, tuple[int, int]] = {}
         self._next_to_apply: dict[int, int] = {}
-        self._commits: deque[int] = deque(maxlen=settings.election_ticks + 1)
+        self._commits: deque[int] = deque(maxlen=settings.election_timeout_ticks + 1)
         self._marks: deque[int] = deque(maxlen=PEER_LAG_BYTES_MAX // _LAG_SAMPLE_INTERVAL_BYTES + 1)
         """The Raft index that was reached after each of the last megabytes of applied entries. A
         peer that is behind the oldest of these indexes lags by too many bytes.
@@ -84,7 +84,7 @@ class PeerTracker:
         the message's type shows that the sender has a Raft log on disk.
         """
         self._ever_heard.add(message.from_)
-        if message.type not in _MESSAGE_TYPES_WITHOUT_LOG:
+        if message.type not in _MESSAGE_TYPES_NEEDING_NO_LOG:
             self._took_part.add(message.from_)
 
     def heard(self, member_id: int, now: float) -> None:
@@ -100,7 +100,7 @@ class PeerTracker:
         if member_id not in self._acknowledged or self._acknowledged[member_id] < (term, index):
             self._acknowledged[member_id] = term, index
 
-    def record_heartbeat_answer(self, answer: Message) -> None:
+    def record_follower_apply_progress(self, answer: Message) -> None:
         """Record how far a follower has applied the Raft log, from its heartbeat response.
         `answer.index` is the next entry to apply, or 0 if the follower has no significant backlog.
         """
@@ -119,7 +119,7 @@ class PeerTracker:
         is_repeated = term == acknowledgement.term and index == acknowledgement.index
         return not is_repeated or committed_then == committed
 
-    def tick(self) -> None:
+    def sample_commit_index(self) -> None:
         """Record the current Raft commit index, once per tick. A peer counts as lagging if it lacks
         entries that were committed an election timeout ago.
         """
@@ -134,7 +134,7 @@ class PeerTracker:
             marks, self._unmarked_bytes = divmod(self._unmarked_bytes, _LAG_SAMPLE_INTERVAL_BYTES)
             self._marks.extend([index] * marks)
 
-    def begin_leading(self) -> None:
+    def reset_commit_index_samples(self) -> None:
         """Discard the Raft commit indexes sampled while this node was a follower. The node has just
         become the leader, and must measure its peers' lag afresh.
         """
@@ -152,13 +152,13 @@ class PeerTracker:
         """
         return member_id in self._took_part
 
-    def acknowledgement(self, member_id: int) -> tuple[int, int]:
+    def last_acked_term_and_index(self, member_id: int) -> tuple[int, int]:
         """Return the newest Raft (term, index) that the member has acknowledged while this node was
         the leader, or (0, 0) if there is none.
         """
         return self._acknowledged.get(member_id, (0, 0))
 
-    def silent_seconds(self, member_id: int) -> float | None:
+    def seconds_since_last_message(self, member_id: int) -> float | None:
         """Return the seconds since the member's last message, or None if it has sent none yet."""
         heard = self._heard.get(member_id)
         return None if heard is None else trio.current_time() - heard
@@ -190,9 +190,9 @@ class PeerTracker:
         progress = self._raw.progress(member_id)
         if progress is None or member_id not in self.active():
             return False
-        return self.can_judge_liveness and not self.lags(member_id)
+        return self.can_judge_liveness and not self.is_peer_lagging(member_id)
 
-    def lags(self, member_id: int) -> bool:
+    def is_peer_lagging(self, member_id: int) -> bool:
         """Return whether a peer is behind in storing or applying Raft entries. Only the leader can
         tell.
 
@@ -202,16 +202,18 @@ class PeerTracker:
         progress = self._raw.progress(member_id)
         if progress is None or member_id == self._member_id:
             return False
-        return self._is_index_outdated(progress.match) or self.lags_in_applying(member_id)
+        return self._is_index_far_behind_commits(progress.match) or self.has_large_apply_backlog(
+            member_id
+        )
 
-    def lags_in_applying(self, member_id: int) -> bool:
+    def has_large_apply_backlog(self, member_id: int) -> bool:
         """Return whether a follower has reported a large backlog of committed Raft entries that it
         has not applied yet. Such a follower could not take over as leader quickly.
         """
         index = self._next_to_apply.get(member_id, 0)
-        return index > 0 and self._is_index_outdated(index - 1)
+        return index > 0 and self._is_index_far_behind_commits(index - 1)
 
-    def _is_index_outdated(self, index: int) -> bool:
+    def _is_index_far_behind_commits(self, index: int) -> bool:
         if len(self._marks) == self._marks.maxlen and index < self._marks[0]:
             return True
         return bool(self._commits) and index < self._commits[0]

@@ -19,46 +19,46 @@ from collections.abc import Awaitable, Callable, Sequence
 import trio
 
 from kingbus import metrics
-from kingbus.broadcast import Broadcast
+from kingbus.broadcast import BroadcastNotification
 from kingbus.crc import crc32
 from kingbus.log import get_logger
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
-from kingbus.node.append_task import AppendTask
-from kingbus.node.apply_task import ApplyTask
+from kingbus.node.append_task import RaftLogAppendTask
+from kingbus.node.apply_task import StateMachineApplyTask
 from kingbus.node.changes import apply_conf_change_entry
 from kingbus.node.compaction import LogCompaction
 from kingbus.node.copy_gate import BulkCopyMessageFilter
 from kingbus.node.core import build_raft_config, initial_hard_state, to_raft_conf_state
 from kingbus.node.errors import (
     EntryTooLargeError,
-    MembershipBusyError,
+    MembershipChangeInProgressError,
     NotLeaderError,
-    ProposalLostError,
-    StaleDirectoryError,
+    ProposalLeadershipLostError,
+    StaleDataDirectoryError,
 )
-from kingbus.node.handover import Handover
-from kingbus.node.inbox import Inbox
+from kingbus.node.handover import LeadershipTransferManager
+from kingbus.node.inbox import RaftMessageQueue
 from kingbus.node.intake import AppendThrottle
-from kingbus.node.lag import FAR_BEHIND_ENTRIES, LagMonitor
-from kingbus.node.leader_retry import LeaderRetry
-from kingbus.node.leadership import Leadership
+from kingbus.node.lag import CATCHING_UP_THRESHOLD_ENTRIES, LagMonitor
+from kingbus.node.leader_retry import LeaderOperationRetrier
+from kingbus.node.leadership import LeadershipTracker
 from kingbus.node.machine import (
-    AppliedBatch,
-    DiskSpace,
+    CommittedEntryBatch,
+    DiskSpaceWaiter,
+    DurableRaftLog,
     FastPathComponents,
-    Log,
     NodeTransport,
     SnapshotStateMachine,
     StateMachine,
     ThreadRunner,
 )
 from kingbus.node.membership import MembershipChanger
-from kingbus.node.open_requests import REPEATED_MESSAGE_TYPES, PendingElectionRequests
-from kingbus.node.peers import BACKLOG_ENTRIES_MAX, PeerTracker
-from kingbus.node.proposals import Proposal, ProposalCallback, Proposals
+from kingbus.node.open_requests import RESENT_ELECTION_MESSAGE_TYPES, PendingElectionRequests
+from kingbus.node.peers import UNREPORTED_BACKLOG_ENTRIES_MAX, PeerTracker
+from kingbus.node.proposals import PendingProposals, Proposal, ProposalCallback
 from kingbus.node.reads import ReadIndexRequests
-from kingbus.node.sent_snapshots import SentSnapshots
+from kingbus.node.sent_snapshots import UnacknowledgedSnapshots
 from kingbus.node.status import NodeSettings, NodeStatus, PeerStatus, Removed
 from kingbus.node.steady import CommitFastPath, CommitStepCounters
 from kingbus.node.succession import EarlyElectionSchedule
@@ -80,7 +80,7 @@ from kingbus.raft.types import (
 from kingbus.transport.codec import ENTRY_BYTES_MAX
 
 __all__ = [
-    "AppliedBatch",
+    "CommittedEntryBatch",
     "NodeSettings",
     "NodeStatus",
     "PeerStatus",
@@ -95,7 +95,7 @@ _log = get_logger("node")
 
 _HEARTBEAT_RESP = MessageType.HEARTBEAT_RESP
 
-LATE_HEARTBEAT_LOG_SECONDS = 10.0
+LATE_HEARTBEAT_WARN_INTERVAL_SECONDS = 10.0
 """The minimum number of seconds between two log warnings that the leader's Raft heartbeats are
 late.
 """
@@ -124,7 +124,7 @@ class RaftDriver:
         *,
         member_id: int,
         cluster: Cluster,
-        log: Log,
+        log: DurableRaftLog,
         machine: StateMachine,
         transport: NodeTransport,
         random: random_module.Random,
@@ -133,13 +133,13 @@ class RaftDriver:
         bootstrap: Sequence[Member] = (),
         foreseen: Cluster | None = None,
         snapshots: SnapshotStateMachine | None = None,
-        room: DiskSpace | None = None,
+        room: DiskSpaceWaiter | None = None,
         steady: FastPathComponents | None = None,
         weigh: Callable[[Entry], int] = lambda entry: len(entry.data),
     ) -> None:
         self.member_id = member_id
         self.settings = settings or NodeSettings()
-        self.leadership = Leadership()
+        self.leadership = LeadershipTracker()
         self._cluster = cluster
         self._foreseen = foreseen
         self._log = log
@@ -168,35 +168,35 @@ class RaftDriver:
         self._work = trio.Event()
         self._is_resting = False
         self._counts = CommitStepCounters("general")
-        self._inbox = Inbox()
+        self._inbox = RaftMessageQueue()
         self.gate = BulkCopyMessageFilter(lambda: self._raw.last_index)
         self._responses: deque[Message] = deque()
         self._unreachable: set[int] = set()
-        self._sent_snapshots = SentSnapshots()
-        self._append = AppendTask(
+        self._sent_snapshots = UnacknowledgedSnapshots()
+        self._append = RaftLogAppendTask(
             log=log,
             compaction=self._compaction,
             runner=runner,
             recorded=recorded,
             install=self._install_snapshot,
-            deliver=self._deliver_responses,
+            deliver=self._route_raft_responses,
             room=room,
             writer=steady.writer if steady is not None else None,
         )
-        self._applying = ApplyTask(
+        self._applying = StateMachineApplyTask(
             machine=machine,
             compaction=self._compaction,
             applied=lambda: self._applied,
             apply=self._apply_committed_entries,
-            deliver=self._deliver_responses,
+            deliver=self._route_raft_responses,
             weigh=weigh,
             gate=self.gate,
             room=room,
         )
 
-        self._proposals = Proposals()
-        self._progressed = Broadcast()
-        self._round_done = Broadcast()
+        self._proposals = PendingProposals()
+        self._progressed = BroadcastNotification()
+        self._round_done = BroadcastNotification()
         self._reads = ReadIndexRequests(
             member_id=member_id,
             raw=self._raw,
@@ -225,7 +225,7 @@ class RaftDriver:
         )
         self.lag = LagMonitor(
             read_index=self.read_index,
-            wait_applied=self.wait_applied,
+            wait_applied=self.wait_until_index_applied,
             leads=lambda: self.leadership.is_ready,
             is_learner=lambda: self.role == "learner",
         )
@@ -234,8 +234,8 @@ class RaftDriver:
             written=log.last_index,
             is_learner=lambda: self.role == "learner" and not self.gate.is_copying,
         )
-        retry = LeaderRetry(driver=self, peers=self.peers)
-        self.handover = Handover(
+        retry = LeaderOperationRetrier(driver=self, peers=self.peers)
+        self.handover = LeadershipTransferManager(
             driver=self, raw=self._raw, peers=self.peers, retry=retry, connection_to=transport.facts
         )
         self.membership = MembershipChanger(
@@ -258,7 +258,7 @@ class RaftDriver:
                 reopen=self._reopen,
                 fail=self._stop_with_error,
             )
-        self._adopt_membership()
+        self._activate_latest_membership()
 
     # --- running ---
 
@@ -279,17 +279,17 @@ class RaftDriver:
                     self._applying.run,
                     self.handover.run,
                 ):
-                    nursery.start_soon(self._run_recording_failure, task)
+                    nursery.start_soon(self._run_task_and_stop_on_error, task)
                 task_status.started()
         finally:
             self._scope = None
-            self._give_up_leadership(ProposalLostError("the node stopped"))
+            self._give_up_leadership(ProposalLeadershipLostError("the node stopped"))
         if self._failure is not None:
             raise self._failure
         assert self._removed is not None
         return self._removed
 
-    async def _run_recording_failure(self, task: Callable[[], Awaitable[None]]) -> None:
+    async def _run_task_and_stop_on_error(self, task: Callable[[], Awaitable[None]]) -> None:
         """Run one of the Raft driver's background tasks. If it fails, store the exception and stop
         the driver, so that `run` can raise that exception instead of a trio ExceptionGroup.
         """
@@ -323,33 +323,33 @@ class RaftDriver:
         self._next_tick = trio.current_time() + self.settings.heartbeat_seconds
         while True:
             self._run_iteration()
-            await self._wait_for_work()
+            await self._wait_for_input_or_tick()
 
     def _run_iteration(self) -> None:
         # Process incoming Raft messages before advancing the clock. After a stall, a heartbeat from
         # the leader may already be queued, and ticking first could start a needless election.
         self._process_incoming_messages()
         self._run_due_ticks()
-        self._campaign_if_due()
+        self._start_early_election_if_due()
         self._work = trio.Event()
         self._process_ready()
 
-    async def _wait_for_work(self) -> None:
+    async def _wait_for_input_or_tick(self) -> None:
         """Wait until the Raft loop has new input or the next tick is due. During this wait, other
         tasks may commit small entries directly, on the fast path (`CommitFastPath`).
         """
         steady = self._steady
         try:
-            self._open_steady_path()
+            self._enable_commit_fast_path()
             self._is_resting = True
-            with trio.move_on_at(min(self._next_tick, self._succession.next_campaign_time)):
+            with trio.move_on_at(min(self._next_tick, self._succession.next_election_time)):
                 await self._work.wait()
         finally:
             self._is_resting = False
             if steady is not None:
                 steady.is_open = False
 
-    def _open_steady_path(self) -> None:
+    def _enable_commit_fast_path(self) -> None:
         steady = self._steady
         if steady is not None and self._failure is None and self._removed is None:
             steady.is_open = not self._work.is_set()
@@ -370,7 +370,7 @@ class RaftDriver:
         self._is_resting = False
         try:
             self._run_iteration()
-            self._open_steady_path()
+            self._enable_commit_fast_path()
         except Exception as error:  # noqa: BLE001  # it ends the node, not the caller
             self._stop_with_error(error)
         return self._steady.is_open
@@ -387,25 +387,25 @@ class RaftDriver:
         if self._compaction.schedule_truncation(self._raw.applied):
             self._append.request_log_truncation()
         self._handle_role_change()
-        self._round_done.notify()
+        self._round_done.notify_all_waiters()
 
     def _process_incoming_messages(self) -> None:
         raw = self._raw
         while self._responses:
             self._pass_message_to_raft(self._responses.popleft())
         now = trio.current_time()
-        for message in self._take_inbox_messages():
+        for message in self._drain_incoming_messages():
             self.peers.heard(message.from_, now)
             if message.type is MessageType.HEARTBEAT and message.commit > raw.last_index:
                 # The local log has lost entries, because a heartbeat's commit index never exceeds
                 # what this member has acknowledged as durable.
-                raise StaleDirectoryError(
+                raise StaleDataDirectoryError(
                     f"Raft entries are missing: the log here ends at index {raw.last_index}, but "
                     f"this member earlier acknowledged entries up to {message.commit} to the "
                     "leader"
                 )
-            if self._is_leaders_append(message) and self.intake.put(message):
-                self._step_delayed_appends()
+            if self._is_append_from_current_leader(message) and self.intake.put(message):
+                self._process_throttled_appends()
             else:
                 self._pass_message_to_raft(message)
             if message.type is MessageType.APP:
@@ -419,7 +419,7 @@ class RaftDriver:
                 if raw.role is Role.LEADER and message.term == raw.term:
                     self.peers.record_acknowledged_index(message.from_, message.term, message.index)
         if self.intake.waiting:
-            self._step_delayed_appends()
+            self._process_throttled_appends()
         if self._unreachable:
             for member_id in sorted(self._unreachable):
                 raw.report_unreachable(member_id)
@@ -431,14 +431,14 @@ class RaftDriver:
                 _log.info("a snapshot was not received", member=f"{member_id:x}")
             raw.report_snapshot(member_id, ok)
 
-    def _is_leaders_append(self, message: Message) -> bool:
+    def _is_append_from_current_leader(self, message: Message) -> bool:
         raw = self._raw
         is_leaders = message.from_ == raw.leader_id and message.term == raw.term
         return is_leaders and message.type is MessageType.APP
 
-    def _step_delayed_appends(self) -> None:
+    def _process_throttled_appends(self) -> None:
         first = self.intake.waiting[0]
-        if not self._is_leaders_append(first) or first.from_ not in self.peers.active():
+        if not self._is_append_from_current_leader(first) or first.from_ not in self.peers.active():
             # Drop the delayed Raft append messages if their sender is no longer the leader, or has
             # gone silent. Processing them would reset the election timer, and delay the next
             # election.
@@ -446,7 +446,7 @@ class RaftDriver:
         for message in self.intake.pop_ready_appends(lambda: self._raw.last_index):
             self._pass_message_to_raft(message)
 
-    def _take_inbox_messages(self) -> deque[Message]:
+    def _drain_incoming_messages(self) -> deque[Message]:
         """Remove and return all incoming Raft messages that wait for the main loop. Append messages
         that the fast path (`CommitFastPath`) has queued but cannot process are put first, because
         they are older.
@@ -476,9 +476,9 @@ class RaftDriver:
         voters = {*self._cluster.voters, *self._cluster.outgoing}
         self._succession.begin(voters=voters, leader_id=member_id, term=raw.term, now=now)
 
-    def _campaign_if_due(self) -> None:
+    def _start_early_election_if_due(self) -> None:
         raw, now = self._raw, trio.current_time()
-        if self._succession.is_due(leader_id=raw.leader_id, term=raw.term, now=now):
+        if self._succession.consume_due_election(leader_id=raw.leader_id, term=raw.term, now=now):
             raw.campaign()
 
     def _run_due_ticks(self) -> None:
@@ -491,26 +491,26 @@ class RaftDriver:
         if (
             due > 2
             and self._raw.role is Role.LEADER
-            and now >= self._late_logged + LATE_HEARTBEAT_LOG_SECONDS
+            and now >= self._late_logged + LATE_HEARTBEAT_WARN_INTERVAL_SECONDS
         ):
             self._late_logged = now
             _log.warning("heartbeats are late: the loop is overloaded", ticks_missed=due - 1)
         for _ in range(
-            min(due, max(1, self.settings.election_ticks // MISSED_TICK_REPLAY_DIVISOR))
+            min(due, max(1, self.settings.election_timeout_ticks // MISSED_TICK_REPLAY_DIVISOR))
         ):
             self._raw.tick()
-            self.peers.tick()
+            self.peers.sample_commit_index()
         self._ticks += 1
         if requests := self._open_requests.requests_to_resend():
             self._send_to_peers(requests)
         if self._raw.role is Role.LEADER:
-            self.handover.tick(written=self._log.last_index())
-            self._detect_snapshot_reconnects()
+            self.handover.update_write_delays_and_health(written=self._log.last_index())
+            self._mark_snapshots_lost_on_reconnect()
         alone = self._cluster.voters == (self.member_id,) and not self._cluster.is_joint
         if (
             self._raw.role is Role.FOLLOWER
             and alone
-            and self.unapplied_entry_count <= FAR_BEHIND_ENTRIES
+            and self.unapplied_entry_count <= CATCHING_UP_THRESHOLD_ENTRIES
         ):
             # The cluster's only voter starts a Raft election at once, without waiting for the
             # election timeout. It does so only as a follower, because a candidate would restart its
@@ -521,10 +521,10 @@ class RaftDriver:
         if self._steady is not None:
             self._steady.tick()
         self._export_metrics()
-        if self.leadership.is_ready and self._ticks % self.settings.election_ticks == 0:
+        if self.leadership.is_ready and self._ticks % self.settings.election_timeout_ticks == 0:
             self.membership.promote_caught_up_learner()
 
-    def _detect_snapshot_reconnects(self) -> None:
+    def _mark_snapshots_lost_on_reconnect(self) -> None:
         """Mark a sent Raft snapshot as lost if its recipient has reconnected since, so that the
         snapshot is sent again.
 
@@ -534,7 +534,7 @@ class RaftDriver:
         for member_id in self._sent_snapshots.receivers:
             connection = self._transport.facts(member_id)
             if connection is not None and connection.last_accepted is not None:
-                self._sent_snapshots.record_reconnect(member_id, connection.last_accepted)
+                self._sent_snapshots.mark_lost_on_reconnect(member_id, connection.last_accepted)
 
     def _dispatch_raft_output(self, ready: Ready) -> None:
         for state in ready.read_states:
@@ -553,11 +553,11 @@ class RaftDriver:
                     _log.info(
                         "snapshot sent", member=f"{message.to:x}", index=message.snapshot.index
                     )
-                elif message.type in REPEATED_MESSAGE_TYPES:
+                elif message.type in RESENT_ELECTION_MESSAGE_TYPES:
                     self._open_requests.sent(message)
                 elif (
                     message.type is _HEARTBEAT_RESP
-                    and self.unapplied_entry_count > BACKLOG_ENTRIES_MAX
+                    and self.unapplied_entry_count > UNREPORTED_BACKLOG_ENTRIES_MAX
                 ):
                     message.index = self._applied + 1
                 outgoing.append(message)
@@ -580,12 +580,14 @@ class RaftDriver:
         (old_role, old_term, old_leader), self._seen = self._seen, seen
         if old_role is Role.LEADER and seen[:2] != (old_role, old_term):
             self._give_up_leadership(
-                ProposalLostError(f"this node's leadership of Raft term {old_term} was lost")
+                ProposalLeadershipLostError(
+                    f"this node's leadership of Raft term {old_term} was lost"
+                )
             )
             self._sent_snapshots.clear()
         if seen[:2] != (old_role, old_term) and raw.role is Role.LEADER:
-            self.peers.begin_leading()
-            self.handover.begin_leading()
+            self.peers.reset_commit_index_samples()
+            self.handover.reset_voter_write_delays()
             _log.info("leader", term=raw.term)
         elif raw.leader_id != old_leader:
             known = self._foreseen or self._cluster
@@ -595,13 +597,13 @@ class RaftDriver:
                 _log.info("following", leader=name, term=raw.term)
             else:
                 _log.info("no leader", term=raw.term)
-        self._progressed.notify()
+        self._progressed.notify_all_waiters()
 
-    def _give_up_leadership(self, error: ProposalLostError) -> None:
+    def _give_up_leadership(self, error: ProposalLeadershipLostError) -> None:
         # Clear the leader flag before failing the pending Raft proposals. A task that is woken by
         # such a failure must not still see this node as the leader.
         self.leadership.set(0)
-        self._proposals.fail_all(error)
+        self._proposals.fail_all_pending(error)
 
     # --- called by the append task ---
 
@@ -611,10 +613,10 @@ class RaftDriver:
         cluster = await self._compaction.install(snapshot, write, applied=self._applied)
         self._applied = snapshot.index
         self._cluster = cluster
-        self._adopt_membership()
-        self._progressed.notify()
+        self._activate_latest_membership()
+        self._progressed.notify_all_waiters()
 
-    def _deliver_responses(self, responses: Sequence[Message]) -> None:
+    def _route_raft_responses(self, responses: Sequence[Message]) -> None:
         outgoing: list[Message] = []
         for message in responses:
             if message.to == self.member_id:
@@ -642,7 +644,9 @@ class RaftDriver:
         for entry in entries:
             if entry.type is EntryType.NORMAL:
                 if entry.index == self._change_index:
-                    errors[entry.index] = MembershipBusyError("the membership change had no effect")
+                    errors[entry.index] = MembershipChangeInProgressError(
+                        "the membership change had no effect"
+                    )
                 continue
             if entry.index <= cluster.index:
                 # Skip this Raft membership change, because the current member list came from a
@@ -659,14 +663,14 @@ class RaftDriver:
             members[entry.index] = cluster.to_record()
         # Apply the entries to the state machine before updating the Raft configuration, because a
         # membership change must be in the database before it takes effect.
-        self._machine.apply(AppliedBatch(entries=entries, members=members))
+        self._machine.apply(CommittedEntryBatch(entries=entries, members=members))
         self._applied = entries[-1].index
         for index, change in changes:
             self._raw.apply_conf_change(change, index=index)
         if cluster is not self._cluster:
             self._cluster = cluster
             self._log.set_conf_state(cluster.index, to_raft_conf_state(cluster))
-            self._adopt_membership()
+            self._activate_latest_membership()
         self._proposals.complete_applied_entries(entries, errors=errors)
         self._counts.apply += len(entries)
         self._record_applied_entries(self._applied, sum(len(entry.data) for entry in entries))
@@ -680,9 +684,9 @@ class RaftDriver:
         self._log.note_applied(index)
         self._compaction.record_applied_index(index)
         self.peers.applied(index, size)
-        self._progressed.notify()
+        self._progressed.notify_all_waiters()
 
-    def _adopt_membership(self) -> None:
+    def _activate_latest_membership(self) -> None:
         cluster = self._cluster
         if self._foreseen is not None and self._foreseen.index > cluster.index:
             cluster = self._foreseen
@@ -706,16 +710,19 @@ class RaftDriver:
             steady = None
         for message in messages:
             if message.type is _HEARTBEAT_RESP:
-                self.peers.record_heartbeat_answer(message)
+                self.peers.record_follower_apply_progress(message)
             elif self.intake.waiting or (
-                not self._applying.is_idle and self.unapplied_entry_count > BACKLOG_ENTRIES_MAX
+                not self._applying.is_idle
+                and self.unapplied_entry_count > UNREPORTED_BACKLOG_ENTRIES_MAX
             ):
                 steady = None
             if steady is not None and steady.receive(message):
                 continue
-            if not self.gate.admits_message(message):
+            if not self.gate.should_process_message(message):
                 continue
-            if message.type is MessageType.SNAP and not self._compaction.can_install(message):
+            if message.type is MessageType.SNAP and not self._compaction.can_install_snapshot(
+                message
+            ):
                 # Drop a Raft snapshot that this node cannot install. The leader gets no
                 # acknowledgement, and sends another snapshot later.
                 continue
@@ -804,7 +811,7 @@ class RaftDriver:
             self.check_leader()
             if self._fits_uncommitted_limit(len(data)) and not self._raw.lead_transferee:
                 return self.propose_without_waiting(data, checksum, settled=settled)
-            await self._round_done.wait()
+            await self._round_done.wait_for_notification()
 
     def _fits_uncommitted_limit(self, size: int) -> bool:
         held = self._raw.uncommitted_size
@@ -835,7 +842,7 @@ class RaftDriver:
 
     async def wait_for_raft_progress(self) -> None:
         """Wait until this node's Raft role, term, known leader or applied index changes."""
-        await self._progressed.wait()
+        await self._progressed.wait_for_notification()
 
     def recheck_disk_space(self) -> None:
         """Ask the task that writes the Raft log to check again whether the disk has enough free
@@ -845,7 +852,7 @@ class RaftDriver:
 
     async def wait_for_next_iteration(self) -> None:
         """Wait until the Raft driver's loop has processed its inputs once more."""
-        await self._round_done.wait()
+        await self._round_done.wait_for_notification()
 
     # --- reading ---
 
@@ -876,7 +883,7 @@ class RaftDriver:
         """Whether the Raft log on disk still holds entries of purged binlog files, which are yet to
         be truncated.
         """
-        return self._compaction.holds_purged_entries
+        return self._compaction.has_entries_of_purged_binlogs
 
     @property
     def uncommitted_bytes(self) -> int:
@@ -897,10 +904,10 @@ class RaftDriver:
         """
         return self._append.write_seconds
 
-    async def wait_applied(self, index: int) -> None:
+    async def wait_until_index_applied(self, index: int) -> None:
         """Wait until this node has applied the Raft log up to `index`."""
         while self._applied < index:
-            await self._progressed.wait()
+            await self._progressed.wait_for_notification()
 
     async def read_index(self) -> int:
         """Return the leader's commit index, confirmed by a majority (Raft's ReadIndex). Once this
@@ -921,7 +928,7 @@ class RaftDriver:
             peers[member.id] = PeerStatus(
                 progress=raw.progress(member.id) if leads else None,
                 facts=self._transport.facts(member.id),
-                heard_seconds_ago=self.peers.silent_seconds(member.id),
+                seconds_since_last_message=self.peers.seconds_since_last_message(member.id),
             )
         return NodeStatus(
             member_id=self.member_id,
@@ -964,7 +971,7 @@ class RaftDriver:
 
     def _export_metrics(self) -> None:
         raw = self._raw
-        self._counts.export()
+        self._counts.export_and_reset_counts()
         metrics.RAFT_TERM.set(raw.term)
         metrics.RAFT_IS_LEADER.set(raw.role is Role.LEADER)
         metrics.RAFT_HAS_LEADER.set(bool(raw.leader_id))

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from kingbus.broadcast import Broadcast
+from kingbus.broadcast import BroadcastNotification
 from kingbus.node.errors import NoLeaderError
 from kingbus.node.status import NodeSettings
 from kingbus.raft.raw_node import RawNode
@@ -22,7 +22,7 @@ _READ_CONTEXT_STRUCT = struct.Struct(">QQ")
 
 
 @dataclass(slots=True)
-class _PendingRead:
+class _PendingReadIndexRequest:
     answered: trio.Event = field(default_factory=trio.Event)
     index: int = 0
 
@@ -42,7 +42,7 @@ class ReadIndexRequests:
         raw: RawNode,
         settings: NodeSettings,
         random: random_module.Random,
-        progressed: Broadcast,
+        progressed: BroadcastNotification,
         wake: Callable[[], None],
     ) -> None:
         self._member_id = member_id
@@ -50,7 +50,7 @@ class ReadIndexRequests:
         self._settings = settings
         self._progressed = progressed
         self._wake = wake
-        self._waiting: dict[bytes, _PendingRead] = {}
+        self._waiting: dict[bytes, _PendingReadIndexRequest] = {}
         # Start the ids of Raft ReadIndex requests at a random number, so that a late answer to a
         # request from before a restart cannot match a new request.
         self._number = random.getrandbits(63)
@@ -72,11 +72,11 @@ class ReadIndexRequests:
         with trio.move_on_after(2 * self._settings.election_seconds):
             while True:
                 if not self._raw.leader_id:
-                    await self._progressed.wait()
+                    await self._progressed.wait_for_notification()
                     continue
                 self._number = (self._number + 1) % 2**64
                 context = _READ_CONTEXT_STRUCT.pack(self._member_id, self._number)
-                read = self._waiting[context] = _PendingRead()
+                read = self._waiting[context] = _PendingReadIndexRequest()
                 try:
                     self._raw.read_index(context)
                     self._wake()

@@ -19,7 +19,7 @@ class _SentSnapshot:
     at: float
 
 
-class SentSnapshots:
+class UnacknowledgedSnapshots:
     """Tracks the Raft snapshots that this leader has sent and that are not acknowledged yet, at
     most one per peer.
     """
@@ -40,22 +40,22 @@ class SentSnapshots:
         """
         sent = self._sent.get(peer)
         if sent is not None and index >= sent.index:
-            self._record_outcome(peer, ok=True)
+            self._record_delivery_outcome(peer, ok=True)
 
     def mark_snapshot_lost(self, peer: int) -> None:
         """Mark the Raft snapshot that was sent to `peer`, if any, as lost because sending failed or
         the connection broke.
         """
         if peer in self._sent:
-            self._record_outcome(peer, ok=False)
+            self._record_delivery_outcome(peer, ok=False)
 
-    def record_reconnect(self, peer: int, at: float) -> None:
+    def mark_lost_on_reconnect(self, peer: int, at: float) -> None:
         """Mark the Raft snapshot that was sent to `peer` as lost if that follower reconnected, at
         the time `at`, after the snapshot was sent.
         """
         sent = self._sent.get(peer)
         if sent is not None and at > sent.at:
-            self._record_outcome(peer, ok=False)
+            self._record_delivery_outcome(peer, ok=False)
 
     @property
     def receivers(self) -> list[int]:
@@ -77,10 +77,10 @@ class SentSnapshots:
         """
         for peer, sent in list(self._sent.items()):
             if now >= sent.at + SNAPSHOT_SECONDS_MAX:
-                self._record_outcome(peer, ok=False)
+                self._record_delivery_outcome(peer, ok=False)
         known, self._known = self._known, []
         return known
 
-    def _record_outcome(self, peer: int, *, ok: bool) -> None:
+    def _record_delivery_outcome(self, peer: int, *, ok: bool) -> None:
         del self._sent[peer]
         self._known.append((peer, ok))

@@ -10,14 +10,14 @@ measurement needs no extra writes or messages.
 from collections import deque
 from typing import Final
 
-WRITE_DELAY_SAMPLES: Final = 10
-IGNORED_SLOWEST_SAMPLES: Final = 2
+WRITE_DELAY_SAMPLE_COUNT: Final = 10
+IGNORED_SLOWEST_WRITE_COUNT: Final = 2
 """This many of the slowest recent writes are left out when a voter's mean disk write delay is
 computed, so that isolated outliers do not count.
 """
 
 
-class WriteDelay:
+class VoterWriteDelayTracker:
     """Measures how many Raft ticks one voter takes to write new log entries to its disk, as seen by
     the current leader.
     """
@@ -33,9 +33,9 @@ class WriteDelay:
         """The mean number of Raft ticks that this voter took to write recent log entries to disk,
         ignoring the slowest outliers.
         """
-        self._samples = deque([0] * WRITE_DELAY_SAMPLES, maxlen=WRITE_DELAY_SAMPLES)
+        self._samples = deque([0] * WRITE_DELAY_SAMPLE_COUNT, maxlen=WRITE_DELAY_SAMPLE_COUNT)
 
-    def tick(self, *, appended: int, written: int) -> None:
+    def update_delay_on_tick(self, *, appended: int, written: int) -> None:
         """Update the voter's disk write delay on each Raft tick. `appended` is the leader's last
         log index, and `written` is the last index that the voter has on disk.
         """
@@ -48,12 +48,12 @@ class WriteDelay:
             return
         self._samples.append(self.waiting)
         self.waiting = 0
-        self.usual = sum(sorted(self._samples)[:-IGNORED_SLOWEST_SAMPLES]) / (
-            WRITE_DELAY_SAMPLES - IGNORED_SLOWEST_SAMPLES
+        self.usual = sum(sorted(self._samples)[:-IGNORED_SLOWEST_WRITE_COUNT]) / (
+            WRITE_DELAY_SAMPLE_COUNT - IGNORED_SLOWEST_WRITE_COUNT
         )
 
     @property
-    def worst_case_delay(self) -> float:
+    def worst_case_delay_ticks(self) -> float:
         """The voter's mean disk write delay in Raft ticks, or the delay of its latest write if that
         is longer.
 

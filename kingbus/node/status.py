@@ -13,7 +13,7 @@ class NodeSettings:
     heartbeat_seconds: float = 0.1
     election_seconds: float = 1.0
     message_bytes_max: int = 1 << 20
-    message_entries_max: int = 128
+    append_message_entries_max: int = 128
     """The maximum number of Raft entries in one append message to a follower.
 
     The limit is small because reading the entries blocks the event loop, and the leader re-reads
@@ -25,7 +25,7 @@ class NodeSettings:
     apply_bytes_max: int = 16 << 20
 
     @property
-    def election_ticks(self) -> int:
+    def election_timeout_ticks(self) -> int:
         """The Raft election timeout, expressed in ticks of one heartbeat interval each."""
         return max(2, round(self.election_seconds / self.heartbeat_seconds))
 
@@ -38,11 +38,11 @@ class PeerStatus:
 
     progress: ProgressStatus | None
     facts: PeerFacts | None
-    heard_seconds_ago: float | None
+    seconds_since_last_message: float | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class CatchUpProgress:
+class SnapshotCatchUpProgress:
     """The progress of a member that has received a Raft snapshot and is catching up with the
     leader.
 
@@ -82,7 +82,7 @@ class NodeStatus:
     last_index: int
     uncommitted_bytes: int
     peers: dict[int, PeerStatus] = field(default_factory=dict)
-    catch_up: CatchUpProgress | None = None
+    catch_up: SnapshotCatchUpProgress | None = None
 
     @property
     def is_installing(self) -> bool:

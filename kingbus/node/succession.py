@@ -7,15 +7,15 @@ split the vote. This module must not depend on how a member detects the exit.
 
 from collections.abc import Collection
 
-FIRST_CAMPAIGN_DELAY_SECONDS = 0.015
+FIRST_EARLY_ELECTION_DELAY_SECONDS = 0.015
 """The delay between noticing that the Raft leader's process has exited and starting the first
 election, which gives the other members time to notice too.
 """
-CAMPAIGN_STAGGER_SECONDS = 0.05
+EARLY_ELECTION_STAGGER_SECONDS = 0.05
 """After the Raft leader's process has exited, the voters start their elections this many seconds
 apart. That is longer than an election takes, so the candidates do not split the vote.
 """
-CAMPAIGN_ROUNDS = 3
+EARLY_ELECTION_ATTEMPTS_MAX = 3
 """How many early Raft elections each voter starts after the leader's process has exited. If these
 fail, a majority is probably down, and the normal election timeout applies again.
 """
@@ -32,7 +32,7 @@ class EarlyElectionSchedule:
         self._turns: list[float] = []
 
     @property
-    def next_campaign_time(self) -> float:
+    def next_election_time(self) -> float:
         """The time at which this member starts its next early Raft election, or infinity if no
         election is scheduled.
         """
@@ -49,20 +49,21 @@ class EarlyElectionSchedule:
         self._term = term
         first = (
             now
-            + FIRST_CAMPAIGN_DELAY_SECONDS
-            + heirs.index(self._member_id) * CAMPAIGN_STAGGER_SECONDS
+            + FIRST_EARLY_ELECTION_DELAY_SECONDS
+            + heirs.index(self._member_id) * EARLY_ELECTION_STAGGER_SECONDS
         )
         self._turns = [
-            first + n * len(heirs) * CAMPAIGN_STAGGER_SECONDS for n in range(CAMPAIGN_ROUNDS)
+            first + n * len(heirs) * EARLY_ELECTION_STAGGER_SECONDS
+            for n in range(EARLY_ELECTION_ATTEMPTS_MAX)
         ]
 
-    def is_due(self, *, leader_id: int, term: int, now: float) -> bool:
+    def consume_due_election(self, *, leader_id: int, term: int, now: float) -> bool:
         """Return whether this member should start an early Raft election now, and if so remove that
         attempt from the schedule. A new leader or a new term cancels all remaining attempts.
         """
         if leader_id or term != self._term:
             self._turns.clear()
-        if now < self.next_campaign_time:
+        if now < self.next_election_time:
             return False
         self._turns.pop(0)
         return True

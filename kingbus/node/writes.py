@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from kingbus.raft.types import Entry, HardState, Message, Snapshot
 
-WRITE_BYTES_MAX = 64 << 20
+COMBINED_WRITE_BYTES_MAX = 64 << 20
 """The maximum size of one combined write to the Raft log. The limit bounds how long the first entry
 in the write waits for its acknowledgement.
 """
@@ -30,7 +30,7 @@ class CombinedWrite:
     responses: list[Message] = field(default_factory=list)
 
     @property
-    def needs_write(self) -> bool:
+    def needs_disk_write(self) -> bool:
         """Whether these combined Raft storage requests need a disk write, because they have
         entries, a snapshot, or a new term or vote. A new commit index alone needs no write.
         """
@@ -48,7 +48,7 @@ def combine_queued_writes(queue: deque[Message], saved: HardState) -> CombinedWr
     gathered = CombinedWrite()
     state = saved
     size = 0
-    while queue and size < WRITE_BYTES_MAX:
+    while queue and size < COMBINED_WRITE_BYTES_MAX:
         message = queue[0]
         if message.snapshot is not None:
             if gathered.responses or gathered.entries or gathered.hard_state is not None:
@@ -59,7 +59,7 @@ def combine_queued_writes(queue: deque[Message], saved: HardState) -> CombinedWr
             state = HardState(message.term, message.vote, message.commit)
             gathered.hard_state = state
         if message.entries:
-            _merge_entries(gathered.entries, message.entries)
+            _append_replacing_conflicts(gathered.entries, message.entries)
             size += sum(len(entry.data) for entry in message.entries)
         gathered.responses += message.responses
     gathered.must_sync = bool(
@@ -71,7 +71,7 @@ def combine_queued_writes(queue: deque[Message], saved: HardState) -> CombinedWr
     return gathered
 
 
-def _merge_entries(held: list[Entry], added: list[Entry]) -> None:
+def _append_replacing_conflicts(held: list[Entry], added: list[Entry]) -> None:
     """Append the Raft entries `added` to the list `held`. Entries of `held` with the same or higher
     indexes are removed first, because a new leader has overwritten them.
     """

@@ -15,23 +15,27 @@ from pathlib import Path
 from typing import Any, TypeVar, TypeVarTuple
 
 from kingbus.errors import KingbusError
-from kingbus.node.bootstrap import check_directory_owner, emptied_directory_error, is_marked_removed
+from kingbus.node.bootstrap import (
+    emptied_directory_error,
+    has_member_removed_marker,
+    require_directory_of_member,
+)
 from kingbus.node.force_new_cluster import (
-    LOG_READ_BYTES,
+    LOG_READ_BATCH_BYTES,
     SurvivingMember,
     convert_to_new_cluster,
     examine,
 )
-from kingbus.relay.check import apply_entry
+from kingbus.relay.check import apply_raft_entry_to_state
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.relay_state import RelayState
-from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, Keyring, LogEncodingSettings
+from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, LogEncodingSettings, LogEncryptionKeyring
 from kingbus.storage.directory import DataDirectory, NodeIdentity
 from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.layout import KEY_FILE, LOST_LOG_MARKER_FILE
-from kingbus.storage.log import LogStore
+from kingbus.storage.layout import CLUSTER_KEY_FILE, LOST_LOG_MARKER_FILE
+from kingbus.storage.log import RaftLogStore
 from kingbus.storage.log_keys import load_log_keys_from_file
-from kingbus.storage.snapshot_files import finish_interrupted_snapshot
+from kingbus.storage.snapshot_files import resume_snapshot_install
 from kingbus.storage.state_store import StateStore
 
 SEGMENT_BYTES_MIN = 1 << 20
@@ -47,15 +51,16 @@ class CannotForceClusterError(KingbusError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ExaminedMember:
+class ForceNewClusterCandidate:
     """A stopped member that `kingbus storage recover --force-new-cluster` has inspected, and can
     turn into a new one-member cluster.
 
-    `summary` holds the facts, in display order, that are shown to the operator for confirmation.
+    `summary_for_operator` holds the facts, in display order, that are shown to the operator for
+    confirmation.
     """
 
     name: str
-    summary: dict[str, Any]
+    summary_for_operator: dict[str, Any]
     create_new_cluster: "partial[int]"
     """A blocking function that converts this member's data directory into a new one-member cluster,
     and returns the new cluster id.
@@ -63,7 +68,9 @@ class ExaminedMember:
 
 
 @contextmanager
-def examine_member(data_dir: Path, *, key_file: Path | None = None) -> Iterator[ExaminedMember]:
+def lock_and_inspect_member(
+    data_dir: Path, *, key_file: Path | None = None
+) -> Iterator[ForceNewClusterCandidate]:
     """Lock a stopped member's data directory for `--force-new-cluster`, and yield a summary of its
     data together with the function that performs the recovery. Does blocking I/O.
 
@@ -76,28 +83,30 @@ def examine_member(data_dir: Path, *, key_file: Path | None = None) -> Iterator[
         identity = directory.identity
         if identity is None or not directory.has_log:
             raise CannotForceClusterError(f"{data_dir} holds no member with a log")
-        check_directory_owner(identity.name, identity, is_removed=is_marked_removed(directory))
+        require_directory_of_member(
+            identity.name, identity, is_removed=has_member_removed_marker(directory)
+        )
         if (data_dir / LOST_LOG_MARKER_FILE).exists():
             raise emptied_directory_error(identity.name, "the log", took_part_again=True)
-        database = StateStore.open(directory.state_path)
+        database = StateStore.open(directory.rocksdb_path)
         try:
             if database.installing() is not None:
                 _finish_snapshot_install(directory, identity, database, keys)
-            log = LogStore.open_for_reading(directory.log_path, keys=keys)
+            log = RaftLogStore.open_for_reading(directory.log_path, keys=keys)
             try:
                 survivor = examine(identity, database, log)
                 summary = _summarize_member_data(survivor, directory, database, log)
                 form = log.form()
             finally:
                 log.close()
-            if survivor.is_alone and not survivor.has_interrupted_attempt:
+            if survivor.is_only_member and not survivor.has_interrupted_attempt:
                 raise CannotForceClusterError(
                     f"{identity.name} is already the only member of its cluster: start it "
                     "normally, since no new cluster is needed"
                 )
-            yield ExaminedMember(
+            yield ForceNewClusterCandidate(
                 name=identity.name,
-                summary=summary,
+                summary_for_operator=summary,
                 create_new_cluster=partial(
                     _force_new_cluster, directory, database, survivor, keys, form
                 ),
@@ -106,12 +115,12 @@ def examine_member(data_dir: Path, *, key_file: Path | None = None) -> Iterator[
             database.close()
 
 
-def _open_log(
+def _open_raft_log_for_writing(
     directory: DataDirectory,
     identity: NodeIdentity,
-    keys: Keyring,
+    keys: LogEncryptionKeyring,
     form: LogEncodingSettings = PLAIN_LOG_ENCODING,
-) -> LogStore:
+) -> RaftLogStore:
     """Open a stopped member's Raft log for writing, with the compression and encryption in `form`.
     The size of the existing segment files is kept, because a larger new file might not fit on the
     disk.
@@ -122,7 +131,7 @@ def _open_log(
         default=SEGMENT_BYTES_MIN,
     )
     segment_bytes = max(newest, SEGMENT_BYTES_MIN)
-    return LogStore.open(
+    return RaftLogStore.open(
         directory.log_path,
         segment_bytes=segment_bytes,
         reserve_bytes=2 * segment_bytes,
@@ -135,22 +144,25 @@ def _open_log(
 
 
 def _finish_snapshot_install(
-    directory: DataDirectory, identity: NodeIdentity, database: StateStore, keys: Keyring
+    directory: DataDirectory,
+    identity: NodeIdentity,
+    database: StateStore,
+    keys: LogEncryptionKeyring,
 ) -> None:
-    log = _open_log(directory, identity, keys)
+    log = _open_raft_log_for_writing(directory, identity, keys)
     try:
-        finish_interrupted_snapshot(directory, database, log)
+        resume_snapshot_install(directory, database, log)
     finally:
         log.close()
 
 
 def _summarize_member_data(
-    survivor: SurvivingMember, directory: DataDirectory, database: StateStore, log: LogStore
+    survivor: SurvivingMember, directory: DataDirectory, database: StateStore, log: RaftLogStore
 ) -> dict[str, Any]:
-    relays = RelayStateMachine.load(database=database, log=log, runner=_refuse_thread_call)
+    relays = RelayStateMachine.load(database=database, log=log, runner=_fail_on_worker_thread_call)
     state = relays.state
     applied_set = str(state.executed)
-    _apply_remaining_entries(state, log)
+    _replay_unapplied_log_entries(state, log)
     summary = {
         "name": survivor.identity.name,
         "cluster": f"{survivor.identity.cluster_id:x}",
@@ -166,7 +178,7 @@ def _summarize_member_data(
     if state.cluster_key is not None:
         summary["cluster_key"] = (
             "in the data directory"
-            if (directory.path / KEY_FILE).exists()
+            if (directory.path / CLUSTER_KEY_FILE).exists()
             else "not in the data directory"
         )
     if survivor.has_interrupted_attempt:
@@ -174,27 +186,31 @@ def _summarize_member_data(
     return summary
 
 
-def _apply_remaining_entries(state: RelayState, log: LogStore) -> None:
+def _replay_unapplied_log_entries(state: RelayState, log: RaftLogStore) -> None:
     """Apply the rest of the Raft log to the in-memory `state`, to show the operator which GTIDs the
     recovered cluster will have. `--force-new-cluster` commits all of these entries.
     """
     last = log.last_index()
     while state.index < last:
-        for entry in log.read(state.index + 1, last + 1, LOG_READ_BYTES):
-            apply_entry(state, entry)
+        for entry in log.read(state.index + 1, last + 1, LOG_READ_BATCH_BYTES):
+            apply_raft_entry_to_state(state, entry)
 
 
 def _force_new_cluster(
     directory: DataDirectory,
     database: StateStore,
     survivor: SurvivingMember,
-    keys: Keyring,
+    keys: LogEncryptionKeyring,
     form: LogEncodingSettings,
 ) -> int:
-    log = _open_log(directory, survivor.identity, keys, form)
+    log = _open_raft_log_for_writing(directory, survivor.identity, keys, form)
     try:
         convert_to_new_cluster(
-            survivor, directory, database, log, cluster_id=_draw_new_cluster_id(survivor.identity)
+            survivor,
+            directory,
+            database,
+            log,
+            cluster_id=_generate_random_cluster_id(survivor.identity),
         )
     finally:
         log.close()
@@ -203,7 +219,7 @@ def _force_new_cluster(
     return identity.cluster_id
 
 
-def _draw_new_cluster_id(identity: NodeIdentity) -> int:
+def _generate_random_cluster_id(identity: NodeIdentity) -> int:
     """Return a random, unused cluster id. It is random so that two clusters recovered from
     different members of the same old cluster cannot be mistaken for each other.
     """
@@ -213,5 +229,5 @@ def _draw_new_cluster_id(identity: NodeIdentity) -> int:
     return found
 
 
-async def _refuse_thread_call(function: Callable[[*_Ts], _T], *args: *_Ts) -> _T:
+async def _fail_on_worker_thread_call(function: Callable[[*_Ts], _T], *args: *_Ts) -> _T:
     raise AssertionError(f"nobody reads while a member is examined: {function} {args}")

@@ -12,18 +12,18 @@ from pathlib import Path
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.errors import REPLACE_MEMBER_ADVICE, KingbusError
 from kingbus.raft.types import Entry, EntryType
-from kingbus.relay.check import check_state
+from kingbus.relay.check import verify_state_against_raft_log
 from kingbus.state.command import head_bytes
-from kingbus.storage.at_rest import Keyring
+from kingbus.storage.at_rest import LogEncryptionKeyring
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import StorageError
-from kingbus.storage.log import LogStore
+from kingbus.storage.log import RaftLogStore
 from kingbus.storage.log_keys import load_log_keys_from_file
-from kingbus.storage.repair import repair_log
+from kingbus.storage.repair import repair_stopped_node_log
 from kingbus.storage.snapshot_files import can_rebuild_database
 from kingbus.storage.state_store import StateStore
 
-_ENTRIES_MISSING_STATUSES = (404, 410)
+_ENTRIES_MISSING_HTTP_STATUSES = (404, 410)
 
 
 class RepairRefusedError(KingbusError):
@@ -32,7 +32,7 @@ class RepairRefusedError(KingbusError):
     """
 
 
-def repair_directory(
+def repair_data_directory_from_peer(
     data_dir: Path, api: AdminClient, *, key_file: Path | None = None
 ) -> Iterator[str]:
     """Repair a stopped member's Raft log with entries fetched from the member at `api`, and yield a
@@ -60,7 +60,7 @@ def repair_directory(
                 hint="Repair from a member of the cluster that the data directory belongs to.",
             )
         is_explained = False
-        for done in repair_log(
+        for done in repair_stopped_node_log(
             directory.log_path, _make_entry_fetcher(api), keys=keys, head_bytes=head_bytes
         ):
             is_explained = True
@@ -74,7 +74,7 @@ def _make_entry_fetcher(api: AdminClient) -> Callable[[int, int], Sequence[Entry
         try:
             found = api.post_storage_entries({"from_index": lo, "to_index": hi - 1}, seconds=60.0)
         except AdminApiError as error:
-            if error.status in _ENTRIES_MISSING_STATUSES:
+            if error.status in _ENTRIES_MISSING_HTTP_STATUSES:
                 return []
             raise
         return [
@@ -90,11 +90,13 @@ def _make_entry_fetcher(api: AdminClient) -> Callable[[int, int], Sequence[Entry
     return fetch
 
 
-def _repair_database(directory: DataDirectory, keys: Keyring, *, compares: bool) -> Iterator[str]:
-    path = directory.state_path
+def _repair_database(
+    directory: DataDirectory, keys: LogEncryptionKeyring, *, compares: bool
+) -> Iterator[str]:
+    path = directory.rocksdb_path
     if not path.exists():
         return
-    log = LogStore.open_for_reading(directory.log_path, keys=keys)
+    log = RaftLogStore.open_for_reading(directory.log_path, keys=keys)
     try:
         problem = _find_database_damage(path, log, compares=compares)
         if problem is None:
@@ -107,21 +109,21 @@ def _repair_database(directory: DataDirectory, keys: Keyring, *, compares: bool)
             )
     finally:
         log.close()
-    aside = directory.move_database_aside()
+    aside = directory.move_damaged_database_aside()
     yield (
         f"{path}: renamed to {aside.name}; the next start rebuilds it from the log, because this "
         f"database is damaged ({problem})"
     )
 
 
-def _find_database_damage(path: Path, log: LogStore, *, compares: bool) -> StorageError | None:
+def _find_database_damage(path: Path, log: RaftLogStore, *, compares: bool) -> StorageError | None:
     try:
         database = StateStore.open_for_reading(path)
         try:
-            database.verify()
+            database.verify_all_checksums()
             # Compare the index database with the Raft log only if no other damage was found,
             # because that comparison replays the whole log and is slow.
-            for _ in check_state(database, log) if compares else ():
+            for _ in verify_state_against_raft_log(database, log) if compares else ():
                 pass
         finally:
             database.close()

@@ -17,9 +17,9 @@ from functools import partial
 from pathlib import Path
 
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.catalogue import Catalogue
+from kingbus.archive.catalogue import ArchivedFileCatalogue
 from kingbus.archive.restore_plan import (
-    LOG_SIZE_OVERHEAD_FACTOR,
+    RAFT_LOG_SIZE_OVERHEAD_FACTOR,
     RestoreError,
     RestorePlan,
     plan_restore,
@@ -27,15 +27,15 @@ from kingbus.archive.restore_plan import (
 )
 from kingbus.archive.restored_log import RestoredLogWriter
 from kingbus.config import Config
-from kingbus.daemon.startup.archive import open_store
+from kingbus.daemon.startup.archive import create_archive_store
 from kingbus.daemon.startup.options import NodeOptions
-from kingbus.daemon.startup.start import open_log
+from kingbus.daemon.startup.start import open_raft_log
 from kingbus.daemon.trial import record_restore_origin
 from kingbus.inputs.units import format_size
 from kingbus.membership.cluster import Cluster
-from kingbus.security.secrets import ClusterSecret
-from kingbus.state.retention import compute_database_budget, limit_segment_size
-from kingbus.storage.directory import DataDirectory, NodeIdentity, check_empty_for_restore
+from kingbus.security.secrets import ClusterKeyring
+from kingbus.state.retention import compute_rocksdb_disk_budget, limit_segment_size
+from kingbus.storage.directory import DataDirectory, NodeIdentity, require_empty_for_restore
 from kingbus.storage.state_store import StateStore
 
 
@@ -53,7 +53,7 @@ class PlannedRestore:
     write_steps: Iterator[int] = field(default_factory=lambda: iter(()))
 
 
-def prepare_restore(
+def plan_restore_from_archive(
     options: NodeOptions,
     *,
     first: str = "",
@@ -67,16 +67,16 @@ def prepare_restore(
     `first` and `last` name the range of binlog files; see `plan_restore`. With `takes_over`, the
     new cluster replaces the lost cluster for good, instead of being a trial restore. `report` is
     called from threads while the steps wait for the archive. Both this function and the steps raise
-    RestoreError, StoreError and StorageError.
+    RestoreError, ArchiveStorageError and StorageError.
     """
     config = options.config
-    check_empty_for_restore(config.data_dir)
-    store = open_store(options)
-    catalogue = Catalogue(store)
+    require_empty_for_restore(config.data_dir)
+    store = create_archive_store(options)
+    catalogue = ArchivedFileCatalogue(store)
     catalogue.update_cache(catalogue.load())
     plan = plan_restore(
         catalogue,
-        room=_log_capacity_bytes(config),
+        room=_restorable_binlog_bytes_max(config),
         first=first,
         last=last,
         **({"mode": config.source.mode} if config.source is not None else {}),
@@ -89,21 +89,24 @@ def prepare_restore(
     return found
 
 
-def _log_capacity_bytes(config: Config) -> int:
+def _restorable_binlog_bytes_max(config: Config) -> int:
     """Return how many bytes of restored binlogs fit into `reserve-data-size` without causing a
     purge. Space for the index database and for three Raft log segment files is subtracted.
     """
     reserve = config.reserve_data_size
     return (
         reserve
-        - compute_database_budget(reserve)
+        - compute_rocksdb_disk_budget(reserve)
         - 3 * limit_segment_size(reserve, config.segment_size)
     )
 
 
 def _check_free_disk_space(data_dir: Path, plan: RestorePlan) -> None:
     there = next(each for each in (data_dir, *data_dir.absolute().parents) if each.exists())
-    free, needed = shutil.disk_usage(there).free, int(plan.total_bytes * LOG_SIZE_OVERHEAD_FACTOR)
+    free, needed = (
+        shutil.disk_usage(there).free,
+        int(plan.total_bytes * RAFT_LOG_SIZE_OVERHEAD_FACTOR),
+    )
     if free < needed:
         raise RestoreError(
             f"{data_dir} has {format_size(free)} free, and {format_size(needed)} is needed",
@@ -115,7 +118,7 @@ def _check_free_disk_space(data_dir: Path, plan: RestorePlan) -> None:
 def _write_restored_directory(
     config: Config,
     found: PlannedRestore,
-    catalogue: Catalogue,
+    catalogue: ArchivedFileCatalogue,
     report: Callable[[str], object],
     *,
     takes_over: bool,
@@ -123,13 +126,13 @@ def _write_restored_directory(
     plan = found.plan
     cluster, identity = _create_single_member_cluster(config, plan.snapshot_raft_index)
     key_file = config.cluster_key_file
-    secret = ClusterSecret.load(key_file) if key_file is not None else None
+    secret = ClusterKeyring.load(key_file) if key_file is not None else None
     with DataDirectory.open_for_restore(config.data_dir) as directory:
         database = StateStore.open(
-            directory.state_path, disk_bytes=compute_database_budget(config.reserve_data_size)
+            directory.rocksdb_path, disk_bytes=compute_rocksdb_disk_budget(config.reserve_data_size)
         )
         try:
-            log = open_log(config, directory, identity, secret)
+            log = open_raft_log(config, directory, identity, secret)
             try:
                 restored = RestoredLogWriter(
                     plan, cluster, directory=directory, database=database, log=log

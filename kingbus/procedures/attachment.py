@@ -7,17 +7,17 @@ from typing import Final
 
 from kingbus.api_types import ReplicaSourcesData, SourceNodeData
 from kingbus.inputs.addresses import Address
-from kingbus.servers.dialect import Dialect, quoted
+from kingbus.servers.dialect import ReplicationSqlDialect, quoted
 
 MANAGED_SOURCE_GROUP_TYPE: Final = "GroupReplication"
 """The only type of managed source group that MySQL's asynchronous connection failover supports."""
-FAILOVER_WEIGHTS: Final = (60, 80)
+ASYNC_FAILOVER_LOW_HIGH_WEIGHTS: Final = (60, 80)
 """The two weights for MySQL's asynchronous connection failover: first for relay nodes that replicas
 should move away from, then for all other nodes. A replica switches to a node with a higher weight.
 """
 
 
-def nodes_by_preference(sources: ReplicaSourcesData) -> list[SourceNodeData]:
+def rank_nodes_as_replica_source(sources: ReplicaSourcesData) -> list[SourceNodeData]:
     """Sort the kingbus nodes by their suitability as the source for a new replica. Running nodes
     that are not being taken out of service come first, and Raft followers come before the leader.
     """
@@ -40,7 +40,9 @@ def choose_next_relay_node(sources: ReplicaSourcesData, address: str) -> Address
     return Address.parse(min(live, key=lambda each: (each < address, each))) if live else None
 
 
-def change_node_statements(dialect: Dialect, channel: str, node: Address) -> tuple[str, str, str]:
+def change_node_statements(
+    dialect: ReplicationSqlDialect, channel: str, node: Address
+) -> tuple[str, str, str]:
     """Build the statements that stop a GTID replication channel, point it at the kingbus node
     `node`, and start it again.
 
@@ -60,7 +62,7 @@ def change_node_statements(dialect: Dialect, channel: str, node: Address) -> tup
 def attach_replica_statements(
     sources: ReplicaSourcesData,
     node: Address,
-    dialect: Dialect,
+    dialect: ReplicationSqlDialect,
     *,
     user: str,
     password: str,
@@ -76,7 +78,7 @@ def attach_replica_statements(
     fail over to the other nodes. Without `channel`, the statements have no FOR CHANNEL clause,
     which MySQL rejects if the server has several channels.
     """
-    moves &= dialect.has_source_lists
+    moves &= dialect.supports_connection_failover
     attach = dialect.attach(node.host, node.port, user, password, tls=tls, moves=moves)
     start, settings = dialect.start, []
     if net_timeout is not None:
@@ -88,7 +90,7 @@ def attach_replica_statements(
         ]
         attach += f", {dialect.source_option_prefix}_HEARTBEAT_PERIOD={round(net_timeout / 3, 1)}"
     if dialect.is_mariadb and sources.get("primary_ids"):
-        settings.append(_demotion_statement(sources["primary_ids"]))
+        settings.append(_former_primary_gtid_slave_pos_sql(sources["primary_ids"]))
     if channel is not None:
         attach, start = (dialect.for_channel(each, channel) for each in (attach, start))
     if not moves:
@@ -102,7 +104,11 @@ def attach_replica_statements(
 
 
 def add_managed_source_statement(
-    channel: str, group_name: str, node: Address, *, weights: tuple[int, int] = FAILOVER_WEIGHTS
+    channel: str,
+    group_name: str,
+    node: Address,
+    *,
+    weights: tuple[int, int] = ASYNC_FAILOVER_LOW_HIGH_WEIGHTS,
 ) -> str:
     """Build the `asynchronous_connection_failover_add_managed` call with which a MySQL replica
     discovers all kingbus nodes through `node`, and can then fail over between them.
@@ -114,7 +120,7 @@ def add_managed_source_statement(
     )
 
 
-def _demotion_statement(primary_ids: list[int]) -> str:
+def _former_primary_gtid_slave_pos_sql(primary_ids: list[int]) -> str:
     """Build the statement that sets `gtid_slave_pos` to `gtid_current_pos` on a former MariaDB
     primary, recognized by a server id in `primary_ids`.
 

@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from typing import Final
 
 from kingbus.servers.errors import ServerRefusedError
-from kingbus.servers.server import Server
-from kingbus.statements.statement import Table
+from kingbus.servers.server import AdminServerConnection
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import quote_sql_identifier
 
 _QUERY_SECONDS_MAX: Final = 120.0
-_LOCK_SECONDS_MAX: Final = 1
-_LOCK_WAIT_TIMEOUT: Final = 1205
+_LOCK_WAIT_TIMEOUT_SECONDS: Final = 1
+_ER_LOCK_WAIT_TIMEOUT: Final = 1205
 _LOCKED_TABLE_MARKER: Final = object()
 _USER_TABLES_QUERY: Final = (
     "SELECT table_schema, table_name, engine FROM information_schema.tables"
@@ -21,23 +21,25 @@ _USER_TABLES_QUERY: Final = (
 )
 
 
-def list_user_tables(server: Server) -> dict[Table, str]:
+def read_user_table_engines(server: AdminServerConnection) -> dict[QualifiedTableName, str]:
     """Map each table outside the system schemas to its storage engine. The engine of a view is
     "".
     """
     rows = server.rows(_USER_TABLES_QUERY, seconds=_QUERY_SECONDS_MAX)
-    return {Table(schema, name): engine or "" for schema, name, engine in rows}
+    return {QualifiedTableName(schema, name): engine or "" for schema, name, engine in rows}
 
 
-def find_possibly_missing_tables(copy: Server, source: Server) -> dict[Table, object]:
+def find_possibly_missing_tables(
+    copy: AdminServerConnection, source: AdminServerConnection
+) -> dict[QualifiedTableName, object]:
     """Find the tables that are missing or empty on the server `copy` but not on `source`, and map
     each to its first row on `source`.
 
     Replication lag may explain a difference, so confirm the result with
     `find_tables_still_missing`.
     """
-    found: dict[Table, object] = {}
-    for table, engine in list_user_tables(source).items():
+    found: dict[QualifiedTableName, object] = {}
+    for table, engine in read_user_table_engines(source).items():
         if engine in {"", "MEMORY", "FEDERATED"} or (own := _read_first_row(copy, table)):
             continue
         if (theirs := _read_first_row(source, table)) not in (None, _LOCKED_TABLE_MARKER, own):
@@ -46,8 +48,10 @@ def find_possibly_missing_tables(copy: Server, source: Server) -> dict[Table, ob
 
 
 def find_tables_still_missing(
-    copy: Server, source: Server, found: Mapping[Table, object]
-) -> list[Table]:
+    copy: AdminServerConnection,
+    source: AdminServerConnection,
+    found: Mapping[QualifiedTableName, object],
+) -> list[QualifiedTableName]:
     """Check again the tables in `found`, which appeared to be missing or empty on the server
     `copy`, and return the tables that still are.
 
@@ -66,15 +70,15 @@ def find_tables_still_missing(
     return lacking
 
 
-def _read_first_row(server: Server, table: Table) -> object:
+def _read_first_row(server: AdminServerConnection, table: QualifiedTableName) -> object:
     """Return a list with the table's first row, or an empty list if the table is empty.
 
     Return None if the table is missing or unreadable, and `_LOCKED_TABLE_MARKER` if another session
     keeps it locked.
     """
     name = f"{quote_sql_identifier(table.schema)}.{quote_sql_identifier(table.name)}"
-    server.ask(f"SET SESSION lock_wait_timeout = {_LOCK_SECONDS_MAX}")
+    server.ask(f"SET SESSION lock_wait_timeout = {_LOCK_WAIT_TIMEOUT_SECONDS}")
     try:
         return server.rows(f"SELECT * FROM {name} LIMIT 1", seconds=_QUERY_SECONDS_MAX)  # noqa: S608
     except ServerRefusedError as error:
-        return _LOCKED_TABLE_MARKER if error.code == _LOCK_WAIT_TIMEOUT else None
+        return _LOCKED_TABLE_MARKER if error.code == _ER_LOCK_WAIT_TIMEOUT else None

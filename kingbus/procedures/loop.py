@@ -8,14 +8,14 @@ from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.errors import KingbusError
-from kingbus.procedures.member import ClusterConnection, should_retry
+from kingbus.procedures.member import ClusterConnection, prepare_retry_of_failed_request
 
-POLL_SECONDS: Final = 0.02
-POLL_SECONDS_MAX: Final = 0.5
+POLL_INTERVAL_SECONDS_MIN: Final = 0.02
+POLL_INTERVAL_SECONDS_MAX: Final = 0.5
 """The longest pause between two polls of a `PollingLoop`. The pause grows up to this limit while
 the awaited work makes no progress.
 """
-FIRST_REPORT_DELAY_SECONDS: Final = 0.5
+FIRST_WAITING_MESSAGE_DELAY_SECONDS: Final = 0.5
 """How long a polling loop waits without progress before printing its first "waiting: ..." line to
 the operator.
 """
@@ -28,7 +28,7 @@ class DeadlinePassedError(KingbusError):
     """
 
 
-class NotReadyError(KingbusError):
+class SourceSwitchTimeoutError(KingbusError):
     """Raised when a failover times out before the relay has switched to the new source server. The
     relay keeps replicating from its current source.
     """
@@ -46,15 +46,15 @@ class PollingLoop:
         seconds: float,
         report: Callable[[str], None],
         *,
-        pause: float = POLL_SECONDS,
-        quiet: float = FIRST_REPORT_DELAY_SECONDS,
+        pause: float = POLL_INTERVAL_SECONDS_MIN,
+        quiet: float = FIRST_WAITING_MESSAGE_DELAY_SECONDS,
     ) -> None:
         self._member = member
         self._report = report
         self._pause = pause
         self._quiet = quiet
         self._give_up_at = time.monotonic() + seconds
-        self.record_progress()
+        self.reset_backoff_after_progress()
 
     @property
     def seconds_left(self) -> float:
@@ -64,7 +64,7 @@ class PollingLoop:
         """Extend the deadline, if necessary, so that at least `seconds` remain."""
         self._give_up_at = max(self._give_up_at, time.monotonic() + seconds)
 
-    def record_progress(self) -> None:
+    def reset_backoff_after_progress(self) -> None:
         """Record that the awaited work has advanced, so that the polling loop returns to short
         pauses between polls.
         """
@@ -82,15 +82,15 @@ class PollingLoop:
             try:
                 why = turn()
             except AdminApiError as error:
-                if not should_retry(self._member, error):
+                if not prepare_retry_of_failed_request(self._member, error):
                     raise
                 why = error.explain()
             if why is None:
                 return
             if why:
-                self.wait(why)
+                self.sleep_until_next_poll(why)
 
-    def wait(self, why: str) -> None:
+    def sleep_until_next_poll(self, why: str) -> None:
         """Sleep until the next poll, and report `why` if a progress line is due. Raises
         DeadlinePassedError if the deadline has passed.
         """
@@ -100,4 +100,4 @@ class PollingLoop:
         if now >= self._report_at:
             self._report(f"waiting: {why}")
             self._report_at = now + PROGRESS_INTERVAL_SECONDS
-        time.sleep(max(self._pause, min(POLL_SECONDS_MAX, (now - self._stepped_at) / 20)))
+        time.sleep(max(self._pause, min(POLL_INTERVAL_SECONDS_MAX, (now - self._stepped_at) / 20)))

@@ -26,7 +26,7 @@ class ClusterConnection(Protocol):
         """
 
 
-def should_retry(member: ClusterConnection, error: "AdminApiError") -> bool:
+def prepare_retry_of_failed_request(member: ClusterConnection, error: "AdminApiError") -> bool:
     """Return whether a failed admin API request should be retried, and switch to another cluster
     node if possible.
 

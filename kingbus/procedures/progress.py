@@ -39,7 +39,7 @@ class ApplyProgress:
             f"{self.applied_bytes / 1e6:,.1f} of {self.size / 1e6:,.1f} MB"
         )
 
-    def seconds_left(self, seconds: float) -> int | None:
+    def estimate_seconds_left(self, seconds: float) -> int | None:
         """Estimate the seconds until all bytes are applied, from the rate over the `seconds`
         elapsed so far. Return None during the first second, or if nothing has been applied yet.
         """
@@ -48,7 +48,9 @@ class ApplyProgress:
         return round(seconds * max(0, self.size - self.applied_bytes) / self.applied_bytes)
 
 
-def begin_phase(bar: ProgressBarUpdate, description: str, total: int) -> Callable[[int], None]:
+def begin_progress_bar_phase(
+    bar: ProgressBarUpdate, description: str, total: int
+) -> Callable[[int], None]:
     """Restart the progress bar for a new phase, and return a function that advances the bar."""
     bar(description=description, total=total, completed=0)
     return lambda amount: bar(advance=amount)

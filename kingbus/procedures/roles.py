@@ -10,11 +10,11 @@ from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.api_types import SyncerStatusData
 from kingbus.errors import KingbusError
 from kingbus.procedures.member import ClusterConnection
-from kingbus.procedures.semi_sync import get_source_address, is_source
+from kingbus.procedures.semi_sync import get_source_address, is_relay_source
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.semi_sync import BEFORE_MOVING_REPLICA_ADVICE
-from kingbus.servers.server import OperatorAccount, Server
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.source.choice.fitness import channel_connects_to
 from kingbus.state.instances import ROLE_SOURCE, DatabaseInstance
 from kingbus.state.promotion import OPEN
@@ -47,14 +47,14 @@ def fetch_instance_by_address(
     return next(found, DatabaseInstance(address=address))
 
 
-def check_not_source(status: SyncerStatusData, facts: DatabaseServerFacts) -> None:
+def check_server_is_not_source(status: SyncerStatusData, facts: DatabaseServerFacts) -> None:
     """Raise KingbusError if the server is the source, under any address, or is currently being
     promoted.
     """
     last, address = status.get("promotion"), facts.address
     if last is not None and last["state"] in OPEN and address == last["candidate"]:
         raise KingbusError(f"{address} is being promoted", hint="kingbus source status")
-    if is_source(status, facts):
+    if is_relay_source(status, facts):
         raise KingbusError(
             f"{address} is the source",
             hint="to make this server a replica, first make another server the source: "
@@ -74,7 +74,7 @@ def check_new_replica_can_join(
     member: ClusterConnection,
     channel: str,
     account: OperatorAccount,
-    server: Server,
+    server: AdminServerConnection,
     facts: DatabaseServerFacts,
 ) -> None:
     """Raise KingbusError if a new server cannot become a replica of the relay, for example because
@@ -82,7 +82,7 @@ def check_new_replica_can_join(
     """
     address, status = facts.address, member.api.get_binlog_syncer_status(channel=channel)
     for name in {each["name"] for each in member.api.get_channels() if each["source"]} - {channel}:
-        if is_source(member.api.get_binlog_syncer_status(channel=name), facts):
+        if is_relay_source(member.api.get_binlog_syncer_status(channel=name), facts):
             raise KingbusError(
                 f"{address} is the source of another channel of this relay, or has the same "
                 "server UUID or server_id as that source"
@@ -116,7 +116,7 @@ def check_new_replica_can_join(
             f"{address} has the server_id of {ids[facts.server_id]}: {facts.server_id}",
             hint="restart the server with a unique server_id",
         )
-    _check_source_does_not_wait(status, server, account)
+    _check_not_needed_for_semi_sync(status, server, account)
     # Check now that the cluster can store a record of this server. Otherwise the leader would
     # reject the record only at the end, after the server has been reconfigured.
     if not status.get("keeps_instances"):
@@ -127,8 +127,8 @@ def check_new_replica_can_join(
         )
 
 
-def _check_source_does_not_wait(
-    status: SyncerStatusData, server: Server, account: OperatorAccount
+def _check_not_needed_for_semi_sync(
+    status: SyncerStatusData, server: AdminServerConnection, account: OperatorAccount
 ) -> None:
     """Raise KingbusError if `server` is a semi-sync replica that the source needs for its
     acknowledgements. Moving that replica from the source to the relay would block the source's

@@ -13,20 +13,26 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import EditInstance, SyncerStatusData
 from kingbus.errors import KingbusError
-from kingbus.problems import LOCKOUT_RISK_CODE
+from kingbus.problems import SOURCE_LOCKOUT_RISK_PROBLEM_CODE
 from kingbus.procedures.loop import DeadlinePassedError, PollingLoop
 from kingbus.procedures.member import ClusterConnection
-from kingbus.procedures.semi_sync_trial import prove_acknowledgement, undo_after_failure
+from kingbus.procedures.semi_sync_trial import (
+    register_settings_rollback,
+    verify_relay_ack_releases_commit,
+)
 from kingbus.procedures.shared import rights, statements
-from kingbus.procedures.shared.plugin import install_semi_sync
+from kingbus.procedures.shared.plugin import install_semi_sync_plugin
 from kingbus.procedures.shared.relay import is_commit_safety_unrecorded
 from kingbus.servers import reserved_connection
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.privileges import Grants
-from kingbus.servers.semi_sync import SAFE_SETTINGS, unsafe_commits_problem
-from kingbus.servers.server import OperatorAccount, Server
+from kingbus.servers.semi_sync import (
+    LOSSLESS_SEMI_SYNC_SETTINGS,
+    find_unacknowledged_commits_problem,
+)
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
 
 SEMI_SYNC_WAIT_SECONDS: Final = 30.0
 RELAY_LAG_SECONDS_MAX: Final = 1
@@ -53,7 +59,7 @@ def get_source_address(status: SyncerStatusData) -> str:
     )
 
 
-def switch_on(
+def enable_semi_sync_replication(
     member: ClusterConnection, channel: str, account: OperatorAccount, report: Callable[[str], None]
 ) -> list[str]:
     """Enable semi-sync at the relay and the source, and wait until the relay reports that every
@@ -75,7 +81,7 @@ def switch_on(
                 waiting = replace(
                     semi_sync, settings={**semi_sync.settings, "enabled": "ON"}, is_waiting=True
                 )
-                shared = unsafe_commits_problem(
+                shared = find_unacknowledged_commits_problem(
                     server.address, waiting, others=semi_sync.clients - 1
                 )
                 assert shared is not None, "the other replicas are enough"
@@ -86,7 +92,7 @@ def switch_on(
             return (
                 f"commits would wait for {semi_sync.required_ack_count} "
                 "semi-sync replicas: attach more, or "
-                f"run at the source: {semi_sync.wait_count_statement(semi_sync.clients)}"
+                f"run at the source: {semi_sync.build_set_ack_count_statement(semi_sync.clients)}"
             )
         return now["error"] or "the relay has not attached with semi-sync yet"
 
@@ -94,8 +100,10 @@ def switch_on(
         now = status()
         # Wait until the relay sees the source's final, long semi-sync timeout. It may still report
         # the short timeout that this command set while testing acknowledgements.
-        timeout = (now.get("source_semi_sync") or SAFE_SETTINGS).get("timeout")
-        is_stored = timeout == SAFE_SETTINGS["timeout"] and not is_commit_safety_unrecorded(now)
+        timeout = (now.get("source_semi_sync") or LOSSLESS_SEMI_SYNC_SETTINGS).get("timeout")
+        is_stored = timeout == LOSSLESS_SEMI_SYNC_SETTINGS[
+            "timeout"
+        ] and not is_commit_safety_unrecorded(now)
         if now.get("commits_are_safe") and is_stored and not now.get("known_loss"):
             return None
         texts = [f"{each['text']} ({each['action']})" for each in now.get("problems", ())]
@@ -108,7 +116,10 @@ def switch_on(
         member.api.patch_binlog_syncer_config({"semi_sync": is_on}, channel=channel)
 
     def poll_lockout_warning() -> str | None:
-        is_warned = any(each["code"] == LOCKOUT_RISK_CODE for each in status().get("problems", ()))
+        is_warned = any(
+            each["code"] == SOURCE_LOCKOUT_RISK_PROBLEM_CODE
+            for each in status().get("problems", ())
+        )
         return (
             "the relay has not noticed its new privilege at the source yet" if is_warned else None
         )
@@ -133,27 +144,29 @@ def switch_on(
             + (rights.INSTALL_PLUGIN_PRIVILEGES if state.semi_sync is None else ()),
         )
         if state.guards:
-            raise _read_only_error(state)
+            raise _make_source_read_only_error(state)
         with ExitStack() as undo:
             if not before["semi_sync"]:
-                undo_after_failure(undo, lambda: acknowledge(is_on=False), "the relay", report)
+                register_settings_rollback(
+                    undo, lambda: acknowledge(is_on=False), "the relay", report
+                )
                 acknowledge(is_on=True)
                 report("the relay acknowledges")
             if state.semi_sync is None:
-                install_semi_sync(server, state)
+                install_semi_sync_plugin(server, state)
                 report(f"installed the semi-sync plugin at {state.address}")
-            wait_until(member, attached, report)
-            prove_acknowledgement(server, undo, report)
+            poll_until_semi_sync_ready(member, attached, report)
+            verify_relay_ack_releases_commit(server, undo, report)
             undo.pop_all()
         # Run the GRANT before setting the long semi-sync timeout, because a GRANT that hangs
         # waiting for the relay's acknowledgement blocks every login.
         is_granted = _grant_reserved_connection(server, before["mysql_user"], report)
         settings = enable_safe_semi_sync(server)
-        wait_until(member, safe, report)
+        poll_until_semi_sync_ready(member, safe, report)
     if is_granted:
         with suppress(DeadlinePassedError):
             PollingLoop(member, WARNING_CLEAR_SECONDS_MAX, lambda _: None).run(poll_lockout_warning)
-    _record_start_time(member, channel, state)
+    _record_source_start_time(member, channel, state)
     report(
         f"semi-sync is on at {state.address}, and confirmed commits are safe: the relay stores "
         "each commit before its client is answered"
@@ -161,15 +174,15 @@ def switch_on(
     notes = [
         f"{each['text']}. Do this {each['action']}"
         for each in status().get("problems", ())
-        if each["code"] == LOCKOUT_RISK_CODE
+        if each["code"] == SOURCE_LOCKOUT_RISK_PROBLEM_CODE
     ]
-    if not state.dialect.can_persist:
+    if not state.dialect.supports_set_persist:
         lines = (f"{name} = {value}" for name, value in settings.items())
         notes.append(f"for its next start, put into the source's configuration: {', '.join(lines)}")
     return notes
 
 
-def _record_start_time(
+def _record_source_start_time(
     member: ClusterConnection, channel: str, source: DatabaseServerFacts
 ) -> None:
     """Store the start time of the source's mysqld in the cluster, so that a failover guard
@@ -182,7 +195,7 @@ def _record_start_time(
         member.api.put_instances(body, channel=channel)
 
 
-def _read_only_error(state: DatabaseServerFacts) -> KingbusError:
+def _make_source_read_only_error(state: DatabaseServerFacts) -> KingbusError:
     opening = "; ".join(statements.make_writable_statements(state))
     return KingbusError(
         f"the source {state.address} is read-only, and confirms no commits",
@@ -192,7 +205,7 @@ def _read_only_error(state: DatabaseServerFacts) -> KingbusError:
     )
 
 
-def read_grants_by_user_name(server: Server, user: str) -> list[Grants]:
+def read_grants_by_user_name(server: AdminServerConnection, user: str) -> list[Grants]:
     """Read the global privileges of all accounts with this user name.
 
     A login sees the privileges of other accounts only if it may read the schema `mysql`.
@@ -205,14 +218,16 @@ def read_grants_by_user_name(server: Server, user: str) -> list[Grants]:
     return [Grants(lines=own, account=account) for account, own in lines.items()]
 
 
-def _grant_reserved_connection(server: Server, user: str, report: Callable[[str], None]) -> bool:
+def _grant_reserved_connection(
+    server: AdminServerConnection, user: str, report: Callable[[str], None]
+) -> bool:
     """Grant the relay's accounts the privilege to log in when the source has reached
     max_connections.
 
     Returns whether all accounts are known to have the privilege. The nodes may log in from
     different hosts, so every account named `user` is included.
     """
-    dialect, own = server.dialect(), [str(row[0]) for row in server.rows("SHOW GRANTS")]
+    dialect, own = server.get_sql_dialect(), [str(row[0]) for row in server.rows("SHOW GRANTS")]
     name = reserved_connection.reserved_connection_privilege(dialect)
     may_grant = any(" ON *.* " in line and "GRANT OPTION" in line for line in own)
     accounts = read_grants_by_user_name(server, user)
@@ -228,7 +243,7 @@ def _grant_reserved_connection(server: Server, user: str, report: Callable[[str]
                 # password on any replica that lacks the account.
                 server.ask("SET SESSION sql_mode = 'NO_AUTO_CREATE_USER'")
             server.execute_statements(
-                reserved_connection.reserved_connection_grants(account, dialect)
+                reserved_connection.build_reserved_connection_grants(account, dialect)
             )
         except ServerRefusedError:
             # The relay's status keeps showing the GRANT statements, so that a user with more
@@ -241,7 +256,7 @@ def _grant_reserved_connection(server: Server, user: str, report: Callable[[str]
     return bool(accounts)
 
 
-def enable_safe_semi_sync(server: Server) -> dict[str, str]:
+def enable_safe_semi_sync(server: AdminServerConnection) -> dict[str, str]:
     """Enable semi-sync at the source with settings under which a commit always waits for the
     relay's acknowledgement, installing the plugin if necessary. Return the variables that were set.
     """
@@ -254,7 +269,7 @@ def enable_safe_semi_sync(server: Server) -> dict[str, str]:
     assert state.semi_sync is not None, "the plugin is installed"
     # In Group Replication, do not wait while no semi-sync replica is connected, because the group's
     # secondaries have none and would stop applying transactions.
-    wanted = SAFE_SETTINGS | ({"wait_no_replica": "OFF"} if state.is_in_group else {})
+    wanted = LOSSLESS_SEMI_SYNC_SETTINGS | ({"wait_no_replica": "OFF"} if state.is_in_group else {})
     settings = {name: wanted[name] for name in state.semi_sync.settings if name in wanted}
     server.execute_statements(statements.enable_semi_sync_statements(state, settings))
     return {
@@ -262,14 +277,14 @@ def enable_safe_semi_sync(server: Server) -> dict[str, str]:
     }
 
 
-def is_source(status: SyncerStatusData, state: DatabaseServerFacts) -> bool:
+def is_relay_source(status: SyncerStatusData, state: DatabaseServerFacts) -> bool:
     """Return whether the server is the relay's source, judged by its address or its UUID."""
     retired = {old["server_uuid"] for old in status.get("retired", ())}
     is_pulled = (status.get("source_uuid") or "").lower() == state.uuid
     return state.address == get_source_address(status) or (is_pulled and state.uuid not in retired)
 
 
-def wait_until(
+def poll_until_semi_sync_ready(
     member: ClusterConnection, turn: Callable[[], str | None], report: Callable[[str], None]
 ) -> None:
     try:

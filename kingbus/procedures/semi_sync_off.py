@@ -15,21 +15,25 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import SyncerStatusData, UnsafeCommits
 from kingbus.errors import KingbusError
-from kingbus.procedures.loop import POLL_SECONDS
+from kingbus.procedures.loop import POLL_INTERVAL_SECONDS_MIN
 from kingbus.procedures.member import ClusterConnection
-from kingbus.procedures.semi_sync import get_source_address, is_source, wait_until
+from kingbus.procedures.semi_sync import (
+    get_source_address,
+    is_relay_source,
+    poll_until_semi_sync_ready,
+)
 from kingbus.procedures.shared import exit_notice, rights, statements
 from kingbus.procedures.shared.next_source import HTTP_STATUS_CONFLICT
 from kingbus.procedures.shared.old_source import (
-    OldSource,
+    OldSourceController,
     kill_committing_sessions,
     run_in_daemon_thread,
 )
-from kingbus.servers.errors import ServerLostError, ServerRefusedError
+from kingbus.servers.errors import ServerConnectionLostError, ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
-from kingbus.servers.semi_sync import DISABLED_BY_OPERATOR_BIT
-from kingbus.servers.server import OperatorAccount, Server
+from kingbus.servers.semi_sync import TRACE_LEVEL_OPERATOR_DISABLED_BIT
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.state.choice import select_gtids_written_by
 
 STUCK_COMMIT_SECONDS: Final = 1.0
@@ -59,7 +63,7 @@ class _RelayNotUpdatedError(KingbusError):
     """
 
 
-def switch_off(
+def disable_semi_sync_replication(
     member: ClusterConnection,
     channel: str,
     account: OperatorAccount,
@@ -74,14 +78,16 @@ def switch_off(
     """
     asked = run_in_daemon_thread(lambda: member.api.get_binlog_syncer_status(channel=channel))
     try:
-        address = address or get_source_address(_await_status(asked))
+        address = address or get_source_address(_wait_for_syncer_status(asked))
     except KingbusError as error:
         error.hint = f"name the source: {account.command('semi-sync', 'off', 'HOST:PORT')}"
         raise
     rejoin = account.command("rejoin", address)
-    with closing(OldSource(account.create_server_connection(address), report=report)) as source:
+    with closing(
+        OldSourceController(account.create_server_connection(address), report=report)
+    ) as source:
         server = source.server
-        state = _log_in(server)
+        state = _log_in_and_read_server_state(server)
         server.execute_ignoring_errors(f"DO GET_LOCK('{exit_notice.SEMI_SYNC_OFF_LOCK_NAME}', 0)")
         notice_until = time.monotonic() + exit_notice.GUARD_WARNING_SECONDS
         is_stuck = _are_commits_stuck(server)
@@ -94,11 +100,13 @@ def switch_off(
         if known is None and not is_stuck:
             _check_server_is_not_replica(server, state)
         if known is not None and _is_former_source(known, state):
-            raise _replaced_source_error(address, rejoin)
+            raise _make_replaced_source_error(address, rejoin)
         try:
-            is_told = known is not None and _report_unsafe_commits(member, channel, known, state)
+            is_told = known is not None and _record_commits_are_unprotected(
+                member, channel, known, state
+            )
         except AdminApiError as error:
-            raise _replaced_source_error(address, rejoin) from error
+            raise _make_replaced_source_error(address, rejoin) from error
         # If the relay could not record that semi-sync is being switched off, the named lock at the
         # source is the only warning to the failover guards, so hold it long enough for their next
         # poll. Wait even if semi-sync is already off, because applications resume writing next.
@@ -107,32 +115,34 @@ def switch_off(
             is_stuck = is_stuck or _are_commits_stuck(server)
         _disable_semi_sync(server, state, is_stuck=is_stuck)
         report(f"semi-sync is off at {address}")
-        notes = list(_follow_up_notes(state))
+        notes = list(_advise_after_semi_sync_off(state))
         try:
-            status = _await_status(asked)
+            status = _wait_for_syncer_status(asked)
         except KingbusError as error:
             return [*notes, _relay_not_updated_note(error)]
         if _is_former_source(status, state):
             source.force_read_only()
             why = f"{address} was replaced, so nobody gets what it has confirmed just now"
             raise KingbusError(why, hint=rejoin)
-    if status["semi_sync"] and is_source(status, state):
+    if status["semi_sync"] and is_relay_source(status, state):
         try:
-            if "keeps_promotions" not in status and _stop_acknowledging(member, channel):
+            if "keeps_promotions" not in status and _disable_relay_semi_sync(member, channel):
                 return [*notes, _RELAY_STILL_SEMI_SYNC_NOTE]
-            wait_until(member, lambda: _stop_acknowledging(member, channel), report)
+            poll_until_semi_sync_ready(
+                member, lambda: _disable_relay_semi_sync(member, channel), report
+            )
         except _RelayNotUpdatedError as error:
             return [*notes, _relay_not_updated_note(error)]
         report("the relay no longer acknowledges commits as a semi-sync replica")
     return notes
 
 
-def _replaced_source_error(address: str, rejoin: str) -> KingbusError:
+def _make_replaced_source_error(address: str, rejoin: str) -> KingbusError:
     why = f"{address} was replaced, and would confirm commits that nobody gets"
     return KingbusError(why, hint=rejoin)
 
 
-def _check_server_is_not_replica(server: Server, state: DatabaseServerFacts) -> None:
+def _check_server_is_not_replica(server: AdminServerConnection, state: DatabaseServerFacts) -> None:
     """Raise KingbusError if the server is read-only and replicates, because the operator has then
     probably named a replica instead of the source. Being read-only is not enough, since a restarted
     source is read-only too.
@@ -153,7 +163,7 @@ def _check_server_is_not_replica(server: Server, state: DatabaseServerFacts) -> 
         )
 
 
-def _report_unsafe_commits(
+def _record_commits_are_unprotected(
     member: ClusterConnection, channel: str, status: SyncerStatusData, state: DatabaseServerFacts
 ) -> bool:
     """Record in the cluster that the source is about to confirm commits without waiting for the
@@ -162,7 +172,7 @@ def _report_unsafe_commits(
 
     Raises AdminApiError if the relay has just changed to another source.
     """
-    if not (status["semi_sync"] and is_source(status, state)):
+    if not (status["semi_sync"] and is_relay_source(status, state)):
         return True
     body: UnsafeCommits = {
         "source": get_source_address(status),
@@ -180,13 +190,13 @@ def _report_unsafe_commits(
 
 
 def _is_former_source(status: SyncerStatusData, state: DatabaseServerFacts) -> bool:
-    return not is_source(status, state) and any(
+    return not is_relay_source(status, state) and any(
         old["mysql_addr"] == state.address or old["server_uuid"] == state.uuid
         for old in status.get("retired", ())
     )
 
 
-def _await_status(asked: Future[SyncerStatusData]) -> SyncerStatusData:
+def _wait_for_syncer_status(asked: Future[SyncerStatusData]) -> SyncerStatusData:
     if not wait([asked], timeout=RESPONSE_TIMEOUT_SECONDS).done:
         raise KingbusError(f"no member has answered within {RESPONSE_TIMEOUT_SECONDS:g} s")
     return asked.result()
@@ -201,7 +211,7 @@ def _relay_not_updated_note(error: KingbusError) -> str:
     )
 
 
-def _log_in(server: Server) -> DatabaseServerFacts:
+def _log_in_and_read_server_state(server: AdminServerConnection) -> DatabaseServerFacts:
     """Log in and read the server's state, retrying while the server has no free connection.
 
     Retrying helps because each client that a full server rejects occupies the reserved connection
@@ -211,7 +221,7 @@ def _log_in(server: Server) -> DatabaseServerFacts:
     while True:
         try:
             return look(server, is_brief=True)
-        except ServerLostError as error:
+        except ServerConnectionLostError as error:
             if not error.is_down:
                 error.hint = _LOGIN_HANGS_HINT
             raise
@@ -221,10 +231,12 @@ def _log_in(server: Server) -> DatabaseServerFacts:
             if time.monotonic() >= give_up_at:
                 error.hint = _NO_FREE_CONNECTION_HINT
                 raise
-        time.sleep(POLL_SECONDS)
+        time.sleep(POLL_INTERVAL_SECONDS_MIN)
 
 
-def _disable_semi_sync(server: Server, state: DatabaseServerFacts, *, is_stuck: bool) -> None:
+def _disable_semi_sync(
+    server: AdminServerConnection, state: DatabaseServerFacts, *, is_stuck: bool
+) -> None:
     """Switch semi-sync off at the server. If commits hang waiting for an acknowledgement
     (`is_stuck`), first kill their sessions, so that their clients are not told that they succeeded.
 
@@ -239,16 +251,18 @@ def _disable_semi_sync(server: Server, state: DatabaseServerFacts, *, is_stuck: 
             kill_committing_sessions(server)
         if state.semi_sync is not None and state.dialect.version < (8, 0):
             marker = state.semi_sync.trace_level_variable_name
-            server.ask(f"SET GLOBAL {marker} = @@GLOBAL.{marker} | {DISABLED_BY_OPERATOR_BIT}")
+            server.ask(
+                f"SET GLOBAL {marker} = @@GLOBAL.{marker} | {TRACE_LEVEL_OPERATOR_DISABLED_BIT}"
+            )
         server.execute_statements(statements.disable_semi_sync_statements(state))
     except ServerRefusedError:
         # Check the grants, so that the error names the privileges that the user lacks.
-        with suppress(ServerLostError):
+        with suppress(ServerConnectionLostError):
             server.require_privileges(needs + (rights.KILL_SESSIONS_PRIVILEGES if is_stuck else ()))
         raise
 
 
-def _check_kill_privileges(server: Server, state: DatabaseServerFacts) -> None:
+def _check_kill_privileges(server: AdminServerConnection, state: DatabaseServerFacts) -> None:
     """Check that the user may switch semi-sync and see all sessions, by running harmless
     statements. SHOW GRANTS is avoided because it may hang.
     """
@@ -259,7 +273,7 @@ def _check_kill_privileges(server: Server, state: DatabaseServerFacts) -> None:
     )
 
 
-def _follow_up_notes(state: DatabaseServerFacts) -> Iterator[str]:
+def _advise_after_semi_sync_off(state: DatabaseServerFacts) -> Iterator[str]:
     if state.semi_sync is not None:
         enabled = state.semi_sync.variable_name_for("enabled")
         if state.configures_semi_sync:
@@ -278,7 +292,7 @@ def _follow_up_notes(state: DatabaseServerFacts) -> Iterator[str]:
         )
 
 
-def _are_commits_stuck(server: Server) -> bool:
+def _are_commits_stuck(server: AdminServerConnection) -> bool:
     before = server.semi_sync()
     if before is None or not before.waiting:
         return False
@@ -287,7 +301,7 @@ def _are_commits_stuck(server: Server) -> bool:
     return now is not None and bool(now.waiting) and now.acknowledged == before.acknowledged
 
 
-def _stop_acknowledging(member: ClusterConnection, channel: str) -> str | None:
+def _disable_relay_semi_sync(member: ClusterConnection, channel: str) -> str | None:
     try:
         member.api.patch_binlog_syncer_config(
             {"semi_sync": False}, channel=channel, seconds=RESPONSE_TIMEOUT_SECONDS

@@ -13,12 +13,12 @@ from typing import Final
 
 from kingbus.errors import KingbusError
 from kingbus.procedures.shared import statements
-from kingbus.servers.errors import ServerLostError
+from kingbus.servers.errors import ServerConnectionLostError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
-from kingbus.servers.privileges import PrivilegeNeed
-from kingbus.servers.semi_sync import CONNECT_DIRECTLY_ADVICE, SemiSync
-from kingbus.servers.server import Server
+from kingbus.servers.privileges import PrivilegeRequirement
+from kingbus.servers.semi_sync import CONNECT_DIRECTLY_ADVICE, SemiSyncState
+from kingbus.servers.server import AdminServerConnection
 
 TRIAL_TIMEOUT_MILLISECONDS: Final = 1000
 """The source's semi-sync timeout while `kingbus source semi-sync on` tests whether the relay's
@@ -32,15 +32,15 @@ _HARMLESS_LOGGED_STATEMENT: Final = "FLUSH ENGINE LOGS"
 checking that semi-sync acknowledgements reach the source.
 """
 _TEST_COMMIT_PRIVILEGES: Final = (
-    PrivilegeNeed(
-        purpose="make a test commit that checks semi-sync acknowledgements while no "
+    PrivilegeRequirement(
+        task_description="make a test commit that checks semi-sync acknowledgements while no "
         "application writes",
         both=("RELOAD",),
     ),
 )
 
 
-def undo_after_failure(
+def register_settings_rollback(
     undo: ExitStack, put_back: Callable[[], None], what: str, report: Callable[[str], None]
 ) -> None:
     """Register the callback `put_back` on the exit stack `undo`, to restore the semi-sync settings
@@ -59,7 +59,9 @@ def undo_after_failure(
     undo.callback(attempt)
 
 
-def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str], None]) -> None:
+def verify_relay_ack_releases_commit(
+    server: AdminServerConnection, undo: ExitStack, report: Callable[[str], None]
+) -> None:
     """Test that a semi-sync acknowledgement from the relay releases a commit at the source, and
     raise KingbusError if none does.
 
@@ -77,15 +79,20 @@ def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str
         # commit.
         state.require_privileges(_TEST_COMMIT_PRIVILEGES)
     if not (before.is_enabled and before.is_waiting):
-        trial, back = _trial_statements(state, before)
-        undo_after_failure(undo, lambda: server.execute_statements(back), "the source", report)
+        trial, back = _build_trial_and_restore_sql(state, before)
+        register_settings_rollback(
+            undo, lambda: server.execute_statements(back), "the source", report
+        )
         server.execute_statements(trial)
     first = now = server.semi_sync() or before
-    may_commit = state.grants.satisfies_needs(_TEST_COMMIT_PRIVILEGES, state.dialect)
+    may_commit = state.grants.has_required_privileges(_TEST_COMMIT_PRIVILEGES, state.dialect)
     give_up_at = time.monotonic() + ACK_TEST_DURATION_SECONDS
     while time.monotonic() < give_up_at:
         if may_commit and now.is_waiting and not now.waiting:
-            with closing(server.create_second_connection()) as committer, suppress(ServerLostError):
+            with (
+                closing(server.create_second_connection()) as committer,
+                suppress(ServerConnectionLostError),
+            ):
                 committer.ask(_HARMLESS_LOGGED_STATEMENT, seconds=ACK_TEST_DURATION_SECONDS)
         else:
             time.sleep(POLL_INTERVAL_SECONDS)
@@ -107,7 +114,9 @@ def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str
     )
 
 
-def _trial_statements(state: DatabaseServerFacts, before: SemiSync) -> tuple[list[str], list[str]]:
+def _build_trial_and_restore_sql(
+    state: DatabaseServerFacts, before: SemiSyncState
+) -> tuple[list[str], list[str]]:
     """Return two lists of SQL statements. The first enables semi-sync at the source with a short
     timeout, to test whether the relay's acknowledgements arrive. The second restores the settings
     `before`.
@@ -117,7 +126,7 @@ def _trial_statements(state: DatabaseServerFacts, before: SemiSync) -> tuple[lis
         statements.set_semi_sync_statement(before, "OFF"),
     )
     trial = [
-        *statements.persist_config_marker_statements(state),
+        *statements.persist_semi_sync_marker_sql(state),
         # Switch semi-sync off and on, because a source that has timed out would not wait otherwise.
         off,
         f"{timeout} {TRIAL_TIMEOUT_MILLISECONDS}",

@@ -160,7 +160,7 @@ class Changer:
 
     def _copy_configuration(self) -> _ConfigurationDraft:
         configuration = self._configuration
-        _assert_consistent(configuration, self._progress)
+        _assert_membership_consistent(configuration, self._progress)
         return _ConfigurationDraft(
             incoming=set(configuration.voters.incoming),
             outgoing=set(configuration.voters.outgoing),
@@ -182,7 +182,7 @@ class Changer:
             learners_next=frozenset(draft.learners_next),
             auto_leave=draft.auto_leave,
         )
-        _assert_consistent(configuration, draft.progress)
+        _assert_membership_consistent(configuration, draft.progress)
         return configuration, {member: draft.progress[member] for member in sorted(draft.progress)}
 
     def _apply_member_changes(
@@ -208,7 +208,7 @@ class Changer:
     def _make_voter(self, draft: _ConfigurationDraft, member: int) -> None:
         progress = draft.progress.get(member)
         if progress is None:
-            draft.progress[member] = self._new_progress(is_learner=False)
+            draft.progress[member] = self._create_member_progress(is_learner=False)
         else:
             progress.is_learner = False
             draft.learners.discard(member)
@@ -218,7 +218,7 @@ class Changer:
     def _make_learner(self, draft: _ConfigurationDraft, member: int) -> None:
         progress = draft.progress.get(member)
         if progress is None:
-            draft.progress[member] = self._new_progress(is_learner=True)
+            draft.progress[member] = self._create_member_progress(is_learner=True)
             draft.learners.add(member)
             return
         if progress.is_learner:
@@ -239,7 +239,7 @@ class Changer:
         if member not in draft.outgoing:
             draft.progress.pop(member, None)
 
-    def _new_progress(self, *, is_learner: bool) -> Progress:
+    def _create_member_progress(self, *, is_learner: bool) -> Progress:
         # Mark a newly added Raft member as recently active. Otherwise the leader's next check for a
         # reachable majority could fail, and make it step down, before the new member has had time
         # to answer.
@@ -252,7 +252,9 @@ class Changer:
         )
 
 
-def _assert_consistent(configuration: Configuration, progress: Mapping[int, Progress]) -> None:
+def _assert_membership_consistent(
+    configuration: Configuration, progress: Mapping[int, Progress]
+) -> None:
     """Assert that a Raft membership is valid: `progress` has an item for exactly its members, no
     node is both voter and learner, and the joint consensus fields are set only during joint
     consensus.

@@ -67,7 +67,7 @@ VOTES = _VOTE_REQUEST_TYPES | {MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP}
 """The Raft message types of elections: vote and pre-vote requests, and their responses. Their
 `term` is that of the election, which for a pre-vote is higher than the sender's current term.
 """
-_TYPES_SENT_AFTER_SYNC = frozenset(
+_TYPES_SENT_AFTER_DISK_SYNC = frozenset(
     (MessageType.APP_RESP, MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP)
 )
 _LEADER_MESSAGE_TYPES = frozenset((MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP))
@@ -124,10 +124,10 @@ class Raft:
         """The linearizable read requests that wait until this new Raft leader has committed an
         entry of its own term, because its commit index may be outdated until then.
         """
-        self._handlers = self._make_handlers()
+        self._handlers = self._build_message_handler_table()
 
         self.switch_to_configuration(
-            *self._configuration_from_state(conf_state, self.log.last_index())
+            *self._restore_configuration(conf_state, self.log.last_index())
         )
         if not hard_state.is_empty:
             assert self.log.committed <= hard_state.commit <= self.log.last_index(), (
@@ -190,7 +190,7 @@ class Raft:
             assert message.term == 0, f"term must not be set when sending {kind}"
             if kind not in _TERMLESS_MESSAGE_TYPES:
                 message.term = self.term
-        if kind in _TYPES_SENT_AFTER_SYNC:
+        if kind in _TYPES_SENT_AFTER_DISK_SYNC:
             self.messages_after_append.append(message)
         else:
             assert message.to != self.id, f"{kind} to itself"
@@ -426,7 +426,7 @@ class Raft:
             if not self._handle_higher_term(message):
                 return
         elif 0 < message.term < self.term:
-            self._answer_lower_term(message)
+            self._answer_stale_term_message(message)
             return
         kind = message.type
         if kind in _VOTE_REQUEST_TYPES:
@@ -496,7 +496,7 @@ class Raft:
         self.become_follower(message.term, leader_id)
         return True
 
-    def _answer_lower_term(self, message: Message) -> None:
+    def _answer_stale_term_message(self, message: Message) -> None:
         kind = message.type
         campaign_spreads_term = self.is_promotable and not (
             self.config.check_quorum or self.config.pre_vote
@@ -511,7 +511,7 @@ class Raft:
             # Reject a pre-vote for an older term with a reply that carries the current term.
             # Otherwise two members with different terms could each wait for the other's vote for
             # ever.
-            self._log_vote("rejected", message)
+            self._log_vote_decision("rejected", message)
             self._queue_message(
                 Message(MessageType.PRE_VOTE_RESP, message.from_, term=self.term, reject=True)
             )
@@ -609,7 +609,7 @@ class Raft:
         if may_vote and self.log.is_up_to_date(message.log_term, message.index):
             # Grant the vote even if this node is a learner: a committed membership change that it
             # has not applied yet may have made it a voter.
-            self._log_vote("cast", message)
+            self._log_vote_decision("cast", message)
             # Grant the vote with the request's term instead of this node's term, because a Raft
             # pre-vote request concerns a future term.
             self._queue_message(
@@ -619,12 +619,12 @@ class Raft:
                 self.election_elapsed = 0
                 self._cast_vote(message.from_)
         else:
-            self._log_vote("rejected", message)
+            self._log_vote_decision("rejected", message)
             self._queue_message(
                 Message(_VOTE_RESPONSE_TYPES[kind], message.from_, term=self.term, reject=True)
             )
 
-    def _log_vote(self, verb: str, message: Message) -> None:
+    def _log_vote_decision(self, verb: str, message: Message) -> None:
         last_term, last_index = self.log.last_entry_id()
         self.logger.info(
             "%x [logterm: %d, index: %d, vote: %x] %s %s %s %x [logterm: %d, index: %d] at term %d",
@@ -809,7 +809,7 @@ class Raft:
             return False
         # Rebuild the snapshot's membership before replacing the Raft log, so that a snapshot with
         # an invalid membership is refused before anything has changed.
-        restored = self._configuration_from_state(snapshot.conf_state, snapshot.index)
+        restored = self._restore_configuration(snapshot.conf_state, snapshot.index)
         self.log.restore(snapshot)
         # A snapshot may carry a Raft membership that is newer than the snapshot's own log index.
         # Remember that membership's index, so that older membership changes in the log are skipped
@@ -828,7 +828,7 @@ class Raft:
         )
         return True
 
-    def _configuration_from_state(
+    def _restore_configuration(
         self, conf_state: ConfState, last_index: int
     ) -> tuple[confchange.Configuration, dict[int, Progress]]:
         return confchange.restore(
@@ -1017,13 +1017,13 @@ class Raft:
         return None if progress is None else progress.match
 
     def _handle_append_response(self, message: Message) -> None:
-        progress = self._progress_of_sender(message)
+        progress = self._get_sender_progress(message)
         if progress is None:
             return
         peer = message.from_
         progress.recent_active = True
         if message.reject:
-            self._handle_rejection(message, progress)
+            self._handle_append_rejection(message, progress)
             return
         if message.index > self.log.last_index():
             raise MalformedMessageError(
@@ -1052,7 +1052,7 @@ class Raft:
         else:
             progress.inflights.free_up_to(message.index)
         if self.maybe_commit():
-            self._release_reads_before_commit()
+            self._start_reads_awaiting_first_commit()
             self.broadcast_append()
         elif peer != self.id and progress.can_bump_commit(self.log.committed):
             self.send_append(peer)
@@ -1066,7 +1066,7 @@ class Raft:
             self.logger.info("%x sent MsgTimeoutNow to %x after received MsgAppResp", self.id, peer)
             self._send_timeout_now(peer)
 
-    def _handle_rejection(self, message: Message, progress: Progress) -> None:
+    def _handle_append_rejection(self, message: Message, progress: Progress) -> None:
         peer = message.from_
         self.logger.debug(
             "%x received MsgAppResp(rejected, hint: (index %d, term %d)) from %x for index %d",
@@ -1089,7 +1089,7 @@ class Raft:
             self.send_append(peer)
 
     def _handle_heartbeat_response(self, message: Message) -> None:
-        progress = self._progress_of_sender(message)
+        progress = self._get_sender_progress(message)
         if progress is None:
             return
         progress.recent_active = True
@@ -1101,10 +1101,10 @@ class Raft:
             self.send_append(message.from_)
         if self.config.read_only_option is ReadOnlyOption.SAFE and message.context:
             self.read_only.acknowledge(message.from_, message.context)
-            self._release_confirmed_reads()
+            self._answer_confirmed_reads()
 
     def _handle_snapshot_status(self, message: Message) -> None:
-        progress = self._progress_of_sender(message)
+        progress = self._get_sender_progress(message)
         if progress is None or progress.state is not ProgressState.SNAPSHOT:
             return
         if message.reject:
@@ -1123,7 +1123,7 @@ class Raft:
         progress.is_paused_by_flow = True
 
     def _handle_unreachable_peer(self, message: Message) -> None:
-        progress = self._progress_of_sender(message)
+        progress = self._get_sender_progress(message)
         if progress is None:
             return
         # Stop streaming entries to the unreachable peer, because the messages in flight are
@@ -1137,7 +1137,7 @@ class Raft:
             progress,
         )
 
-    def _progress_of_sender(self, message: Message) -> Progress | None:
+    def _get_sender_progress(self, message: Message) -> Progress | None:
         progress = self.progress.get(message.from_)
         if progress is None:
             self.logger.debug(
@@ -1150,7 +1150,7 @@ class Raft:
     def _handle_heartbeat_timer(self, _message: Message) -> None:
         self.broadcast_heartbeat()
 
-    def _step_down_without_quorum(self, _message: Message) -> None:
+    def _step_down_if_quorum_lost(self, _message: Message) -> None:
         active = {
             peer: progress.recent_active or peer == self.id
             for peer, progress in self.progress.items()
@@ -1163,7 +1163,7 @@ class Raft:
                 progress.recent_active = False
 
     def _handle_leader_transfer(self, message: Message) -> None:
-        progress = self._progress_of_sender(message)
+        progress = self._get_sender_progress(message)
         if progress is None:
             return
         transferee = message.from_
@@ -1212,19 +1212,19 @@ class Raft:
             self.send_append(transferee)
 
     @property
-    def _has_committed_in_term(self) -> bool:
+    def _has_committed_in_current_term(self) -> bool:
         # Until a new Raft leader has committed an entry of its own term, its commit index may be
         # behind that of earlier leaders, so it must not answer linearizable reads.
         return self.log.term_or_zero(self.log.committed) == self.term
 
     def _handle_read_index_request(self, message: Message) -> None:
-        if not self._has_committed_in_term:
+        if not self._has_committed_in_current_term:
             if len(self.reads_before_commit) >= PENDING_MAX:
                 self._log_dropped_read()
             else:
                 self.reads_before_commit.append(message)
             return
-        self._start_read(message)
+        self._start_linearizable_read(message)
 
     def _log_dropped_read(self) -> None:
         self.logger.warning(
@@ -1233,31 +1233,31 @@ class Raft:
             self.id,
         )
 
-    def _start_read(self, message: Message) -> None:
+    def _start_linearizable_read(self, message: Message) -> None:
         read = PendingRead(message.from_ or self.id, message.context, self.log.committed)
         # A leader that is the only Raft voter needs no confirmation for a read. Compare ids instead
         # of counting voters, because a leader that was just removed may leave another node as the
         # only voter.
         alone = self.configuration.voters.ids == {self.id}
         if alone or self.config.read_only_option is ReadOnlyOption.LEASE_BASED:
-            self._answer_read(read)
+            self._answer_read_index_request(read)
         elif self.read_only.is_full:
             self._log_dropped_read()
         else:
             self.read_only.add(read)
             self.broadcast_heartbeat()
 
-    def _release_reads_before_commit(self) -> None:
-        if self.reads_before_commit and self._has_committed_in_term:
+    def _start_reads_awaiting_first_commit(self) -> None:
+        if self.reads_before_commit and self._has_committed_in_current_term:
             waiting, self.reads_before_commit = self.reads_before_commit, []
             for message in waiting:
-                self._start_read(message)
+                self._start_linearizable_read(message)
 
-    def _release_confirmed_reads(self) -> None:
+    def _answer_confirmed_reads(self) -> None:
         for read in self.read_only.release(self.configuration.voters.committed_index, self.id):
-            self._answer_read(read)
+            self._answer_read_index_request(read)
 
-    def _answer_read(self, read: PendingRead) -> None:
+    def _answer_read_index_request(self, read: PendingRead) -> None:
         if read.from_ == self.id:
             self.read_states.append(ReadState(read.index, read.context))
         else:
@@ -1346,7 +1346,7 @@ class Raft:
         if self.maybe_commit():
             # The membership change has advanced the commit index, for example because a lagging
             # voter was removed. Start the reads that were waiting for a commit, and tell the peers.
-            self._release_reads_before_commit()
+            self._start_reads_awaiting_first_commit()
             self.broadcast_append()
         else:
             # Send log entries to newly added members now, instead of making them wait for the next
@@ -1354,12 +1354,12 @@ class Raft:
             for peer in progress:
                 if peer != self.id:
                     self.maybe_send_append(peer, send_if_empty=False)
-        self._release_confirmed_reads()
+        self._answer_confirmed_reads()
         if self.lead_transferee != NONE and self.lead_transferee not in configuration.voters:
             self.lead_transferee = NONE
         return conf_state
 
-    def _make_handlers(self) -> dict[Role, dict[MessageType, _MessageHandler]]:
+    def _build_message_handler_table(self) -> dict[Role, dict[MessageType, _MessageHandler]]:
         """Build the table that maps each Raft role and message type to the method that handles such
         a message in the current term.
 
@@ -1391,7 +1391,7 @@ class Raft:
             Role.PRE_CANDIDATE: candidate,
             Role.LEADER: {
                 MessageType.BEAT: self._handle_heartbeat_timer,
-                MessageType.CHECK_QUORUM: self._step_down_without_quorum,
+                MessageType.CHECK_QUORUM: self._step_down_if_quorum_lost,
                 MessageType.PROP: self._handle_proposal_as_leader,
                 MessageType.READ_INDEX: self._handle_read_index_request,
                 MessageType.APP_RESP: self._handle_append_response,

@@ -287,9 +287,11 @@ class RawNode:
             else:
                 ready.messages.append(message)
         if raft.log.unstable.entries or ready.snapshot is not None:
-            self._steps_on_advance.append(self._build_append_response(ready.snapshot))
+            self._steps_on_advance.append(self._build_storage_append_response(ready.snapshot))
         if ready.committed_entries:
-            self._steps_on_advance.append(self._build_apply_response(ready.committed_entries))
+            self._steps_on_advance.append(
+                self._build_storage_apply_response(ready.committed_entries)
+            )
 
     def _add_storage_messages(self, ready: Ready) -> None:
         raft = self._raft
@@ -305,7 +307,7 @@ class RawNode:
             hard_state = ready.hard_state or HardState()
             responses = raft.messages_after_append
             if raft.log.unstable.entries or ready.snapshot is not None:
-                responses.append(self._build_append_response(ready.snapshot))
+                responses.append(self._build_storage_append_response(ready.snapshot))
             ready.messages.append(
                 Message(
                     MessageType.STORAGE_APPEND,
@@ -326,11 +328,11 @@ class RawNode:
                     to=APPLY_THREAD,
                     from_=raft.id,
                     entries=ready.committed_entries,
-                    responses=[self._build_apply_response(ready.committed_entries)],
+                    responses=[self._build_storage_apply_response(ready.committed_entries)],
                 )
             )
 
-    def _build_append_response(self, snapshot: Snapshot | None) -> Message:
+    def _build_storage_append_response(self, snapshot: Snapshot | None) -> Message:
         """Build the message with which the storage task will tell Raft up to which log entry a
         write has reached the disk.
 
@@ -351,7 +353,7 @@ class RawNode:
             response.log_term, response.index = raft.log.last_entry_id()
         return response
 
-    def _build_apply_response(self, entries: list[Entry]) -> Message:
+    def _build_storage_apply_response(self, entries: list[Entry]) -> Message:
         return Message(
             MessageType.STORAGE_APPLY_RESP, to=self._raft.id, from_=APPLY_THREAD, entries=entries
         )
@@ -373,7 +375,7 @@ class RawNode:
         basic = self.basic_status()
         progress = _EMPTY_PROGRESS_MAP
         if raft.role is Role.LEADER:
-            progress = {peer: _progress_status(seen) for peer, seen in raft.progress.items()}
+            progress = {peer: _build_progress_status(seen) for peer, seen in raft.progress.items()}
         return Status(
             id=basic.id,
             leader_id=basic.leader_id,
@@ -408,7 +410,7 @@ class RawNode:
         a member. The result is meaningful only while this node is the leader.
         """
         progress = self._raft.progress.get(peer)
-        return None if progress is None else _progress_status(progress)
+        return None if progress is None else _build_progress_status(progress)
 
     @property
     def id(self) -> int:
@@ -487,7 +489,7 @@ class RawNode:
         return self._raft.conf_index
 
 
-def _progress_status(progress: Progress) -> ProgressStatus:
+def _build_progress_status(progress: Progress) -> ProgressStatus:
     return ProgressStatus(
         match=progress.match,
         next=progress.next,

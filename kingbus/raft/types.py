@@ -326,15 +326,15 @@ class ConfChangeV2:
         """
         out = bytearray()
         if self.transition:
-            _put_varint_field(out, 1, self.transition)
+            _append_varint_field(out, 1, self.transition)
         for change in self.changes:
             inner = bytearray()
             if change.type:
-                _put_varint_field(inner, 1, change.type)
-            _put_varint_field(inner, 2, change.node_id)
-            _put_bytes_field(out, 2, inner)
+                _append_varint_field(inner, 1, change.type)
+            _append_varint_field(inner, 2, change.node_id)
+            _append_bytes_field(out, 2, inner)
         if self.context:
-            _put_bytes_field(out, 3, self.context)
+            _append_bytes_field(out, 3, self.context)
         return bytes(out)
 
     @classmethod
@@ -387,12 +387,12 @@ class ConfChange:
         """
         out = bytearray()
         if self.id:
-            _put_varint_field(out, 1, self.id)
+            _append_varint_field(out, 1, self.id)
         if self.type:
-            _put_varint_field(out, 2, self.type)
-        _put_varint_field(out, 3, self.node_id)
+            _append_varint_field(out, 2, self.type)
+        _append_varint_field(out, 3, self.node_id)
         if self.context:
-            _put_bytes_field(out, 4, self.context)
+            _append_bytes_field(out, 4, self.context)
         return bytes(out)
 
     @classmethod
@@ -470,21 +470,21 @@ def varint_size(value: int) -> int:
     return (value.bit_length() + 6) // 7 or 1
 
 
-def _put_varint(out: bytearray, value: int) -> None:
+def _append_varint(out: bytearray, value: int) -> None:
     while value > 0x7F:
         out.append(value & 0x7F | 0x80)
         value >>= 7
     out.append(value)
 
 
-def _put_varint_field(out: bytearray, number: int, value: int) -> None:
-    _put_varint(out, number << 3)
-    _put_varint(out, value)
+def _append_varint_field(out: bytearray, number: int, value: int) -> None:
+    _append_varint(out, number << 3)
+    _append_varint(out, value)
 
 
-def _put_bytes_field(out: bytearray, number: int, value: bytes | bytearray) -> None:
-    _put_varint(out, number << 3 | 2)
-    _put_varint(out, len(value))
+def _append_bytes_field(out: bytearray, number: int, value: bytes | bytearray) -> None:
+    _append_varint(out, number << 3 | 2)
+    _append_varint(out, len(value))
     out += value
 
 

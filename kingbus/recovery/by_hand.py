@@ -12,7 +12,7 @@ from kingbus.servers.dialect import (
     HOST_PLACEHOLDER,
     PASSWORD_PLACEHOLDER,
     USER_PLACEHOLDER,
-    Dialect,
+    ReplicationSqlDialect,
     quoted,
 )
 
@@ -20,7 +20,7 @@ _APPEND_GTID_PURGED_VERSION: Final = (8, 0)
 
 
 def build_manual_recovery_sql(
-    dialect: Dialect,
+    dialect: ReplicationSqlDialect,
     *,
     start: GtidSet,
     end: GtidSet,
@@ -41,7 +41,7 @@ def build_manual_recovery_sql(
     attach = dialect.attach(host, port, USER_PLACEHOLDER, PASSWORD_PLACEHOLDER)
     tells_start = tells_start and bool(start)
     if dialect.is_mariadb:
-        found = _manual_mariadb_statements(dialect, start, end, stops, attach)
+        found = _mariadb_recovery_statements(dialect, start, end, stops, attach)
         # Reset the restored MariaDB server's binary log first. In GTID strict mode, the GTIDs that
         # it generated while loading the SQL backup would collide with the replicated GTIDs.
         forget = (
@@ -50,7 +50,7 @@ def build_manual_recovery_sql(
         )
         return [forget, *found] if tells_start and found else found
     needed = end.subtract(start)
-    statements = _set_purged_statements(dialect, start) if tells_start and needed else []
+    statements = _set_gtid_purged_statements(dialect, start) if tells_start and needed else []
     for _, gtid in stops:
         needed = needed.subtract(gtid)
         for name in iter_gtid_strings(gtid):
@@ -70,7 +70,7 @@ def build_manual_recovery_sql(
     ]
 
 
-def _set_purged_statements(dialect: Dialect, start: GtidSet) -> list[str]:
+def _set_gtid_purged_statements(dialect: ReplicationSqlDialect, start: GtidSet) -> list[str]:
     """Return the SQL statements that add a restored backup's GTID set `start` to the MySQL server's
     `gtid_purged`, so that the server does not request these transactions again.
 
@@ -82,8 +82,8 @@ def _set_purged_statements(dialect: Dialect, start: GtidSet) -> list[str]:
     return [f"SET GLOBAL gtid_purged=CONCAT('+', {lacked})"]
 
 
-def _manual_mariadb_statements(
-    dialect: Dialect,
+def _mariadb_recovery_statements(
+    dialect: ReplicationSqlDialect,
     start: GtidSet,
     end: GtidSet,
     stops: Sequence[tuple[GtidSet, GtidSet]],
@@ -106,7 +106,7 @@ def _quoted_gtid_position(gtids: GtidSet) -> str:
     return quoted(str(MariadbGtidPosition.from_gtid_set(gtids)))
 
 
-def _replicate_until_statements(dialect: Dialect, end: GtidSet) -> list[str]:
+def _replicate_until_statements(dialect: ReplicationSqlDialect, end: GtidSet) -> list[str]:
     return [
         f"{dialect.start} UNTIL master_gtid_pos={_quoted_gtid_position(end)}",
         f"SELECT MASTER_GTID_WAIT({_quoted_gtid_position(end)})",

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from kingbus.rows.layout import column_value_size
+from kingbus.rows.layout import get_value_and_prefix_sizes
 from kingbus.rows.row_counts import (
     RawValuesByColumn,
     RowImageHashes,
@@ -37,7 +37,7 @@ is given as its index and the number of leading bytes to compare (None for all).
 
 
 @dataclass(slots=True)
-class MemoryBudget:
+class RowTrackingMemoryBudget:
     """How many more rows and bytes a recovery plan may keep in memory to track the rows that
     skipped transactions have changed. All tables share one budget.
     """
@@ -54,11 +54,11 @@ class MemoryBudget:
 class DecodedRowEvent(NamedTuple):
     table: TableRowCounter
     data: bytes
-    images: RowImageHashes
+    image_hashes: RowImageHashes
 
 
 @dataclass(slots=True)
-class _RowsOfOneDefinition:
+class _RowsWithSameColumnLayout:
     """The tracked rows of a table that were logged with the same column layout, that is, without an
     ALTER TABLE in between. They are kept so that later row events that change the same rows can be
     recognized.
@@ -75,7 +75,7 @@ class _RowsOfOneDefinition:
     """The columns that ALTER TABLE statements have added, dropped or modified since these rows were
     written to the binlog, or None if the table has not been altered since.
     """
-    is_converted: bool = False
+    is_charset_converted: bool = False
     """Whether an ALTER TABLE ... CONVERT TO CHARACTER SET ran after these rows were written, which
     may have widened all text columns of the table.
     """
@@ -88,15 +88,15 @@ class _RowsOfOneDefinition:
     """
 
 
-class ChangedRows:
+class DivergedRowTracker:
     """Tracks the rows of one table that were changed by transactions which a recovery skips, and so
     differ between the source and the restored server. The rows are kept as hashes, by which later
     row events that touch them are recognized.
     """
 
-    def __init__(self, room: MemoryBudget) -> None:
+    def __init__(self, room: RowTrackingMemoryBudget) -> None:
         self._room = room
-        self._generations: list[_RowsOfOneDefinition] = []
+        self._generations: list[_RowsWithSameColumnLayout] = []
 
     def __bool__(self) -> bool:
         return bool(self._generations)
@@ -108,7 +108,7 @@ class ChangedRows:
         """
         for each in self._generations:
             each.later_column_changes = [*(each.later_column_changes or ()), *alteration.columns]
-            each.is_converted |= alteration.converts_charset
+            each.is_charset_converted |= alteration.converts_charset
             self._room.rows += sum(
                 len(it) for view in each.hashes_by_later_layout.values() for it in view.values()
             )
@@ -121,7 +121,7 @@ class ChangedRows:
 
         Return False if those values are unknown, or if the memory limit has been reached.
         """
-        images = event.images
+        images = event.image_hashes
         if images.hashes_after_change is None or not self._room.try_reserve_rows(len(places)):
             return False
         alike = (
@@ -130,7 +130,9 @@ class ChangedRows:
             if it.later_column_changes is None and it.column_layout == images.image_layout
         )
         if (last := next(alike, None)) is None:
-            self._generations.append(last := _RowsOfOneDefinition(event.table, images.image_layout))
+            self._generations.append(
+                last := _RowsWithSameColumnLayout(event.table, images.image_layout)
+            )
         last.row_hashes.update(images.hashes_after_change[at] for at in places)
         self._room.bytes -= len(event.data)
         if last.events is None or self._room.bytes < 0:
@@ -144,17 +146,17 @@ class ChangedRows:
         changed before. Return None if the rows cannot be compared, for example because the table's
         columns have changed too much.
         """
-        found, form = set[int](), event.images.image_layout
+        found, form = set[int](), event.image_hashes.image_layout
         for each in self._generations:
             if not each.later_column_changes and each.column_layout == form:
-                found |= each.row_hashes.intersection(event.images.first_image_hashes)
+                found |= each.row_hashes.intersection(event.image_hashes.first_image_hashes)
                 continue
             if form not in each.hashes_by_later_layout:
                 each.hashes_by_later_layout[form] = self._hash_shared_columns(each, event)
             if not (view := each.hashes_by_later_layout[form]):
                 return None
             rows = event.table.read_raw_row_values(event.data)
-            for image, row in zip(event.images.first_image_hashes, rows, strict=True):
+            for image, row in zip(event.image_hashes.first_image_hashes, rows, strict=True):
                 if any(
                     _hash_compared_columns(row, parts) in hashes for parts, hashes in view.items()
                 ):
@@ -162,7 +164,7 @@ class ChangedRows:
         return found
 
     def _hash_shared_columns(
-        self, old: _RowsOfOneDefinition, event: DecodedRowEvent
+        self, old: _RowsWithSameColumnLayout, event: DecodedRowEvent
     ) -> dict[_ComparedColumns, set[int]]:
         """Make the tracked rows in `old` comparable with a row event from after an ALTER TABLE, by
         hashing only the columns that both layouts have. Return the hashes for each possible
@@ -202,7 +204,7 @@ def _possible_column_orders(width: int, changes: Sequence[ColumnChange]) -> set[
     """
     orders = {tuple(range(width))}
     for change in changes:
-        following = set(orders) if change.is_conditional else set()
+        following = set(orders) if change.has_if_exists_clause else set()
         for order in (
             after for before in orders for after in _column_orders_after_change(before, change)
         ):
@@ -232,14 +234,15 @@ def _column_orders_after_change(
 
 
 def _find_comparable_columns(
-    order: _ColumnOrder, old: _RowsOfOneDefinition, event: DecodedRowEvent
+    order: _ColumnOrder, old: _RowsWithSameColumnLayout, event: DecodedRowEvent
 ) -> tuple[_ComparedColumns, _ComparedColumns] | None:
     """Return the columns by which rows from before an ALTER TABLE can be compared with rows in
     `event`: once as indexes in the old layout, and once in the new. `order` gives the assumed old
     index of each new column. Return None if the column types contradict that order.
     """
     had, has = (
-        int.from_bytes(form[1], "little") for form in (old.column_layout, event.images.image_layout)
+        int.from_bytes(form[1], "little")
+        for form in (old.column_layout, event.image_hashes.image_layout)
     )
     modified = sum(
         bool(change.old_name and change.new_definition) for change in old.later_column_changes or ()
@@ -249,9 +252,12 @@ def _find_comparable_columns(
         if former == _ADDED_COLUMN_INDEX:
             continue
         then = old.table.types[former]
-        types, sizes = {then[0], now[0]}, (column_value_size(*then)[0], column_value_size(*now)[0])
+        types, sizes = (
+            {then[0], now[0]},
+            (get_value_and_prefix_sizes(*then)[0], get_value_and_prefix_sizes(*now)[0]),
+        )
         is_related = len(types) == 1 or any(types <= family for family in _WIDENABLE_TYPE_GROUPS)
-        modified -= then != now and (any(sizes) or not old.is_converted)
+        modified -= then != now and (any(sizes) or not old.is_charset_converted)
         if modified < 0 or (any(sizes) and not (all(sizes) and is_related)):
             return None
         keeps_bytes = then == now or not any(sizes) or types <= _WIDENABLE_TYPE_GROUPS[0]

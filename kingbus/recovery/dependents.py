@@ -18,29 +18,29 @@ from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.binlog.payload import PayloadReader
+from kingbus.binlog.payload import TransactionPayloadDecompressor
 from kingbus.binlog.payload import is_event_untruncated as is_whole_inside
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.dependence import (
     MANY_GTIDS_PLACEHOLDER,
-    Dependence,
-    Dependency,
+    DependencyCertainty,
     DependencyTracer,
+    TransactionDependency,
     TransitiveDependencyTracer,
 )
-from kingbus.recovery.left_out import has_too_many_to_list
-from kingbus.recovery.plan import SKIPPED_INDIVIDUALLY_MAX
+from kingbus.recovery.left_out import has_too_many_gtids_to_list
+from kingbus.recovery.plan import SKIPPED_GTIDS_LISTED_MAX
 from kingbus.relay.contents import BinlogContentSummary
-from kingbus.relay.log_end import LogEnd
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.log_end import BinlogStopPosition
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import IndexedBatchMetadata, ReadableBinlog
-from kingbus.relay.walk import FilteredWalk, RowFilterPredicate
-from kingbus.search.commit_times import commit_times
+from kingbus.relay.walk import BatchFilterPredicate, FilteredBinlogScanner
+from kingbus.search.commit_times import estimate_commit_times
 from kingbus.search.criteria import SearchCriteria
-from kingbus.search.prefilter import CandidateEventFinder, may_match
-from kingbus.search.scanner import TRANSACTIONS_PER_YIELD, iter_event_data
-from kingbus.statements.statement import ALL_TABLES, DDL, Table
+from kingbus.search.prefilter import CandidateEventFinder, may_contain_search_match
+from kingbus.search.scanner import TRANSACTIONS_PER_GIL_RELEASE, iter_event_data
+from kingbus.statements.statement import ALL_TABLES, CHANGE_KIND_DDL, QualifiedTableName
 
 SEARCHED_TABLES_MAX: Final = 20
 """When a recovery's skipped transactions affect more than this many tables, the search for
@@ -60,11 +60,11 @@ class DependentTransaction:
 
     gtid: str
     time: int
-    dependency: Dependency
+    dependency: TransactionDependency
 
 
 @dataclass(slots=True, kw_only=True)
-class Dependents:
+class DependentTransactions:
     """The GTIDs of the later transactions that depend on the transactions which a recovery skips
     (`dependent`), or whose result may differ without them (`doubtful`).
 
@@ -74,34 +74,34 @@ class Dependents:
     dependent: GtidSet = field(default_factory=GtidSet)
     doubtful: GtidSet = field(default_factory=GtidSet)
     first_transactions: list[DependentTransaction] = field(default_factory=list)
-    left_out_changes: Sequence[tuple[str, Table]] = ()
+    skipped_table_changes: Sequence[tuple[str, QualifiedTableName]] = ()
 
 
-async def find_dependents(
+async def find_dependent_transactions(
     log: ReadableBinlog,
     left_out: GtidSet,
-    end: LogEnd,
+    end: BinlogStopPosition,
     *,
     listed_max: int,
     only: TablePatterns | None = None,
-) -> Dependents:
+) -> DependentTransactions:
     """Find the later transactions that depend on `left_out`, the transactions that a point-in-time
     recovery skips. The binlog is searched up to `end`, where the recovery stops.
 
-    Raises PurgedWhileReadingError, SnapshotInstallingError and StoreError.
+    Raises PurgedWhileReadingError, SnapshotInstallingError and ArchiveStorageError.
     """
-    reader = _TracerFeeder(left_out, end.executed, listed_max, DependencyTracer(only))
-    await read_log_from_gtids(
+    reader = _DependencySearchScanner(left_out, end.executed, listed_max, DependencyTracer(only))
+    await scan_binlog_from_gtids(
         log, left_out, end, reader.may_have_relevant_transactions, reader.feed_batches
     )
-    reader.finish()
+    reader.finalize_results()
     return reader.found
 
 
 async def find_transitive_dependents(
     log: ReadableBinlog,
     left_out: GtidSet,
-    end: LogEnd,
+    end: BinlogStopPosition,
     only: TablePatterns | None = None,
     *,
     may_have_ddl: bool = True,
@@ -114,26 +114,27 @@ async def find_transitive_dependents(
     chain = GtidSet()
 
     def needs(gtids: GtidSet, contents: BinlogContentSummary | None) -> bool:
-        return not has_too_many_to_list(
+        return not has_too_many_gtids_to_list(
             reader.found.dependent
         ) and reader.may_have_relevant_transactions(gtids, contents)
 
     with trio.move_on_after(_INDIRECT_SEARCH_SECONDS_MAX):
         # Add the dependent transactions found so far to the skipped transactions and search again,
         # until no new dependent transaction appears. This usually takes two passes.
-        while not has_too_many_to_list(chain):
-            reader = _TracerFeeder(
+        while not has_too_many_gtids_to_list(chain):
+            reader = _DependencySearchScanner(
                 left_out.union(chain),
                 end.executed,
-                SKIPPED_INDIVIDUALLY_MAX,
+                SKIPPED_GTIDS_LISTED_MAX,
                 TransitiveDependencyTracer(only),
             )
-            await read_log_from_gtids(log, left_out, end, needs, reader.feed_batches)
-            reader.finish()
+            await scan_binlog_from_gtids(log, left_out, end, needs, reader.feed_batches)
+            reader.finalize_results()
             if not reader.found.dependent:
                 return chain
             if not may_have_ddl and any(
-                (each.dependency.kind, each.dependency.dependence) == (DDL, Dependence.DEPENDENT)
+                (each.dependency.kind, each.dependency.certainty)
+                == (CHANGE_KIND_DDL, DependencyCertainty.DEPENDENT)
                 for each in reader.found.first_transactions
             ):
                 break
@@ -141,12 +142,12 @@ async def find_transitive_dependents(
     return GtidSet()
 
 
-async def read_log_from_gtids(
+async def scan_binlog_from_gtids(
     log: ReadableBinlog,
     gtids: GtidSet,
-    end: LogEnd | None,
-    needs: RowFilterPredicate,
-    take: Callable[[FileRow, Sequence[tuple[IndexedBatchMetadata, ServedBatch]]], None],
+    end: BinlogStopPosition | None,
+    needs: BatchFilterPredicate,
+    take: Callable[[FileRow, Sequence[tuple[IndexedBatchMetadata, DecodedEventBatch]]], None],
 ) -> None:
     """Read the binlog from the first transaction in `gtids` up to `end` (or to the newest event),
     and call `take` in a worker thread with the batches of events.
@@ -165,7 +166,7 @@ async def read_log_from_gtids(
 
     first = state.find_start_file_for_gtids(state.executed.subtract(gtids))
     files = [each for each in state.files if first is None or first.ordinal <= each.ordinal]
-    steps = FilteredWalk(
+    steps = FilteredBinlogScanner(
         log, files, needs_from_first, end=(end.ordinal, end.position) if end else None
     )
     with log.guard_long_read():
@@ -174,7 +175,7 @@ async def read_log_from_gtids(
                 await log.in_thread(partial(take, step.file, step.rows_and_batches))
 
 
-class _TracerFeeder:
+class _DependencySearchScanner:
     """Picks from batches of binlog events the transactions that a recovery skips or that touch the
     same tables, and passes their events to a `DependencyTracer`. This class does no I/O, so it can
     run in a worker thread.
@@ -183,28 +184,30 @@ class _TracerFeeder:
     def __init__(
         self, left_out: GtidSet, applied: GtidSet, listed_max: int, tracer: DependencyTracer
     ) -> None:
-        self.found = Dependents()
+        self.found = DependentTransactions()
         self.left_out = left_out
-        self._are_many = has_too_many_to_list(left_out)
+        self._are_many = has_too_many_gtids_to_list(left_out)
         self._applied = applied
-        self._room = dict.fromkeys((Dependence.DOUBTFUL, Dependence.DEPENDENT), listed_max)
+        self._room = dict.fromkeys(
+            (DependencyCertainty.DOUBTFUL, DependencyCertainty.DEPENDENT), listed_max
+        )
         self._tracer = tracer
         self._crc_bytes = 0
-        self._payload: PayloadReader | None = None
+        self._payload: TransactionPayloadDecompressor | None = None
         # Remember the last transaction of the previous batch of events, with its commit time,
         # because it may continue in the next batch.
         self._last: tuple[_Gtid, int] | None = None
-        self._open: tuple[_Gtid, int, Dependency] | None = None
+        self._open: tuple[_Gtid, int, TransactionDependency] | None = None
 
     def may_have_relevant_transactions(
         self, gtids: GtidSet, contents: BinlogContentSummary | None
     ) -> bool:
-        wanted = self._search_criteria()
+        wanted = self._build_search_criteria()
         if wanted is None or contents is None or gtids.overlaps(self.left_out):
             return True
-        return any(may_match(each, contents) for each in wanted)
+        return any(may_contain_search_match(each, contents) for each in wanted)
 
-    def _search_criteria(self) -> list[SearchCriteria] | None:
+    def _build_search_criteria(self) -> list[SearchCriteria] | None:
         """Return search criteria that match the transactions which write or mention a table
         affected by the skipped transactions. Return None if every transaction must be read, because
         too many or unknown tables are affected.
@@ -216,17 +219,17 @@ class _TracerFeeder:
         return [*(SearchCriteria(tables=(each,)) for each in tables), *named]
 
     def feed_batches(
-        self, file: FileRow, parts: Sequence[tuple[IndexedBatchMetadata, ServedBatch]]
+        self, file: FileRow, parts: Sequence[tuple[IndexedBatchMetadata, DecodedEventBatch]]
     ) -> None:
         self._crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
         for row, batch in parts:
             self._feed_batch(file, batch, row.batch_row.packets)
 
-    def finish(self) -> None:
+    def finalize_results(self) -> None:
         self._finish_transaction()
-        self.found.left_out_changes = list(self._tracer.left_out_changes)
+        self.found.skipped_table_changes = list(self._tracer.left_out_changes)
 
-    def _feed_batch(self, file: FileRow, batch: ServedBatch, count: int) -> None:
+    def _feed_batch(self, file: FileRow, batch: DecodedEventBatch, count: int) -> None:
         """Pass to the `DependencyTracer` the transactions in the first `count` packets of a batch
         of binlog events that the recovery skips, or that may depend on skipped transactions.
 
@@ -234,10 +237,10 @@ class _TracerFeeder:
         of the previous batch's last transaction.
         """
         starts: list[int] = batch.transaction_packets[batch.transaction_packets < count].tolist()
-        bounds, times = [0, *starts, count], commit_times(batch, count, file=file).tolist()
+        bounds, times = [0, *starts, count], estimate_commit_times(batch, count, file=file).tolist()
 
         def transaction(part: int) -> tuple[_Gtid, int] | None:
-            gtid = batch.transaction_before(bounds[part] + 1) if part else None
+            gtid = batch.last_gtid_before_packet(bounds[part] + 1) if part else None
             return self._last if gtid is None else (gtid, times[part - 1])
 
         done, known = -1, -1
@@ -246,11 +249,13 @@ class _TracerFeeder:
             for turn, part in enumerate(
                 self._list_relevant_transactions(batch, count, starts, after=done)
             ):
-                if turn % TRANSACTIONS_PER_YIELD == 0:
+                if turn % TRANSACTIONS_PER_GIL_RELEASE == 0:
                     # Release the GIL regularly in this worker thread, because the event loop's
                     # thread would otherwise have to wait 5 ms each time it needs the GIL.
                     time.sleep(0)
-                if (begun := transaction(part)) is not None and self._enter_transaction(*begun):
+                if (begun := transaction(part)) is not None and self._begin_transaction_if_relevant(
+                    *begun
+                ):
                     self._feed_packet_range(batch, bounds[part], bounds[part + 1])
                 done = part
                 if known != len(self._tracer.tables):
@@ -258,13 +263,13 @@ class _TracerFeeder:
         self._last = transaction(len(starts))
 
     def _list_relevant_transactions(
-        self, batch: ServedBatch, count: int, starts: list[int], *, after: int
+        self, batch: DecodedEventBatch, count: int, starts: list[int], *, after: int
     ) -> list[int]:
         """List the transactions in a batch of binlog events that the recovery skips, or that may
         touch the same tables as skipped transactions. Each is given as its sequence number within
         the batch, and only numbers above `after` are listed.
         """
-        wanted = self._search_criteria()
+        wanted = self._build_search_criteria()
         if wanted is None:
             return list(range(after + 1, len(starts) + 1))
         found = set(self._skipped_parts_of_batch(batch, count))
@@ -278,7 +283,7 @@ class _TracerFeeder:
             found.update(np.searchsorted(starts, packets, side="right").tolist())
         return sorted(each for each in found if each > after)
 
-    def _skipped_parts_of_batch(self, batch: ServedBatch, count: int) -> Iterator[int]:
+    def _skipped_parts_of_batch(self, batch: DecodedEventBatch, count: int) -> Iterator[int]:
         part = 1
         for uuid, tag, first, last in batch.list_gtid_ranges_before(count):
             if uuid and self.left_out.overlaps_range(uuid, tag, first, last):
@@ -287,7 +292,7 @@ class _TracerFeeder:
                         yield part + number - first
             part += last - first + 1
 
-    def _enter_transaction(self, gtid: _Gtid, committed: int) -> bool:
+    def _begin_transaction_if_relevant(self, gtid: _Gtid, committed: int) -> bool:
         """Tell the dependency tracer that the transaction `gtid` begins, unless it is already the
         current transaction. Return False if its events need not be read, because it has no GTID or
         lies after the point where the recovery stops.
@@ -300,35 +305,37 @@ class _TracerFeeder:
         name = ""
         if self.left_out.contains_gtid(*gtid):
             name = MANY_GTIDS_PLACEHOLDER if self._are_many else format_gtid(*gtid)
-        self._open = gtid, committed, self._tracer.begin(left_out=name)
+        self._open = gtid, committed, self._tracer.begin_transaction(left_out=name)
         return True
 
     def _finish_transaction(self) -> None:
         was, self._open, self._payload = self._open, None, None
-        if was is None or not was[2].dependence:
+        if was is None or not was[2].certainty:
             return
         gtid, committed, finding = was
-        is_dependent = finding.dependence is Dependence.DEPENDENT
+        is_dependent = finding.certainty is DependencyCertainty.DEPENDENT
         (self.found.dependent if is_dependent else self.found.doubtful).add(*gtid, gtid[2])
-        if self._room[finding.dependence]:
-            self._room[finding.dependence] -= 1
+        if self._room[finding.certainty]:
+            self._room[finding.certainty] -= 1
             self.found.first_transactions.append(
                 DependentTransaction(gtid=format_gtid(*gtid), time=committed, dependency=finding)
             )
 
-    def _feed_packet_range(self, batch: ServedBatch, first: int, stop: int) -> None:
+    def _feed_packet_range(self, batch: DecodedEventBatch, first: int, stop: int) -> None:
         for data, begins, is_whole in iter_event_data(
             batch, first, stop, crc_bytes=self._crc_bytes
         ):
             if begins:
                 is_payload = data[4] == EventType.TRANSACTION_PAYLOAD
-                self._payload = PayloadReader() if is_payload else None
+                self._payload = TransactionPayloadDecompressor() if is_payload else None
             if self._payload is not None:
                 self._trace_compressed_payload(self._payload, data)
             elif begins:
                 self._tracer.trace_event(data, is_whole=is_whole)
 
-    def _trace_compressed_payload(self, payload: PayloadReader, part: bytes) -> None:
+    def _trace_compressed_payload(
+        self, payload: TransactionPayloadDecompressor, part: bytes
+    ) -> None:
         try:
             for event in payload.take(part):
                 self._tracer.trace_event(event, is_whole=is_whole_inside(event))

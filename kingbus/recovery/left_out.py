@@ -1,7 +1,7 @@
 """Formats the GTIDs of the transactions that a point-in-time recovery skips (`--without`), for API
 requests and messages. This module does no I/O.
 
-Up to `SKIPPED_INDIVIDUALLY_MAX` GTIDs are listed individually. The transactions of a job that ran
+Up to `SKIPPED_GTIDS_LISTED_MAX` GTIDs are listed individually. The transactions of a job that ran
 alongside other writes are not consecutive, so their GTID set may be too long for a request, and is
 then compressed.
 """
@@ -14,8 +14,8 @@ from typing import Final
 import numpy as np
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, iter_gtid_strings
-from kingbus.recovery.plan import SKIPPED_INDIVIDUALLY_MAX, parse_single_gtid
-from kingbus.search.question import format_transaction_set, transactions
+from kingbus.recovery.plan import SKIPPED_GTIDS_LISTED_MAX, parse_single_gtid
+from kingbus.search.question import format_transaction_gtids, transactions
 
 _COMPRESSED_GTIDS_PREFIX: Final = "packed:"
 _UNCOMPRESSED_GTID_CHARS_MAX: Final = 16 << 10
@@ -23,17 +23,17 @@ _ENCODED_BYTES_MAX: Final = 8 << 20
 _GTID_INTERVAL_BYTES: Final = 16
 
 
-def has_too_many_to_list(gtids: GtidSet) -> bool:
-    return gtids.count() > SKIPPED_INDIVIDUALLY_MAX
+def has_too_many_gtids_to_list(gtids: GtidSet) -> bool:
+    return gtids.count() > SKIPPED_GTIDS_LISTED_MAX
 
 
-def split_unless_many(gtids: GtidSet) -> list[GtidSet]:
-    """Split a GTID set into one set per transaction. If it has more than `SKIPPED_INDIVIDUALLY_MAX`
+def split_into_single_gtids_if_few(gtids: GtidSet) -> list[GtidSet]:
+    """Split a GTID set into one set per transaction. If it has more than `SKIPPED_GTIDS_LISTED_MAX`
     transactions, return a list with just the whole set.
     """
     return (
         [gtids]
-        if has_too_many_to_list(gtids)
+        if has_too_many_gtids_to_list(gtids)
         else list(map(parse_single_gtid, iter_gtid_strings(gtids)))
     )
 
@@ -42,19 +42,19 @@ def named(gtids: GtidSet) -> str:
     """Format a GTID set for a message as a comma-separated list, or as "<first GTID> and N more" if
     it has too many transactions to list.
     """
-    if has_too_many_to_list(gtids):
+    if has_too_many_gtids_to_list(gtids):
         return f"{next(iter_gtid_strings(gtids))} and {gtids.count() - 1:,} more"
     return ", ".join(iter_gtid_strings(gtids))
 
 
 def format_gtids_as_list(gtids: GtidSet) -> list[str]:
     """Format a GTID set as a list of strings for the admin API: one string per GTID, or a single
-    string for the whole set if it has more than `SKIPPED_INDIVIDUALLY_MAX` transactions. The
+    string for the whole set if it has more than `SKIPPED_GTIDS_LISTED_MAX` transactions. The
     function `transactions` parses each string.
     """
     return (
-        [format_transaction_set(gtids)]
-        if has_too_many_to_list(gtids)
+        [format_transaction_gtids(gtids)]
+        if has_too_many_gtids_to_list(gtids)
         else list(iter_gtid_strings(gtids))
     )
 

@@ -1,8 +1,8 @@
 """Plans a point-in-time recovery: checks whether the relay's binlog, including archived files, can
 bring a backup to the chosen transaction, and lists the files to apply.
 
-This module does no I/O. An impossible recovery raises PlanError, except that purged transactions
-are only listed in the plan as missing.
+This module does no I/O. An impossible recovery raises RecoveryPlanError, except that purged
+transactions are only listed in the plan as missing.
 """
 
 from collections.abc import Sequence
@@ -15,20 +15,20 @@ from kingbus.binlog.mariadb_gtid import (
     MARIADB,
     MYSQL,
     MariadbGtidPosition,
-    is_mariadb_key,
+    is_mariadb_domain_server_key,
     make_domain_server_key,
 )
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.log_end import LogEnd
-from kingbus.relay.served_rows import ARCHIVED_ROW_INDEX_BASE
+from kingbus.relay.log_end import BinlogStopPosition
+from kingbus.relay.served_rows import ARCHIVED_BATCH_INDEX_BASE
 from kingbus.search.question import transactions
 from kingbus.state.by_position import gtids_by_position
-from kingbus.state.gaps import purged_before_first_file
+from kingbus.state.gaps import gtids_purged_before_first_file
 from kingbus.texts import escape_and_truncate
 
-SKIPPED_INDIVIDUALLY_MAX: Final = 100
+SKIPPED_GTIDS_LISTED_MAX: Final = 100
 """A recovery plan lists up to this many skipped transactions (`--without`) individually, each with
 its own stopping point and SQL statements. A larger number is skipped as one GTID set.
 """
@@ -43,13 +43,13 @@ is used only to estimate a recovery's duration in advance.
 """
 
 
-class PlanError(KingbusError):
+class RecoveryPlanError(KingbusError):
     """The error that says why the requested point-in-time recovery is impossible."""
 
 
 class RelayStateForPlanning(Protocol):
     """The binlog files, GTID sets and source settings of the relay that are needed to plan a
-    recovery. This is a subset of `served_rows.ServedState`.
+    recovery. This is a subset of `served_rows.ReadOnlyChannelState`.
     """
 
     @property
@@ -66,7 +66,7 @@ class RelayStateForPlanning(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FilePart:
+class BinlogFilePart:
     """The part of one binlog file that a point-in-time recovery applies: about `size` bytes before
     the binlog position `until`.
 
@@ -89,11 +89,11 @@ class BinlogRecoveryPlan:
     """
 
     start: GtidSet
-    end: LogEnd
+    end: BinlogStopPosition
     missing: GtidSet
     left_out: GtidSet
     transactions: int
-    parts: Sequence[FilePart]
+    parts: Sequence[BinlogFilePart]
 
     @property
     def estimated_bytes(self) -> int:
@@ -118,7 +118,7 @@ def gtid_set_flavor(gtids: GtidSet) -> str:
     """Return the flavor of a GTID set, `mysql` or `mariadb`, or "" for an empty set."""
     if not gtids:
         return ""
-    return MARIADB if any(map(is_mariadb_key, gtids.uuids())) else MYSQL
+    return MARIADB if any(map(is_mariadb_domain_server_key, gtids.uuids())) else MYSQL
 
 
 def parse_single_gtid(text: str) -> GtidSet:
@@ -159,38 +159,42 @@ def format_gtid_set(gtids: GtidSet) -> str:
 
 
 def plan_recovery(
-    state: RelayStateForPlanning, backup: GtidSet, end: LogEnd, *, left_out: GtidSet | None = None
+    state: RelayStateForPlanning,
+    backup: GtidSet,
+    end: BinlogStopPosition,
+    *,
+    left_out: GtidSet | None = None,
 ) -> BinlogRecoveryPlan:
     """Plan a point-in-time recovery: work out which transactions and binlog files bring a backup
     with the GTID set `backup` to the binlog position `end`, skipping the transactions `left_out`.
 
-    Raise PlanError if the recovery is impossible.
+    Raise RecoveryPlanError if the recovery is impossible.
     """
     left_out = left_out or GtidSet()
     executed, target = state.executed, end.executed
     modes = {each.mode for each in (state.source_config, state.source) if each is not None}
     if not target or "position" in modes:
-        raise PlanError(
+        raise RecoveryPlanError(
             "a recovery needs GTIDs, but the source is relayed by position (binlog file and "
             "offset)",
             hint="apply the files from the backup's position on: kingbus binlog export",
         )
     _check_same_flavor(backup, executed)
     if not backup.contains(gtids_by_position(state.source)):
-        raise PlanError(
+        raise RecoveryPlanError(
             "the backup is from before the relay changed from positions to GTIDs, so a recovery "
             "by GTID cannot start from it",
             hint="apply the files from the backup's position on: kingbus binlog export",
         )
     if unknown := _find_never_logged_gtids(backup, state):
-        raise PlanError(
+        raise RecoveryPlanError(
             "the backup contains transactions that the source "
             f"never sent: {_abbreviate_gtid_set(unknown)}",
             hint="check whether it is a backup of another server, or of a replica that was "
             "written to directly",
         )
-    if later := _find_gtids_after_end(backup, target, executed):
-        raise PlanError(
+    if later := _find_backup_gtids_past_target(backup, target, executed):
+        raise RecoveryPlanError(
             "the recovery's end point is too early, because the backup was taken after that end: "
             f"it already contains {_abbreviate_gtid_set(later)}",
             hint="restore an older backup, taken before the point at which the recovery "
@@ -218,7 +222,10 @@ def _find_never_logged_gtids(backup: GtidSet, state: RelayStateForPlanning) -> G
     """
     if gtid_set_flavor(backup) != MARIADB:
         return backup.subtract(state.executed)
-    found, purged = GtidSet(), MariadbGtidPosition.from_gtid_set(purged_before_first_file(state))
+    found, purged = (
+        GtidSet(),
+        MariadbGtidPosition.from_gtid_set(gtids_purged_before_first_file(state)),
+    )
     for domain, (server, last) in MariadbGtidPosition.from_gtid_set(backup).last.items():
         key = make_domain_server_key(domain, server)
         if last > purged.sequence_in_domain(key) and not state.executed.contains_gtid(
@@ -228,7 +235,7 @@ def _find_never_logged_gtids(backup: GtidSet, state: RelayStateForPlanning) -> G
     return found
 
 
-def _find_gtids_after_end(backup: GtidSet, end: GtidSet, executed: GtidSet) -> GtidSet:
+def _find_backup_gtids_past_target(backup: GtidSet, end: GtidSet, executed: GtidSet) -> GtidSet:
     """Return the GTIDs that the backup contains although they come after `end`, the GTID set at
     which the recovery should stop. For MariaDB, return only the last GTID of each such domain.
     """
@@ -250,21 +257,21 @@ def _check_same_flavor(backup: GtidSet, executed: GtidSet) -> None:
     of_backup, of_log = gtid_set_flavor(backup), gtid_set_flavor(executed)
     if of_backup and of_log and of_backup != of_log:
         names = {MYSQL: "MySQL", MARIADB: "MariaDB"}
-        raise PlanError(
+        raise RecoveryPlanError(
             f"the backup is from {names[of_backup]}, but the log is from {names[of_log]}"
         )
 
 
 def _check_skipped_gtids(backup: GtidSet, target: GtidSet, left_out: GtidSet) -> None:
     if outside := left_out.subtract(target):
-        raise PlanError(
+        raise RecoveryPlanError(
             f"{_abbreviate_gtid_set(outside)} cannot be left out: it is not before that end, the "
             "point at which the recovery stops",
             hint="remove it from --without: a recovery never applies transactions after its "
             "end point",
         )
     if had := left_out.subtract(find_missing_gtids(backup, left_out)):
-        raise PlanError(
+        raise RecoveryPlanError(
             f"{_abbreviate_gtid_set(had)} cannot be left out: the backup contains it, so the "
             "restored server already has its changes",
             hint="restore an older backup, taken before the transactions that you want to "
@@ -273,13 +280,13 @@ def _check_skipped_gtids(backup: GtidSet, target: GtidSet, left_out: GtidSet) ->
 
 
 def _list_file_parts_to_apply(
-    state: RelayStateForPlanning, needed: GtidSet, end: LogEnd
-) -> list[FilePart]:
+    state: RelayStateForPlanning, needed: GtidSet, end: BinlogStopPosition
+) -> list[BinlogFilePart]:
     """List the binlog files that contain the transactions `needed`, oldest first, each with the
     approximate bytes to apply. If a file also has other transactions, its size is scaled by the
     share of needed transactions.
     """
-    found: list[FilePart] = []
+    found: list[BinlogFilePart] = []
     files = [file for file in state.files if file.ordinal <= end.ordinal]
     after = end.executed
     for file in reversed(files):
@@ -291,9 +298,9 @@ def _list_file_parts_to_apply(
             position = end.position if file.ordinal == end.ordinal else file.end_position
             size = position - max(file.cut_position, FIRST_EVENT_POSITION)
             size = size * applied // held.count()
-            archived = file.first_index >= ARCHIVED_ROW_INDEX_BASE
+            archived = file.first_index >= ARCHIVED_BATCH_INDEX_BASE
             found.append(
-                FilePart(file=file.served_name, size=size, until=position, archived=archived)
+                BinlogFilePart(file=file.served_name, size=size, until=position, archived=archived)
             )
         after = before
         if not needed.overlaps(after):

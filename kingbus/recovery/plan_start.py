@@ -9,10 +9,10 @@ import numpy as np
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.plan import PlanError
-from kingbus.relay.log_end import LogEnd
+from kingbus.recovery.plan import RecoveryPlanError
+from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.relay.served_rows import ReadableBinlog
-from kingbus.search.file_scan import FileScan, row_starts_transaction
+from kingbus.search.file_scan import BinlogFileBatchCursor, batch_has_transaction_start
 from kingbus.texts import escape_and_truncate
 
 _OTHER_SERVER_HINT: Final = (
@@ -25,26 +25,27 @@ async def gtids_before_position(log: ReadableBinlog, name: str, position: int) -
     """Return the GTID set that the source had executed before `position` in its binlog file `name`,
     where a backup was taken.
 
-    Raises PlanError if the relay lacks that position, the file name is ambiguous, or the position
-    is inside a transaction. Also raises PurgedWhileReadingError and SnapshotInstallingError.
+    Raises RecoveryPlanError if the relay lacks that position, the file name is ambiguous, or the
+    position is inside a transaction. Also raises PurgedWhileReadingError and
+    SnapshotInstallingError.
     """
     place = f"{escape_and_truncate(name)}:{position}"
     files = [file for file in log.state.files if name in {file.name, file.served_name}]
     fitting = [file for file in files if position <= file.end_position]
     if not files:
-        raise PlanError(
+        raise RecoveryPlanError(
             f"the backup was taken at the binlog position {place}, which is neither in the log "
             "that the relay stores nor in its archive",
             hint=_OTHER_SERVER_HINT,
         )
     if not fitting:
-        raise PlanError(
+        raise RecoveryPlanError(
             f"the backup was taken at the binlog position {place}, which is past the end of that "
             "file as the relay has it",
             hint=_OTHER_SERVER_HINT,
         )
     if len(fitting) > 1:
-        raise PlanError(
+        raise RecoveryPlanError(
             f"the backup was taken at {place}, and several sources had a file of that name",
             hint="name the backup's GTID set: --backup-gtids SET",
         )
@@ -56,7 +57,7 @@ async def gtids_before_position(log: ReadableBinlog, name: str, position: int) -
 
 
 async def _gtids_executed_before(log: ReadableBinlog, file: FileRow, position: int) -> GtidSet:
-    scan = FileScan(log, file)
+    scan = BinlogFileBatchCursor(log, file)
     before = GtidSet.decode(log.state.previous_gtids(file))
     end = (
         await _find_last_transaction_end(scan, position)
@@ -66,7 +67,7 @@ async def _gtids_executed_before(log: ReadableBinlog, file: FileRow, position: i
     if end is None:
         return before
     if end.position > position:
-        raise PlanError(
+        raise RecoveryPlanError(
             f"the backup was taken at {escape_and_truncate(file.name)}:{position}, which is in "
             "the middle of a transaction in the relay's copy of that binlog file",
             hint=_OTHER_SERVER_HINT,
@@ -74,15 +75,17 @@ async def _gtids_executed_before(log: ReadableBinlog, file: FileRow, position: i
     return end.executed
 
 
-async def _find_last_transaction_end(scan: FileScan, position: int) -> LogEnd | None:
+async def _find_last_transaction_end(
+    scan: BinlogFileBatchCursor, position: int
+) -> BinlogStopPosition | None:
     """Scan a binlog file, and return the end position and executed GTID set of the last transaction
     that begins before `position`, or None if there is no such transaction.
     """
-    while (row := await scan.next_row()) is not None:
-        if row.batch_row.end_position <= position or not row_starts_transaction(row):
+    while (row := await scan.advance_to_next_batch()) is not None:
+        if row.batch_row.end_position <= position or not batch_has_transaction_start(row):
             continue
         batch = await scan.read_batch(row)
-        place = batch.transactions_before(position)
+        place = batch.count_transactions_before(position)
         if place < np.count_nonzero(batch.transaction_packets < row.batch_row.packets):
-            return await scan.end_before_transaction(row, place)
-    return await scan.end_of_last_transaction()
+            return await scan.get_position_before_transaction(row, place)
+    return await scan.get_position_after_last_commit()

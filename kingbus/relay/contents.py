@@ -25,12 +25,12 @@ from kingbus.binlog.events import (
     TABLE_ID_BYTES,
 )
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import HEADER_BYTES
-from kingbus.binlog.mariadb_gtid import is_mariadb_key
+from kingbus.binlog.header import EVENT_HEADER_BYTES
+from kingbus.binlog.mariadb_gtid import is_mariadb_domain_server_key
 from kingbus.binlog.packet_layout import PACKET_EVENT_OFFSET
 from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET
 from kingbus.pb import record_pb2
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_batch import DecodedEventBatch
 
 TABLE_NAMES_BYTES_MAX: Final = 32 << 10
 """Each range of binlog events has a summary that lists its tables, so that searches can skip the
@@ -44,7 +44,7 @@ batch of events with more than this many bytes of SQL, because most of its bits 
 _BLOOM_FILTER_HASH_BITS: Final = 14
 
 EventTypeArray = npt.NDArray[np.uint8]
-TableEvent = tuple[bytes, bytes, int]
+TableAndEventType = tuple[bytes, bytes, int]
 """One item of the summary that lets a binlog search skip data: a case-folded schema name, a
 case-folded table name, and the type of a binlog event that occurs for that table.
 """
@@ -90,13 +90,13 @@ class BinlogContentSummary:
     passwords. Either field is None if there was too much to summarize.
     """
 
-    tables: frozenset[TableEvent] | None = frozenset()
+    tables: frozenset[TableAndEventType] | None = frozenset()
     statements: int | None = 0
-    has_annotations: bool = False
+    has_annotation_events: bool = False
     """Whether the summarized binlog events include a ROWS_QUERY or ANNOTATE_ROWS event, which
     carries the SQL text of the row events after it.
     """
-    has_compressed: bool = False
+    has_compressed_events: bool = False
 
     def may_contain_word(self, word: bytes) -> bool:
         """Return whether an SQL statement in the summarized binlog events may contain the
@@ -104,7 +104,7 @@ class BinlogContentSummary:
         """
         if self.statements is None:
             return True
-        bits = _filter_of_word(word)
+        bits = _cached_word_bloom_filter(word)
         return self.statements != 0 and self.statements & bits == bits
 
     def union(self, other: "BinlogContentSummary") -> "BinlogContentSummary":
@@ -116,15 +116,15 @@ class BinlogContentSummary:
             tables = (
                 self.tables
                 if other.tables <= self.tables
-                else _tables_within_limit(self.tables | other.tables)
+                else _drop_tables_if_over_size_limit(self.tables | other.tables)
             )
         if self.statements is not None and other.statements is not None:
             statements = self.statements | other.statements
         return BinlogContentSummary(
             tables=tables,
             statements=statements,
-            has_annotations=self.has_annotations or other.has_annotations,
-            has_compressed=self.has_compressed or other.has_compressed,
+            has_annotation_events=self.has_annotation_events or other.has_annotation_events,
+            has_compressed_events=self.has_compressed_events or other.has_compressed_events,
         )
 
     def encode(self) -> bytes:
@@ -136,8 +136,8 @@ class BinlogContentSummary:
             statements=bits.to_bytes((bits.bit_length() + 7) // 8, "little"),
             has_more_tables=self.tables is None,
             has_more_statements=self.statements is None,
-            has_annotations=self.has_annotations,
-            has_compressed=self.has_compressed,
+            has_annotations=self.has_annotation_events,
+            has_compressed=self.has_compressed_events,
         )
         types: dict[tuple[bytes, bytes], list[int]] = {}
         for schema, name, type_ in sorted(self.tables or ()):
@@ -160,12 +160,12 @@ class BinlogContentSummary:
         return cls(
             tables=None if stored.has_more_tables else frozenset(tables),
             statements=None if stored.has_more_statements else bits,
-            has_annotations=stored.has_annotations,
-            has_compressed=stored.has_compressed,
+            has_annotation_events=stored.has_annotations,
+            has_compressed_events=stored.has_compressed,
         )
 
 
-def may_have_statement(
+def may_contain_statement_words(
     gtids: GtidSet, contents: BinlogContentSummary | None, words: Sequence[bytes]
 ) -> bool:
     """Return whether a range of binlog events may contain an SQL statement with any of `words`.
@@ -174,7 +174,9 @@ def may_have_statement(
     """
     if contents is None:
         return True
-    if contents.has_compressed and (not gtids or any(map(is_mariadb_key, gtids.uuids()))):
+    if contents.has_compressed_events and (
+        not gtids or any(map(is_mariadb_domain_server_key, gtids.uuids()))
+    ):
         # Assume a match, because MariaDB can compress statements, which hides their words. MySQL
         # compresses only row events.
         return True
@@ -182,7 +184,7 @@ def may_have_statement(
 
 
 def find_statements_with_words(
-    words: Sequence[bytes], batch: ServedBatch, packets: Int64Array, *, crc_bytes: int
+    words: Sequence[bytes], batch: DecodedEventBatch, packets: Int64Array, *, crc_bytes: int
 ) -> Iterator[tuple[int, bytes]]:
     """Yield the packet number and bytes of each binlog statement event, among the batch's packets
     numbered `packets`, that contains any of the lower-case `words`.
@@ -191,7 +193,7 @@ def find_statements_with_words(
     or more is truncated.
     """
     for packet in packets.tolist():
-        start, end = batch.offsets[packet : packet + 2].tolist()
+        start, end = batch.packet_offsets[packet : packet + 2].tolist()
         event = bytes(batch.packets[start + PACKET_EVENT_OFFSET : end - crc_bytes])
         is_compressed = batch.event_type(packet) == EventType.QUERY_COMPRESSED
         if is_compressed or any(map(event.lower().__contains__, words)):
@@ -199,7 +201,7 @@ def find_statements_with_words(
 
 
 def summarize_batch_contents(
-    batch: ServedBatch, count: int, *, has_checksums: bool
+    batch: DecodedEventBatch, count: int, *, has_checksums: bool
 ) -> BinlogContentSummary:
     """Summarize the tables and SQL statements in the first `count` MySQL packets of a batch of
     binlog events, so that later searches can skip the batch.
@@ -209,17 +211,19 @@ def summarize_batch_contents(
     statements = None
     if int((ends - schemas).sum()) <= STATEMENT_TEXT_BYTES_MAX:
         statements = _compute_bloom_filter(
-            b"\0".join(sorted(_distinct_slices(batch, schemas, ends))).lower()
+            b"\0".join(sorted(_extract_distinct_byte_ranges(batch, schemas, ends))).lower()
         )
     return BinlogContentSummary(
-        tables=_tables_within_limit(_collect_table_events(batch, types)),
+        tables=_drop_tables_if_over_size_limit(_collect_table_events(batch, types)),
         statements=statements,
-        has_annotations=bool(ANNOTATION_EVENT_MASK[types].any()),
-        has_compressed=bool(COMPRESSED_EVENT_MASK[types].any()),
+        has_annotation_events=bool(ANNOTATION_EVENT_MASK[types].any()),
+        has_compressed_events=bool(COMPRESSED_EVENT_MASK[types].any()),
     )
 
 
-def _tables_within_limit(tables: frozenset[TableEvent]) -> frozenset[TableEvent] | None:
+def _drop_tables_if_over_size_limit(
+    tables: frozenset[TableAndEventType],
+) -> frozenset[TableAndEventType] | None:
     names = {(schema, name) for schema, name, _ in tables}
     return (
         tables
@@ -242,18 +246,18 @@ def _compute_bloom_filter(text: bytes) -> int:
     return int.from_bytes(np.packbits(bits, bitorder="little").tobytes(), "little")
 
 
-_filter_of_word: Final = lru_cache(maxsize=256)(_compute_bloom_filter)
+_cached_word_bloom_filter: Final = lru_cache(maxsize=256)(_compute_bloom_filter)
 
 
-def get_packet_event_types(batch: ServedBatch, count: int) -> EventTypeArray:
+def get_packet_event_types(batch: DecodedEventBatch, count: int) -> EventTypeArray:
     """Return the binlog event type in each of the batch's first `count` MySQL packets, or 0 for a
     packet that continues a large event.
     """
-    return np.where(batch.begins_event[:count], batch.event_types[:count], np.uint8(0))
+    return np.where(batch.event_start_mask[:count], batch.event_types[:count], np.uint8(0))
 
 
 def locate_batch_statements(
-    batch: ServedBatch, types: EventTypeArray, *, crc_bytes: int
+    batch: DecodedEventBatch, types: EventTypeArray, *, crc_bytes: int
 ) -> tuple[Int64Array, Int64Array, Int64Array, Int64Array]:
     """Locate the SQL statements in a batch of binlog events, except those like BEGIN and SAVEPOINT
     that change no data.
@@ -262,8 +266,8 @@ def locate_batch_statements(
     default schema, the start of the SQL text, and the end of the SQL text.
     """
     packets = np.flatnonzero(_STATEMENT_EVENT_MASK[types])
-    places = batch.offsets[packets] + PACKET_EVENT_OFFSET
-    ends = batch.offsets[packets + 1] - crc_bytes
+    places = batch.packet_offsets[packets] + PACKET_EVENT_OFFSET
+    ends = batch.packet_offsets[packets + 1] - crc_bytes
     schemas = (
         places
         + QUERY_STATUS_VARS_OFFSET
@@ -277,12 +281,12 @@ def locate_batch_statements(
     return packets[long], schemas[long], texts[long], ends[long]
 
 
-def table_ids(batch: ServedBatch, packets: Int64Array) -> Int64Array:
+def read_event_table_ids(batch: DecodedEventBatch, packets: Int64Array) -> Int64Array:
     """Return the table id of each TABLE_MAP or row event whose packet number in the batch is listed
     in `packets`.
     """
     return batch.read_integers_at(
-        batch.offsets[packets] + PACKET_EVENT_OFFSET + HEADER_BYTES, TABLE_ID_BYTES
+        batch.packet_offsets[packets] + PACKET_EVENT_OFFSET + EVENT_HEADER_BYTES, TABLE_ID_BYTES
     )
 
 
@@ -294,12 +298,12 @@ def casefold_identifier(name: bytes) -> bytes:
 
 
 def map_table_ids_to_names(
-    batch: ServedBatch, maps: Int64Array
+    batch: DecodedEventBatch, maps: Int64Array
 ) -> dict[int, set[tuple[bytes, bytes]]]:
     """Map the table id of each TABLE_MAP event, given by its packet number in `maps`, to the
     case-folded (schema, table) names that the batch uses for that id.
     """
-    events = batch.offsets[maps] + PACKET_EVENT_OFFSET
+    events = batch.packet_offsets[maps] + PACKET_EVENT_OFFSET
     names = (
         events
         + ROW_EVENT_BODY_OFFSET
@@ -308,8 +312,8 @@ def map_table_ids_to_names(
     )
     ends = names + 1 + batch.read_integers_at(names, 1)
     named: dict[int, set[tuple[bytes, bytes]]] = {}
-    for head in _distinct_slices(batch, events + HEADER_BYTES, ends):
-        body = head[ROW_EVENT_BODY_OFFSET - HEADER_BYTES :] or b"\0"
+    for head in _extract_distinct_byte_ranges(batch, events + EVENT_HEADER_BYTES, ends):
+        body = head[ROW_EVENT_BODY_OFFSET - EVENT_HEADER_BYTES :] or b"\0"
         schema, name = body[1 : 1 + body[0]], body[3 + body[0] :]
         number = int.from_bytes(head[:TABLE_ID_BYTES], "little")
         named.setdefault(number, set()).add(
@@ -318,11 +322,13 @@ def map_table_ids_to_names(
     return named
 
 
-def _collect_table_events(batch: ServedBatch, types: EventTypeArray) -> frozenset[TableEvent]:
+def _collect_table_events(
+    batch: DecodedEventBatch, types: EventTypeArray
+) -> frozenset[TableAndEventType]:
     named = map_table_ids_to_names(batch, np.flatnonzero(types == EventType.TABLE_MAP))
     found = {(*table, int(EventType.TABLE_MAP)) for each in named.values() for table in each}
     rows = np.flatnonzero(ROW_EVENT_MASK[types])
-    numbers = table_ids(batch, rows)
+    numbers = read_event_table_ids(batch, rows)
     starts = batch.transaction_packets
     numbers[rows < (starts[0] if len(starts) else len(types))] = -1
     # Deduplicate with a set instead of `np.unique`, whose first call imports `numpy.ma` and thereby
@@ -332,7 +338,9 @@ def _collect_table_events(batch: ServedBatch, types: EventTypeArray) -> frozense
     return frozenset(found)
 
 
-def _distinct_slices(batch: ServedBatch, starts: Int64Array, ends: Int64Array) -> set[bytes]:
+def _extract_distinct_byte_ranges(
+    batch: DecodedEventBatch, starts: Int64Array, ends: Int64Array
+) -> set[bytes]:
     """Cut the byte ranges from `starts[i]` to `ends[i]` out of a batch of binlog events, and return
     the distinct byte strings.
     """

@@ -15,16 +15,16 @@ from kingbus.binlog.gtid import GtidSet, ReplicaGtids
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.log_end import LogEnd
+from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.relay.pacing import BinlogReadThrottler
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import (
     FileSummaryLoader,
     IndexedBatchMetadata,
-    PacketFile,
+    OnDiskPacketRange,
     ReadableBinlog,
-    ServedState,
-    truncate_row_at_position,
+    ReadOnlyChannelState,
+    truncate_batch_at_position,
 )
 from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.rising_names import MonotonicFileNames
@@ -37,7 +37,9 @@ point-in-time recovery ends, so that readers never get that file's ROTATE event.
 _T = TypeVar("_T")
 
 
-def list_files_up_to_end(files: Iterable[FileRow], end: LogEnd) -> list[FileRow]:
+def list_files_up_to_recovery_target(
+    files: Iterable[FileRow], end: BinlogStopPosition
+) -> list[FileRow]:
     """Return the metadata of the binlog files up to `end`, where a point-in-time recovery stops,
     with the last file cut off there. Return an empty list if that position is no longer stored.
     """
@@ -48,7 +50,7 @@ def list_files_up_to_end(files: Iterable[FileRow], end: LogEnd) -> list[FileRow]
     return found
 
 
-def _truncate_file_row_at_end(file: FileRow, end: LogEnd) -> FileRow:
+def _truncate_file_row_at_end(file: FileRow, end: BinlogStopPosition) -> FileRow:
     row = FileRow()
     row.CopyFrom(file)
     row.end_position, row.last_index, row.closed = end.position, UNREACHABLE_LOG_INDEX, False
@@ -63,14 +65,14 @@ class PointInTimeState:
     point-in-time recovery stops. `live` is a function that returns the current state.
     """
 
-    def __init__(self, live: Callable[[], ServedState], end: LogEnd) -> None:
+    def __init__(self, live: Callable[[], ReadOnlyChannelState], end: BinlogStopPosition) -> None:
         self._live = live
         self._end = end
         self._file: tuple[int, int, FileRow] | None = None
 
     @property
     def files(self) -> Sequence[FileRow]:
-        return list_files_up_to_end(self._live().files, self._end)
+        return list_files_up_to_recovery_target(self._live().files, self._end)
 
     @property
     def executed(self) -> GtidSet:
@@ -175,7 +177,11 @@ class PointInTimeLog:
     """
 
     def __init__(
-        self, log: ReadableBinlog, end: LogEnd, *, reached: Callable[[], None] = lambda: None
+        self,
+        log: ReadableBinlog,
+        end: BinlogStopPosition,
+        *,
+        reached: Callable[[], None] = lambda: None,
     ) -> None:
         """Wrap the binlog `log` so that it appears to stop at `end`. The callback `reached` is
         called when the reader has read everything up to `end` and waits for more events.
@@ -209,7 +215,7 @@ class PointInTimeLog:
             await trio.lowlevel.checkpoint()
             return [last]
         rows = await self._log.read_rows(after_index, limit, join_after=join_after)
-        return await self._truncate_rows_at_end(rows)
+        return await self._truncate_batches_at_target(rows)
 
     async def find_row(
         self, file: FileRow, position: int, *, joined: bool = False
@@ -222,24 +228,24 @@ class PointInTimeLog:
             # exactly there is not found.
             position = self._end.position - 1
         found = await self._log.find_row(row, position, joined=joined)
-        return None if found is None else (await self._truncate_rows_at_end([found]))[0]
+        return None if found is None else (await self._truncate_batches_at_target([found]))[0]
 
-    async def read_batch(self, row: IndexedBatchMetadata) -> ServedBatch:
+    async def read_batch(self, row: IndexedBatchMetadata) -> DecodedEventBatch:
         return await self._log.read_batch(row)
 
-    async def read_start(self, file: FileRow) -> ServedBatch:
+    async def read_start(self, file: FileRow) -> DecodedEventBatch:
         return await self._log.read_start(file)
 
     def get_file_summary(self, file: FileRow) -> FileSummaryLoader | None:
         return self._log.get_file_summary(file)
 
-    def stored(self, row: IndexedBatchMetadata) -> PacketFile | None:
+    def stored(self, row: IndexedBatchMetadata) -> OnDiskPacketRange | None:
         return self._log.stored(row)
 
     async def in_thread(self, function: Callable[[], _T]) -> _T:
         return await self._log.in_thread(function)
 
-    async def _truncate_rows_at_end(
+    async def _truncate_batches_at_target(
         self, rows: Sequence[IndexedBatchMetadata]
     ) -> list[IndexedBatchMetadata]:
         end = self._end.ordinal, self._end.position
@@ -248,6 +254,6 @@ class PointInTimeLog:
             row, last = kept[-1], self._last
             if last is None or (last.first, last.index) != (row.first, row.index):
                 batch = await self._log.read_batch(row)
-                last = self._last = truncate_row_at_position(row, batch, self._end.position)
+                last = self._last = truncate_batch_at_position(row, batch, self._end.position)
             kept[-1] = last
         return kept

@@ -9,26 +9,26 @@ on who reads.
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from kingbus.binlog.header import FILE_MAGIC, FIRST_EVENT_POSITION
+from kingbus.binlog.header import BINLOG_FILE_MAGIC, FIRST_EVENT_POSITION
 from kingbus.errors import KingbusError
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.served_batch import (
     PACKET_HEADER_BYTES,
-    ServedBatch,
-    event_ends,
+    DecodedEventBatch,
+    compute_event_end_offsets,
     extract_event_bytes,
 )
 from kingbus.relay.served_rows import IndexedBatchMetadata, PurgedWhileReadingError
-from kingbus.relay.walk import FileWalk
+from kingbus.relay.walk import BinlogFileBatchIterator
 
 
-class PastEndError(KingbusError):
+class OffsetPastFileEndError(KingbusError):
     """A read of a stored binlog file was requested at an offset beyond the file's end."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FileChunk:
+class BinlogFileChunk:
     """A range of bytes read from a stored binlog file. `total` is the file's current size in bytes.
     If `closed` is true, the source has finished the file, so that size is final.
     """
@@ -76,11 +76,13 @@ def _binlog_position_to_offset(file: FileRow, position: int) -> int:
     )
 
 
-async def read_chunk(log: ChannelLog, name: str, offset: int, size_max: int) -> FileChunk | None:
+async def read_chunk(
+    log: ChannelBinlogReader, name: str, offset: int, size_max: int
+) -> BinlogFileChunk | None:
     """Read up to `size_max` bytes of a binlog file from `offset`, or return None if the file is not
     stored.
 
-    Raises PastEndError, PurgedWhileReadingError or SnapshotInstallingError.
+    Raises OffsetPastFileEndError, PurgedWhileReadingError or SnapshotInstallingError.
     """
     found = log.state.find_file_by_name(name)
     if found is None:
@@ -90,37 +92,37 @@ async def read_chunk(log: ChannelLog, name: str, offset: int, size_max: int) -> 
     file.CopyFrom(found)
     total = count_stored_bytes(file)
     if offset > total:
-        raise PastEndError(
+        raise OffsetPastFileEndError(
             f"the binlog file {name} has {total} bytes, and byte {offset} was asked for, which is "
             "past its end"
         )
     stop = min(offset + size_max, total)
-    data = FILE_MAGIC[offset:stop]
+    data = BINLOG_FILE_MAGIC[offset:stop]
     if stop > max(offset, FIRST_EVENT_POSITION):
-        data += await _ChunkReader(log, file).read(max(offset, FIRST_EVENT_POSITION), stop)
-    return FileChunk(data=data, total=total, closed=file.closed)
+        data += await _BinlogChunkReader(log, file).read(max(offset, FIRST_EVENT_POSITION), stop)
+    return BinlogFileChunk(data=data, total=total, closed=file.closed)
 
 
-class _ChunkReader:
+class _BinlogChunkReader:
     """Reads one byte range of a stored binlog file, by collecting the events from the Raft log
     entries that hold it; see `read_chunk`.
     """
 
-    def __init__(self, log: ChannelLog, file: FileRow) -> None:
+    def __init__(self, log: ChannelBinlogReader, file: FileRow) -> None:
         self._log = log
         self._file = file
         # The pieces of the requested byte range. Each item has a batch of events, the slice of its
         # packets that overlaps the range, and the slice of those packets' event bytes to return.
-        self._parts: list[tuple[ServedBatch, slice, slice]] = []
+        self._parts: list[tuple[DecodedEventBatch, slice, slice]] = []
 
     async def read(self, start: int, stop: int) -> bytes:
-        row = await self._find_row_at_position(offset_to_binlog_position(self._file, start))
-        walk = FileWalk(self._log, self._file, first=row.first)
-        at = await self._get_row_start_offset(row)
+        row = await self._find_batch_at_position(offset_to_binlog_position(self._file, start))
+        walk = BinlogFileBatchIterator(self._log, self._file, first=row.first)
+        at = await self._get_batch_start_offset(row)
         assert at <= start
         while at < stop:
-            if (each := await walk.next_row()) is None:
-                raise self._purged_error()
+            if (each := await walk.next_batch_metadata()) is None:
+                raise self._make_file_purged_error()
             at = await self._collect_bytes_from_batch(walk, each, at, start, stop)
         return await self._log.in_thread(self._join_event_bytes)
 
@@ -129,10 +131,10 @@ class _ChunkReader:
             [extract_event_bytes(batch, packets)[part] for batch, packets, part in self._parts]
         )
 
-    def _purged_error(self) -> PurgedWhileReadingError:
+    def _make_file_purged_error(self) -> PurgedWhileReadingError:
         return PurgedWhileReadingError(f"{self._file.served_name} has been purged")
 
-    async def _find_row_at_position(self, position: int) -> IndexedBatchMetadata:
+    async def _find_batch_at_position(self, position: int) -> IndexedBatchMetadata:
         """Return the metadata of the batch of events in which the event that contains the binlog
         `position` begins. Raises PurgedWhileReadingError if that part of the file is no longer
         stored.
@@ -141,10 +143,10 @@ class _ChunkReader:
         if row is not None and row.batch_row.begins_in_event:
             row = await self._log.find_row(self._file, row.batch_row.start_position)
         if row is None or row.batch_row.file != self._file.ordinal:
-            raise self._purged_error()
+            raise self._make_file_purged_error()
         return row
 
-    async def _get_row_start_offset(self, row: IndexedBatchMetadata) -> int:
+    async def _get_batch_start_offset(self, row: IndexedBatchMetadata) -> int:
         """Return the offset, in the relay's copy of the binlog file, of the first byte of the batch
         of events that `row` describes. At least one event must begin in that batch.
         """
@@ -154,7 +156,12 @@ class _ChunkReader:
         return _binlog_position_to_offset(self._file, position)
 
     async def _collect_bytes_from_batch(
-        self, walk: FileWalk, row: IndexedBatchMetadata, at: int, start: int, stop: int
+        self,
+        walk: BinlogFileBatchIterator,
+        row: IndexedBatchMetadata,
+        at: int,
+        start: int,
+        stop: int,
     ) -> int:
         """Keep for the result those bytes of one batch of binlog events that lie between the file
         offsets `start` and `stop`. The batch is described by `row` and begins at offset `at`.
@@ -175,7 +182,7 @@ class _ChunkReader:
         batch = await walk.read_batch(row)
         # Keep only the MySQL packets that overlap the requested byte range, because the batch of
         # events may be much larger than that range.
-        ends = at + event_ends(batch, row.batch_row.packets)
+        ends = at + compute_event_end_offsets(batch, row.batch_row.packets)
         first, last = ends.searchsorted((start + 1, stop)).tolist()
         packets = slice(first, min(last + 1, row.batch_row.packets))
         if packets.start < packets.stop:

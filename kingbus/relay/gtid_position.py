@@ -10,9 +10,9 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, split_domain_server_key
 from kingbus.binlog.mariadb_order import last_sequence_by_server, mariadb_position_at_end
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.served_rows import IndexedBatchMetadata, decode_cached_gtid_set
-from kingbus.relay.walk import FileWalk
+from kingbus.relay.walk import BinlogFileBatchIterator
 
 ENTRIES: Final = 512
 """The backward search for the last MariaDB GTIDs before a binlog position first covers this many
@@ -21,7 +21,7 @@ Raft log entries. Each further round goes back eight times as far.
 
 
 async def find_gtid_position_before(
-    log: ChannelLog, file: FileRow, position: int
+    log: ChannelBinlogReader, file: FileRow, position: int
 ) -> MariadbGtidPosition | None:
     """Return the MariaDB GTID position that corresponds to `position` in the binlog `file`: the
     last GTID of each domain among the transactions that begin before it.
@@ -52,11 +52,13 @@ async def find_gtid_position_before(
     first, entries, found = row.index + 1, ENTRIES, dict[int, tuple[int, int]]()
     while domains - found.keys() and first > file.first_index:
         first, entries = max(first - entries, file.first_index), 8 * entries
-        found = await _find_last_gtid_per_domain(FileWalk(log, file, first=first, end=position))
+        found = await _find_last_gtid_per_domain(
+            BinlogFileBatchIterator(log, file, first=first, end=position)
+        )
     return MariadbGtidPosition({**begun, **found})
 
 
-async def _find_last_gtid_per_domain(walk: FileWalk) -> dict[int, tuple[int, int]]:
+async def _find_last_gtid_per_domain(walk: BinlogFileBatchIterator) -> dict[int, tuple[int, int]]:
     """Map each MariaDB replication domain to its last (server id, sequence number) in the part of a
     binlog file that `walk` covers.
 
@@ -64,7 +66,7 @@ async def _find_last_gtid_per_domain(walk: FileWalk) -> dict[int, tuple[int, int
     the order of different servers' transactions.
     """
     newest: dict[int, IndexedBatchMetadata] = {}
-    while (row := await walk.next_row()) is not None:
+    while (row := await walk.next_batch_metadata()) is not None:
         newest |= dict.fromkeys(
             MariadbGtidPosition.from_gtid_set(decode_cached_gtid_set(row.batch_row.gtids)).last, row
         )

@@ -1,5 +1,5 @@
-"""Defines `LogEnd`, the binlog position between two transactions at which a point-in-time recovery
-stops.
+"""Defines `BinlogStopPosition`, the binlog position between two transactions at which a
+point-in-time recovery stops.
 """
 
 from dataclasses import dataclass
@@ -10,7 +10,7 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import decode_cached_gtid_set
 
 
-def last_commit_second(file: FileRow) -> int:
+def get_last_commit_timestamp(file: FileRow) -> int:
     """Return the commit time in seconds of a binlog file's last transaction, from the file's
     metadata, or 0 if the file has no transaction.
 
@@ -21,7 +21,7 @@ def last_commit_second(file: FileRow) -> int:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LogEnd:
+class BinlogStopPosition:
     """A point in the binlog right after a transaction, such as the point at which a point-in-time
     recovery stops.
 
@@ -52,7 +52,7 @@ class LogEnd:
         )
 
     @classmethod
-    def from_record(cls, record: command_pb2.LogEnd) -> "LogEnd":
+    def from_protobuf(cls, record: command_pb2.LogEnd) -> "BinlogStopPosition":
         return cls(
             ordinal=record.file,
             file=record.file_name,

@@ -22,7 +22,7 @@ class NewestTransaction:
     gtid: str
 
 
-async def newest_transaction(log: ReadableBinlog) -> NewestTransaction | None:
+async def find_newest_transaction(log: ReadableBinlog) -> NewestTransaction | None:
     """Return the binlog position and GTID of the newest complete transaction that the relay stores,
     or None if the relay has no transaction. Raises PurgedWhileReadingError.
     """
@@ -36,10 +36,10 @@ async def newest_transaction(log: ReadableBinlog) -> NewestTransaction | None:
         batch = await log.read_batch(row)
         starts = batch.transaction_packets
         packet = int(starts[starts < row.batch_row.packets][-1])
-        gtid = batch.transaction_before(packet + 1)
+        gtid = batch.last_gtid_before_packet(packet + 1)
         return NewestTransaction(
             file=file.served_name,
-            position=batch.position_of(packet),
+            position=batch.get_event_binlog_position(packet),
             end=max(end, row.batch_row.end_position),
             gtid=format_gtid(*gtid) if gtid is not None and gtid[0] else "",
         )

@@ -17,26 +17,26 @@ from typing import Final, Protocol
 import trio
 
 from kingbus import metrics
-from kingbus.beat import next_aligned_time
+from kingbus.beat import next_aligned_wakeup_time
 from kingbus.log import get_logger
 from kingbus.pb.record_pb2 import BatchRow, FileRow, Span
 from kingbus.raft.errors import CompactedError, UnavailableError
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.contents import BinlogContentSummary, summarize_batch_contents
-from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import ServedState
+from kingbus.relay.served_batch import DecodedEventBatch
+from kingbus.relay.served_rows import ReadOnlyChannelState
 from kingbus.relay.spans.layout import SpanPacketLayout
-from kingbus.relay.spans.reading import SpanEntryReader, SpanMetadataStore, SpanReader
+from kingbus.relay.spans.reading import EntryGroupReader, SpanEntryReader, SpanMetadataStore
 from kingbus.relay.spans.runs import (
-    IndexedRow,
+    LogIndexAndBatchRow,
+    can_entry_group_grow,
     can_merge_with_previous,
-    can_span_grow,
-    group_mergeable_rows,
+    group_mergeable_entries,
     merge_batch_rows,
 )
 from kingbus.storage.errors import CorruptRecordError, FatalStorageError, StorageError
 
-POLL_SECONDS: Final = 1.0
+SUMMARY_POLL_SECONDS: Final = 1.0
 STEP_ROWS: Final = 256
 """The background task that builds summaries for faster binlog reads and searches handles this many
 Raft log entries per step, which takes a few milliseconds. With fewer small entries pending, it
@@ -64,17 +64,17 @@ entries are large enough to read efficiently anyway.
 _log = get_logger("replication")
 
 
-class SpanSummaryStore(SpanMetadataStore, Protocol):
+class EntryGroupSummaryStore(SpanMetadataStore, Protocol):
     """The database methods for storing summaries of groups of Raft log entries (spans). A summary
     lets a binlog reader fetch or skip a whole group at once.
     """
 
-    def write_spans(
+    def write_entry_group_summaries(
         self, channel: int, spans: Sequence[tuple[Span, bytes]], *, replaces: int
     ) -> None: ...
 
 
-class SpanSummaryLog(SpanEntryReader, Protocol):
+class EntryGroupLogReader(SpanEntryReader, Protocol):
     """The methods of the Raft log store that are needed to read a group of log entries, and to
     encrypt the list of tables and statements in their binlog events before it is stored.
     """
@@ -83,12 +83,12 @@ class SpanSummaryLog(SpanEntryReader, Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _SpanDraft:
+class _UnsavedEntryGroupSummary:
     """A not yet stored summary of the Raft log entries `first` to `last`, with which a binlog
     reader can fetch or skip them at once.
 
-    `layout` gives the entries' locations on disk. It is set only for a group of small entries, and
-    only such a group can be extended.
+    `disk_layout` gives the entries' locations on disk. It is set only for a group of small entries,
+    and only such a group can be extended.
     """
 
     after: int
@@ -96,7 +96,7 @@ class _SpanDraft:
     last: int
     row: BatchRow
     has_only_whole_transactions: bool = False
-    layout: SpanPacketLayout | None = None
+    disk_layout: SpanPacketLayout | None = None
     contents: BinlogContentSummary | None = None
 
 
@@ -107,17 +107,17 @@ class _SummaryProgress:
     position).
     """
 
-    state: ServedState
+    state: ReadOnlyChannelState
     index: int = 0
     file_and_position: tuple[int, int] = (0, 0)
-    newest_span: _SpanDraft | None = None
+    newest_span: _UnsavedEntryGroupSummary | None = None
     stored_span_last_index: int = 0
     """The last Raft log index that the database's summary of `newest_span`, the still growing group
     of entries, covers. The next write replaces that summary. 0 if it has not been stored yet.
     """
 
 
-class SpanSummaryBuilder:
+class EntryGroupSummaryBuilder:
     """A background task that groups consecutive Raft log entries and stores a summary of each
     group, so that binlog readers can fetch or skip a whole group at once.
 
@@ -127,16 +127,16 @@ class SpanSummaryBuilder:
 
     def __init__(
         self,
-        channels: Mapping[int, ChannelLog],
+        channels: Mapping[int, ChannelBinlogReader],
         *,
-        database: SpanSummaryStore,
-        log: SpanSummaryLog,
+        database: EntryGroupSummaryStore,
+        log: EntryGroupLogReader,
         may_write: Callable[[], bool],
     ) -> None:
         self._channels = channels
         self._database = database
         self._log = log
-        self._reader = SpanReader(database, log)
+        self._reader = EntryGroupReader(database, log)
         self._may_write = may_write
         self._progress: dict[int, _SummaryProgress] = {}
         self._failure = ""
@@ -150,7 +150,10 @@ class SpanSummaryBuilder:
         self._progress = {}
         pacing = self._channels[0].pacing
         while True:
-            until, backlog = next_aligned_time(POLL_SECONDS), self._count_backlog_bytes()
+            until, backlog = (
+                next_aligned_wakeup_time(SUMMARY_POLL_SECONDS),
+                self._count_backlog_bytes(),
+            )
             while (
                 pacing.growth_bytes_per_second() < HIGH_LOAD_BYTES_PER_SECOND
                 and (began := trio.current_time()) < until
@@ -184,19 +187,21 @@ class SpanSummaryBuilder:
         size = 0
         for number, channel in list(self._channels.items()):
             if channel.state.files and not channel.is_installing and self._may_write():
-                size += await self._summarize_channel_rows(number, channel, rows_min, parts)
+                size += await self._summarize_channel_entries(number, channel, rows_min, parts)
         return size
 
-    async def _summarize_channel_rows(
-        self, number: int, channel: ChannelLog, rows_min: int, parts: int
+    async def _summarize_channel_entries(
+        self, number: int, channel: ChannelBinlogReader, rows_min: int, parts: int
     ) -> int:
         state = channel.state
         try:
             if number not in self._progress:
-                last = await channel.in_thread(partial(self._database.last_span, number))
-                self._progress[number] = _progress_from_last_span(state, last)
+                last = await channel.in_thread(
+                    partial(self._database.find_last_entry_group_summary, number)
+                )
+                self._progress[number] = _progress_from_last_summary(state, last)
             progress, visible = self._progress[number], state.visible.index
-            _skip_purged_rows(progress)
+            _skip_purged_entries(progress)
             if _is_small_backlog(
                 visible - progress.index, _count_unsummarized_bytes(progress), rows_min
             ):
@@ -204,7 +209,7 @@ class SpanSummaryBuilder:
             files = _list_unsummarized_files(progress)[: STEP_ROWS + 1]
             crc = {file.ordinal: file.start.checksum_algorithm for file in files}
             drafts = await channel.in_thread(
-                partial(self._build_drafts, number, progress, visible, crc, parts)
+                partial(self._build_entry_group_summaries, number, progress, visible, crc, parts)
             )
         except (CompactedError, UnavailableError):
             # A purge or a snapshot removed the Raft log entries while they were being summarized.
@@ -229,8 +234,12 @@ class SpanSummaryBuilder:
             else 0
         )
         is_caught_up = _is_small_backlog(visible - newest.last, left, rows_min)
-        due = drafts if is_caught_up or newest.layout is None else drafts[:-1]
-        notes = await channel.in_thread(partial(self._encode_notes, due)) if due else []
+        due = drafts if is_caught_up or newest.disk_layout is None else drafts[:-1]
+        notes = (
+            await channel.in_thread(partial(self._encode_summaries_for_database, due))
+            if due
+            else []
+        )
         # Check that no purge, snapshot or channel removal has deleted the summarized Raft log
         # entries meanwhile. There must be no `await` between this check and the database write
         # below.
@@ -238,47 +247,53 @@ class SpanSummaryBuilder:
         if is_replaced or state.files[0].first_index > drafts[0].first or not self._may_write():
             return 0
         if notes:
-            self._database.write_spans(number, notes, replaces=progress.stored_span_last_index)
+            self._database.write_entry_group_summaries(
+                number, notes, replaces=progress.stored_span_last_index
+            )
             progress.stored_span_last_index = newest.last if due[-1] is newest else 0
         progress.index, progress.file_and_position = (
             newest.last,
             (newest.row.file, newest.row.end_position),
         )
-        progress.newest_span = newest if newest.layout is not None else None
+        progress.newest_span = newest if newest.disk_layout is not None else None
         if progress.newest_span is None:
             progress.stored_span_last_index = 0
         return size
 
-    def _build_drafts(
+    def _build_entry_group_summaries(
         self,
         number: int,
         progress: _SummaryProgress,
         visible: int,
         crc: Mapping[int, int],
         parts: int,
-    ) -> list[_SpanDraft]:
+    ) -> list[_UnsavedEntryGroupSummary]:
         """Read the next Raft log entries of channel `number`, divide them into groups that a binlog
         reader can fetch at once, and return a summary of each group. This call blocks.
 
         The result begins with the newest existing group if that can still be extended.
         """
-        rows = self._database.batch_rows(number, progress.index + 1, STEP_ROWS // parts + 1)
+        rows = self._database.read_batch_metadata_rows(
+            number, progress.index + 1, STEP_ROWS // parts + 1
+        )
         sizes = list(accumulate([row.bytes for _, row in rows]))
         count = bisect_left(sizes, SUMMARY_BYTES_PER_STEP // parts) + 1
         rows = [each for each in rows[: count + 1] if each[0] <= visible]
         rows_after = dict(zip((index for index, _ in rows), rows[1:], strict=False))
         drafts = [] if progress.newest_span is None else [progress.newest_span]
         after, size = progress.index, 0
-        for run, is_small in group_mergeable_rows(rows):
+        for run, is_small in group_mergeable_entries(rows):
             if run[0][1].file not in crc:
                 break
             has_checksums = bool(crc[run[0][1].file])
             try:
                 if is_small:
-                    drafts[-1:] = self._add_rows_to_span(drafts[-1:], after, run, has_checksums)
+                    drafts[-1:] = self._add_entries_to_newest_group(
+                        drafts[-1:], after, run, has_checksums
+                    )
                 else:
                     drafts.append(
-                        self._draft_for_single_row(
+                        self._summarize_single_entry(
                             after, run[0], rows_after[run[0][0]], has_checksums
                         )
                     )
@@ -287,17 +302,25 @@ class SpanSummaryBuilder:
                 # tables and go on. A reader that needs the entries will report the damage itself.
                 self._log_read_error_once(error)
                 row = merge_batch_rows([each for _, each in run]) if is_small else run[0][1]
-                drafts.append(_SpanDraft(after=after, first=run[0][0], last=run[-1][0], row=row))
+                drafts.append(
+                    _UnsavedEntryGroupSummary(
+                        after=after, first=run[0][0], last=run[-1][0], row=row
+                    )
+                )
             after, size = run[-1][0], size + sum([row.bytes for _, row in run])
         return drafts if size else []
 
-    def _draft_for_single_row(
-        self, after: int, stored: IndexedRow, following: IndexedRow, has_checksums: bool
-    ) -> _SpanDraft:
+    def _summarize_single_entry(
+        self,
+        after: int,
+        stored: LogIndexAndBatchRow,
+        following: LogIndexAndBatchRow,
+        has_checksums: bool,
+    ) -> _UnsavedEntryGroupSummary:
         index, row = stored
-        entries, _ = self._log.read_with_offsets(index, index + 1, 0)
-        batch = ServedBatch(entries[0].data)
-        return _SpanDraft(
+        entries, _ = self._log.read_entries_with_end_offsets(index, index + 1, 0)
+        batch = DecodedEventBatch(entries[0].data)
+        return _UnsavedEntryGroupSummary(
             after=after,
             first=index,
             last=index,
@@ -308,9 +331,13 @@ class SpanSummaryBuilder:
             contents=summarize_batch_contents(batch, row.packets, has_checksums=has_checksums),
         )
 
-    def _add_rows_to_span(
-        self, newest: list[_SpanDraft], after: int, run: Sequence[IndexedRow], has_checksums: bool
-    ) -> list[_SpanDraft]:
+    def _add_entries_to_newest_group(
+        self,
+        newest: list[_UnsavedEntryGroupSummary],
+        after: int,
+        run: Sequence[LogIndexAndBatchRow],
+        has_checksums: bool,
+    ) -> list[_UnsavedEntryGroupSummary]:
         """Add the small Raft log entries `run` to the newest group of entries that binlog readers
         fetch at once, or start a new group if they do not fit.
 
@@ -322,29 +349,31 @@ class SpanSummaryBuilder:
         batch, first = layout.build_merged_batch(packets), indexes[0]
         contents = summarize_batch_contents(batch, batch.count, has_checksums=has_checksums)
         for before in newest:
-            if before.layout is None or before.contents is None:
+            if before.disk_layout is None or before.contents is None:
                 break
-            if can_span_grow(
+            if can_entry_group_grow(
                 before.row.bytes, before.first, indexes[-1]
             ) and can_merge_with_previous(before.row, rows[0]):
                 newest, after, first = [], before.after, before.first
                 rows, layout = (
                     (before.row, *rows),
-                    before.layout.concatenate_layout(layout, packets),
+                    before.disk_layout.concatenate_layout(layout, packets),
                 )
                 contents = before.contents.union(contents)
-        draft = _SpanDraft(
+        draft = _UnsavedEntryGroupSummary(
             after=after,
             first=first,
             last=indexes[-1],
             row=merge_batch_rows(rows) if len(rows) > 1 else rows[0],
             has_only_whole_transactions=True,
-            layout=layout,
+            disk_layout=layout,
             contents=contents,
         )
         return [*newest, draft]
 
-    def _encode_notes(self, drafts: Sequence[_SpanDraft]) -> list[tuple[Span, bytes]]:
+    def _encode_summaries_for_database(
+        self, drafts: Sequence[_UnsavedEntryGroupSummary]
+    ) -> list[tuple[Span, bytes]]:
         """Convert the summaries of groups of Raft log entries into database records. Each record is
         paired with the encoded disk locations of the group's entries, or with b"" if the group was
         not merged from several entries.
@@ -360,7 +389,7 @@ class SpanSummaryBuilder:
             )
             if draft.contents is not None:
                 note.contents = self._log.encrypt_span_summary(draft.contents.encode())
-            layout = draft.layout if draft.first < draft.last else None
+            layout = draft.disk_layout if draft.first < draft.last else None
             notes.append((note, b"" if layout is None else layout.encode()))
         return notes
 
@@ -381,7 +410,7 @@ def _is_small_backlog(rows: int, size: int, rows_min: int) -> bool:
     return rows <= rows_min and size < SUMMARY_BYTES_PER_STEP
 
 
-def _progress_from_last_span(state: ServedState, last: Span | None) -> _SummaryProgress:
+def _progress_from_last_summary(state: ReadOnlyChannelState, last: Span | None) -> _SummaryProgress:
     if last is None:
         return _SummaryProgress(state=state)
     return _SummaryProgress(
@@ -389,7 +418,7 @@ def _progress_from_last_span(state: ServedState, last: Span | None) -> _SummaryP
     )
 
 
-def _skip_purged_rows(progress: _SummaryProgress) -> None:
+def _skip_purged_entries(progress: _SummaryProgress) -> None:
     """If a purge has removed Raft log entries that the background task was still summarizing or had
     not reached, make the task continue at the oldest remaining binlog file.
     """

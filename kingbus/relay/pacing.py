@@ -21,7 +21,7 @@ PAUSE_TO_WORK_RATIO: Final = 3
 commits. A pause lasts up to this many times as long as the step before it.
 """
 PAUSE_SECONDS_MAX: Final = 0.1
-LOOP_SECONDS_PER_BYTE: Final = 1e-9
+EVENT_LOOP_SECONDS_PER_BYTE: Final = 1e-9
 """The estimated event loop time per byte that a binlog reader spends on renumbering and sending
 MySQL packets. The throttling of readers uses this estimate because that time is not measured.
 """
@@ -44,7 +44,7 @@ background work.
 """
 
 
-def compute_pause_seconds(worked: float, *, size: int = 0, growth: float = 0) -> float:
+def compute_background_pause_seconds(worked: float, *, size: int = 0, growth: float = 0) -> float:
     """Return how many seconds background work should pause, in favour of new commits, after
     spending `worked` seconds on `size` bytes of binlog. The pause is short enough that the work
     outpaces the binlog's `growth` in bytes per second.
@@ -61,7 +61,7 @@ class BinlogReadThrottler:
     def __init__(self) -> None:
         self.applied_bytes = 0
         """The total bytes of binlog events that this node has applied since it started, from which
-        the log's growth rate is computed. `ChannelLog` increases this counter.
+        the log's growth rate is computed. `ChannelBinlogReader` increases this counter.
         """
         self.are_commits_waiting: Callable[[], bool] = lambda: False
         self._turns = trio.StrictFIFOLock()
@@ -83,7 +83,9 @@ class BinlogReadThrottler:
         """
         if growth := self.growth_bytes_per_second():
             await trio.sleep(
-                compute_pause_seconds(trio.current_time() - began, size=size, growth=growth)
+                compute_background_pause_seconds(
+                    trio.current_time() - began, size=size, growth=growth
+                )
             )
 
     async def pause_to_match_log_growth(self, began: float, size: int) -> None:
@@ -121,7 +123,7 @@ class BinlogReadThrottler:
             # Another read may have finished during the first sleep and moved `_next_at` later. Wait
             # for that too, but no longer than `PAUSE_SECONDS_MAX` in total.
             await trio.sleep_until(min(self._next_at, latest))
-            self.record_reader_work(size * LOOP_SECONDS_PER_BYTE)
+            self.record_reader_work(size * EVENT_LOOP_SECONDS_PER_BYTE)
 
 
 class ReaderThrottle:
@@ -136,20 +138,20 @@ class ReaderThrottle:
         self._applied_bytes = pacing.applied_bytes
         self._quiet_at = -math.inf
 
-    async def yield_to_commits(self, size: int) -> None:
+    async def pause_for_semi_sync_commits(self, size: int) -> None:
         """Pause a lagging binlog reader before it reads `size` bytes, if semi-sync commits are
         arriving and the reader has used up the bytes that it may read unthrottled.
 
         Call this before each read, so that the reader does not slow down the source's commits.
         """
-        self._add_credit(READ_CREDIT_BYTES_MAX)
+        self._accrue_unthrottled_bytes(READ_CREDIT_BYTES_MAX)
         if self._credit >= size:
             self._credit -= size
         elif trio.current_time() < self._quiet_at and self._pacing.are_commits_waiting():
             await self._pacing.wait_for_turn_to_read(size)
-            self._add_credit(math.inf)
+            self._accrue_unthrottled_bytes(math.inf)
 
-    def _add_credit(self, credit_max: float) -> None:
+    def _accrue_unthrottled_bytes(self, credit_max: float) -> None:
         """Increase the number of bytes that this binlog reader may read unthrottled, in proportion
         to the binlog's growth since the last call, up to `credit_max`.
         """

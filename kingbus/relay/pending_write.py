@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from kingbus.pb.command_pb2 import Channel
 from kingbus.pb.record_pb2 import BatchRow, FileRow, Members
 from kingbus.pb.record_pb2 import RelayState as StateRecord
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.state.changes import CommandResult
 from kingbus.storage.state_store import StateDatabaseWrite
 
 
-class PendingWrite:
+class PendingDatabaseChanges:
     """Collects the database changes from applying consecutive Raft log entries of one replication
     channel, so that they are stored in a single write. That write performs all deletions before it
     inserts or replaces rows.
@@ -27,9 +27,9 @@ class PendingWrite:
         self.deleted_files: list[int] = []
         # The pending database changes of all replication channels other than the default channel,
         # by channel number.
-        self.others: dict[int, PendingWrite] = {}
+        self.others: dict[int, PendingDatabaseChanges] = {}
         self.starts: dict[int, StateRecord] = {}
-        self.batches: dict[int, ServedBatch] = {}
+        self.batches: dict[int, DecodedEventBatch] = {}
         self.wants_checkpoint = False
         self.checkpoint_due = False
         # Whether the applied Raft log entry changed the cluster's configuration, such as users or
@@ -39,14 +39,14 @@ class PendingWrite:
         # Raft log entry may remove a channel.
         self.removed: Channel | None = None
 
-    def get_write_for_channel(self, channel: int) -> "PendingWrite":
+    def get_write_for_channel(self, channel: int) -> "PendingDatabaseChanges":
         """Return the object that collects the pending database changes of the replication channel
         number `channel`, creating it if necessary. For the default channel (0), that is this
         object.
         """
         if not channel:
             return self
-        return self.others.setdefault(channel, PendingWrite())
+        return self.others.setdefault(channel, PendingDatabaseChanges())
 
     def add_command_changes(self, changes: CommandResult) -> None:
         """Add to this pending database write the changes of binlog file and batch metadata that
@@ -58,7 +58,7 @@ class PendingWrite:
             self.rows[index] = row
         if changes.batch_row is not None:
             self.rows[changes.index] = changes.batch_row
-        self.deleted_files = changes.deleted_files
+        self.deleted_files = changes.deleted_file_ordinals
         for file_row in changes.file_rows:
             self.files[file_row.ordinal] = file_row
         if changes.start is not None:
@@ -75,7 +75,7 @@ class PendingWrite:
         """
         return bool(self.rows or self.files or self.deleted or self.deleted_files)
 
-    def can_merge_with(self, other: "PendingWrite") -> bool:
+    def can_merge_with(self, other: "PendingDatabaseChanges") -> bool:
         """Return whether the later changes in `other` can be stored in the same database write as
         these changes.
 
@@ -85,7 +85,7 @@ class PendingWrite:
         deletes = other.deleted or other.deleted_files
         return not (self.has_row_changes and deletes) and not (self.applied and other.removed)
 
-    def merge_later_changes(self, other: "PendingWrite") -> None:
+    def merge_later_changes(self, other: "PendingDatabaseChanges") -> None:
         """Add the database changes `other`, which come from later Raft log entries, to this pending
         write. The caller must have checked `can_merge_with`.
         """
@@ -117,12 +117,12 @@ class PendingWrite:
             term=self.term,
             channel=channel,
             batches=sorted(self.rows.items()),
-            deleted_batches=self.deleted,
+            deleted_batch_indexes=self.deleted,
             files=list(self.files.values()),
-            deleted_files=self.deleted_files,
+            deleted_file_ordinals=self.deleted_files,
             starts=list(self.starts.items()),
             checkpoint=checkpoint,
             members=members,
             other_channel_writes=others,
-            removed_channel=self.removed.number if self.removed is not None else 0,
+            removed_channel_number=self.removed.number if self.removed is not None else 0,
         )

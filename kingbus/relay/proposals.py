@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from kingbus.pb.command_pb2 import Command
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 
 
 class Proposal(Protocol):
@@ -50,7 +50,7 @@ class Proposer(Protocol):
         ...
 
 
-class Node(Proposer, Protocol):
+class ProposingRaftNode(Proposer, Protocol):
     """The interface of the local Raft node through which the relay proposes log entries and learns
     whether this node is the leader.
     """
@@ -86,13 +86,13 @@ class Node(Proposer, Protocol):
         ...
 
 
-async def propose_and_apply(node: Proposer, command: Command) -> int:
+async def propose_and_wait_until_applied(node: Proposer, command: Command) -> int:
     """Propose `command` as a Raft log entry, wait until this node has applied it, and return the
     entry's log index.
 
     Raises KingbusError if the proposal fails. The state machine may ignore an applied command, so
     check the relay state to see whether it had an effect.
     """
-    proposal = await node.propose(encode(command))
+    proposal = await node.propose(encode_command(command))
     await proposal.applied()
     return proposal.index

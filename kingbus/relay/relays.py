@@ -21,31 +21,31 @@ from typing import Final, Protocol
 
 import trio
 
-from kingbus.broadcast import Broadcast
+from kingbus.broadcast import BroadcastNotification
 from kingbus.errors import REPLACE_MEMBER_ADVICE, KingbusError
 from kingbus.log import get_logger
-from kingbus.node.machine import AppliedBatch, ThreadRunner
+from kingbus.node.machine import CommittedEntryBatch, ThreadRunner
 from kingbus.pb.command_pb2 import Channel, Command
 from kingbus.pb.record_pb2 import BatchRow, FileRow, Members
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.raft.types import Entry, EntryType
 from kingbus.relay.channel_log import (
     BatchMetadataStore,
-    ChannelLog,
+    ChannelBinlogReader,
     EntryFileLocator,
     RaftEntryReader,
 )
-from kingbus.relay.pending_write import PendingWrite
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.pending_write import PendingDatabaseChanges
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import (
     SHARED_BYTES,
     SharedBatchCache,
 )
 from kingbus.state.batches import compress_closed_file_gtids
-from kingbus.state.changes import ALREADY_APPLIED
+from kingbus.state.changes import REASON_ALREADY_APPLIED
 from kingbus.state.command import (
     MalformedCommandError,
-    decode,
+    decode_command,
     get_command_channel,
     try_decode_event_batch,
 )
@@ -70,11 +70,11 @@ REPLAY_READ_BYTES: Final = 4 << 20
 those entries this many bytes at a time.
 """
 
-COST_BYTES_PER_USER: Final = 600
+APPLY_COST_PER_USER_BYTES: Final = 600
 """Applying a Raft log entry that starts a new binlog file checks all user accounts.
 `estimate_apply_cost` counts that work like this many bytes of log data per account.
 """
-COST_BYTES_PER_GTID_INTERVAL: Final = 64
+APPLY_COST_PER_GTID_INTERVAL_BYTES: Final = 64
 """Applying a Raft log entry that starts a new binlog file processes the executed GTID set four
 times. `estimate_apply_cost` counts that work like this many bytes of log data per 16-byte GTID
 interval.
@@ -86,8 +86,8 @@ of a binlog file is spread over several event loop iterations, so that the node 
 FILE_START_COST_BYTES_MIN: Final = 256 << 10
 CACHED_STATE_HASHES_MAX: Final = 64
 """A caller can request the hash of the relay state at a future Raft log index, to compare nodes
-(`digest_at`). At most this many such requests are remembered, because some callers never fetch
-their result.
+(`wait_for_state_hash_at_index`). At most this many such requests are remembered, because some
+callers never fetch their result.
 """
 
 CONFIGURATION_COMMAND_KINDS: Final = frozenset(
@@ -113,7 +113,7 @@ configuration.
 _log = get_logger("replication")
 
 
-class RelayLoadError(KingbusError):
+class RelayStateLoadError(KingbusError):
     """The node cannot load its state at startup, because its state database and its Raft log are
     inconsistent with each other.
     """
@@ -130,11 +130,11 @@ class RelayStateDatabase(BatchMetadataStore, Protocol):
     def path(self) -> Path: ...
     def write(self, changes: StateDatabaseWrite) -> None: ...
     def buffer_batch_row(self, channel: int, index: int, term: int, row: BatchRow) -> None: ...
-    def write_deferred(self) -> None: ...
+    def write_buffered_rows(self) -> None: ...
     def applied(self) -> int: ...
     def checkpoint(self, channel: int = 0) -> StateRecord | None: ...
     def file_rows(self, channel: int) -> list[FileRow]: ...
-    def named_channels(self) -> list[int]: ...
+    def list_non_default_channel_numbers(self) -> list[int]: ...
 
 
 class RaftLogReader(RaftEntryReader, Protocol):
@@ -160,14 +160,14 @@ class RelayStateMachine:
         state: RelayState,
         files: EntryFileLocator | None = None,
     ) -> None:
-        self.default = ChannelLog(
+        self.default = ChannelBinlogReader(
             database=database, log=log, runner=runner, state=state, files=files
         )
         """The readable binlog of the default replication channel."""
         self.channels = {0: self.default}
         """The readable binlog of each replication channel, by channel number."""
-        self.default.pacing.are_commits_waiting = self._has_semi_sync
-        self._changed = Broadcast()
+        self.default.pacing.are_commits_waiting = self._is_any_channel_semi_sync
+        self._changed = BroadcastNotification()
         self._state_store = database
         self._log = log
         # The names and numbers of the replication channels as last seen in the cluster state, kept
@@ -186,11 +186,11 @@ class RelayStateMachine:
         # The hashes of this node's state that callers have requested in order to compare nodes, by
         # Raft log index. A hash is an empty string until that index has been applied.
         self._digests: dict[int, str] = {}
-        self._digest_made = Broadcast()
+        self._digest_made = BroadcastNotification()
         # For each replication channel, the newest batch of binlog events that
         # `try_apply_on_fast_path` has applied and that has not yet been delivered to waiting
         # replicas.
-        self._unserved: dict[ChannelLog, AppliedEventBatch] = {}
+        self._unserved: dict[ChannelBinlogReader, AppliedEventBatch] = {}
         self._is_installing = False
 
     @classmethod
@@ -206,8 +206,8 @@ class RelayStateMachine:
         the database, and apply the later Raft log entries again in memory. This call blocks while
         it reads up to 64 MiB of log.
 
-        `files` lets binlog events be sent to replicas straight from disk. Raises RelayLoadError,
-        UnknownStateVersionError and storage errors.
+        `files` lets binlog events be sent to replicas straight from disk. Raises
+        RelayStateLoadError, UnknownStateVersionError and storage errors.
         """
         record, applied = database.checkpoint(0), database.applied()
         if record is None:
@@ -216,7 +216,7 @@ class RelayStateMachine:
             state = RelayState.from_record(record, database.file_rows(0))
         at = record.applied or state.index if record is not None else 0
         if at > applied or applied > log.last_index():
-            raise RelayLoadError(
+            raise RelayStateLoadError(
                 f"the node's stored data is inconsistent: the checkpoint in {database.path} is of "
                 f"index {at}, the database was applied up to {applied}, and the log ends at index "
                 f"{log.last_index()}"
@@ -235,7 +235,7 @@ class RelayStateMachine:
         All channels' states are saved together, so they need no catching up with the default
         channel.
         """
-        for number in self._state_store.named_channels():
+        for number in self._state_store.list_non_default_channel_numbers():
             record = self._state_store.checkpoint(number)
             if record is not None:
                 state = RelayState.from_record(record, self._state_store.file_rows(number))
@@ -264,7 +264,7 @@ class RelayStateMachine:
         return self.default.state
 
     @property
-    def named(self) -> Mapping[str, ChannelLog]:
+    def named(self) -> Mapping[str, ChannelBinlogReader]:
         """The readable binlog of each replication channel except the default channel, by channel
         name, in the order in which the channels were added.
         """
@@ -274,25 +274,27 @@ class RelayStateMachine:
         while self._applied < applied:
             first = self._applied + 1
             if first < self._log.first_index():
-                raise RelayLoadError(
+                raise RelayStateLoadError(
                     f"the checkpoint in {self._state_store.path} is older than the log: restoring "
                     f"the node's state needs Raft log entry {first}, and the log begins at index "
                     f"{self._log.first_index()}"
                 )
             entries = self._log.read(first, applied + 1, REPLAY_READ_BYTES)
             if not entries:
-                raise RelayLoadError(
+                raise RelayStateLoadError(
                     "cannot restore the node's state after its checkpoint: the log lacks entry "
                     f"{first}"
                 )
             for entry in entries:
-                channel, decoded = self._route_entry(entry)
-                run = PendingWrite()
+                channel, decoded = self._decode_entry_and_find_channel(entry)
+                run = PendingDatabaseChanges()
                 _apply_entry(channel.state, run, entry, decoded)
                 channel.cache_applied_batches(run)
                 self._update_channels_after_entry(channel, entry.index, run)
 
-    def _route_entry(self, entry: Entry) -> tuple[ChannelLog, tuple[Command, memoryview] | None]:
+    def _decode_entry_and_find_channel(
+        self, entry: Entry
+    ) -> tuple[ChannelBinlogReader, tuple[Command, memoryview] | None]:
         """Decode a Raft log entry, and return the replication channel that must apply it, together
         with the entry's command and MySQL packets.
 
@@ -305,7 +307,7 @@ class RelayStateMachine:
         return (self.default, None) if channel is None else (channel, decoded)
 
     def _update_channels_after_entry(
-        self, channel: ChannelLog, index: int, run: PendingWrite
+        self, channel: ChannelBinlogReader, index: int, run: PendingDatabaseChanges
     ) -> None:
         self._applied = index
         if run.removed is not None:
@@ -325,7 +327,7 @@ class RelayStateMachine:
         """
         return self._applied
 
-    def apply(self, batch: AppliedBatch) -> None:
+    def apply(self, batch: CommittedEntryBatch) -> None:
         """Apply committed Raft log entries, on the event loop and without waiting for a disk sync.
 
         The metadata of new binlog events is written to the database before readers are woken, so
@@ -334,32 +336,36 @@ class RelayStateMachine:
         if not batch.entries:
             return
         before = [(channel, channel.state.visible) for channel in self.channels.values()]
-        run, is_configured = PendingWrite(), False
+        run, is_configured = PendingDatabaseChanges(), False
         for entry in batch.entries:
             assert entry.index == self._applied + 1, (entry.index, self._applied)
-            channel, decoded = self._route_entry(entry)
+            channel, decoded = self._decode_entry_and_find_channel(entry)
             part = run.get_write_for_channel(channel.state.channel)
             removes = decoded is not None and decoded[0].HasField("channel_removal")
             holds = bool(run.applied) if removes else part.has_row_changes
-            if holds and decoded is not None and _may_delete_rows(channel.state, decoded[0]):
+            if (
+                holds
+                and decoded is not None
+                and _may_delete_batch_metadata(channel.state, decoded[0])
+            ):
                 # This Raft log entry may delete database rows, so write the collected changes
                 # first: within one write, deletions run before insertions. That first write must be
                 # consistent by itself, because a crash may prevent the next.
-                self._write_changes(run, batch.members)
-                run = PendingWrite()
+                self._write_changes_to_database(run, batch.members)
+                run = PendingDatabaseChanges()
                 part = run.get_write_for_channel(channel.state.channel)
-            next_run = PendingWrite()
+            next_run = PendingDatabaseChanges()
             _apply_entry(channel.state, next_run, entry, decoded)
             self._update_channels_after_entry(channel, entry.index, next_run)
             is_configured |= next_run.configures
             if self._digests and entry.index in self._digests:
-                self._make_digest(entry.index)
+                self._record_state_hash(entry.index)
             assert part.can_merge_with(next_run)
             part.merge_later_changes(next_run)
             run.applied, run.term = entry.index, entry.term
             self._bytes_since_checkpoint += len(entry.data)
             self._entries_since_checkpoint += 1
-        self._write_changes(run, batch.members)
+        self._write_changes_to_database(run, batch.members)
         for channel, visible in before:
             if channel.state.visible != visible:
                 channel.wake_waiting_readers()
@@ -400,7 +406,7 @@ class RelayStateMachine:
             self._unsaved.add(number)
             self.default.state.skip_log_entry(index)
         self._state_store.buffer_batch_row(number, index, entry.term, batch.row)
-        channel.cache_single_batch(entry, batch)
+        channel.cache_applied_event_batch(entry, batch)
         self._unserved[channel] = batch
         return True
 
@@ -416,9 +422,9 @@ class RelayStateMachine:
         """Write to the database the metadata that the fast path (`try_apply_on_fast_path`) has
         buffered in memory. Raises FatalStorageError.
         """
-        self._state_store.write_deferred()
+        self._state_store.write_buffered_rows()
 
-    def _has_semi_sync(self) -> bool:
+    def _is_any_channel_semi_sync(self) -> bool:
         configs = (channel.state.source_config for channel in self.channels.values())
         return any(config is not None and config.semi_sync for config in configs)
 
@@ -443,8 +449,8 @@ class RelayStateMachine:
         files = sum(state.names_used.count for state in states)
         if files != self._start_bytes[0]:
             intervals = max(state.executed.interval_count for state in states)
-            lists = len(self.state.users) * COST_BYTES_PER_USER
-            self._start_bytes = files, intervals * COST_BYTES_PER_GTID_INTERVAL + lists
+            lists = len(self.state.users) * APPLY_COST_PER_USER_BYTES
+            self._start_bytes = files, intervals * APPLY_COST_PER_GTID_INTERVAL_BYTES + lists
         size, more = len(entry.data), self._start_bytes[1]
         if more < FILE_START_COST_BYTES_MIN or (decoded := _decode_entry(entry)) is None:
             return size
@@ -455,7 +461,7 @@ class RelayStateMachine:
         """An event that is set when this node next applies a change of the cluster's configuration,
         or when `notify_config_watchers` is called for another reason such as a new leader.
         """
-        return self._changed.next_change()
+        return self._changed.next_notification_event()
 
     def notify_config_watchers(self) -> None:
         """Wake all tasks that are waiting for a change of the cluster's configuration (`changed`).
@@ -463,13 +469,13 @@ class RelayStateMachine:
         This is also called for changes that are not in the Raft log, such as the election of a new
         leader.
         """
-        self._changed.notify()
+        self._changed.notify_all_waiters()
 
-    def _make_digest(self, index: int) -> None:
+    def _record_state_hash(self, index: int) -> None:
         self._digests[index] = self.digest()
-        self._digest_made.notify()
+        self._digest_made.notify_all_waiters()
 
-    async def digest_at(self, index: int) -> str | None:
+    async def wait_for_state_hash_at_index(self, index: int) -> str | None:
         """Wait until this node has applied the Raft log entry `index`, and return the hash of its
         state at exactly that index, for comparison with other nodes. Return None if the node had
         already passed that index, or the request was dropped.
@@ -482,7 +488,7 @@ class RelayStateMachine:
                 del self._digests[next(iter(self._digests))]
             self._digests[index] = ""
         while self._applied < index:
-            await self._digest_made.wait()
+            await self._digest_made.wait_for_notification()
         return self._digests.get(index) or None
 
     def digest(self) -> str:
@@ -499,7 +505,9 @@ class RelayStateMachine:
             whole.update(channel.state.digest().encode())
         return whole.hexdigest()
 
-    def _write_changes(self, run: PendingWrite, members: Mapping[int, Members]) -> None:
+    def _write_changes_to_database(
+        self, run: PendingDatabaseChanges, members: Mapping[int, Members]
+    ) -> None:
         """Store the changes of the applied Raft log entries in the database in one write, and cache
         the new binlog events for readers. The write includes any new cluster membership, and a copy
         of the whole relay state (a checkpoint) if one is due.
@@ -530,14 +538,14 @@ class RelayStateMachine:
         for number, part in run.others.items():
             self.channels[number].cache_applied_batches(part)
 
-    def _is_checkpoint_due(self, parts: Iterable[PendingWrite]) -> bool:
+    def _is_checkpoint_due(self, parts: Iterable[PendingDatabaseChanges]) -> bool:
         return (
             any(part.checkpoint_due for part in parts)
             or self._bytes_since_checkpoint >= CHECKPOINT_BYTES
             or self._entries_since_checkpoint >= CHECKPOINT_ENTRIES
         )
 
-    def _postpone_gtid_compression(self, run: PendingWrite) -> bool:
+    def _postpone_gtid_compression(self, run: PendingDatabaseChanges) -> bool:
         """If this write changes the binlog files of a channel with a very large GTID set, leave the
         compression of the closed files' GTID sets for a later iteration of the event loop. Return
         whether any such work was postponed.
@@ -608,7 +616,7 @@ class RelayStateMachine:
         """
         self._is_installing = True
         for channel in self.channels.values():
-            channel.stop_reading()
+            channel.cancel_readers_for_snapshot()
 
     def install(
         self, state: RelayState, *, applied: int = 0, others: Sequence[RelayState] = ()
@@ -637,7 +645,7 @@ class RelayStateMachine:
         self._create_missing_channels()
 
 
-def _may_delete_rows(state: RelayState, command: Command) -> bool:
+def _may_delete_batch_metadata(state: RelayState, command: Command) -> bool:
     """Return whether applying this Raft log command may delete metadata rows from the node's
     database.
 
@@ -649,7 +657,10 @@ def _may_delete_rows(state: RelayState, command: Command) -> bool:
 
 
 def _apply_entry(
-    state: RelayState, run: PendingWrite, entry: Entry, decoded: tuple[Command, memoryview] | None
+    state: RelayState,
+    run: PendingDatabaseChanges,
+    entry: Entry,
+    decoded: tuple[Command, memoryview] | None,
 ) -> None:
     run.applied, run.term = entry.index, entry.term
     if decoded is None:
@@ -659,12 +670,12 @@ def _apply_entry(
     changes = state.apply(entry.index, command, packet_bytes=len(packets))
     # Log an ignored Raft command, unless it was ignored as already applied. That case is normal
     # after installing a snapshot, in which a channel's state may be ahead of the log.
-    if not changes.is_accepted and changes.reason != ALREADY_APPLIED:
+    if not changes.is_accepted and changes.reason != REASON_ALREADY_APPLIED:
         kind = command.WhichOneof("kind")
         _log.info("ignored a command", index=entry.index, kind=kind, reason=changes.reason)
     run.add_command_changes(changes)
     if changes.batch_row is not None:
-        run.batches[entry.index] = ServedBatch.from_decoded_entry(
+        run.batches[entry.index] = DecodedEventBatch.from_decoded_entry(
             entry.data, command.event_batch, packets
         )
     elif changes.is_accepted:
@@ -678,7 +689,7 @@ def _decode_entry(entry: Entry) -> tuple[Command, memoryview] | None:
     if entry.type is not EntryType.NORMAL or not entry.data:
         return None
     try:
-        return decode(entry.data)
+        return decode_command(entry.data)
     except MalformedCommandError as error:
         # Skipping a malformed Raft log entry keeps the nodes consistent, because every node has the
         # same bytes and skips the entry too.

@@ -20,7 +20,7 @@ from kingbus.binlog.header import EVENT_SIZE_OFFSET, EVENT_TYPE_OFFSET
 from kingbus.binlog.semi_sync import SEMI_SYNC_HEADER_BYTES, SEMI_SYNC_MAGIC
 from kingbus.pb.command_pb2 import EventBatch
 from kingbus.state.batch_rows import GtidRange, gtid_set_from_ranges
-from kingbus.state.command import LENGTH_PREFIX_BYTES, decode
+from kingbus.state.command import LENGTH_PREFIX_BYTES, decode_command
 
 PACKET_HEADER_BYTES: Final = 4
 PACKET_PAYLOAD_MAX: Final = 0xFFFFFF
@@ -41,7 +41,7 @@ class TransactionReceiveTimes(NamedTuple):
     caught_up: Int64Array
 
 
-class ServedBatch:
+class DecodedEventBatch:
     """A batch of consecutive binlog events from the Raft log, decoded for replicas, searches and
     other readers. `packets` holds the events as the raw MySQL packets in which the source sent
     them, each with its 4-byte header.
@@ -62,7 +62,7 @@ class ServedBatch:
     @classmethod
     def from_decoded_entry(
         cls, data: bytes | memoryview, meta: EventBatch, packets: memoryview
-    ) -> "ServedBatch":
+    ) -> "DecodedEventBatch":
         batch = cls(data)
         batch._parts = (meta, packets)
         return batch
@@ -70,7 +70,7 @@ class ServedBatch:
     @classmethod
     def from_merged_entries(
         cls, meta: EventBatch, packets: bytes, receipts: Callable[[], TransactionReceiveTimes]
-    ) -> "ServedBatch":
+    ) -> "DecodedEventBatch":
         """Create one batch of binlog events from the merged metadata and the concatenated MySQL
         packets of several Raft log entries. `receipts` returns the times at which its transactions
         were received.
@@ -82,7 +82,7 @@ class ServedBatch:
 
     def _decode_entry_once(self) -> tuple[EventBatch, memoryview]:
         if self._parts is None:
-            command, packets = decode(self.data)
+            command, packets = decode_command(self.data)
             assert command.WhichOneof("kind") == "event_batch", "only batches have a row"
             self._parts = (command.event_batch, packets)
         return self._parts
@@ -96,7 +96,7 @@ class ServedBatch:
         return self._decode_entry_once()[1]
 
     @cached_property
-    def offsets(self) -> Int64Array:
+    def packet_offsets(self) -> Int64Array:
         """The byte offset of each MySQL packet in `packets`, followed by the offset at which the
         last packet ends.
         """
@@ -116,7 +116,7 @@ class ServedBatch:
         """
         continues = np.empty(self.count, dtype=np.bool_)
         continues[0] = self.batch_metadata.begins_in_event
-        lengths = np.diff(self.offsets) - PACKET_HEADER_BYTES
+        lengths = np.diff(self.packet_offsets) - PACKET_HEADER_BYTES
         continues[1:] = lengths[:-1] == PACKET_PAYLOAD_MAX
         return continues
 
@@ -124,7 +124,9 @@ class ServedBatch:
         """Return whether the MySQL packet with index `packet` holds a whole binlog event, and would
         stay below the 16 MiB packet limit with the two-byte semi-sync header added.
         """
-        length = int(self.offsets[packet + 1] - self.offsets[packet]) - PACKET_HEADER_BYTES
+        length = (
+            int(self.packet_offsets[packet + 1] - self.packet_offsets[packet]) - PACKET_HEADER_BYTES
+        )
         return (
             not self._continuation_mask[packet]
             and length + SEMI_SYNC_HEADER_BYTES < PACKET_PAYLOAD_MAX
@@ -134,33 +136,37 @@ class ServedBatch:
         """Return whether the MySQL packet with index `packet` has the maximum size of 16 MiB, which
         means that its binlog event continues in the following packet.
         """
-        length = int(self.offsets[packet + 1] - self.offsets[packet]) - PACKET_HEADER_BYTES
+        length = (
+            int(self.packet_offsets[packet + 1] - self.packet_offsets[packet]) - PACKET_HEADER_BYTES
+        )
         return length == PACKET_PAYLOAD_MAX
 
-    def next_event_packet(self, packet: int) -> int:
+    def find_next_event_packet(self, packet: int) -> int:
         """Return the index of the first MySQL packet after `packet` that begins a binlog event, or
         the batch's packet count if there is no such packet.
         """
-        begins = np.flatnonzero(self.begins_event[packet + 1 :])
+        begins = np.flatnonzero(self.event_start_mask[packet + 1 :])
         return packet + 1 + int(begins[0]) if len(begins) else self.count
 
     @cached_property
-    def begins_event(self) -> npt.NDArray[np.bool_]:
+    def event_start_mask(self) -> npt.NDArray[np.bool_]:
         """For each MySQL packet of the batch, whether it begins a binlog event instead of
         continuing a large event. In such a packet, the OK byte (0x00) precedes the event.
         """
         return ~self._continuation_mask
 
     @cached_property
-    def _positions(self) -> Int64Array:
+    def _event_binlog_positions(self) -> Int64Array:
         """For each MySQL packet, the binlog position of the event that begins in it. The value is
         meaningless for a packet that continues a large event.
 
         The positions are computed backwards from the batch's end position, because the batch may
         begin in the middle of an event.
         """
-        event_bytes = np.diff(self.offsets) - PACKET_HEADER_BYTES - ~self._continuation_mask
-        whole = np.cumsum(event_bytes[::-1])[::-1]
+        extract_leading_event_bytes = (
+            np.diff(self.packet_offsets) - PACKET_HEADER_BYTES - ~self._continuation_mask
+        )
+        whole = np.cumsum(extract_leading_event_bytes[::-1])[::-1]
         end = self.batch_metadata.end_position
         if self.batch_metadata.ends_in_event:
             # The batch ends in the middle of a large event, and `end_position` is the start of that
@@ -169,7 +175,7 @@ class ServedBatch:
             end += int(whole[begins[-1]]) if len(begins) else 0
         return np.asarray(end - whole, dtype=np.int64)
 
-    def sequence_of(self, packet: int) -> int:
+    def get_packet_sequence_id(self, packet: int) -> int:
         """Return the MySQL protocol sequence id with which the packet at index `packet` is stored,
         or -1 if the batch's metadata does not record sequence ids.
         """
@@ -177,21 +183,23 @@ class ServedBatch:
             return -1
         return (self.batch_metadata.first_sequence + packet) & 0xFF
 
-    def _continues_event(self, packet: int) -> bool:
+    def _is_continuation_packet(self, packet: int) -> bool:
         """Return whether the MySQL packet at index `packet` continues a large binlog event. This is
         cheaper than `_continuation_mask`, which examines all packets of the batch.
         """
         if packet == 0:
             return self.batch_metadata.begins_in_event
-        length = int(self.offsets[packet] - self.offsets[packet - 1]) - PACKET_HEADER_BYTES
+        length = (
+            int(self.packet_offsets[packet] - self.packet_offsets[packet - 1]) - PACKET_HEADER_BYTES
+        )
         return length == PACKET_PAYLOAD_MAX
 
-    def position_of(self, packet: int) -> int:
+    def get_event_binlog_position(self, packet: int) -> int:
         """Return the binlog position of the event that begins in the batch's MySQL packet with
         index `packet`.
         """
         assert not self._continuation_mask[packet]
-        return int(self._positions[packet])
+        return int(self._event_binlog_positions[packet])
 
     @property
     def first_byte_position(self) -> int:
@@ -201,30 +209,32 @@ class ServedBatch:
         At least one event must begin in the batch, because otherwise the offset is unknown.
         """
         assert not self._continuation_mask.all()
-        return int(self._positions[0])
+        return int(self._event_binlog_positions[0])
 
     def find_packet_at_position(self, position: int) -> int | None:
         """Return the index of the MySQL packet in which the event at the binlog `position` begins,
         or None if no event of this batch begins there.
         """
-        found = np.flatnonzero((self._positions == position) & ~self._continuation_mask)
+        found = np.flatnonzero(
+            (self._event_binlog_positions == position) & ~self._continuation_mask
+        )
         return int(found[0]) if len(found) else None
 
     def event(self, packet: int) -> memoryview:
         """Return the bytes of the binlog event in the MySQL packet with index `packet`. That packet
         must contain the whole event.
         """
-        start, end = int(self.offsets[packet]), int(self.offsets[packet + 1])
-        assert not self._continues_event(packet) and end - start < PACKET_PAYLOAD_MAX
+        start, end = int(self.packet_offsets[packet]), int(self.packet_offsets[packet + 1])
+        assert not self._is_continuation_packet(packet) and end - start < PACKET_PAYLOAD_MAX
         return self.packets[start + PACKET_HEADER_BYTES + 1 : end]
 
     def event_type(self, packet: int) -> int:
         """Return the type code of the binlog event that begins in the MySQL packet with index
         `packet`, or -1 if that packet continues a large event.
         """
-        if self._continues_event(packet):
+        if self._is_continuation_packet(packet):
             return -1
-        at = int(self.offsets[packet]) + PACKET_HEADER_BYTES + 1 + EVENT_TYPE_OFFSET
+        at = int(self.packet_offsets[packet]) + PACKET_HEADER_BYTES + 1 + EVENT_TYPE_OFFSET
         return self.packets[at]
 
     @cached_property
@@ -233,7 +243,8 @@ class ServedBatch:
         The value is meaningless for a packet that continues a large event.
         """
         places = np.minimum(
-            self.offsets[:-1] + PACKET_HEADER_BYTES + 1 + EVENT_TYPE_OFFSET, len(self.packets) - 1
+            self.packet_offsets[:-1] + PACKET_HEADER_BYTES + 1 + EVENT_TYPE_OFFSET,
+            len(self.packets) - 1,
         )
         return np.frombuffer(self.packets, np.uint8)[places]
 
@@ -263,24 +274,28 @@ class ServedBatch:
             found |= data.take(places + byte, mode="clip").astype(np.int64) << (8 * byte)
         return found
 
-    def transactions_before(self, position: int) -> int:
+    def count_transactions_before(self, position: int) -> int:
         """Count the transactions that begin in this batch before the binlog position `position`."""
-        return int(self._positions[self.transaction_packets].searchsorted(position))
+        return int(self._event_binlog_positions[self.transaction_packets].searchsorted(position))
 
-    def transaction_before(self, packet: int) -> tuple[bytes, str, int] | None:
+    def last_gtid_before_packet(self, packet: int) -> tuple[bytes, str, int] | None:
         """Return the GTID, as (UUID, tag, number), of the last transaction in this batch that
         begins before the MySQL packet with index `packet`, or None if there is none.
         """
-        return self.last_transaction if packet == self.count else self._transaction_before(packet)
+        return (
+            self.last_transaction
+            if packet == self.count
+            else self._find_last_gtid_before_packet(packet)
+        )
 
     @cached_property
     def last_transaction(self) -> tuple[bytes, str, int] | None:
         """The GTID, as (UUID, tag, number), of the last transaction that begins in this batch of
         binlog events, or None. It is cached because every replica's stream needs it.
         """
-        return self._transaction_before(self.count)
+        return self._find_last_gtid_before_packet(self.count)
 
-    def _transaction_before(self, packet: int) -> tuple[bytes, str, int] | None:
+    def _find_last_gtid_before_packet(self, packet: int) -> tuple[bytes, str, int] | None:
         left = bisect_left(self.transaction_packets.data, packet)
         if not left:
             return None
@@ -348,8 +363,8 @@ class ServedBatch:
         return spans
 
 
-def event_bytes(
-    batch: ServedBatch, packets: int, *, only: npt.NDArray[np.bool_] | None = None
+def extract_leading_event_bytes(
+    batch: DecodedEventBatch, packets: int, *, only: npt.NDArray[np.bool_] | None = None
 ) -> bytes:
     """Return the binlog events in the batch's first `packets` MySQL packets as they appear in a
     binlog file, without packet headers.
@@ -360,27 +375,29 @@ def event_bytes(
 
 
 def extract_event_bytes(
-    batch: ServedBatch, packets: slice, *, only: npt.NDArray[np.bool_] | None = None
+    batch: DecodedEventBatch, packets: slice, *, only: npt.NDArray[np.bool_] | None = None
 ) -> memoryview:
     """Return the binlog events in a slice of the batch's MySQL packets, without packet headers.
     `only` is an optional boolean mask of the packets to include.
     """
-    offsets = batch.offsets[packets.start : packets.stop + 1]
+    offsets = batch.packet_offsets[packets.start : packets.stop + 1]
     raw = np.frombuffer(batch.packets, np.uint8)[offsets[0] : offsets[-1]]
     keep = np.ones(len(raw), np.bool_) if only is None else only.repeat(np.diff(offsets))
     starts = offsets[:-1] - offsets[0]
     for at in range(PACKET_HEADER_BYTES):
         keep[starts + at] = False
-    keep[starts[batch.begins_event[packets]] + PACKET_HEADER_BYTES] = False
+    keep[starts[batch.event_start_mask[packets]] + PACKET_HEADER_BYTES] = False
     return raw[keep].data
 
 
-def event_ends(batch: ServedBatch, packets: int) -> Int64Array:
+def compute_event_end_offsets(batch: DecodedEventBatch, packets: int) -> Int64Array:
     """For each of the batch's first `packets` MySQL packets, return the running total of binlog
     event bytes up to the end of that packet, not counting packet headers.
     """
     sizes = (
-        np.diff(batch.offsets[: packets + 1]) - PACKET_HEADER_BYTES - batch.begins_event[:packets]
+        np.diff(batch.packet_offsets[: packets + 1])
+        - PACKET_HEADER_BYTES
+        - batch.event_start_mask[:packets]
     )
     return np.asarray(sizes.cumsum(), np.int64)
 
@@ -412,19 +429,19 @@ def add_semi_sync_headers(
 
 
 def renumber_packets(
-    batch: ServedBatch, first: int, last: int, sequence: int
+    batch: DecodedEventBatch, first: int, last: int, sequence: int
 ) -> npt.NDArray[np.uint8]:
     """Copy the batch's MySQL packets `first` to `last` - 1, and give them consecutive protocol
     sequence ids from `sequence` on, as the replica's connection expects.
     """
-    offsets = batch.offsets
+    offsets = batch.packet_offsets
     start, end = int(offsets[first]), int(offsets[last])
     scratch = np.frombuffer(batch.packets[start:end], np.uint8).copy()
     scratch[offsets[first:last] - (start - 3)] = (sequence + np.arange(last - first)) & 0xFF
     return scratch
 
 
-class LargeSemiSyncEvent:
+class LargeSemiSyncEventSplitter:
     """Splits a binlog event of 16 MiB or more into new MySQL packets for a semi-sync replica,
     because the two-byte semi-sync header shifts all packet boundaries.
 

@@ -1,8 +1,8 @@
 """Defines the interfaces, metadata types, caches and errors that all readers of the relay's binlog
 share.
 
-This module must not depend on where the binlog events are stored; `channel_log.ChannelLog` reads
-them from the node's disk.
+This module must not depend on where the binlog events are stored; `channel_log.ChannelBinlogReader`
+reads them from the node's disk.
 """
 
 from bisect import bisect_left
@@ -22,7 +22,7 @@ from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import BatchRow, FileRow
 from kingbus.relay.contents import BinlogContentSummary
 from kingbus.relay.pacing import BinlogReadThrottler
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.state.batch_rows import clear_sendfile_fields
 from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.rising_names import MonotonicFileNames
@@ -42,13 +42,13 @@ would only queue at the disk.
 
 _T = TypeVar("_T")
 
-ARCHIVED_ROW_INDEX_BASE: Final = 1 << 62
+ARCHIVED_BATCH_INDEX_BASE: Final = 1 << 62
 """Batches of events from archived binlog files are numbered from this value on, so that their
 numbers never collide with Raft log indexes.
 """
 
 
-class PacketFile(Protocol):
+class OnDiskPacketRange(Protocol):
     """A range of whole MySQL packets in a file on disk, which can be sent to a replica without
     being read. `length` is in bytes.
     """
@@ -132,7 +132,7 @@ and SQL statements, by which a search can skip the file.
 """
 
 
-class ServedState(Protocol):
+class ReadOnlyChannelState(Protocol):
     """The read-only view of a replication channel's state that binlog readers need: the stored
     files, the GTID sets, and the position up to which they may read. `RelayState` documents each
     member.
@@ -167,11 +167,11 @@ class ServedState(Protocol):
 
 class ReadableBinlog(Protocol):
     """The interface through which replicas' streams, searches and exports read the stored binlog.
-    `channel_log.ChannelLog` documents the methods.
+    `channel_log.ChannelBinlogReader` documents the methods.
     """
 
     @property
-    def state(self) -> ServedState: ...
+    def state(self) -> ReadOnlyChannelState: ...
     @property
     def pacing(self) -> BinlogReadThrottler: ...
     def guard_long_read(self) -> AbstractContextManager[None]: ...
@@ -182,10 +182,10 @@ class ReadableBinlog(Protocol):
     async def find_row(
         self, file: FileRow, position: int, *, joined: bool = False
     ) -> IndexedBatchMetadata | None: ...
-    async def read_batch(self, row: IndexedBatchMetadata) -> ServedBatch: ...
-    async def read_start(self, file: FileRow) -> ServedBatch: ...
+    async def read_batch(self, row: IndexedBatchMetadata) -> DecodedEventBatch: ...
+    async def read_start(self, file: FileRow) -> DecodedEventBatch: ...
     def get_file_summary(self, file: FileRow) -> FileSummaryLoader | None: ...
-    def stored(self, row: IndexedBatchMetadata) -> PacketFile | None: ...
+    def stored(self, row: IndexedBatchMetadata) -> OnDiskPacketRange | None: ...
     async def in_thread(self, function: Callable[[], _T]) -> _T: ...
 
 
@@ -197,7 +197,7 @@ def decode_cached_gtid_set(encoded: bytes) -> GtidSet:
     return GtidSet.decode(encoded) if encoded else GtidSet()
 
 
-def clip_row_to_visible_end(
+def clip_batch_to_committed_end(
     row: IndexedBatchMetadata, visible: ReadableBinlogEnd
 ) -> IndexedBatchMetadata:
     """Return the metadata `row` of a batch of binlog events, shortened if necessary to end at
@@ -213,8 +213,8 @@ def clip_row_to_visible_end(
     return IndexedBatchMetadata(row.index, cut)
 
 
-def truncate_row_at_position(
-    row: IndexedBatchMetadata, batch: ServedBatch, position: int
+def truncate_batch_at_position(
+    row: IndexedBatchMetadata, batch: DecodedEventBatch, position: int
 ) -> IndexedBatchMetadata:
     """Return a copy of the metadata `row` of a batch of binlog events, shortened to end at the
     binlog `position`. That position must be the start of an event or the end of the batch.
@@ -230,7 +230,7 @@ def truncate_row_at_position(
     return replace(row, batch_row=cut)
 
 
-class RecentRows:
+class RecentBatchMetadataCache:
     """Keeps the metadata of the newest batches of binlog events in memory, so that caught-up
     replicas need no database query. It has all batches from Raft log index `first` on, and drops
     the older half when it reaches twice `RECENT_ROWS`.
@@ -241,7 +241,7 @@ class RecentRows:
         self._indexes: list[int] = []
         self._rows: list[BatchRow] = []
 
-    def put(self, index: int, row: BatchRow) -> None:
+    def store_batch_metadata(self, index: int, row: BatchRow) -> None:
         if index < self.first:
             return
         if not self._indexes or index > self._indexes[-1]:
@@ -275,7 +275,7 @@ class RecentRows:
         return list(zip(self._indexes[at : at + limit], self._rows[at : at + limit], strict=True))
 
 
-BatchKey = int | tuple[int, int]
+BatchCacheKey = int | tuple[int, int]
 """The cache key of a batch of binlog events: a Raft log entry's index, or the first and last index
 of several merged entries.
 """
@@ -289,10 +289,12 @@ class SharedBatchCache:
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._bytes = 0
-        self._batches: OrderedDict[BatchKey, ServedBatch] = OrderedDict()
-        self._reading: dict[BatchKey, trio.Event] = {}
+        self._batches: OrderedDict[BatchCacheKey, DecodedEventBatch] = OrderedDict()
+        self._reading: dict[BatchCacheKey, trio.Event] = {}
 
-    async def read(self, key: BatchKey, load: Callable[[], Awaitable[ServedBatch]]) -> ServedBatch:
+    async def read(
+        self, key: BatchCacheKey, load: Callable[[], Awaitable[DecodedEventBatch]]
+    ) -> DecodedEventBatch:
         """Return a batch of binlog events from the cache, or else read it with `load` and cache it.
 
         Other tasks that want the same batch wait for that read. They read the batch themselves only
@@ -313,13 +315,13 @@ class SharedBatchCache:
         await trio.lowlevel.checkpoint()
         return batch
 
-    def get(self, key: BatchKey) -> ServedBatch | None:
+    def get(self, key: BatchCacheKey) -> DecodedEventBatch | None:
         batch = self._batches.get(key)
         if batch is not None:
             self._batches.move_to_end(key)
         return batch
 
-    def put(self, key: BatchKey, batch: ServedBatch) -> None:
+    def put(self, key: BatchCacheKey, batch: DecodedEventBatch) -> None:
         # Do not cache a batch of binlog events that exceeds a quarter of the cache, because it
         # would evict many others. Such a batch consists of few large packets and is quick to decode
         # again.

@@ -24,7 +24,11 @@ from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.records import MIN_VERSION_FOR_NAMED_CHANNELS
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.errors import DiskFullError
-from kingbus.storage.snapshot_files import UnreadableSnapshotError, pack_snapshot, unpack_snapshot
+from kingbus.storage.snapshot_files import (
+    UnreadableSnapshotError,
+    decode_snapshot_payload,
+    encode_snapshot_payload,
+)
 from kingbus.storage.state_store import StateStore
 
 _log = get_logger("replication")
@@ -61,13 +65,13 @@ class RelaySnapshots:
 
         The value is 1 as long as no binlog file was purged and no replication channel removed.
         """
-        firsts, removed = self._list_oldest_files(), self._relays.state.removed_channels
+        firsts, removed = self._list_oldest_file_per_channel(), self._relays.state.removed_channels
         removed_at = removed.index if removed is not None else 0
         if not removed_at and not any(row.ordinal > 1 or row.cut_position for row in firsts):
             return 1
         return min((row.first_index for row in firsts), default=removed_at)
 
-    def _list_oldest_files(self) -> list[FileRow]:
+    def _list_oldest_file_per_channel(self) -> list[FileRow]:
         states = [channel.state for channel in self._relays.channels.values()]
         return [state.files[0] for state in states if state.files]
 
@@ -78,7 +82,7 @@ class RelaySnapshots:
         Raises SnapshotTemporarilyUnavailableError until the first binlog file has been received. If
         only removed channels had files, the snapshot has the current state.
         """
-        firsts = self._list_oldest_files()
+        firsts = self._list_oldest_file_per_channel()
         if not firsts and self._relays.state.removed_channels is None:
             raise SnapshotTemporarilyUnavailableError
         whole = self._build_channel_start_record(self._relays.state)
@@ -171,7 +175,7 @@ class RelaySnapshots:
             index=index,
             term=0,
             conf_state=ConfState(),
-            data=pack_snapshot(members, state),
+            data=encode_snapshot_payload(members, state),
             conf_index=members.index,
         )
 
@@ -180,7 +184,7 @@ def _decode_snapshot(snapshot: Snapshot) -> tuple[Members, StateRecord, list[Rel
     """Decode a Raft snapshot into the cluster's members, the raw state record, and the state of
     each replication channel (the default channel first). Raises UnreadableSnapshotError.
     """
-    members, encoded = unpack_snapshot(snapshot)
+    members, encoded = decode_snapshot_payload(snapshot)
     try:
         record = StateRecord.FromString(encoded)
     except DecodeError:

@@ -13,7 +13,7 @@ from kingbus.storage.errors import CorruptRecordError, StorageError
 from kingbus.storage.stored_entry import EntryFileLocation
 
 
-class StoredPackets:
+class SegmentFilePackets:
     """The MySQL packets of one Raft log entry, as they lie in a segment file on disk. `length` is
     their size in bytes.
     """
@@ -26,7 +26,7 @@ class StoredPackets:
     @contextmanager
     def opened(self, *, may_block: bool) -> Iterator[tuple[int, int]]:
         """Open the Raft log's segment file, and yield its file descriptor and the offset at which
-        the MySQL packets begin. Implements `served_rows.PacketFile`.
+        the MySQL packets begin. Implements `served_rows.OnDiskPacketRange`.
 
         Raises PurgedWhileReadingError or StorageError.
         """

@@ -1,5 +1,6 @@
 """Iterates over the binlog events in the local log and the archive, for searches and exports.
-`FileWalk` reads one binlog file, and `FilteredWalk` reads selected parts of many files.
+`BinlogFileBatchIterator` reads one binlog file, and `FilteredBinlogScanner` reads selected parts of
+many files.
 
 Small Raft log entries are merged into larger reads, and reading pauses if it would delay semi-sync
 commits. This module must not depend on what is searched for.
@@ -14,14 +15,14 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.contents import BinlogContentSummary
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import (
-    ARCHIVED_ROW_INDEX_BASE,
+    ARCHIVED_BATCH_INDEX_BASE,
     IndexedBatchMetadata,
     PurgedWhileReadingError,
     ReadableBinlog,
     decode_cached_gtid_set,
-    truncate_row_at_position,
+    truncate_batch_at_position,
 )
 from kingbus.state.contents import copy_protobuf_message
 
@@ -35,7 +36,7 @@ STEP_BYTES: Final = 1 << 20
 work. It can be cancelled between steps.
 """
 
-RowFilterPredicate = Callable[[GtidSet, BinlogContentSummary | None], bool]
+BatchFilterPredicate = Callable[[GtidSet, BinlogContentSummary | None], bool]
 """A function that says whether a search must read a batch of binlog events or a whole binlog file.
 The function gets the GTIDs in that part and, if known, a summary of its tables and statements.
 
@@ -43,7 +44,7 @@ The function is called in a thread, in log order, and possibly more than once fo
 """
 
 
-class FileWalk:
+class BinlogFileBatchIterator:
     """Iterates over the batches of events in one binlog file, optionally from the Raft log index
     `first` and up to the binlog position `end`.
 
@@ -64,22 +65,22 @@ class FileWalk:
         self._last_index = 0
         self._limit = ROWS_AT_FIRST
         self._is_over = False
-        self._read: tuple[tuple[int, int], ServedBatch] | None = None
+        self._read: tuple[tuple[int, int], DecodedEventBatch] | None = None
 
     @classmethod
     async def starting_at_position(
         cls, log: ReadableBinlog, file: FileRow, position: int, *, end: int | None = None
-    ) -> "FileWalk":
+    ) -> "BinlogFileBatchIterator":
         """Create an iterator over the binlog file's batches of events that starts with the batch
         containing `position`, or with an earlier batch.
         """
         # Look up the start position only if the binlog file is stored on this node, because an
         # archived file can only be read from its beginning.
-        is_held = file.first_index < ARCHIVED_ROW_INDEX_BASE
+        is_held = file.first_index < ARCHIVED_BATCH_INDEX_BASE
         row = await log.find_row(file, position, joined=True) if is_held and position else None
         return cls(log, file, first=0 if row is None else row.first, end=end)
 
-    async def next_row(self) -> IndexedBatchMetadata | None:
+    async def next_batch_metadata(self) -> IndexedBatchMetadata | None:
         """Return the metadata of the binlog file's next batch of events, or None at the end of the
         file or of the last complete transaction.
         """
@@ -92,15 +93,15 @@ class FileWalk:
         means the end of the file.
         """
         while not (self._rows or self._is_over):
-            await self._read_rows()
+            await self._read_more_batch_metadata()
         return self._rows
 
-    async def _read_rows(self) -> None:
+    async def _read_more_batch_metadata(self) -> None:
         log, file = self._log, self.file
         if not self._last_index:
             self._last_index = self._first - 1
             if (
-                file.first_index >= ARCHIVED_ROW_INDEX_BASE
+                file.first_index >= ARCHIVED_BATCH_INDEX_BASE
             ):  # An archived binlog file can only be read from its start.
                 self._last_index = file.first_index - 1
                 await log.read_start(file)
@@ -110,27 +111,27 @@ class FileWalk:
         has_last = file.closed and bool(own) and own[-1].index >= file.last_index
         self._is_over = not rows or len(own) < len(rows) or has_last
         held = log.state.file(file.ordinal)
-        if held is None or (self._last_index + 1 < held.first_index < ARCHIVED_ROW_INDEX_BASE):
+        if held is None or (self._last_index + 1 < held.first_index < ARCHIVED_BATCH_INDEX_BASE):
             raise PurgedWhileReadingError(f"{file.served_name} was purged while it was read")
         for row in own:
             self._last_index = row.index
             if self._end is not None and row.batch_row.end_position >= self._end:
                 if row.batch_row.start_position < self._end:
                     self._rows.append(
-                        truncate_row_at_position(row, await self.read_batch(row), self._end)
+                        truncate_batch_at_position(row, await self.read_batch(row), self._end)
                     )
                 self._is_over = True
                 return
             if row.index >= self._first:
                 self._rows.append(row)
 
-    async def read_batch(self, row: IndexedBatchMetadata) -> ServedBatch:
+    async def read_batch(self, row: IndexedBatchMetadata) -> DecodedEventBatch:
         """Read the binlog events that `row` describes, pausing first if the read would delay
         semi-sync commits.
         """
         key = row.first, row.index
         if self._read is None or self._read[0] != key:
-            await self._pace.yield_to_commits(row.batch_row.bytes)
+            await self._pace.pause_for_semi_sync_commits(row.batch_row.bytes)
             self._read = key, await self._log.read_batch(row)
         return self._read[1]
 
@@ -152,10 +153,10 @@ class BinlogScanStep:
     """
 
     file: FileRow
-    rows_and_batches: Sequence[tuple[IndexedBatchMetadata, ServedBatch]]
+    rows_and_batches: Sequence[tuple[IndexedBatchMetadata, DecodedEventBatch]]
 
 
-class FilteredWalk:
+class FilteredBinlogScanner:
     """Reads only those batches of events in the binlog `files` that the predicate `needs` selects,
     up to `end` (a file's ordinal number and a position).
 
@@ -168,7 +169,7 @@ class FilteredWalk:
         self,
         log: ReadableBinlog,
         files: Sequence[FileRow],
-        needs: RowFilterPredicate,
+        needs: BatchFilterPredicate,
         *,
         end: tuple[int, int] | None = None,
         first: int = 0,
@@ -187,7 +188,7 @@ class FilteredWalk:
         if self._files:
             self._files.append(copy_protobuf_message(self._files.pop()))
         self._first, self._position = first, position
-        self._walk: FileWalk | None = None
+        self._walk: BinlogFileBatchIterator | None = None
         # Whether the scan's filter selected the previous batch of binlog events. If so, a batch
         # that continues its last transaction is read too.
         self._is_taken = False
@@ -203,18 +204,20 @@ class FilteredWalk:
 
     async def next(self) -> BinlogScanStep | None:
         """Read the next selected batches of binlog events, about STEP_BYTES at most, or return None
-        after the last file. Raises PurgedWhileReadingError or StoreError.
+        after the last file. Raises PurgedWhileReadingError or ArchiveStorageError.
         """
         if not self._files:
             return None
         file = self._files[0]
-        walk = self._walk = self._walk or await self._start_file_walk(file)
+        walk = self._walk = self._walk or await self._start_scanning_file(file)
         if walk is None or not (rows := await walk.rows()):
             self.skip_to_next_file()
             return BinlogScanStep(file=file, rows_and_batches=())
-        passed, taken = await self._log.in_thread(partial(self._count_skipped_and_needed, rows))
+        passed, taken = await self._log.in_thread(
+            partial(self._count_skipped_and_needed_batches, rows)
+        )
         chosen = [rows.popleft() for _ in range(passed + taken)]
-        self._update_progress(self._before + chosen[-1].batch_row.end_position)
+        self._update_scan_progress(self._before + chosen[-1].batch_row.end_position)
         return BinlogScanStep(
             file=walk.file,
             rows_and_batches=[(row, await walk.read_batch(row)) for row in chosen[passed:]],
@@ -226,9 +229,9 @@ class FilteredWalk:
         """
         self._before += self._get_file_end_position(self._files.popleft())
         self._walk, self._first, self._position, self._is_taken = None, 0, 0, False
-        self._update_progress(self._before)
+        self._update_scan_progress(self._before)
 
-    async def _start_file_walk(self, file: FileRow) -> FileWalk | None:
+    async def _start_scanning_file(self, file: FileRow) -> BinlogFileBatchIterator | None:
         """Start iterating over a binlog file. Return None if the file is archived and its stored
         summary shows that the search needs nothing from it.
         """
@@ -242,10 +245,14 @@ class FilteredWalk:
                 "requested position"
             )
         if self._position:
-            return await FileWalk.starting_at_position(self._log, file, self._position, end=end)
-        return FileWalk(self._log, file, first=self._first, end=end)
+            return await BinlogFileBatchIterator.starting_at_position(
+                self._log, file, self._position, end=end
+            )
+        return BinlogFileBatchIterator(self._log, file, first=self._first, end=end)
 
-    def _count_skipped_and_needed(self, rows: Sequence[IndexedBatchMetadata]) -> tuple[int, int]:
+    def _count_skipped_and_needed_batches(
+        self, rows: Sequence[IndexedBatchMetadata]
+    ) -> tuple[int, int]:
         """Apply the search's filter to the upcoming batches of events. Return how many batches at
         the front can be skipped, and how many batches after those to read now (about STEP_BYTES at
         most).
@@ -254,7 +261,7 @@ class FilteredWalk:
         for row in rows:
             if size >= STEP_BYTES:
                 break
-            if self._is_needed(row):
+            if self._is_batch_needed(row):
                 taken, size, self._is_taken = taken + 1, size + row.batch_row.bytes, True
             elif taken:
                 break
@@ -262,7 +269,7 @@ class FilteredWalk:
                 passed, self._is_taken = passed + 1, False
         return passed, taken
 
-    def _is_needed(self, row: IndexedBatchMetadata) -> bool:
+    def _is_batch_needed(self, row: IndexedBatchMetadata) -> bool:
         if row.batch_row.begins_in_transaction and self._is_taken:
             return True
         if row.batch_row.end_position < self._position:
@@ -272,6 +279,6 @@ class FilteredWalk:
             row.contents() if row.has_only_whole_transactions else None,
         )
 
-    def _update_progress(self, read: int) -> None:
+    def _update_scan_progress(self, read: int) -> None:
         size = self.progress.size
         self.progress = ScanProgress(read=min(max(read, 0), size), size=size)

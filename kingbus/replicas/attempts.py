@@ -25,7 +25,7 @@ class ReplicaAttachAttempt(NamedTuple):
     is_refused: bool
 
 
-class AttachAttempts:
+class ReplicaConnectionAttempts:
     """Remembers, for each client address, whether the last attempt of a replica to connect to this
     listener was refused, and when. The `now` arguments are seconds of a monotonic clock.
     """

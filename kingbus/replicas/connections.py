@@ -14,33 +14,33 @@ from typing import TypeAlias
 
 import trio
 
-from kingbus.accounts.users import OPERATE, ServerUser, has_any_right
+from kingbus.accounts.users import OPERATE, RelayUserAccount, has_any_right
 from kingbus.binlog.mariadb_gtid import MARIADB
-from kingbus.mysql.commands import RegisterReplica
-from kingbus.mysql.errors import MySQLError, not_owner_of_thread, unknown_thread_error
-from kingbus.relay.log_end import LogEnd
+from kingbus.mysql.commands import RegisterReplicaCommand
+from kingbus.mysql.errors import MySQLError, kill_denied_error, unknown_thread_error
+from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.replicas.dump.request import DumpProgress, DumpRequest
-from kingbus.replicas.replica_acks import ReplicaAcks
+from kingbus.replicas.replica_acks import SemiSyncAckParser
 from kingbus.retention.departures import ReplicaDisconnect, classify_replica_refusal
-from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTls
+from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTlsProperties
 from kingbus.sql.queries import ProcessRow, RegisteredReplica, ServerProperties, Session
 from kingbus.state.identity import derive_server_identity
 from kingbus.texts import escape_and_truncate
 
-INFO_CHARACTERS_MAX = 1024
+PROCESSLIST_INFO_CHARACTERS_MAX = 1024
 """The maximum number of characters of a statement that SHOW PROCESSLIST displays in its Info
 column.
 """
-ENDED_DUMPS_MAX = 4096
-"""The maximum number of disconnected replicas that are remembered until `pop_ended_dumps` collects
-them, every few seconds. Without a limit, a client could fill the memory by reconnecting with ever
-new UUIDs.
+REMEMBERED_DISCONNECTS_MAX = 4096
+"""The maximum number of disconnected replicas that are remembered until `pop_replica_disconnects`
+collects them, every few seconds. Without a limit, a client could fill the memory by reconnecting
+with ever new UUIDs.
 """
 
 SLEEP, QUERY, CONNECT = "Sleep", "Query", "Connect"
 """Values of the Command column of SHOW PROCESSLIST."""
 
-_RemainingBytes: TypeAlias = tuple[int | None, int | None]
+_LagAndPurgeMarginBytes: TypeAlias = tuple[int | None, int | None]
 """Two byte counts for a binlog file, each None if unknown: the bytes from the file's start to the
 newest readable event, and the bytes that the relay can still receive before it purges the file.
 """
@@ -54,7 +54,7 @@ class RunningDump:
 
     request: DumpRequest
     progress: DumpProgress
-    acks: ReplicaAcks = field(default_factory=ReplicaAcks)
+    semi_sync_acks: SemiSyncAckParser = field(default_factory=SemiSyncAckParser)
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     is_replaced_by_newer_dump: bool = False
     is_ended_by_purge: bool = False
@@ -93,7 +93,7 @@ class RunningDump:
         the client is shown renumbered file names, the name is converted back to the relay's own
         name.
         """
-        names, acks = self.request.rising_names, self.acks
+        names, acks = self.request.rising_names, self.semi_sync_acks
         return names().served_name(acks.file) if names else acks.file, acks.position
 
     @property
@@ -162,16 +162,16 @@ class Connection:
     connected_at: float
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     session: Session | None = None
-    account_at_login: ServerUser | None = None
+    account_at_login: RelayUserAccount | None = None
     """The user's account as it was when the client logged in."""
-    secured: ConnectionTls = NO_TLS_CONNECTION
-    replica_registration: RegisterReplica | None = None
+    secured: ConnectionTlsProperties = NO_TLS_CONNECTION
+    replica_registration: RegisterReplicaCommand | None = None
     dump: RunningDump | None = None
     command: str = CONNECT
     info: str = ""
     command_started_at: float = 0.0
     is_server_stopping: bool = False
-    end: LogEnd | None = None
+    end: BinlogStopPosition | None = None
     """The binlog position after which this client gets no more events. It is set only if the client
     logged in with the temporary account of a point-in-time recovery.
     """
@@ -219,7 +219,7 @@ class ConnectionRegistry:
         self._started_at = clock()
         self._connections: dict[int, Connection] = {}
         # The recently disconnected replicas by UUID, each with the time of the disconnect, kept
-        # until `pop_ended_dumps` collects them.
+        # until `pop_replica_disconnects` collects them.
         self._left: dict[str, tuple[float, ReplicaDisconnect]] = {}
         self._last_thread_id = first_thread_id
         self._empty = trio.Event()
@@ -272,12 +272,12 @@ class ConnectionRegistry:
         if not self._connections:
             self._empty.set()
 
-    async def wait_empty(self) -> None:
+    async def wait_until_all_closed(self) -> None:
         """Wait until all client connections of this listener are closed."""
         while self._connections:
             await self._empty.wait()
 
-    def begin_dump(self, connection: Connection, dump: RunningDump) -> None:
+    def register_binlog_dump(self, connection: Connection, dump: RunningDump) -> None:
         """Register that a replica has started a binlog dump on this connection. Cancel any older
         dump of the same replica, as MySQL does when a replica reconnects.
         """
@@ -291,22 +291,24 @@ class ConnectionRegistry:
         kind = "Binlog Dump GTID" if dump.request.kind == "gtid" else "Binlog Dump"
         connection.set_current_command(kind, now=self._clock())
 
-    def end_dump(self, connection: Connection) -> None:
+    def record_binlog_dump_ended(self, connection: Connection) -> None:
         """Record that the binlog stream to the replica on this connection has ended, and remember
         the binlog file that the replica had reached.
         """
         dump, connection.dump = connection.dump, None
         if dump is not None:
-            self._record_departure(connection, dump)
+            self._record_replica_disconnect(connection, dump)
 
-    def refuse_dump(self, connection: Connection, request: DumpRequest, error: MySQLError) -> None:
+    def record_refused_dump(
+        self, connection: Connection, request: DumpRequest, error: MySQLError
+    ) -> None:
         """Record that a replica's request for the binlog was refused with `error` before any event
         was sent, so that the refusal can be shown to the operator.
         """
         dump = RunningDump(request=request, progress=DumpProgress(), failure=error)
-        self._record_departure(connection, dump)
+        self._record_replica_disconnect(connection, dump)
 
-    def _record_departure(self, connection: Connection, dump: RunningDump) -> None:
+    def _record_replica_disconnect(self, connection: Connection, dump: RunningDump) -> None:
         request = dump.request
         if connection.end is not None or request.non_blocking:
             # Do not record the disconnect of a server in a point-in-time recovery, or of a client
@@ -331,7 +333,7 @@ class ConnectionRegistry:
             # The replica never reached a binlog file and was not refused, so record nothing.
             return
         self._left[left.replica] = self._clock(), left
-        if len(self._left) > ENDED_DUMPS_MAX:
+        if len(self._left) > REMEMBERED_DISCONNECTS_MAX:
             del self._left[next(iter(self._left))]
 
     def end_dumps_in_purged_files(self, is_held: Callable[[str], bool]) -> None:
@@ -385,7 +387,7 @@ class ConnectionRegistry:
         if dump is None:
             return math.nan
         file, position = dump.acknowledged
-        lag = _lag_bytes(_bytes_to_visible_end(self._properties, file), position)
+        lag = _lag_bytes(_bytes_from_file_to_committed_end(self._properties, file), position)
         return math.nan if lag is None else lag
 
     @property
@@ -425,7 +427,9 @@ class ConnectionRegistry:
                 command=connection.command,
                 seconds=max(0, int(now - connection.command_started_at)),
                 state=connection.dump.progress.state if connection.dump is not None else "",
-                info=escape_and_truncate(connection.info, INFO_CHARACTERS_MAX, keep="\n\t"),
+                info=escape_and_truncate(
+                    connection.info, PROCESSLIST_INFO_CHARACTERS_MAX, keep="\n\t"
+                ),
             )
             for connection in self
         ]
@@ -466,7 +470,7 @@ class ConnectionRegistry:
         if connection is None:
             raise unknown_thread_error(thread_id)
         if connection.user != by.user and not has_any_right(by.rights, OPERATE):
-            raise not_owner_of_thread(thread_id)
+            raise kill_denied_error(thread_id)
         if query_only and connection.dump is None:
             if connection.kill_source_query is not None and (
                 own := self._connections.get(by.thread_id)
@@ -486,13 +490,13 @@ class ConnectionRegistry:
         """
         # Compute the distances to the binlog's end and to the next purge only once per binlog file,
         # because many replicas read the same few files.
-        found: dict[tuple[int, str], _RemainingBytes] = {}
+        found: dict[tuple[int, str], _LagAndPurgeMarginBytes] = {}
 
-        def left_from(properties: ServerProperties, file: str) -> _RemainingBytes:
+        def left_from(properties: ServerProperties, file: str) -> _LagAndPurgeMarginBytes:
             key = id(properties), file
             if key not in found:
                 found[key] = (
-                    _bytes_to_visible_end(properties, file),
+                    _bytes_from_file_to_committed_end(properties, file),
                     self._properties.bytes_until_purge(file),
                 )
             return found[key]
@@ -510,12 +514,14 @@ class ConnectionRegistry:
         for uuid, _, dump in self._iter_replica_dumps():
             yield uuid, dump.progress.file
 
-    def pop_ended_dumps(self) -> list[ReplicaDisconnect]:
+    def pop_replica_disconnects(self) -> list[ReplicaDisconnect]:
         """Return and forget the records of the replicas that were disconnected or refused since the
         last call. Only the latest record of each replica is included.
         """
         left, self._left, now = self._left, {}, self._clock()
-        return [replace(each, seconds_ago=max(0.0, now - at)) for at, each in left.values()]
+        return [
+            replace(each, disconnected_seconds_ago=max(0.0, now - at)) for at, each in left.values()
+        ]
 
     def iter_replica_hosts(self) -> Iterator[tuple[str, str]]:
         """Yield the UUID and host name of each replica that is currently receiving the binlog."""
@@ -527,7 +533,7 @@ class ConnectionRegistry:
         host.
         """
         for _, connection, _ in self._iter_replica_dumps():
-            if connection.secured.is_verified:
+            if connection.secured.has_verified_certificate:
                 yield connection.secured.valid_until, _replica_host(connection)
 
     def _iter_replica_dumps(self) -> Iterator[tuple[str, Connection, RunningDump]]:
@@ -567,7 +573,7 @@ class ConnectionRegistry:
         self,
         connection: Connection,
         dump: RunningDump,
-        left_from: Callable[[ServerProperties, str], _RemainingBytes],
+        left_from: Callable[[ServerProperties, str], _LagAndPurgeMarginBytes],
     ) -> ReplicaStatus:
         registered, progress = connection.replica_registration, dump.progress
         # Compute the lag from the server's own list of binlog files, whose names match those in
@@ -605,8 +611,8 @@ class ConnectionRegistry:
             thread_id=connection.thread_id,
             semi_sync=dump.request.semi_sync,
             acknowledged_file=dump.acknowledged[0],
-            acknowledged_position=dump.acks.position,
-            tls=connection.secured.protocol,
+            acknowledged_position=dump.semi_sync_acks.position,
+            tls=connection.secured.tls_version,
             # Leave the identity empty during a point-in-time recovery, because the restored server
             # may have the same uuid as the live server from which the backup was taken.
             seen_as=self._replica_identity(dump) if connection.end is None else "",
@@ -621,7 +627,7 @@ def _replica_host(connection: Connection) -> str:
     ) or connection.host
 
 
-def _bytes_to_visible_end(properties: ServerProperties, file: str) -> int | None:
+def _bytes_from_file_to_committed_end(properties: ServerProperties, file: str) -> int | None:
     """Return the number of binlog bytes from the start of `file` to the end of the newest complete
     transaction, or None if the file is unknown.
     """

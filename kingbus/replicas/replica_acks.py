@@ -10,7 +10,7 @@ from typing import Final
 
 from kingbus import metrics
 from kingbus.binlog.semi_sync import SEMI_SYNC_MAGIC
-from kingbus.mysql.packet import HEADER_SIZE
+from kingbus.mysql.packet import PACKET_HEADER_BYTES
 
 ACK_PACKET_BYTES_MAX: Final = 1024
 """The maximum size of a semi-sync acknowledgement packet from a replica. It holds only a binlog
@@ -20,7 +20,7 @@ position and a file name, which MySQL limits to 512 bytes.
 _ACK_FILE_NAME_OFFSET: Final = 9
 
 
-class ReplicaAcks:
+class SemiSyncAckParser:
     """Parses and counts one semi-sync replica's acknowledgements. `file` and `position` are the
     last binlog position that the replica has acknowledged.
     """
@@ -43,14 +43,14 @@ class ReplicaAcks:
             return
         buffer = self._buffer
         buffer += data
-        while len(buffer) >= HEADER_SIZE:
-            end = HEADER_SIZE + int.from_bytes(buffer[:3], "little")
-            if end > HEADER_SIZE + ACK_PACKET_BYTES_MAX:
+        while len(buffer) >= PACKET_HEADER_BYTES:
+            end = PACKET_HEADER_BYTES + int.from_bytes(buffer[:3], "little")
+            if end > PACKET_HEADER_BYTES + ACK_PACKET_BYTES_MAX:
                 self._is_lost = True
                 buffer.clear()
             if len(buffer) < end:
                 return
-            number, payload = buffer[3], bytes(buffer[HEADER_SIZE:end])
+            number, payload = buffer[3], bytes(buffer[PACKET_HEADER_BYTES:end])
             del buffer[:end]
             if number == 0:  # Like a MySQL source, accept a semi-sync ACK only with sequence id 0.
                 self._record_ack_packet(payload)

@@ -7,19 +7,19 @@ from typing import Final
 
 from kingbus.mysql.errors import DumpStopReason, MySQLError
 
-REFUSAL_PURGED: Final = "purged"
+REFUSAL_BINLOG_PURGED: Final = "purged"
 REFUSAL_REPLICA_AHEAD: Final = "ahead"
 REFUSAL_OTHER: Final = "other"
-REPLICA_REFUSAL_REASONS: Final = ("", REFUSAL_PURGED, REFUSAL_REPLICA_AHEAD, REFUSAL_OTHER)
+REPLICA_REFUSAL_REASONS: Final = ("", REFUSAL_BINLOG_PURGED, REFUSAL_REPLICA_AHEAD, REFUSAL_OTHER)
 """The reasons for which a replica was stopped with error 1236, with "" for none. Relay nodes
 exchange indexes into this tuple, so only append to it.
 """
 
 _FATAL_BINLOG_ERROR_CODE: Final = 1236
 _REFUSAL_BY_DUMP_STOP: Final = {
-    DumpStopReason.PURGED: REFUSAL_PURGED,
-    DumpStopReason.PURGED_MEANWHILE: REFUSAL_PURGED,
-    DumpStopReason.GAP_REACHED: REFUSAL_PURGED,
+    DumpStopReason.PURGED: REFUSAL_BINLOG_PURGED,
+    DumpStopReason.PURGED_MEANWHILE: REFUSAL_BINLOG_PURGED,
+    DumpStopReason.GAP_REACHED: REFUSAL_BINLOG_PURGED,
     DumpStopReason.REPLICA_AHEAD: REFUSAL_REPLICA_AHEAD,
     None: REFUSAL_OTHER,
 }
@@ -36,7 +36,7 @@ class ReplicaDisconnect:
     replica: str
     host: str
     file: str
-    seconds_ago: float = 0.0
+    disconnected_seconds_ago: float = 0.0
     refusal: str = ""
     is_server: bool = False
 

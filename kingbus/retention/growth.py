@@ -7,7 +7,7 @@ from typing import Final
 
 from kingbus.state.retention import NodeDiskUsage
 
-SAMPLE_INTERVAL_SECONDS: Final = 10.0
+DISK_SAMPLE_INTERVAL_SECONDS: Final = 10.0
 SAMPLES: Final = 60
 """The number of disk usage samples from which the binlog's growth rate is estimated. They cover ten
 minutes, which spans pauses between batch jobs but is still current.
@@ -38,8 +38,8 @@ class LogGrowthEstimator:
             start, size = self._last
             self._written += max(0, usage.original_bytes_from_index(start) - size)
         self._last = usage.segment_first_indexes[-1], usage.sizes[-1]
-        self._share, self._segment_bytes = usage.size_ratio_after_packing, usage.segment_bytes
-        if not self._samples or now - self._samples[-1][0] >= SAMPLE_INTERVAL_SECONDS:
+        self._share, self._segment_bytes = usage.segment_compression_ratio, usage.segment_bytes
+        if not self._samples or now - self._samples[-1][0] >= DISK_SAMPLE_INTERVAL_SECONDS:
             self._samples.append((now, self._written))
 
     @property
@@ -53,7 +53,7 @@ class LogGrowthEstimator:
         """Estimate the seconds until the stored binlog takes `size` more bytes on disk, or return
         None if its growth rate is unknown or 0.
         """
-        if not self._samples or now - self._samples[0][0] < SAMPLE_INTERVAL_SECONDS:
+        if not self._samples or now - self._samples[0][0] < DISK_SAMPLE_INTERVAL_SECONDS:
             return None
         began, written = self._samples[0]
         grown = self._written - written

@@ -11,7 +11,7 @@ from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.relay_state import RelayState
 
 
-class Channel(Protocol):
+class PurgeableChannel(Protocol):
     """The interface to a replication channel that is needed to purge its binlog files. The default
     channel has the number 0.
     """
@@ -49,7 +49,7 @@ class MemberCallReply(Protocol):
     def body(self) -> bytes: ...
 
 
-class MemberCalls(Protocol):
+class MemberRpcClient(Protocol):
     """The interface for making RPCs to the other nodes of the relay cluster."""
 
     async def call(
@@ -63,7 +63,7 @@ class MemberCalls(Protocol):
     ) -> MemberCallReply: ...
 
 
-def find_channel_by_number(channels: Iterable[Channel], number: int) -> Channel:
+def find_channel_by_number(channels: Iterable[PurgeableChannel], number: int) -> PurgeableChannel:
     """Return the replication channel with this `number`. Raises ChannelRemovedError if there is
     none.
     """

@@ -20,20 +20,20 @@ from typing import Any, Final, Protocol
 import trio
 
 from kingbus import log, metrics
-from kingbus.beat import next_aligned_time
+from kingbus.beat import next_aligned_wakeup_time
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Command, PackNames, Purge
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.proposals import Node, propose_and_apply
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.relay.proposals import ProposingRaftNode, propose_and_wait_until_applied
 from kingbus.retention.departures import ReplicaDisconnect
 from kingbus.retention.growth import LogGrowthEstimator
-from kingbus.retention.protocols import Channel, MemberCalls, find_channel_by_number
-from kingbus.retention.replica_needs import ARCHIVE_READER_NAME
+from kingbus.retention.protocols import MemberRpcClient, PurgeableChannel, find_channel_by_number
+from kingbus.retention.replica_needs import ARCHIVER_PSEUDO_REPLICA_NAME
 from kingbus.retention.replica_tracker import (
     IDLE_MEMBER_POLL_SECONDS,
-    MEMBER_POLL_SECONDS,
-    RECENTLY_ATTACHED_SECONDS,
+    MEMBER_RETENTION_POLL_SECONDS,
+    REPLICA_COUNTS_AS_CONNECTED_SECONDS,
     ReplicaTracker,
 )
 from kingbus.state.changes import ReadableBinlogEnd
@@ -41,11 +41,11 @@ from kingbus.state.command import MIN_VERSION_FOR_FILE_NAME_RANGES
 from kingbus.state.recoveries import iter_files_needed_by_recoveries
 from kingbus.state.retention import (
     NodeDiskUsage,
+    OldestBinlogNeededByReplica,
     PurgeDecision,
-    ReplicaRetentionNeed,
     RetentionClock,
     RetentionPolicy,
-    compute_database_budget,
+    compute_rocksdb_disk_budget,
     decide_automatic_purge,
     purge_before,
     purge_to,
@@ -53,13 +53,13 @@ from kingbus.state.retention import (
 
 _log = log.get_logger("purger")
 
-DISK_POLL_SECONDS: Final = 1.0
+DISK_USAGE_POLL_SECONDS: Final = 1.0
 """The seconds between checks of the node's disk usage, and of whether binlog files must be
 purged.
 """
-IDLE_CHECK_SECONDS: Final = 5.0
+IDLE_DISK_USAGE_POLL_SECONDS: Final = 5.0
 """The seconds between measurements of the node's disk usage while no new transactions arrive."""
-REPLICA_CHECK_SECONDS: Final = 5.0
+REPLICA_POSITION_POLL_SECONDS: Final = 5.0
 """The seconds between checks of which binlog file each replica is reading, unless a purge triggers
 one earlier. The check is infrequent because there may be a thousand replicas.
 """
@@ -67,26 +67,26 @@ PURGE_DECISION_PAUSE_SECONDS: Final = 0.1
 """The minimum pause between the leader's checks of whether binlog files must be purged. It is much
 shorter than the time that a Raft log segment file takes to fill under load.
 """
-OPEN_FILE_SPACE_DIVISOR: Final = 4
+OPEN_BINLOG_DISK_SHARE_DIVISOR: Final = 4
 """The binlog file that a replication channel is currently receiving is never partly purged if it
 takes more than a quarter (one over this number) of the log's disk space. The setting
 `reserve-overflow` handles such a file instead.
 """
 
 
-CUT_MARKS_PER_RESERVE: Final = 4
+PURGE_MARKS_PER_RESERVE_SIZE: Final = 4
 """A quiet replication channel may keep one binlog file open for so long that its beginning must be
 purged. A position up to which the file can be purged is saved this many times while the whole log
 grows by `reserve-data-size`, so that a purge keeps the file's newer events.
 """
 
 
-class UnknownFileError(KingbusError):
+class UnknownBinlogFileError(KingbusError):
     """The binlog file that an operator named in PURGE BINARY LOGS TO is not stored on the relay."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SeenReplica:
+class ReplicaPurgeForecast:
     """A replica that some node has seen, and how soon a binlog file that it still needs will be
     purged.
 
@@ -94,7 +94,7 @@ class SeenReplica:
     `seconds_until_file_purged` is how long that takes at the current write rate.
     """
 
-    retention_need: ReplicaRetentionNeed
+    retention_need: OldestBinlogNeededByReplica
     bytes_until_file_purged: int
     seconds_until_file_purged: float | None
     needs_purged_file: bool = False
@@ -103,20 +103,20 @@ class SeenReplica:
 class DiskUsageMeter(Protocol):
     """Reports the disk space that the Raft log and the state database take on this node."""
 
-    def usage(self) -> NodeDiskUsage:
+    def get_disk_usage(self) -> NodeDiskUsage:
         """Return the disk space that this node's Raft log and database use, without blocking. The
-        database's size is that of the last `measure` call.
+        database's size is that of the last `measure_index_database_size` call.
         """
         ...
 
-    async def measure(self) -> None:
+    async def measure_index_database_size(self) -> None:
         """Measure the parts of this node's disk usage that are slow to determine, such as the
-        database's size, for later calls of `usage`.
+        database's size, for later calls of `get_disk_usage`.
         """
         ...
 
 
-class Purger:
+class BinlogPurger:
     """Purges old binlog files, automatically according to `policy` and on an operator's request,
     while this node is the Raft leader. `run` must be running.
 
@@ -129,12 +129,12 @@ class Purger:
     def __init__(
         self,
         *,
-        node: Node,
-        relay: ChannelLog,
+        node: ProposingRaftNode,
+        relay: ChannelBinlogReader,
         disk: DiskUsageMeter,
-        transport: MemberCalls,
+        transport: MemberRpcClient,
         others: Callable[[], Sequence[int]],
-        channels: Callable[[], Iterable[Channel]],
+        channels: Callable[[], Iterable[PurgeableChannel]],
         policy: RetentionPolicy,
         clock: Callable[[], float] = time.time,
         hosts: Callable[[], Iterable[tuple[str, str]]] = tuple,
@@ -171,7 +171,7 @@ class Purger:
         """Return how many more bytes of binlog the relay can store before it must purge the binlog
         file that begins at the Raft log index `index`.
         """
-        return self._get_effective_disk_usage().bytes_until_purge(index)
+        return self._get_usage_with_smallest_reserve().bytes_until_purge(index)
 
     def estimate_retention_seconds(self) -> float | None:
         """Estimate how many seconds of binlog fit into the configured disk space
@@ -182,10 +182,10 @@ class Purger:
         if not self._growth.has_enough_samples:
             return None
         return self._growth.estimate_seconds_to_grow(
-            self._get_effective_disk_usage().projected_log_capacity, trio.current_time()
+            self._get_usage_with_smallest_reserve().projected_log_capacity, trio.current_time()
         )
 
-    def _list_channels(self) -> list[Channel]:
+    def _list_channels(self) -> list[PurgeableChannel]:
         return list(self._channels())
 
     @property
@@ -203,7 +203,7 @@ class Purger:
         oldest = min(held, key=lambda each: each.state.files[0].first_index)
         if len(oldest.state.files) > 1:
             return False
-        return len(channels) == 1 or self._open_file_fills_reserve(
+        return len(channels) == 1 or self._is_open_binlog_too_large_to_cut(
             oldest, self._find_first_retainable_index()
         )
 
@@ -225,7 +225,7 @@ class Purger:
             return
         async with trio.open_nursery() as nursery:
 
-            async def wait(channel: Channel) -> None:
+            async def wait(channel: PurgeableChannel) -> None:
                 await channel.wait_for_new_events(seen[channel.number])
                 nursery.cancel_scope.cancel()
 
@@ -244,8 +244,8 @@ class Purger:
                 self._first_needed.clear()
                 self._has_asked = False
                 async with trio.open_nursery() as leading:
-                    leading.start_soon(self._poll_members_forever)
-                    leading.start_soon(self._keep_purging)
+                    leading.start_soon(self._poll_member_retention_forever)
+                    leading.start_soon(self._run_automatic_purge_loop)
                     await self._node.leadership.wait_lost(term)
                     leading.cancel_scope.cancel()
 
@@ -253,43 +253,43 @@ class Purger:
         first, next_poll = 0, trio.current_time()
         while True:
             seen, files = self._visible_end_by_channel(), self._relay.state.files
-            await self._disk.measure()
-            self._growth.record_disk_usage(self._disk.usage(), trio.current_time())
+            await self._disk.measure_index_database_size()
+            self._growth.record_disk_usage(self._disk.get_disk_usage(), trio.current_time())
             if trio.current_time() >= next_poll or (files and files[0].ordinal != first):
                 self.replicas.prune_replicas_and_dumps()
                 first = files[0].ordinal if files else 0
-                next_poll = trio.current_time() + REPLICA_CHECK_SECONDS
-            await trio.sleep(DISK_POLL_SECONDS)
-            with trio.move_on_after(IDLE_CHECK_SECONDS - DISK_POLL_SECONDS):
+                next_poll = trio.current_time() + REPLICA_POSITION_POLL_SECONDS
+            await trio.sleep(DISK_USAGE_POLL_SECONDS)
+            with trio.move_on_after(IDLE_DISK_USAGE_POLL_SECONDS - DISK_USAGE_POLL_SECONDS):
                 await self._wait_for_new_events(seen)
 
-    async def _poll_members_forever(self) -> None:
+    async def _poll_member_retention_forever(self) -> None:
         while True:
             seen = self._visible_end_by_channel()
             await self.replicas.exchange_with_all_members()
             self._has_asked = True
-            await trio.sleep(MEMBER_POLL_SECONDS)
+            await trio.sleep(MEMBER_RETENTION_POLL_SECONDS)
             if set(self._others()).difference(self._first_needed, self._relay.state.members):
                 # Some node's disk space limit is still unknown and may be the smallest, so poll the
                 # nodes again right away instead of waiting for new transactions.
                 continue
-            with trio.move_on_after(IDLE_MEMBER_POLL_SECONDS - MEMBER_POLL_SECONDS):
+            with trio.move_on_after(IDLE_MEMBER_POLL_SECONDS - MEMBER_RETENTION_POLL_SECONDS):
                 await self._wait_for_new_events(seen)
 
-    async def _keep_purging(self) -> None:
+    async def _run_automatic_purge_loop(self) -> None:
         while True:
             seen = self._visible_end_by_channel()
             try:
-                await self._purge_by_policy()
-                await self._compact_file_names()
+                await self._purge_by_retention_policy()
+                await self._compact_file_names_into_ranges()
             except KingbusError as error:
                 _log.info("purge postponed", reason=error.explain())
-            due = next_aligned_time(DISK_POLL_SECONDS)
+            due = next_aligned_wakeup_time(DISK_USAGE_POLL_SECONDS)
             await trio.sleep(PURGE_DECISION_PAUSE_SECONDS)
             with trio.move_on_at(due):
                 await self._wait_for_new_events(seen)
 
-    async def _compact_file_names(self) -> None:
+    async def _compact_file_names_into_ranges(self) -> None:
         """Make each replication channel that has had many binlog files store their names as number
         ranges, to save space. This happens only once all nodes' versions support that format.
         """
@@ -301,7 +301,7 @@ class Purger:
                 for each in self._others()
             ):
                 command = Command(pack_names=PackNames(channel=channel.number))
-                await propose_and_apply(self._node, command)
+                await propose_and_wait_until_applied(self._node, command)
                 _log.info(
                     "switched to storing the names of past binlog files as numeric ranges, to "
                     "save space",
@@ -312,14 +312,14 @@ class Purger:
         self._first_needed[member_id] = int(answer["first_needed"])
         self._reserves[member_id] = int(answer.get("reserve_bytes", 0))
 
-    async def handle_call(self, _caller: int, body: bytes) -> bytes:
+    async def answer_retention_rpc(self, _caller: int, body: bytes) -> bytes:
         """Answer another node's retention call with the oldest Raft log index that fits on this
         node's disk, this node's `reserve-data-size`, and the binlog files that known replicas need.
 
         The caller is the leader, or a node from which a replica has just disconnected.
         """
         asked: Any = json.loads(body)
-        usage = self._disk.usage()
+        usage = self._disk.get_disk_usage()
         answer = {
             "first_needed": usage.oldest_index_that_fits(),
             "reserve_bytes": usage.reserve_bytes,
@@ -327,11 +327,11 @@ class Purger:
         }
         return json.dumps(answer).encode()
 
-    def _get_effective_disk_usage(self) -> NodeDiskUsage:
+    def _get_usage_with_smallest_reserve(self) -> NodeDiskUsage:
         """Return this node's disk usage, as if its `reserve-data-size` were the smallest value
         among all nodes.
         """
-        usage, members = self._disk.usage(), self._relay.state.members
+        usage, members = self._disk.get_disk_usage(), self._relay.state.members
         reserves = [
             members[each].reserve_bytes if each in members else self._reserves.get(each, 0)
             for each in self._others()
@@ -339,16 +339,18 @@ class Purger:
         smallest = min((each for each in reserves if each), default=usage.reserve_bytes)
         if smallest >= usage.reserve_bytes:
             return usage
-        return replace(usage, reserve_bytes=smallest, index_bytes=compute_database_budget(smallest))
+        return replace(
+            usage, reserve_bytes=smallest, index_bytes=compute_rocksdb_disk_budget(smallest)
+        )
 
     def _find_first_retainable_index(self) -> int:
         """Return the first Raft log index that may be kept, so that the log fits into every node's
         `reserve-data-size`.
         """
         needed = [self._first_needed[each] for each in self._others() if each in self._first_needed]
-        return max([self._get_effective_disk_usage().oldest_index_that_fits(), *needed])
+        return max([self._get_usage_with_smallest_reserve().oldest_index_that_fits(), *needed])
 
-    async def _purge_by_policy(self) -> None:
+    async def _purge_by_retention_policy(self) -> None:
         async with self._proposing:
             channels = self._list_channels()
             for each in channels:
@@ -356,15 +358,15 @@ class Purger:
                 # Collect the replicas' current positions, and decide again with them, only once a
                 # purge is due. Most checks find nothing to purge, and can skip that work.
                 if made.reason:
-                    self.replicas.record_attached_replicas()
+                    self.replicas.record_connected_replica_positions()
                     made = self._decide_policy_purge(each, self._list_retention_needs(each))
                     await self._propose_purge(each, made)
                 if len(channels) > 1:
                     if made.is_current_file_too_large:
-                        await self._cut_open_file(each)
-                    await self._mark_cut_position(each)
+                        await self._purge_start_of_open_binlog(each)
+                    await self._save_partial_purge_position(each)
 
-    def _list_retention_needs(self, channel: Channel) -> list[ReplicaRetentionNeed]:
+    def _list_retention_needs(self, channel: PurgeableChannel) -> list[OldestBinlogNeededByReplica]:
         seen = [
             each for each in self.replicas.list_retention_needs() if each.channel == channel.number
         ]
@@ -372,7 +374,7 @@ class Purger:
         return [*seen, *iter_files_needed_by_recoveries(users, files, channel.number)]
 
     def _decide_policy_purge(
-        self, channel: Channel, needs: Iterable[ReplicaRetentionNeed] = ()
+        self, channel: PurgeableChannel, needs: Iterable[OldestBinlogNeededByReplica] = ()
     ) -> PurgeDecision:
         return decide_automatic_purge(
             channel.state.files,
@@ -386,7 +388,7 @@ class Purger:
             now=self._calendar.now(self._clock(), trio.current_time()),
         )
 
-    async def _cut_open_file(self, channel: Channel) -> None:
+    async def _purge_start_of_open_binlog(self, channel: PurgeableChannel) -> None:
         """Purge the beginning of the binlog file that a replication channel is still receiving.
 
         All channels share one Raft log, which shrinks only from its start. So a quiet channel's
@@ -397,7 +399,7 @@ class Purger:
         state, index, usage = (
             channel.state,
             self._find_first_retainable_index(),
-            self._get_effective_disk_usage(),
+            self._get_usage_with_smallest_reserve(),
         )
         if not description or row is not state.files[-1]:
             return
@@ -405,13 +407,14 @@ class Purger:
         is_empty = row.first_index > row.last_index
         is_slow, is_marked = row.last_index >= index, False
         if is_slow:
-            if self._open_file_fills_reserve(channel, index):
+            if self._is_open_binlog_too_large_to_cut(channel, index):
                 # This binlog file is still growing and itself takes much of the disk space, so do
                 # not purge its beginning. The `reserve-overflow` setting decides what happens when
                 # such a file fills the disk space.
                 return
-            # Purge the binlog file up to the position that `_mark_cut_position` saved earlier, if
-            # that frees enough disk space. Otherwise purge all events that the file has so far.
+            # Purge the binlog file up to the position that `_save_partial_purge_position` saved
+            # earlier, if that frees enough disk space. Otherwise purge all events that the file has
+            # so far.
             is_marked = state.pending_partial_purge_index + 1 >= index
             index = (state.pending_partial_purge_index if is_marked else row.last_index) + 1
         if state.in_transaction and not is_marked:
@@ -424,9 +427,9 @@ class Purger:
                 # The binlog file ends in a partly received transaction. Postpone the purge while
                 # disk space remains, because that transaction may still complete.
                 return
-            await self._abandon_transaction(channel)
+            await self._discard_partial_transaction(channel)
         cut = Purge(channel=channel.number, first_index=index, description=description)
-        await propose_and_apply(self._node, Command(purge=cut))
+        await propose_and_wait_until_applied(self._node, Command(purge=cut))
         if is_empty:
             # The binlog file had no events left, so this purge removed nothing and needs no
             # warning.
@@ -439,7 +442,7 @@ class Purger:
             position=row.cut_position,
         )
 
-    def _open_file_fills_reserve(self, channel: Channel, index: int) -> bool:
+    def _is_open_binlog_too_large_to_cut(self, channel: PurgeableChannel, index: int) -> bool:
         """Return whether the binlog file that the replication channel is still receiving takes over
         a quarter of the disk space for logs, and has events at or after `index`, the oldest Raft
         log index that may be kept.
@@ -451,10 +454,11 @@ class Purger:
         held = channel.state.next_batch_position - max(row.start_position, row.cut_position)
         return (
             row.last_index >= index
-            and held * OPEN_FILE_SPACE_DIVISOR > self._get_effective_disk_usage().target
+            and held * OPEN_BINLOG_DISK_SHARE_DIVISOR
+            > self._get_usage_with_smallest_reserve().target
         )
 
-    async def _abandon_transaction(self, channel: Channel) -> None:
+    async def _discard_partial_transaction(self, channel: PurgeableChannel) -> None:
         """Discard the partly received transaction at the end of a replication channel's log, by
         recording the start of a new connection to the source.
 
@@ -464,33 +468,33 @@ class Purger:
         """
         source = channel.state.source
         assert source is not None, "what is open belongs to a session"
-        await propose_and_apply(self._node, Command(receiver_session=source))
+        await propose_and_wait_until_applied(self._node, Command(receiver_session=source))
         _log.warning(
             "a partly received transaction was dropped to allow a purge; the source will be "
             "asked for it again",
             channel=channel.name,
         )
 
-    async def _mark_cut_position(self, channel: Channel) -> None:
+    async def _save_partial_purge_position(self, channel: PurgeableChannel) -> None:
         """Save the current position of a long-open binlog file at intervals, so that the file's
         older part can later be purged up to there.
         """
         state = channel.state
         if not state.files or state.in_transaction:
             return
-        row, usage = state.files[-1], self._get_effective_disk_usage()
+        row, usage = state.files[-1], self._get_usage_with_smallest_reserve()
         since = max(row.first_index, state.pending_partial_purge_index)
         if (
             row.last_index <= since
-            or usage.count_retained_bytes_from(since) * CUT_MARKS_PER_RESERVE < usage.target
+            or usage.count_retained_bytes_from(since) * PURGE_MARKS_PER_RESERVE_SIZE < usage.target
         ):
             return
         description = await channel.read_format_description(row)
         if description:
             mark = Purge(channel=channel.number, description=description, mark=True)
-            await propose_and_apply(self._node, Command(purge=mark))
+            await propose_and_wait_until_applied(self._node, Command(purge=mark))
 
-    async def _propose_purge(self, channel: Channel, made: PurgeDecision) -> None:
+    async def _propose_purge(self, channel: PurgeableChannel, made: PurgeDecision) -> None:
         if not made.reason or made.first is None:
             return
         if made.replicas_losing_files:
@@ -501,7 +505,7 @@ class Purger:
                 first_file=made.first.served_name,
             )
         purge = Purge(channel=channel.number, first_index=made.first.first_index)
-        await propose_and_apply(self._node, Command(purge=purge))
+        await propose_and_wait_until_applied(self._node, Command(purge=purge))
         metrics.BINLOG_PURGES.labels(made.reason).inc()
         _log.info("purged", first_file=made.first.served_name, reason=made.reason)
 
@@ -511,7 +515,7 @@ class Purger:
         """Purge all binlog files before the file `name` (PURGE BINARY LOGS TO), except those that
         connected replicas still need.
 
-        Raises UnknownFileError, and KingbusError if the purge cannot be committed.
+        Raises UnknownBinlogFileError, and KingbusError if the purge cannot be committed.
         """
         async with self._proposing:
             made = await self._decide_purge_to_file(name, channel)
@@ -525,11 +529,13 @@ class Purger:
             made = await self._decide_purge_before_time(seconds, channel)
             await self._propose_purge(find_channel_by_number(self._channels(), channel), made)
 
-    async def would_cut_off(self, target: str | float, *, channel: int = 0) -> list[SeenReplica]:
+    async def would_cut_off(
+        self, target: str | float, *, channel: int = 0
+    ) -> list[ReplicaPurgeForecast]:
         """List the replicas that would lose binlog files which they still need, if the binlog were
         purged up to `target`, a file name or a Unix time.
 
-        Raises UnknownFileError.
+        Raises UnknownBinlogFileError.
         """
         if isinstance(target, str):
             made = await self._decide_purge_to_file(target, channel)
@@ -546,7 +552,7 @@ class Purger:
         state = find_channel_by_number(self._channels(), channel).state
         target = state.find_file_by_name(name)
         if target is None:
-            raise UnknownFileError(f"no such file: {name}")
+            raise UnknownBinlogFileError(f"no such file: {name}")
         await self.replicas.exchange_with_all_members()
         # Look the file up again, because it may have been purged while the other nodes were asked.
         of = find_channel_by_number(self._channels(), channel)
@@ -554,28 +560,33 @@ class Purger:
         if target is None:
             return PurgeDecision()
         return purge_to(
-            of.state.files, target, self._refresh_retention_needs(of), RECENTLY_ATTACHED_SECONDS
+            of.state.files,
+            target,
+            self._refresh_retention_needs(of),
+            REPLICA_COUNTS_AS_CONNECTED_SECONDS,
         )
 
     async def _decide_purge_before_time(self, seconds: float, channel: int) -> PurgeDecision:
         await self.replicas.exchange_with_all_members()
         of = find_channel_by_number(self._channels(), channel)
         needs, now = self._refresh_retention_needs(of), self._clock()
-        return purge_before(of.state.files, seconds, needs, RECENTLY_ATTACHED_SECONDS, now=now)
+        return purge_before(
+            of.state.files, seconds, needs, REPLICA_COUNTS_AS_CONNECTED_SECONDS, now=now
+        )
 
-    def seen(self) -> list[SeenReplica]:
+    def seen(self) -> list[ReplicaPurgeForecast]:
         """List all replicas that any relay node has seen, each with how soon a binlog file that it
         needs will be purged.
         """
-        self.replicas.record_attached_replicas()
+        self.replicas.record_connected_replica_positions()
         return [
             each
-            for each in self._seen_replicas()
-            if each.retention_need.replica != ARCHIVE_READER_NAME
+            for each in self._build_replica_purge_forecasts()
+            if each.retention_need.replica != ARCHIVER_PSEUDO_REPLICA_NAME
         ]
 
-    def _seen_replicas(self) -> list[SeenReplica]:
-        usage, now = self._get_effective_disk_usage(), trio.current_time()
+    def _build_replica_purge_forecasts(self) -> list[ReplicaPurgeForecast]:
+        usage, now = self._get_usage_with_smallest_reserve(), trio.current_time()
         files = {each.number: each.state.files for each in self._list_channels()}
         sources = {
             (it.source_uuid, each.number)
@@ -590,7 +601,7 @@ class Purger:
             is_held = bool(held) and need.index >= held[0].first_index
             left = usage.bytes_until_purge(need.index) if is_held else 0
             found.append(
-                SeenReplica(
+                ReplicaPurgeForecast(
                     retention_need=need,
                     bytes_until_file_purged=left,
                     seconds_until_file_purged=self._growth.estimate_seconds_to_grow(left, now)
@@ -601,24 +612,26 @@ class Purger:
             )
         return found
 
-    def _refresh_retention_needs(self, channel: Channel) -> list[ReplicaRetentionNeed]:
-        self.replicas.record_attached_replicas()
+    def _refresh_retention_needs(
+        self, channel: PurgeableChannel
+    ) -> list[OldestBinlogNeededByReplica]:
+        self.replicas.record_connected_replica_positions()
         return self._list_retention_needs(channel)
 
     def show(self) -> None:
         """Update the metrics about the stored binlog files, and about how soon each replica would
         lose a file that it needs to a purge.
         """
-        self.replicas.record_attached_replicas()
-        usage, files = self._get_effective_disk_usage(), self._relay.state.files
-        metrics.STORAGE_INDEX_BYTES.set(usage.index_bytes)
-        metrics.BINLOG_FILES.set(len(files))
+        self.replicas.record_connected_replica_positions()
+        usage, files = self._get_usage_with_smallest_reserve(), self._relay.state.files
+        metrics.INDEX_DATABASE_BYTES.set(usage.index_bytes)
+        metrics.STORED_BINLOG_FILE_COUNT.set(len(files))
         metrics.BINLOG_BYTES_UNTIL_PURGE.set(
             usage.bytes_until_purge(files[0].first_index) if files else usage.target
         )
-        metrics.BINLOG_FIRST_FILE.clear()
+        metrics.OLDEST_BINLOG_FILE_INFO.clear()
         if files:
-            self._export_first_file(files[0])
+            self._update_oldest_binlog_metrics(files[0])
         metrics.REPLICA_BYTES_UNTIL_CUT_OFF.clear()
         metrics.CHANNEL_REPLICA_BYTES_UNTIL_CUT_OFF.clear()
         metrics.CHANNEL_BINLOG_FILES.clear()
@@ -626,11 +639,11 @@ class Purger:
         for each in named.values():
             metrics.CHANNEL_BINLOG_FILES.labels(each.name).set(len(each.state.files))
         metrics.REPLICA_SECONDS_UNTIL_CUT_OFF.clear()
-        metrics.REPLICA_REFUSED.clear()
-        for replica in self._seen_replicas():
+        metrics.REPLICA_LAST_DUMP_REFUSED.clear()
+        for replica in self._build_replica_purge_forecasts():
             need, left = replica.retention_need, replica.bytes_until_file_purged
             is_known = need.channel == 0 or need.channel in named
-            if is_known and need.replica != ARCHIVE_READER_NAME:
+            if is_known and need.replica != ARCHIVER_PSEUDO_REPLICA_NAME:
                 name = named[need.channel].name if need.channel else ""
                 labels = (name, need.replica, need.host)
                 if replica.seconds_until_file_purged is not None:
@@ -643,16 +656,18 @@ class Purger:
                     )
                     metrics.REPLICA_SECONDS_UNTIL_CUT_OFF.labels(*labels).set(seconds)
                 if need.dump_refusal_reason:
-                    metrics.REPLICA_REFUSED.labels(*labels, need.dump_refusal_reason).set(1)
+                    metrics.REPLICA_LAST_DUMP_REFUSED.labels(*labels, need.dump_refusal_reason).set(
+                        1
+                    )
             if need.channel == 0:
                 metrics.REPLICA_BYTES_UNTIL_CUT_OFF.labels(need.replica).set(left)
             elif need.channel in named:
                 of_channel = metrics.CHANNEL_REPLICA_BYTES_UNTIL_CUT_OFF
                 of_channel.labels(named[need.channel].name, need.replica).set(left)
 
-    def _export_first_file(self, first: FileRow) -> None:
-        metrics.BINLOG_FIRST_INDEX.set(first.first_index)
-        metrics.BINLOG_FIRST_FILE.labels(first.served_name).set(1)
+    def _update_oldest_binlog_metrics(self, first: FileRow) -> None:
+        metrics.OLDEST_BINLOG_FILE_RAFT_INDEX.set(first.first_index)
+        metrics.OLDEST_BINLOG_FILE_INFO.labels(first.served_name).set(1)
         began = first.first_received or first.first_time or first.start.created
         age = max(0.0, self._clock() - began) if began else 0.0
         metrics.BINLOG_OLDEST_FILE_AGE_SECONDS.set(age)

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from kingbus.log import get_logger
 from kingbus.retention.departures import REFUSAL_OTHER, REPLICA_REFUSAL_REASONS
-from kingbus.state.retention import ReplicaRetentionNeed
+from kingbus.state.retention import OldestBinlogNeededByReplica
 from kingbus.texts import escape_and_truncate
 
 _log = get_logger("purger")
@@ -28,7 +28,7 @@ TRACKED_REPLICAS_MAX: Final = 3000
 invented UUIDs from filling the memory, and lets the whole list fit into one RPC.
 """
 
-ARCHIVE_READER_NAME: Final = "archive"
+ARCHIVER_PSEUDO_REPLICA_NAME: Final = "archive"
 """The pseudo replica name under which the binlog archiver's position is tracked, so that files not
 yet archived are protected from purging like those that a replica needs.
 """
@@ -37,19 +37,19 @@ STALE_REPORT_MARGIN_SECONDS: Final = 10.0
 sighting look slightly newer than it is. A sighting must be newer by more than this margin before it
 overrides the record that a replica was forgotten or refused.
 """
-REPORT_DELAY_SECONDS: Final = 0.5
+REPORT_NETWORK_DELAY_SECONDS: Final = 0.5
 """The allowance for network delays in other nodes' reports that a replica was connected. The time
 at which a replica got error 1236 is moved forward by this much, so that such a stale report does
 not override the error.
 """
-HOST_CHARACTERS_MAX: Final = 60
+REPLICA_HOST_CHARACTERS_MAX: Final = 60
 """The maximum length of a replica's host name, which is MySQL's limit before 8.0.17."""
 
 
 @dataclass(slots=True)
 class _ReplicaObservation:
     index: int  # The Raft log index at which the replica's current binlog file begins.
-    seen_at: float
+    last_seen_time: float
     host: str = ""
     is_no_longer_tracked: bool = False
     dump_refusal_reason: str = ""
@@ -77,7 +77,7 @@ class ReplicaPositionTable:
             (replica, channel), _ReplicaObservation(index, self._clock(), _sanitize_host(host))
         )
 
-    def record_departure(self, need: ReplicaRetentionNeed) -> None:
+    def record_replica_disconnect(self, need: OldestBinlogNeededByReplica) -> None:
         """Record that a replica has disconnected from this node, with the binlog file that it still
         needs and any error that stopped it. The record is ignored if some node has seen the replica
         more recently.
@@ -87,8 +87,8 @@ class ReplicaPositionTable:
         # If the replica was stopped with error 1236, date this record slightly later, so that
         # delayed reports from other nodes that it was still connected do not override it.
         if need.dump_refusal_reason:
-            seen_at = min(now, seen_at + REPORT_DELAY_SECONDS)
-        if known is None or seen_at >= known.seen_at:
+            seen_at = min(now, seen_at + REPORT_NETWORK_DELAY_SECONDS)
+        if known is None or seen_at >= known.last_seen_time:
             self._store_observation(
                 key,
                 _ReplicaObservation(
@@ -106,7 +106,7 @@ class ReplicaPositionTable:
         known = self._sights.get((replica, channel))
         return None if known is None or known.is_no_longer_tracked else known.index
 
-    def merge(self, reported: Iterable[ReplicaRetentionNeed]) -> None:
+    def merge_reported_positions(self, reported: Iterable[OldestBinlogNeededByReplica]) -> None:
         """Merge the replica positions that another node has reported, keeping the newest
         observation of each replica.
         """
@@ -124,7 +124,7 @@ class ReplicaPositionTable:
                 and not is_forgotten_or_refused(need)
             )
             margin = STALE_REPORT_MARGIN_SECONDS if may_be_echo else 0
-            if known is None or seen_at - margin > known.seen_at:
+            if known is None or seen_at - margin > known.last_seen_time:
                 sight = _ReplicaObservation(
                     need.index,
                     seen_at,
@@ -163,7 +163,7 @@ class ReplicaPositionTable:
             return
         at_file: Counter[tuple[int, int]] = Counter()
         ranks = {}
-        for key, sight in sorted(self._sights.items(), key=lambda each: -each[1].seen_at):
+        for key, sight in sorted(self._sights.items(), key=lambda each: -each[1].last_seen_time):
             file = key[1], sight.index
             ranks[key] = at_file[file]
             at_file[file] += 1
@@ -178,14 +178,14 @@ class ReplicaPositionTable:
         self._sights = {
             key: sight
             for key, sight in self._sights.items()
-            if sight.seen_at >= oldest and key[1] in channels
+            if sight.last_seen_time >= oldest and key[1] in channels
         }
 
-    def list_unforgotten_replicas(self) -> list[ReplicaRetentionNeed]:
+    def list_unforgotten_replicas(self) -> list[OldestBinlogNeededByReplica]:
         """List the position of each replica for which binlog files are kept, ordered by UUID."""
         return [each for each in self.list_all_replicas() if not each.is_no_longer_tracked]
 
-    def list_all_replicas(self) -> list[ReplicaRetentionNeed]:
+    def list_all_replicas(self) -> list[OldestBinlogNeededByReplica]:
         """List every known replica with the binlog file that it needs, ordered by UUID, for sending
         to other nodes. Replicas flagged as forgotten are included, so that the other nodes forget
         them too.
@@ -193,10 +193,10 @@ class ReplicaPositionTable:
         self._drop_excess_replicas()
         now = self._clock()
         return [
-            ReplicaRetentionNeed(
+            OldestBinlogNeededByReplica(
                 replica=replica,
                 index=sight.index,
-                seen_seconds_ago=now - sight.seen_at,
+                seen_seconds_ago=now - sight.last_seen_time,
                 channel=channel,
                 host=sight.host,
                 is_no_longer_tracked=sight.is_no_longer_tracked,
@@ -210,24 +210,24 @@ def _sanitize_host(host: str) -> str:
     """Truncate a replica's host name and replace its non-ASCII characters, which take six bytes
     each in JSON, so that the list of all replicas fits into one RPC between nodes.
     """
-    return host[:HOST_CHARACTERS_MAX].encode("ascii", "replace").decode()
+    return host[:REPLICA_HOST_CHARACTERS_MAX].encode("ascii", "replace").decode()
 
 
-def is_forgotten_or_refused(entry: ReplicaRetentionNeed | _ReplicaObservation) -> bool:
+def is_forgotten_or_refused(entry: OldestBinlogNeededByReplica | _ReplicaObservation) -> bool:
     """Return whether a replica's record says that no files need be kept for it, or that it was
     refused with error 1236.
     """
     return entry.is_no_longer_tracked or bool(entry.dump_refusal_reason)
 
 
-def encode_needs(needs: Sequence[ReplicaRetentionNeed]) -> list[list[Any]]:
+def encode_retention_needs(needs: Sequence[OldestBinlogNeededByReplica]) -> list[list[Any]]:
     """Convert the list of replicas and the binlog files that they need into compact lists for JSON.
     Trailing fields (channel, host, flags) are omitted if empty.
     """
-    return [_encode_need(each) for each in needs]
+    return [_encode_retention_need(each) for each in needs]
 
 
-def _encode_need(need: ReplicaRetentionNeed) -> list[Any]:
+def _encode_retention_need(need: OldestBinlogNeededByReplica) -> list[Any]:
     found = [need.replica, need.index, round(need.seen_seconds_ago, 3)]
     last = [
         need.channel,
@@ -240,40 +240,45 @@ def _encode_need(need: ReplicaRetentionNeed) -> list[Any]:
     return [*found, *last]
 
 
-def decode_needs(reported: Any) -> list[ReplicaRetentionNeed]:
-    """Decode a JSON list of replicas and the binlog files that they still need, as `encode_needs`
-    produces it. Malformed items are skipped. Raises ValueError if `reported` is not a list.
+def decode_retention_needs(reported: Any) -> list[OldestBinlogNeededByReplica]:
+    """Decode a JSON list of replicas and the binlog files that they still need, as
+    `encode_retention_needs` produces it. Malformed items are skipped. Raises ValueError if
+    `reported` is not a list.
     """
     if not isinstance(reported, list):
         raise ValueError("not a table of replicas")  # noqa: TRY004 - as all that came wrong
     needs = [
-        need for each in reported[:TRACKED_REPLICAS_MAX] if (need := _decode_need(each)) is not None
+        need
+        for each in reported[:TRACKED_REPLICAS_MAX]
+        if (need := _decode_retention_need(each)) is not None
     ]
     if left_out := min(len(reported), TRACKED_REPLICAS_MAX) - len(needs):
         _log.warning("malformed entries in a member's table of replicas", replicas=left_out)
     return needs
 
 
-def _decode_need(reported: Any) -> ReplicaRetentionNeed | None:
+def _decode_retention_need(reported: Any) -> OldestBinlogNeededByReplica | None:
     try:
         replica, index, seconds, *rest = reported
         age = float(seconds)
         if not math.isfinite(age):
             return None
-        return ReplicaRetentionNeed(
+        return OldestBinlogNeededByReplica(
             replica=escape_and_truncate(str(replica)),
             index=int(index),
             seen_seconds_ago=age,
             channel=int(rest[0]) if rest else 0,
-            host=escape_and_truncate(str(rest[1]), HOST_CHARACTERS_MAX) if len(rest) > 1 else "",
+            host=escape_and_truncate(str(rest[1]), REPLICA_HOST_CHARACTERS_MAX)
+            if len(rest) > 1
+            else "",
             is_no_longer_tracked=len(rest) > 2 and bool(rest[2]),
-            dump_refusal_reason=_decode_refusal(int(rest[3])) if len(rest) > 3 else "",
+            dump_refusal_reason=_decode_dump_refusal_reason(int(rest[3])) if len(rest) > 3 else "",
         )
     except (TypeError, ValueError, OverflowError):
         return None
 
 
-def _decode_refusal(number: int) -> str:
+def _decode_dump_refusal_reason(number: int) -> str:
     """Convert a number from another node into the reason for which a replica was stopped with error
     1236. An unknown number, from a newer kingbus version, gives REFUSAL_OTHER.
     """

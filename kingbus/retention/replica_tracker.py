@@ -12,18 +12,18 @@ from typing import Any, Final
 import trio
 
 from kingbus import log
-from kingbus.beat import next_aligned_time
+from kingbus.beat import next_aligned_wakeup_time
 from kingbus.errors import KingbusError
-from kingbus.retention.departures import REFUSAL_PURGED, ReplicaDisconnect
-from kingbus.retention.protocols import Channel, MemberCalls, find_channel_by_number
+from kingbus.retention.departures import REFUSAL_BINLOG_PURGED, ReplicaDisconnect
+from kingbus.retention.protocols import MemberRpcClient, PurgeableChannel, find_channel_by_number
 from kingbus.retention.replica_needs import (
-    ARCHIVE_READER_NAME,
+    ARCHIVER_PSEUDO_REPLICA_NAME,
     ReplicaPositionTable,
-    decode_needs,
-    encode_needs,
+    decode_retention_needs,
+    encode_retention_needs,
 )
 from kingbus.state.retention import (
-    ReplicaRetentionNeed,
+    OldestBinlogNeededByReplica,
 )
 
 _log = log.get_logger("purger")
@@ -35,7 +35,7 @@ replication channel is removed, to check that no replica still reads it.
 """
 MEMBER_REPLY_TIMEOUT_SECONDS: Final = 1.0
 """The default timeout for asking the other nodes which binlog files their replicas need."""
-MEMBER_POLL_SECONDS: Final = 0.5
+MEMBER_RETENTION_POLL_SECONDS: Final = 0.5
 """While new transactions arrive, the Raft leader waits this many seconds between asking the other
 nodes for their replicas' positions and their disk space. Each such RPC opens a connection.
 """
@@ -43,12 +43,12 @@ IDLE_MEMBER_POLL_SECONDS: Final = 5.0
 """While no new transactions arrive, the Raft leader waits this many seconds between asking the
 other nodes for their replicas' positions and their disk space.
 """
-REFUSED_SOURCE_SECONDS: Final = 60.0
+SOURCE_REFUSAL_MEMORY_SECONDS: Final = 60.0
 """For how many seconds the relay remembers that it refused the current source server as a replica.
 If the source changes within this time, the refusal is reported to the operator: during the
 switchover the old source was attached too early, and its replication has stopped.
 """
-RECENTLY_ATTACHED_SECONDS: Final = 5.0
+REPLICA_COUNTS_AS_CONNECTED_SECONDS: Final = 5.0
 """A replica counts as connected if some node has seen it within this many seconds. A manual purge
 keeps the binlog files of such replicas, after asking all nodes for current positions.
 """
@@ -68,16 +68,16 @@ class ReplicaTracker:
     """Tracks the oldest binlog file that each replica needs, by exchanging replica positions with
     all other relay nodes.
 
-    `answered` is called with each node's reply, which also reports its disk space limit. `Purger`
-    describes the other arguments.
+    `answered` is called with each node's reply, which also reports its disk space limit.
+    `BinlogPurger` describes the other arguments.
     """
 
     def __init__(
         self,
         *,
-        transport: MemberCalls,
+        transport: MemberRpcClient,
         others: Callable[[], Sequence[int]],
-        channels: Callable[[], Iterable[Channel]],
+        channels: Callable[[], Iterable[PurgeableChannel]],
         hosts: Callable[[], Iterable[tuple[str, str]]],
         departures: Callable[[], Iterable[tuple[int, ReplicaDisconnect]]],
         unseen_seconds: float,
@@ -96,7 +96,7 @@ class ReplicaTracker:
         self._has_departures = False
         self._telling = trio.Lock()
 
-    def list_retention_needs(self) -> Sequence[ReplicaRetentionNeed]:
+    def list_retention_needs(self) -> Sequence[OldestBinlogNeededByReplica]:
         """Return the oldest binlog file that each known replica still needs, as last recorded,
         without asking the other nodes.
         """
@@ -106,16 +106,16 @@ class ReplicaTracker:
         """Merge another node's list of replicas and the binlog files that they need (`theirs`) into
         this node's list. Return the combined list, ready for JSON, as the reply to that node.
         """
-        self._merge_needs(theirs)
-        self.record_attached_replicas()
-        return encode_needs(self._needs.list_all_replicas())
+        self._merge_reported_retention_needs(theirs)
+        self.record_connected_replica_positions()
+        return encode_retention_needs(self._needs.list_all_replicas())
 
     async def run(self) -> None:
         """Keep telling the other nodes which replicas have disconnected from this node, until
         cancelled.
         """
         while True:
-            await trio.sleep_until(next_aligned_time(MEMBER_POLL_SECONDS))
+            await trio.sleep_until(next_aligned_wakeup_time(MEMBER_RETENTION_POLL_SECONDS))
             self._record_disconnects()
             if self._has_departures:
                 await self.report_replica_disconnects()
@@ -134,7 +134,7 @@ class ReplicaTracker:
         """Disconnect replicas that are stalled in purged binlog files, and stop tracking replicas
         that have become the source or have not been seen for too long.
         """
-        self.record_attached_replicas()
+        self.record_connected_replica_positions()
         for each in self._channels():
             each.end_dumps_in_purged_files()
         self._forget_promoted_replicas()
@@ -155,13 +155,15 @@ class ReplicaTracker:
         for need in self._needs.list_unforgotten_replicas():
             index = sources.get((need.replica, need.channel))
             seconds = (
-                REFUSED_SOURCE_SECONDS if need.dump_refusal_reason else 2 * IDLE_MEMBER_POLL_SECONDS
+                SOURCE_REFUSAL_MEMORY_SECONDS
+                if need.dump_refusal_reason
+                else 2 * IDLE_MEMBER_POLL_SECONDS
             )
             if index is not None and need.seen_seconds_ago > seconds:
                 # Date the "forgotten" flag just after the replica was last seen, not now. This node
                 # may lag, and a newer sighting of that server as a replica on another node must
                 # override the flag.
-                ago = need.seen_seconds_ago - 2 * MEMBER_POLL_SECONDS
+                ago = need.seen_seconds_ago - 2 * MEMBER_RETENTION_POLL_SECONDS
                 self._needs.forget_replica(need.replica, index, need.channel, seconds_ago=ago)
 
     async def exchange_with_all_members(
@@ -173,7 +175,9 @@ class ReplicaTracker:
         others = self._others()
         if not others:
             return
-        body = json.dumps({"replicas": encode_needs(self._needs.list_all_replicas())}).encode()
+        body = json.dumps(
+            {"replicas": encode_retention_needs(self._needs.list_all_replicas())}
+        ).encode()
         with trio.move_on_after(seconds_max):
             async with trio.open_nursery() as nursery:
                 for member_id in others:
@@ -192,7 +196,7 @@ class ReplicaTracker:
                 return  # The other node runs an older kingbus version without this RPC.
             answer = json.loads(reply.body)
             self._answered(member_id, answer)
-            self._merge_needs(answer["replicas"])
+            self._merge_reported_retention_needs(answer["replicas"])
         except (KingbusError, ValueError, KeyError, TypeError) as error:
             _log.debug(
                 "a member did not report what it needs: its oldest log index and its replicas' "
@@ -201,26 +205,30 @@ class ReplicaTracker:
                 why=error,
             )
 
-    def list_replicas_to_save(self) -> list[ReplicaRetentionNeed]:
+    def list_replicas_to_save(self) -> list[OldestBinlogNeededByReplica]:
         """Return the known replicas and the binlog files that they need, to be saved to disk across
         a restart. The archive's entry is left out, because the archive reports its position again
         by itself.
         """
         return [
-            each for each in self._needs.list_all_replicas() if each.replica != ARCHIVE_READER_NAME
+            each
+            for each in self._needs.list_all_replicas()
+            if each.replica != ARCHIVER_PSEUDO_REPLICA_NAME
         ]
 
-    def restore(self, table: Iterable[ReplicaRetentionNeed]) -> None:
+    def restore_saved_replica_positions(self, table: Iterable[OldestBinlogNeededByReplica]) -> None:
         """Load the list of replicas and their needed binlog files that was saved to disk before
         this node restarted.
         """
-        self._needs.merge(table)
+        self._needs.merge_reported_positions(table)
 
-    def _merge_needs(self, needs: Any) -> None:
+    def _merge_reported_retention_needs(self, needs: Any) -> None:
         numbers = {each.number for each in self._channels()}
-        self._needs.merge(need for need in decode_needs(needs) if need.channel in numbers)
+        self._needs.merge_reported_positions(
+            need for need in decode_retention_needs(needs) if need.channel in numbers
+        )
 
-    def record_attached_replicas(self) -> None:
+    def record_connected_replica_positions(self) -> None:
         """Record which binlog file each replica connected to this node is reading now, so that the
         file is protected from purging.
         """
@@ -238,7 +246,7 @@ class ReplicaTracker:
         for number, departure in self._departures():
             self._record_disconnect(find_channel_by_number(self._channels(), number), departure)
 
-    def _record_disconnect(self, channel: Channel, left: ReplicaDisconnect) -> None:
+    def _record_disconnect(self, channel: PurgeableChannel, left: ReplicaDisconnect) -> None:
         state = channel.state
         row = state.find_file_by_name(left.file)
         index = None if row is None else row.first_index
@@ -248,7 +256,7 @@ class ReplicaTracker:
                 # Do not track a refused client that is not a database server, because it may invent
                 # a UUID for each attempt and never return.
                 return
-            if left.refusal == REFUSAL_PURGED:
+            if left.refusal == REFUSAL_BINLOG_PURGED:
                 # The replica needs purged binlog files. Record that as Raft log index 0, which
                 # older kingbus versions, lacking the refusal reason, also read as purged.
                 index = 0
@@ -256,15 +264,15 @@ class ReplicaTracker:
                 newest = state.files[-1].first_index if state.files else 0
                 index = newest if known is None else known
         if left.replica and index is not None:
-            need = ReplicaRetentionNeed(
+            need = OldestBinlogNeededByReplica(
                 replica=left.replica,
                 index=index,
-                seen_seconds_ago=left.seconds_ago,
+                seen_seconds_ago=left.disconnected_seconds_ago,
                 channel=channel.number,
                 host=left.host,
                 dump_refusal_reason=left.refusal,
             )
-            self._needs.record_departure(need)
+            self._needs.record_replica_disconnect(need)
             self._has_departures = True
 
     async def forget_replica(self, replica: str, *, channel: int = 0) -> None:
@@ -272,17 +280,20 @@ class ReplicaTracker:
 
         Raises UnknownReplicaError or ReplicaStillAttachedError.
         """
-        self.record_attached_replicas()
+        self.record_connected_replica_positions()
         await self.exchange_with_all_members()
         known = (
             each for each in self._needs.list_unforgotten_replicas() if each.channel == channel
         )
         need = next((each for each in known if each.replica == replica), None)
-        if need is None or replica == ARCHIVE_READER_NAME:
+        if need is None or replica == ARCHIVER_PSEUDO_REPLICA_NAME:
             raise UnknownReplicaError(
                 f"no replica {replica} has been seen by any node of the cluster"
             )
-        if need.seen_seconds_ago <= RECENTLY_ATTACHED_SECONDS and not need.dump_refusal_reason:
+        if (
+            need.seen_seconds_ago <= REPLICA_COUNTS_AS_CONNECTED_SECONDS
+            and not need.dump_refusal_reason
+        ):
             raise ReplicaStillAttachedError(
                 f"replica {replica} is attached to a relay node, or was a moment ago, so it "
                 "cannot be forgotten",
@@ -292,11 +303,11 @@ class ReplicaTracker:
         self._needs.forget_replica(replica, files[-1].first_index if files else 0, channel)
         await self.exchange_with_all_members()
 
-    def replicas_seen(self, channel: int = 0) -> set[str]:
+    def get_recently_connected_replicas(self, channel: int = 0) -> set[str]:
         """Return the UUIDs of the replicas that were connected to this replication channel on any
         relay node within the last few seconds, without asking the other nodes again.
         """
-        self.record_attached_replicas()
+        self.record_connected_replica_positions()
         return {
             need.replica
             for need in self._needs.list_unforgotten_replicas()
@@ -310,7 +321,7 @@ class ReplicaTracker:
         replication `channel` right now.
         """
         began = trio.current_time()
-        self.record_attached_replicas()
+        self.record_connected_replica_positions()
         await self.exchange_with_all_members(RPC_TIMEOUT_SECONDS_MAX)
         needs = self._needs.list_unforgotten_replicas()
         seconds = trio.current_time() - began

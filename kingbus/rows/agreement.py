@@ -14,7 +14,13 @@ from pymysqlreplication.constants import FIELD_TYPE
 from kingbus.binlog import charsets
 from kingbus.rows.definitions import ColumnDefinition
 from kingbus.rows.errors import NotReproducibleInSqlError, TableAlteredError
-from kingbus.rows.table_maps import BLOB_COMPRESSED, VARCHAR_COMPRESSED, VECTOR, Column, MappedTable
+from kingbus.rows.table_maps import (
+    BLOB_COMPRESSED_COLUMN_TYPE,
+    VARCHAR_COMPRESSED_COLUMN_TYPE,
+    VECTOR,
+    DecodedTableMap,
+    TableMapColumn,
+)
 
 FIXED_BINARY_TYPE_SIZES: Final = {"inet4": 4, "inet6": 16, "uuid": 16}
 """The MariaDB column types that appear in the binlog as BINARY(n), each with its n."""
@@ -48,8 +54,10 @@ BINLOG_TYPES_BY_SQL_TYPE: Final[dict[str, tuple[int, ...]]] = {
     "json": (FIELD_TYPE.JSON,),
     "vector": (VECTOR, FIELD_TYPE.VARCHAR),
     **dict.fromkeys(("char", "binary", *FIXED_BINARY_TYPE_SIZES), (FIELD_TYPE.STRING,)),
-    **dict.fromkeys(("varchar", "varbinary"), (FIELD_TYPE.VARCHAR, VARCHAR_COMPRESSED)),
-    **dict.fromkeys(LENGTH_PREFIX_BYTES_BY_BLOB_TYPE, (FIELD_TYPE.BLOB, BLOB_COMPRESSED)),
+    **dict.fromkeys(("varchar", "varbinary"), (FIELD_TYPE.VARCHAR, VARCHAR_COMPRESSED_COLUMN_TYPE)),
+    **dict.fromkeys(
+        LENGTH_PREFIX_BYTES_BY_BLOB_TYPE, (FIELD_TYPE.BLOB, BLOB_COMPRESSED_COLUMN_TYPE)
+    ),
     **dict.fromkeys(_GEOMETRY_TYPES.split(), (FIELD_TYPE.GEOMETRY,)),
 }
 _ENUM_MEMBER_PATTERN: Final = re.compile(r"'((?:[^']|'')*)'")
@@ -57,7 +65,7 @@ _ESCAPE_SEQUENCE_PATTERN: Final = re.compile(r"''|\\[\\0nr]")
 _CHARACTERS_BY_ESCAPE: Final = {"''": "'", "\\\\": "\\", "\\0": "\0", "\\n": "\n", "\\r": "\r"}
 
 
-def check_table_map_matches(table: MappedTable, defined: Sequence[ColumnDefinition]) -> None:
+def check_table_map_matches(table: DecodedTableMap, defined: Sequence[ColumnDefinition]) -> None:
     """Check that the columns in a TABLE_MAP event match `defined`, the table's current columns on
     the server.
 
@@ -85,7 +93,7 @@ def check_table_map_matches(table: MappedTable, defined: Sequence[ColumnDefiniti
             raise TableAlteredError(f"{name} was altered: column {now.name} {difference}")
 
 
-def describe_column_difference(column: Column, now: ColumnDefinition) -> str:
+def describe_column_difference(column: TableMapColumn, now: ColumnDefinition) -> str:
     """Return a phrase that says how a `column` in a TABLE_MAP event differs from its current
     definition `now`, such as "was unsigned", or "" if they match.
     """
@@ -95,7 +103,7 @@ def describe_column_difference(column: Column, now: ColumnDefinition) -> str:
         return f"had another type than {now.type} when the rows were logged"
     if column.collation is not None and column.collation not in now.charset_collation_ids:
         return f"had another character set than {now.charset} when the rows were logged"
-    if not _has_same_size(column, now):
+    if not _has_same_column_size(column, now):
         return f"had another size than {now.declared_type} when the rows were logged"
     if now.type != "year" and column.is_unsigned not in {None, now.is_unsigned}:
         return "was unsigned" if column.is_unsigned else "was signed"
@@ -103,11 +111,11 @@ def describe_column_difference(column: Column, now: ColumnDefinition) -> str:
         return (
             "allowed NULL" if column.is_nullable else "did not allow NULL when the rows were logged"
         )
-    return "" if has_same_members(column, now) else "had other members"
+    return "" if has_compatible_enum_members(column, now) else "had other members"
 
 
-def _has_same_size(column: Column, now: ColumnDefinition) -> bool:
-    high, low = divmod(column.metadata, 256)
+def _has_same_column_size(column: TableMapColumn, now: ColumnDefinition) -> bool:
+    high, low = divmod(column.type_metadata, 256)
     match column.type:
         case FIELD_TYPE.NEWDECIMAL:
             return (low, high) == (now.precision, now.scale)
@@ -118,9 +126,14 @@ def _has_same_size(column: Column, now: ColumnDefinition) -> bool:
         case FIELD_TYPE.TIME | FIELD_TYPE.DATETIME | FIELD_TYPE.TIMESTAMP:
             return not now.precision or "mariadb-5.3" in now.declared_type
         case FIELD_TYPE.STRING:
-            return column.char_bytes == FIXED_BINARY_TYPE_SIZES.get(now.type, now.max_length_bytes)
+            return column.char_column_bytes_max == FIXED_BINARY_TYPE_SIZES.get(
+                now.type, now.max_length_bytes
+            )
     if now.type in {"varchar", "varbinary"}:
-        return column.metadata - (column.type == VARCHAR_COMPRESSED) == now.max_length_bytes
+        return (
+            column.type_metadata - (column.type == VARCHAR_COMPRESSED_COLUMN_TYPE)
+            == now.max_length_bytes
+        )
     return LENGTH_PREFIX_BYTES_BY_BLOB_TYPE.get(now.type, low) == low
 
 
@@ -133,7 +146,7 @@ def parse_enum_members(column: ColumnDefinition) -> list[str]:
     ]
 
 
-def has_same_members(column: Column, now: ColumnDefinition) -> bool:
+def has_compatible_enum_members(column: TableMapColumn, now: ColumnDefinition) -> bool:
     """Return whether the ENUM or SET members in a TABLE_MAP event are still at the same positions
     in the column's current definition `now`.
 
@@ -144,7 +157,7 @@ def has_same_members(column: Column, now: ColumnDefinition) -> bool:
         return False
     is_unicode = now.charset.startswith(("utf", "ucs", "latin1"))
     for logged, member in zip(column.members, members, strict=False):
-        text = charsets.decode(logged, column.collation or 0)
+        text = charsets.decode_in_collation_charset(logged, column.collation or 0)
         # Skip this ENUM or SET member if it cannot be compared reliably, because Python and MySQL
         # decode a few symbols of non-Unicode character sets differently.
         if text is None or not (is_unicode or text.isalnum()):

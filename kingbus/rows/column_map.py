@@ -26,7 +26,7 @@ class UnloggedColumnAttribute(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class UnknownDefinition:
+class UnknownOldColumnDefinition:
     """A column that was altered after its rows were written to the binlog, and whose old definition
     the binlog does not fully show, so that it must be assumed.
 
@@ -45,7 +45,7 @@ class UnknownDefinition:
 
 
 @dataclass(slots=True, kw_only=True)
-class ColumnMap:
+class OldToCurrentColumnMap:
     """Maps the columns in a table's old row events to the table's current columns, after DDL has
     added, dropped or changed columns.
 
@@ -72,9 +72,9 @@ class ColumnMap:
     """For each added column whose initial value in existing rows is unknown, the message that
     explains why.
     """
-    lost_values: list[tuple[int, re.Pattern[str], str]] = field(default_factory=list)
+    values_changed_by_alter: list[tuple[int, re.Pattern[str], str]] = field(default_factory=list)
     """The values in old row events that a later ALTER TABLE has changed, and that therefore cannot
     be written back. Each item has the column's index, a regular expression for such SQL literals,
     and the error message.
     """
-    unknown_definitions: list[UnknownDefinition] = field(default_factory=list)
+    unknown_old_definitions: list[UnknownOldColumnDefinition] = field(default_factory=list)

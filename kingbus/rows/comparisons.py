@@ -8,7 +8,7 @@ from kingbus.rows.definitions import ColumnDefinition
 from kingbus.rows.sessions import FLOAT_MINUS_ZERO
 
 
-class ExactColumn:
+class ExactlyComparableColumn:
     """A table column, with a method that builds SQL to compare its values exactly, unlike `=`,
     which ignores differences such as letter case.
     """

@@ -10,20 +10,20 @@ from typing import Any, Final
 from pymysqlreplication.constants import FIELD_TYPE
 
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType
+from kingbus.binlog.event_types import MYSQL_ROW_EVENT_TYPES, EventType
 from kingbus.binlog.events import table_id
-from kingbus.binlog.payload import PayloadReader, is_event_untruncated
+from kingbus.binlog.payload import TransactionPayloadDecompressor, is_event_untruncated
 from kingbus.rows.json_values import decode_partial_json_update
-from kingbus.rows.layout import PARTIAL_JSON_OPTION_FLAG, ROW_EVENTS
-from kingbus.rows.row_values import decode_value
+from kingbus.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE, PARTIAL_JSON_OPTION_FLAG
+from kingbus.rows.row_values import decode_column_value
 from kingbus.rows.rows_events import decode_rows_event
-from kingbus.rows.table_maps import ByteReader, MappedTable, decode_table_map
+from kingbus.rows.table_maps import ByteReader, DecodedTableMap, decode_table_map
 
 ROWS_MAX: Final = 1000
 """The maximum number of rows that are displayed for one binlog event, which may contain
 millions.
 """
-_UNPACKED_BYTES_MAX: Final = 64 << 20
+_DECOMPRESSED_BYTES_MAX: Final = 64 << 20
 _CHECKSUM_BYTES: Final = 4
 
 DecodedRowChanges = list[dict[str, Any]]
@@ -37,7 +37,7 @@ class RowDecoder:
     def __init__(self, *, crc: bool, is_mariadb: bool = False) -> None:
         self._crc = crc
         self._is_mariadb = is_mariadb
-        self._tables: dict[int, MappedTable] = {}
+        self._tables: dict[int, DecodedTableMap] = {}
 
     def decode(self, event: bytes) -> DecodedRowChanges | None:
         """Return the changed rows in a binlog row event or compressed transaction as dictionaries,
@@ -47,20 +47,20 @@ class RowDecoder:
         """
         body = memoryview(event)[: len(event) - _CHECKSUM_BYTES * self._crc]
         if event[4] == EventType.TRANSACTION_PAYLOAD:
-            return self._decode_transaction(bytes(body))
+            return self._decode_transaction_payload(bytes(body))
         return self._decode_uncompressed_event(body)
 
-    def _decode_transaction(self, payload: bytes) -> DecodedRowChanges:
+    def _decode_transaction_payload(self, payload: bytes) -> DecodedRowChanges:
         """Decompress a TRANSACTION_PAYLOAD event and return the rows that it changes. If it has too
         many rows or bytes to display, the result ends with an error item.
         """
-        reader, size = PayloadReader(), 0
+        reader, size = TransactionPayloadDecompressor(), 0
         shown: DecodedRowChanges = []
         try:
             for event in reader.take(payload):
                 size += len(event)
-                has_rows = event[4] in ROW_EVENT_TYPES
-                if size > _UNPACKED_BYTES_MAX or (has_rows and len(shown) >= ROWS_MAX):
+                has_rows = event[4] in MYSQL_ROW_EVENT_TYPES
+                if size > _DECOMPRESSED_BYTES_MAX or (has_rows and len(shown) >= ROWS_MAX):
                     return [
                         *shown,
                         {
@@ -88,7 +88,7 @@ class RowDecoder:
                 table = decode_table_map(body, is_mariadb=self._is_mariadb)
                 self._tables[table_id(body)] = table
                 return None
-            if type_ not in ROW_EVENTS:
+            if type_ not in CHANGE_KIND_BY_ROW_EVENT_TYPE:
                 return None
             described = self._tables.get(table_id(body))
             if described is None:
@@ -99,9 +99,9 @@ class RowDecoder:
             return [{"error": str(error)}]
 
 
-def _decode_row_changes(event: memoryview, table: MappedTable) -> DecodedRowChanges:
+def _decode_row_changes(event: memoryview, table: DecodedTableMap) -> DecodedRowChanges:
     kind, is_partial, images, data = decode_rows_event(
-        event, len(table.columns), bytes_max=_UNPACKED_BYTES_MAX
+        event, len(table.columns), bytes_max=_DECOMPRESSED_BYTES_MAX
     )
     body = ByteReader(memoryview(data))
     has_columns = any(map(any, images))
@@ -126,7 +126,11 @@ def _decode_row_changes(event: memoryview, table: MappedTable) -> DecodedRowChan
 
 
 def _decode_row_image(
-    body: ByteReader, table: MappedTable, present: Sequence[bool], *, may_be_partial: bool = False
+    body: ByteReader,
+    table: DecodedTableMap,
+    present: Sequence[bool],
+    *,
+    may_be_partial: bool = False,
 ) -> dict[str, Any]:
     """Decode the next row image in `body` into a dictionary of values by column name. Only the
     columns marked in `present` are included, which with `binlog_row_image=MINIMAL` are not all.
@@ -148,5 +152,5 @@ def _decode_row_image(
         elif is_changes:
             values[column.name] = decode_partial_json_update(body.read_bytes(body.read_uint(4)))
         else:
-            values[column.name] = decode_value(column, body)
+            values[column.name] = decode_column_value(column, body)
     return values

@@ -67,7 +67,7 @@ class ColumnDefinition:
     """The version of the MySQL server that has this table, which determines which values can be
     written exactly in SQL. Empty for MariaDB.
     """
-    has_bit_literals: bool = False
+    casts_hex_to_json_as_bit: bool = False
     """Whether the server gives a hexadecimal literal the type BIT when casting it to JSON, as MySQL
     5.7 does.
     """
@@ -116,7 +116,7 @@ def fetch_column_definitions(
                 is_nullable=nullable == "YES",
                 is_generated=not {"VIRTUAL", "STORED", "PERSISTENT"}.isdisjoint(words),
                 has_on_update_clause="UPDATE" in words,
-                has_bit_literals="type16" in sample,
+                casts_hex_to_json_as_bit="type16" in sample,
                 charset=charset,
                 collation=collation or "binary",
                 charset_collation_ids=frozenset(

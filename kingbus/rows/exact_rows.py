@@ -15,19 +15,19 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.header import BytesLike
 from kingbus.binlog.table_map import TRUNCATED_EVENT_MESSAGE
 from kingbus.rows.agreement import check_table_map_matches
-from kingbus.rows.column_map import ColumnMap
-from kingbus.rows.comparisons import ExactColumn
+from kingbus.rows.column_map import OldToCurrentColumnMap
+from kingbus.rows.comparisons import ExactlyComparableColumn
 from kingbus.rows.definitions import ColumnDefinition
 from kingbus.rows.errors import NotReproducibleInSqlError, TableAlteredError
-from kingbus.rows.json_literals import json_literal
-from kingbus.rows.layout import PARTIAL_JSON_OPTION_FLAG, column_value_size
-from kingbus.rows.literals import VALUE_BYTES_MAX, column_literal_format
+from kingbus.rows.json_literals import format_json_sql_expression
+from kingbus.rows.layout import PARTIAL_JSON_OPTION_FLAG, get_value_and_prefix_sizes
+from kingbus.rows.literals import DECOMPRESSED_VALUE_BYTES_MAX, build_column_literal_format
 from kingbus.rows.rows_events import RowsEvent, decode_rows_event
 from kingbus.rows.sessions import NULL
-from kingbus.rows.table_maps import MappedTable
+from kingbus.rows.table_maps import DecodedTableMap
 
-UNLOGGED_VALUE: Final = ""
-RowImage = list[str]
+UNLOGGED_COLUMN_LITERAL: Final = ""
+SqlLiteralRowImage = list[str]
 """A row image as a list with one SQL literal for each column, or an empty string for a column that
 was not logged. The same stored value always has the same literal.
 """
@@ -42,35 +42,35 @@ class EventRowImages:
     """
 
     kind: str
-    before: list[RowImage]
-    after: list[RowImage]
+    before: list[SqlLiteralRowImage]
+    after: list[SqlLiteralRowImage]
 
 
 def split_raw_row_values(
-    table: MappedTable, event: BytesLike
+    table: DecodedTableMap, event: BytesLike
 ) -> list[list[dict[int, bytes | None]]]:
     """Split a binlog row event into the raw bytes of each value, using only its TABLE_MAP.
 
     Return one list of rows per row image: two lists for an update, and otherwise one. Each row maps
     column indexes to bytes, or None for NULL. Raises MalformedEventError.
     """
-    sizes = [column_value_size(each.type, each.metadata) for each in table.columns]
-    rows = decode_rows_event(memoryview(event), len(sizes), bytes_max=VALUE_BYTES_MAX)
+    sizes = [get_value_and_prefix_sizes(each.type, each.type_metadata) for each in table.columns]
+    rows = decode_rows_event(memoryview(event), len(sizes), bytes_max=DECOMPRESSED_VALUE_BYTES_MAX)
     documents = sum(each.type == FIELD_TYPE.JSON for each in table.columns)
-    count, sides, _ = _split_into_values(rows, sizes, documents, [])
+    count, sides, _ = _split_rows_into_column_values(rows, sizes, documents, [])
     return [[{at: side[at][row] for at in side} for row in range(count)] for side in sides]
 
 
-class ExactTable:
+class TableRowLiteralDecoder:
     """Decodes the row events of one table into SQL literals that store exactly the same values,
     arranged in the order of the table's current columns.
     """
 
     def __init__(
         self,
-        table: MappedTable,
+        table: DecodedTableMap,
         defined: Sequence[ColumnDefinition],
-        mapping: ColumnMap | None = None,
+        mapping: OldToCurrentColumnMap | None = None,
     ) -> None:
         """Prepare to decode row events with the TABLE_MAP `table` for the table's current columns
         `defined`. The two must match, unless `mapping` describes the DDL in between.
@@ -79,15 +79,15 @@ class ExactTable:
         """
         if mapping is None:
             check_table_map_matches(table, defined)
-        self.columns = [ExactColumn(each) for each in defined if not each.is_hidden]
+        self.columns = [ExactlyComparableColumn(each) for each in defined if not each.is_hidden]
         present = range(len(self.columns))
         places = mapping.places if mapping else present
         self._sources = {place: at for at, place in enumerate(places) if place in present}
         self.added = set(present).difference(self._sources)
         """The indexes of the table's current columns that were added after the row events were
-        written. Their value is `UNLOGGED_VALUE` in every decoded row.
+        written. Their value is `UNLOGGED_COLUMN_LITERAL` in every decoded row.
         """
-        self.unknown_definitions = mapping.unknown_definitions if mapping else []
+        self.unknown_definitions = mapping.unknown_old_definitions if mapping else []
         self.dropped = [at for at, place in enumerate(places) if place is None]
         self.has_lost_updates = False
         """Whether any decoded UPDATE has changed a column that has since been dropped from the
@@ -97,7 +97,7 @@ class ExactTable:
         self._name = f"{table.schema}.{table.name}"
         self._defined = mapping.logged_definitions if mapping else defined
         self._wideners = mapping.literal_converters if mapping else {}
-        self._formats = list(map(column_literal_format, table.columns, self._defined))
+        self._formats = list(map(build_column_literal_format, table.columns, self._defined))
         self._json = [at for at, each in enumerate(table.columns) if each.type == FIELD_TYPE.JSON]
 
     def added_column_value_sql(self, place: int) -> str:
@@ -111,7 +111,7 @@ class ExactTable:
             raise TableAlteredError(self._mapping.unknown_value_reasons.get(name, generated))
         return self._mapping.added_column_values[name]
 
-    def decode_all(self, events: Sequence[BytesLike]) -> list[EventRowImages]:
+    def decode_row_events(self, events: Sequence[BytesLike]) -> list[EventRowImages]:
         """Decode binlog row events, given without their checksums, into SQL literals, and return
         one result per event.
 
@@ -122,9 +122,11 @@ class ExactTable:
         found: dict[int, EventRowImages] = {}
         width = len(self._formats)
         for number, event in enumerate(events):
-            rows = decode_rows_event(memoryview(event), width, bytes_max=VALUE_BYTES_MAX)
+            rows = decode_rows_event(
+                memoryview(event), width, bytes_max=DECOMPRESSED_VALUE_BYTES_MAX
+            )
             if 0 < len(rows.data) <= len(event):
-                form = rows.kind, rows.is_partial, rows.present_columns_by_image
+                form = rows.change_kind, rows.is_partial_json_update, rows.present_columns_by_image
                 alike.setdefault(form, []).append((number, rows))
             else:  # An event with no row data or with compressed rows is not batched with others.
                 found[number] = self._decode_event_rows(rows, [])
@@ -142,7 +144,7 @@ class ExactTable:
                 if ends[first - 1] != size:
                     raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
                 found[number] = EventRowImages(
-                    kind=rows.kind, before=whole.before[own], after=whole.after[own]
+                    kind=rows.change_kind, before=whole.before[own], after=whole.after[own]
                 )
         return [found[number] for number in range(len(events))]
 
@@ -151,30 +153,30 @@ class ExactTable:
         offset at which each row ends.
         """
         sizes = [each[:2] for each in self._formats]
-        count, sides, partial = _split_into_values(rows, sizes, len(self._json), ends)
+        count, sides, partial = _split_rows_into_column_values(rows, sizes, len(self._json), ends)
         sources = [self._sources.get(place, -1) for place in range(len(self.columns))]
         self.has_lost_updates |= any(sides[0].get(at) != sides[-1].get(at) for at in self.dropped)
-        patched = self._apply_partial_updates(sides[0], sides[-1], partial)
+        patched = self._apply_partial_json_updates(sides[0], sides[-1], partial)
         images = []
         for side in sides:
             columns = [
                 self._format_column_literals(at, side[at])
                 if at in side
-                else [UNLOGGED_VALUE] * count
+                else [UNLOGGED_COLUMN_LITERAL] * count
                 for at in sources
             ]
             images.append(list(map(list, zip(*columns, strict=True))))
         for row, at, literal in patched:
             if at in sources:
                 images[-1][row][sources.index(at)] = literal
-        has_before, has_after = rows.kind != "insert", rows.kind != "delete"
+        has_before, has_after = rows.change_kind != "insert", rows.change_kind != "delete"
         return EventRowImages(
-            kind=rows.kind,
+            kind=rows.change_kind,
             before=images[0] if has_before else [],
             after=images[-1] if has_after else [],
         )
 
-    def _apply_partial_updates(
+    def _apply_partial_json_updates(
         self,
         before: dict[int, _RawColumnValues],
         after: dict[int, _RawColumnValues],
@@ -193,7 +195,9 @@ class ExactTable:
                     lack = "a partial JSON update whose row image lacks the former value"
                     raise self._make_inexact_value_error(at, lack)
                 try:
-                    patched.append((row, at, json_literal(former, self._defined[at], changes)))
+                    patched.append(
+                        (row, at, format_json_sql_expression(former, self._defined[at], changes))
+                    )
                 except NotReproducibleInSqlError as error:
                     raise self._make_inexact_value_error(at, str(error)) from error
                 after[at][row] = None
@@ -204,7 +208,7 @@ class ExactTable:
             literals = self._formats[at].format_literals(values)
         except NotReproducibleInSqlError as error:
             raise self._make_inexact_value_error(at, str(error)) from error
-        for column, lost, refusal in self._mapping.lost_values if self._mapping else ():
+        for column, lost, refusal in self._mapping.values_changed_by_alter if self._mapping else ():
             if column == at and any(map(lost.fullmatch, literals)):
                 raise TableAlteredError(refusal)
         if widen := self._wideners.get(at):
@@ -217,7 +221,7 @@ class ExactTable:
         )
 
 
-def _split_into_values(
+def _split_rows_into_column_values(
     rows: RowsEvent, sizes: Sequence[tuple[int, int]], documents: int, ends: list[int]
 ) -> tuple[int, list[dict[int, _RawColumnValues]], dict[int, int]]:
     """Split the rows of a binlog row event into raw column values.
@@ -231,7 +235,7 @@ def _split_into_values(
     ]
     plans = [
         (
-            rows.is_partial and side is sides[-1],
+            rows.is_partial_json_update and side is sides[-1],
             (len(side) + 7) // 8,
             [(1 << n, *sizes[at], side[at].append) for n, at in enumerate(side)],
         )

@@ -15,7 +15,7 @@ from kingbus.binlog.arrays import Int64Array
 _ByteArray = npt.NDArray[np.uint8]
 
 
-class ImageSizes:
+class RowImageSizeCalculator:
     """Computes with numpy the byte sizes of binlog row images that contain the columns in the
     bitmap `present`.
 

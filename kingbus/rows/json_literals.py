@@ -17,13 +17,13 @@ from kingbus.rows.errors import NotReproducibleInSqlError
 from kingbus.rows.json_values import (
     OpaqueJsonValue,
     UnsignedJsonInteger,
-    decode_json,
+    decode_binary_json,
     decode_partial_json_update,
     format_opaque_json_value,
 )
 
-_PARSED_AS_UNSIGNED_MIN: Final = 1 << 32
-_is_parsed_exactly: Final = re.compile(r"(?!-0\.0$)-?[0-9.]{1,16}").fullmatch
+_JSON_UNSIGNED_INTEGER_MIN: Final = 1 << 32
+_is_number_parsed_exactly: Final = re.compile(r"(?!-0\.0$)-?[0-9.]{1,16}").fullmatch
 """Matches numbers of up to 15 digits without an exponent, which MySQL's JSON parser converts to a
 double without rounding errors.
 """
@@ -53,7 +53,7 @@ CAST can produce. Such a value is recreated by selecting it from a `JSON_TABLE` 
 """
 
 
-def double_literal(value: float) -> str:
+def format_double_sql_literal(value: float) -> str:
     """Format a float as an SQL literal with an exponent, such as `1.5e0`, so that MySQL reads it as
     DOUBLE and not DECIMAL. Raises NotReproducibleInSqlError for infinity and NaN.
     """
@@ -65,12 +65,12 @@ def double_literal(value: float) -> str:
     return text if "e" in text else text + "e0"
 
 
-def json_literal(raw: bytes, defined: ColumnDefinition, changes: bytes = b"") -> str:
+def format_json_sql_expression(raw: bytes, defined: ColumnDefinition, changes: bytes = b"") -> str:
     """Return an SQL expression that exactly recreates the binary JSON document `raw`, after
     applying the partial JSON update `changes`, if any. Raises NotReproducibleInSqlError if that is
     impossible.
     """
-    document = decode_json(raw, is_typed=True)
+    document = decode_binary_json(raw, is_typed=True)
     for change in decode_partial_json_update(changes, is_typed=True) if changes else ():
         try:
             document = _apply_partial_json_update(document, change)
@@ -79,67 +79,75 @@ def json_literal(raw: bytes, defined: ColumnDefinition, changes: bytes = b"") ->
                 f"a partial JSON update at {change['path']} that does not fit the document's "
                 "former value"
             ) from error
-    built = _typed_expression(document, defined)
-    return f"CAST({built} AS JSON)" if built else _cast_from_text(document)
+    built = _build_type_preserving_json_sql(document, defined)
+    return f"CAST({built} AS JSON)" if built else _build_cast_as_json_sql(document)
 
 
-def _string_literal(text: str) -> str:
+def _format_sql_string_literal(text: str) -> str:
     return f"'{text}'" if _needs_no_escaping(text) else f"_utf8mb4 X'{text.encode().hex()}'"
 
 
-def _cast_from_text(value: Any) -> str:
-    return f"CAST({_string_literal(_encode_json_text(value))} AS JSON)"
+def _build_cast_as_json_sql(value: Any) -> str:
+    return f"CAST({_format_sql_string_literal(_encode_json_text(value))} AS JSON)"
 
 
-def _typed_expression(value: Any, defined: ColumnDefinition) -> str:
+def _build_type_preserving_json_sql(value: Any, defined: ColumnDefinition) -> str:
     """Return an SQL expression that recreates a JSON value with its exact MySQL type, such as
     DECIMAL or DATE. Return "" if ordinary JSON text already represents the value exactly.
     """
     match value:
         case dict() | list():
-            return _object_or_array_sql(value, defined)
+            return _build_json_container_sql(value, defined)
         case UnsignedJsonInteger():
-            return "" if value >= _PARSED_AS_UNSIGNED_MIN else f"CAST({value} AS UNSIGNED)"
+            return "" if value >= _JSON_UNSIGNED_INTEGER_MIN else f"CAST({value} AS UNSIGNED)"
         case int():
-            return "" if value < _PARSED_AS_UNSIGNED_MIN else f"CAST({value} AS SIGNED)"
+            return "" if value < _JSON_UNSIGNED_INTEGER_MIN else f"CAST({value} AS SIGNED)"
         case float():
-            return "" if _is_parsed_exactly(repr(value)) else double_literal(value)
+            return (
+                "" if _is_number_parsed_exactly(repr(value)) else format_double_sql_literal(value)
+            )
         case OpaqueJsonValue():
-            return _opaque_value_sql(value, defined)
+            return _build_opaque_json_value_sql(value, defined)
     return ""
 
 
-def _object_or_array_sql(value: dict[str, Any] | list[Any], defined: ColumnDefinition) -> str:
+def _build_json_container_sql(value: dict[str, Any] | list[Any], defined: ColumnDefinition) -> str:
     keys = sorted(value) if isinstance(value, dict) else []
     members = [value[key] for key in keys] if isinstance(value, dict) else value
-    parts = [_typed_expression(each, defined) for each in members]
+    parts = [_build_type_preserving_json_sql(each, defined) for each in members]
     if not any(parts):
         return ""
-    parts = [part or _cast_from_text(each) for part, each in zip(parts, members, strict=True)]
+    parts = [
+        part or _build_cast_as_json_sql(each) for part, each in zip(parts, members, strict=True)
+    ]
     if not keys:
         return f"JSON_ARRAY({','.join(parts)})"
-    pairs = (f"{_string_literal(key)},{part}" for key, part in zip(keys, parts, strict=True))
+    pairs = (
+        f"{_format_sql_string_literal(key)},{part}" for key, part in zip(keys, parts, strict=True)
+    )
     return f"JSON_OBJECT({','.join(pairs)})"
 
 
-def _opaque_value_sql(value: OpaqueJsonValue, defined: ColumnDefinition) -> str:
+def _build_opaque_json_value_sql(value: OpaqueJsonValue, defined: ColumnDefinition) -> str:
     text, binary = format_opaque_json_value(value), f"_binary X'{value.data.hex()}'"
-    if value.type == FIELD_TYPE.VARCHAR:
+    if value.mysql_field_type == FIELD_TYPE.VARCHAR:
         return binary
-    if value.type == FIELD_TYPE.BIT and defined.has_bit_literals:
+    if value.mysql_field_type == FIELD_TYPE.BIT and defined.casts_hex_to_json_as_bit:
         return f"X'{value.data.hex()}'"
-    if value.type == FIELD_TYPE.NEWDECIMAL:
+    if value.mysql_field_type == FIELD_TYPE.NEWDECIMAL:
         return text if "." in text else f"CAST({text} AS DECIMAL(65))"
     # Servers before MySQL 9.7 alter TIME values of 32 hours and more when casting them to JSON.
-    is_long = value.type == FIELD_TYPE.TIME and abs(int(text.partition(":")[0])) >= 32
-    if value.type in _CAST_TYPES_BY_FIELD_TYPE and not (is_long and defined.mysql_version < (9, 7)):
-        return f"CAST('{text}' AS {_CAST_TYPES_BY_FIELD_TYPE[value.type]})"
-    if value.type in _JSON_TABLE_COLUMN_TYPES and defined.mysql_version >= (8,):
-        declared = _JSON_TABLE_COLUMN_TYPES[value.type].format(
+    is_long = value.mysql_field_type == FIELD_TYPE.TIME and abs(int(text.partition(":")[0])) >= 32
+    if value.mysql_field_type in _CAST_TYPES_BY_FIELD_TYPE and not (
+        is_long and defined.mysql_version < (9, 7)
+    ):
+        return f"CAST('{text}' AS {_CAST_TYPES_BY_FIELD_TYPE[value.mysql_field_type]})"
+    if value.mysql_field_type in _JSON_TABLE_COLUMN_TYPES and defined.mysql_version >= (8,):
+        declared = _JSON_TABLE_COLUMN_TYPES[value.mysql_field_type].format(
             size=len(value.data), bits=8 * len(value.data)
         )
-        given = f"'{text}'" if value.type == FIELD_TYPE.TIMESTAMP else binary
-        if value.type == FIELD_TYPE.BIT:
+        given = f"'{text}'" if value.mysql_field_type == FIELD_TYPE.TIMESTAMP else binary
+        if value.mysql_field_type == FIELD_TYPE.BIT:
             given = str(int.from_bytes(value.data))
         return (
             f"(SELECT CAST(v AS JSON) FROM JSON_TABLE(JSON_ARRAY({given}), '$[0]'"  # noqa: S608

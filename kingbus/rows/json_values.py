@@ -17,7 +17,7 @@ from kingbus.rows.times import decode_decimal, format_packed_datetime, format_pa
 # Limit the nesting of JSON documents to the same depth as the MySQL server does.
 _JSON_NESTING_DEPTH_MAX: Final = 100
 _SMALL_OBJECT, _LARGE_OBJECT, _SMALL_ARRAY, _LARGE_ARRAY, _LITERAL = range(5)
-_INTEGER_SIZES_AND_SIGNS: Final = {
+_INTEGER_LAYOUTS_BY_JSON_TYPE: Final = {
     5: (2, True),
     6: (2, False),
     7: (4, True),
@@ -39,11 +39,11 @@ class OpaqueJsonValue(NamedTuple):
     or a DATE.
     """
 
-    type: int
+    mysql_field_type: int
     data: bytes
 
 
-def decode_json(data: bytes, *, is_typed: bool = False) -> Any:
+def decode_binary_json(data: bytes, *, is_typed: bool = False) -> Any:
     """Decode a document in MySQL's binary JSON format into Python values. Raises
     MalformedEventError.
 
@@ -73,7 +73,7 @@ def decode_partial_json_update(data: bytes, *, is_typed: bool = False) -> list[d
             "path": parts.read_bytes(parts.read_packed_integer()).decode(errors="replace"),
         }
         if change["op"] != "remove":
-            change["value"] = decode_json(
+            change["value"] = decode_binary_json(
                 parts.read_bytes(parts.read_packed_integer()), is_typed=is_typed
             )
         changes.append(change)
@@ -87,23 +87,23 @@ def _decode_json_value(type_: int, data: memoryview, depth: int, *, is_typed: bo
         return _decode_object_or_array(type_, data, depth, is_typed=is_typed)
     if type_ == _LITERAL:
         return _JSON_LITERALS_BY_CODE[data[0]]
-    if type_ in _INTEGER_SIZES_AND_SIGNS:
-        size, is_signed = _INTEGER_SIZES_AND_SIGNS[type_]
+    if type_ in _INTEGER_LAYOUTS_BY_JSON_TYPE:
+        size, is_signed = _INTEGER_LAYOUTS_BY_JSON_TYPE[type_]
         number = int.from_bytes(data[:size], "little", signed=is_signed)
         return UnsignedJsonInteger(number) if is_typed and not is_signed else number
     if type_ == _DOUBLE:
         return struct.unpack_from("<d", data)[0]
     if type_ == _STRING:
-        return str(_length_prefixed_bytes(data), "utf-8")
+        return str(_read_length_prefixed_bytes(data), "utf-8")
     if type_ == _OPAQUE:
-        opaque = OpaqueJsonValue(data[0], bytes(_length_prefixed_bytes(data[1:])))
+        opaque = OpaqueJsonValue(data[0], bytes(_read_length_prefixed_bytes(data[1:])))
         text = format_opaque_json_value(opaque)
-        is_number = opaque.type == FIELD_TYPE.NEWDECIMAL and str(float(text)) == text
+        is_number = opaque.mysql_field_type == FIELD_TYPE.NEWDECIMAL and str(float(text)) == text
         return opaque if is_typed else float(text) if is_number else text
     raise ValueError(f"type {type_}")
 
 
-def _length_prefixed_bytes(data: memoryview) -> memoryview:
+def _read_length_prefixed_bytes(data: memoryview) -> memoryview:
     """Read bytes that are preceded by their length, which is encoded with seven bits per byte."""
     size = shift = at = 0
     while True:
@@ -140,7 +140,9 @@ def _decode_object_or_array(type_: int, data: memoryview, depth: int, *, is_type
         inner = number(at, 1)
         # In MySQL's binary JSON, literals and small integers are stored directly in the field that
         # otherwise holds the value's offset.
-        is_here = inner == _LITERAL or _INTEGER_SIZES_AND_SIGNS.get(inner, (9, False))[0] <= width
+        is_here = (
+            inner == _LITERAL or _INTEGER_LAYOUTS_BY_JSON_TYPE.get(inner, (9, False))[0] <= width
+        )
         start = at + 1 if is_here else number(at + 1)
         values.append(_decode_json_value(inner, data[start:], depth - 1, is_typed=is_typed))
         at += 1 + width

@@ -12,22 +12,22 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_OFFSET, BytesLike
 from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET, TRUNCATED_EVENT_MESSAGE, read_lenenc_int
-from kingbus.statements.statement import DELETE, INSERT, UPDATE
+from kingbus.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE, INSERT
 
-ROW_EVENTS: Final[dict[int, str]] = {
+CHANGE_KIND_BY_ROW_EVENT_TYPE: Final[dict[int, str]] = {
     EventType.WRITE_ROWS_V1: INSERT,
     EventType.WRITE_ROWS: INSERT,
     EventType.WRITE_ROWS_COMPRESSED_V1: INSERT,
     EventType.WRITE_ROWS_COMPRESSED: INSERT,
-    EventType.UPDATE_ROWS_V1: UPDATE,
-    EventType.UPDATE_ROWS: UPDATE,
-    EventType.UPDATE_ROWS_COMPRESSED_V1: UPDATE,
-    EventType.UPDATE_ROWS_COMPRESSED: UPDATE,
-    EventType.PARTIAL_UPDATE_ROWS: UPDATE,
-    EventType.DELETE_ROWS_V1: DELETE,
-    EventType.DELETE_ROWS: DELETE,
-    EventType.DELETE_ROWS_COMPRESSED_V1: DELETE,
-    EventType.DELETE_ROWS_COMPRESSED: DELETE,
+    EventType.UPDATE_ROWS_V1: CHANGE_KIND_UPDATE,
+    EventType.UPDATE_ROWS: CHANGE_KIND_UPDATE,
+    EventType.UPDATE_ROWS_COMPRESSED_V1: CHANGE_KIND_UPDATE,
+    EventType.UPDATE_ROWS_COMPRESSED: CHANGE_KIND_UPDATE,
+    EventType.PARTIAL_UPDATE_ROWS: CHANGE_KIND_UPDATE,
+    EventType.DELETE_ROWS_V1: CHANGE_KIND_DELETE,
+    EventType.DELETE_ROWS: CHANGE_KIND_DELETE,
+    EventType.DELETE_ROWS_COMPRESSED_V1: CHANGE_KIND_DELETE,
+    EventType.DELETE_ROWS_COMPRESSED: CHANGE_KIND_DELETE,
 }
 """The kind of change (insert, update or delete) that each type of binlog row event makes."""
 COMPRESSED_ROW_EVENT_TYPES: Final = range(
@@ -45,7 +45,19 @@ _V1_ROW_EVENT_TYPES: Final = frozenset(
     | {EventType.DELETE_ROWS_COMPRESSED_V1}
 )
 
-_FIXED_SIZES_BY_TYPE: Final = {1: 1, 2: 2, 3: 4, 4: 4, 5: 8, 6: 0, 8: 8, 9: 3, 10: 3, 13: 1, 14: 3}
+_FIXED_SIZE_BY_COLUMN_TYPE: Final = {
+    1: 1,
+    2: 2,
+    3: 4,
+    4: 4,
+    5: 8,
+    6: 0,
+    8: 8,
+    9: 3,
+    10: 3,
+    13: 1,
+    14: 3,
+}
 """The size in bytes of each fixed-size column type: integers, floats and dates."""
 _TIME_SIZES_BY_TYPE: Final = {17: 4, 18: 5, 19: 3}
 """The sizes in bytes of TIMESTAMP2, DATETIME2 and TIME2, without their fractions."""
@@ -93,10 +105,14 @@ def parse_row_event_header(event: BytesLike) -> tuple[int, range]:
     if not width:
         raise MalformedEventError("a row event declares that its table has no columns")
     size = (width + 7) // 8
-    return width, range(at, at + size * (2 if ROW_EVENTS[type_] == UPDATE else 1), size)
+    return width, range(
+        at,
+        at + size * (2 if CHANGE_KIND_BY_ROW_EVENT_TYPE[type_] == CHANGE_KIND_UPDATE else 1),
+        size,
+    )
 
 
-def char_bytes(metadata: int) -> int:
+def decode_char_column_byte_size(metadata: int) -> int:
     """Return the size in bytes of a CHAR or BINARY column from its table map metadata.
 
     The size's two highest bits are stored, inverted, in the type byte.
@@ -105,7 +121,7 @@ def char_bytes(metadata: int) -> int:
 
 
 @lru_cache(maxsize=4096)
-def column_value_size(type_: int, metadata: int, digits: int = 0) -> ColumnValueSize:
+def get_value_and_prefix_sizes(type_: int, metadata: int, digits: int = 0) -> ColumnValueSize:
     """Return the (fixed size, length prefix size) in bytes of a column's values in a binlog row
     event, one of which is 0. Raises MalformedEventError for an unknown type.
 
@@ -113,8 +129,8 @@ def column_value_size(type_: int, metadata: int, digits: int = 0) -> ColumnValue
     event does not show.
     """
     second, first = divmod(metadata, 0x100)
-    if type_ in _FIXED_SIZES_BY_TYPE:
-        return _FIXED_SIZES_BY_TYPE[type_], 0
+    if type_ in _FIXED_SIZE_BY_COLUMN_TYPE:
+        return _FIXED_SIZE_BY_COLUMN_TYPE[type_], 0
     if type_ in _TIME_SIZES_BY_TYPE:
         return _TIME_SIZES_BY_TYPE[type_] + (first + 1) // 2, 0
     if type_ in _OLD_TIME_SIZES_BY_TYPE:
@@ -132,5 +148,5 @@ def column_value_size(type_: int, metadata: int, digits: int = 0) -> ColumnValue
     if type_ in {_ENUM, _SET} or (type_ == _STRING and first in {_ENUM, _SET}):
         return second, 0
     if type_ == _STRING:
-        return 0, 2 if char_bytes(metadata) > 0xFF else 1
+        return 0, 2 if decode_char_column_byte_size(metadata) > 0xFF else 1
     raise MalformedEventError(f"a binlog row event has a column of the unknown type {type_}")

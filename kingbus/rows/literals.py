@@ -15,19 +15,28 @@ from pymysqlreplication.constants import FIELD_TYPE
 
 from kingbus.rows.definitions import ColumnDefinition
 from kingbus.rows.errors import NotReproducibleInSqlError
-from kingbus.rows.json_literals import double_literal, json_literal
-from kingbus.rows.layout import column_value_size
-from kingbus.rows.sessions import FLOAT_MINUS_ZERO, NON_STRICT_VALUE_MARK, NULL
-from kingbus.rows.table_maps import BLOB_COMPRESSED, VARCHAR_COMPRESSED, VECTOR, Column
-from kingbus.rows.time_literals import TIME_TYPES, SqlLiteralFormatter, make_time_formatter
-from kingbus.rows.times import decimal_layout
+from kingbus.rows.json_literals import format_double_sql_literal, format_json_sql_expression
+from kingbus.rows.layout import get_value_and_prefix_sizes
+from kingbus.rows.sessions import FLOAT_MINUS_ZERO, NON_STRICT_VALUE_SQL_COMMENT, NULL
+from kingbus.rows.table_maps import (
+    BLOB_COMPRESSED_COLUMN_TYPE,
+    VARCHAR_COMPRESSED_COLUMN_TYPE,
+    VECTOR,
+    TableMapColumn,
+)
+from kingbus.rows.time_literals import (
+    TEMPORAL_COLUMN_TYPES,
+    SqlLiteralFormatter,
+    make_temporal_literal_formatter,
+)
+from kingbus.rows.times import get_decimal_size_and_formatter
 
-VALUE_BYTES_MAX: Final = 1 << 30
+DECOMPRESSED_VALUE_BYTES_MAX: Final = 1 << 30
 """The maximum size in bytes of a decompressed value or row event, which equals the largest
 `max_allowed_packet` that a server allows.
 """
 
-_STRUCT_CODES_BY_TYPE: Final = {
+_STRUCT_CODES_BY_INTEGER_TYPE: Final = {
     FIELD_TYPE.TINY: "b",
     FIELD_TYPE.SHORT: "h",
     FIELD_TYPE.INT24: "",
@@ -76,33 +85,39 @@ class ColumnLiteralFormat(NamedTuple):
         return [NULL if raw is None else write(raw) for raw in values]
 
 
-def column_literal_format(column: Column, defined: ColumnDefinition) -> ColumnLiteralFormat:
+def build_column_literal_format(
+    column: TableMapColumn, defined: ColumnDefinition
+) -> ColumnLiteralFormat:
     """Return the size of a column's values in a row event, with a function that formats them as SQL
     literals.
 
     Both this function and the returned function may raise NotReproducibleInSqlError.
     """
-    digits = (column.metadata or defined.precision) if column.type in TIME_TYPES else 0
+    digits = (
+        (column.type_metadata or defined.precision) if column.type in TEMPORAL_COLUMN_TYPES else 0
+    )
     write = _make_literal_formatter(column, defined, digits)
-    code = _STRUCT_CODES_BY_TYPE.get(column.type, "")
-    size, prefix = column_value_size(column.type, column.metadata, digits)
+    code = _STRUCT_CODES_BY_INTEGER_TYPE.get(column.type, "")
+    size, prefix = get_value_and_prefix_sizes(column.type, column.type_metadata, digits)
     return ColumnLiteralFormat(size, prefix, write, code.upper() if defined.is_unsigned else code)
 
 
 def _make_literal_formatter(
-    column: Column, defined: ColumnDefinition, digits: int
+    column: TableMapColumn, defined: ColumnDefinition, digits: int
 ) -> SqlLiteralFormatter:
-    if column.type in _STRUCT_CODES_BY_TYPE:
+    if column.type in _STRUCT_CODES_BY_INTEGER_TYPE:
         return _format_unsigned_integer if defined.is_unsigned else _format_signed_integer
-    if column.type in TIME_TYPES:
-        return make_time_formatter(column, digits)
+    if column.type in TEMPORAL_COLUMN_TYPES:
+        return make_temporal_literal_formatter(column, digits)
     match column.type:
         case FIELD_TYPE.FLOAT | FIELD_TYPE.DOUBLE:
             return _make_float_formatter(
                 struct.Struct("<f" if column.type == FIELD_TYPE.FLOAT else "<d"), defined
             )
         case FIELD_TYPE.NEWDECIMAL:
-            return decimal_layout(column.metadata & 0xFF, column.metadata >> 8)[1]
+            return get_decimal_size_and_formatter(
+                column.type_metadata & 0xFF, column.type_metadata >> 8
+            )[1]
         case FIELD_TYPE.BIT:
             return lambda raw: str(_int_from_bytes(raw))
         case FIELD_TYPE.YEAR:
@@ -114,15 +129,17 @@ def _make_literal_formatter(
     return _make_string_formatter(column, defined)
 
 
-def _make_string_formatter(column: Column, defined: ColumnDefinition) -> SqlLiteralFormatter:
+def _make_string_formatter(
+    column: TableMapColumn, defined: ColumnDefinition
+) -> SqlLiteralFormatter:
     write = _format_hex_literal if defined.charset in _HEX_ONLY_CHARSETS else _format_text_literal
     if column.type == FIELD_TYPE.JSON:
-        return lambda raw: json_literal(raw, defined)
+        return lambda raw: format_json_sql_expression(raw, defined)
     if column.type == FIELD_TYPE.STRING and defined.charset == "binary":
-        size = column.char_bytes
+        size = column.char_column_bytes_max
         # Restore the trailing zero bytes of a BINARY value, which the binlog omits.
         return lambda raw: _format_hex_literal(raw.ljust(size, b"\0"))
-    if column.type in {VARCHAR_COMPRESSED, BLOB_COMPRESSED}:
+    if column.type in {VARCHAR_COMPRESSED_COLUMN_TYPE, BLOB_COMPRESSED_COLUMN_TYPE}:
         return lambda raw: write(_decompress_column_value(raw))
     if column.type not in _UNCOMPRESSED_STRING_TYPES:
         raise NotReproducibleInSqlError(
@@ -140,7 +157,7 @@ def _format_unsigned_integer(raw: bytes) -> str:
 
 
 def _format_enum_literal(raw: bytes) -> str:
-    return _format_unsigned_integer(raw) if any(raw) else "0" + NON_STRICT_VALUE_MARK
+    return _format_unsigned_integer(raw) if any(raw) else "0" + NON_STRICT_VALUE_SQL_COMMENT
 
 
 def _format_hex_literal(raw: bytes) -> str:
@@ -161,7 +178,7 @@ def _make_float_formatter(layout: struct.Struct, defined: ColumnDefinition) -> S
 
     def unrounded(raw: bytes) -> str:
         if raw != minus_zero or defined.mysql_version:
-            return double_literal(layout.unpack(raw)[0])
+            return format_double_sql_literal(layout.unpack(raw)[0])
         if defined.type == "float":
             return FLOAT_MINUS_ZERO
         raise NotReproducibleInSqlError(
@@ -177,13 +194,13 @@ def _make_float_formatter(layout: struct.Struct, defined: ColumnDefinition) -> S
         # For FLOAT(M,D) and DOUBLE(M,D), MySQL rounds and clips every inserted value, even a value
         # that it stored itself. Check that this value would survive being written back.
         (value,) = layout.unpack(raw)
-        literal, whole = double_literal(value), math.floor(value)
+        literal, whole = format_double_sql_literal(value), math.floor(value)
         rounded = whole + round((value - whole) * unit) / unit
         if layout.pack(max(-largest, min(rounded, largest))) != raw:
             raise NotReproducibleInSqlError(
                 f"the number {value!r}, which the server would round if it were written back"
             )
-        return literal + NON_STRICT_VALUE_MARK if abs(rounded) > largest else literal
+        return literal + NON_STRICT_VALUE_SQL_COMMENT if abs(rounded) > largest else literal
 
     return write
 
@@ -198,7 +215,7 @@ def _decompress_column_value(raw: bytes) -> bytes:
         return raw[1:]
     begin = 1 + (raw[0] & 7)
     size = _int_from_bytes(raw[1:begin])
-    if raw[0] >> 4 != _ZLIB_COMPRESSION_METHOD or size > VALUE_BYTES_MAX:
+    if raw[0] >> 4 != _ZLIB_COMPRESSION_METHOD or size > DECOMPRESSED_VALUE_BYTES_MAX:
         raise NotReproducibleInSqlError(
             "a compressed value that is too large or was not compressed with zlib"
         )

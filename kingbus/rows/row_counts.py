@@ -16,12 +16,12 @@ from kingbus.binlog.table_map import (
     decompress_mariadb_data,
     read_lenenc_int,
 )
-from kingbus.rows.image_sizes import ImageSizes
+from kingbus.rows.image_sizes import RowImageSizeCalculator
 from kingbus.rows.layout import (
     COMPRESSED_ROW_EVENT_TYPES,
     PARTIAL_JSON_OPTION_FLAG,
     PARTIAL_UPDATE_EVENT_TYPE,
-    column_value_size,
+    get_value_and_prefix_sizes,
     parse_row_event_header,
 )
 
@@ -39,15 +39,15 @@ the length prefix that follows them, or 0 if none follows.
 
 
 @dataclass(slots=True, kw_only=True)
-class _RowEventBody:
+class _ParsedRowEvent:
     """A binlog row event with its header parsed. The rows begin at `rows_offset` in `event`, and
-    `images` has the bitmap of included columns for the before and after image.
+    `column_bitmaps` has the bitmap of included columns for the before and after image.
     """
 
     event: bytes
     rows_offset: int
-    images: list[bytes]
-    is_partial: bool
+    column_bitmaps: list[bytes]
+    is_partial_json_update: bool
 
 
 RowImageLayout: TypeAlias = tuple[tuple[_SkipAndPrefixSizes, ...], bytes]
@@ -85,8 +85,10 @@ class TableRowCounter:
         table = TableMap.decode(table_map)
         self.schema = table.schema.decode(errors="replace")
         self.name = table.name.decode(errors="replace")
-        self.types = list(table.columns())
-        self._columns = [column_value_size(type_, metadata) for type_, metadata in self.types]
+        self.types = list(table.iter_column_types_and_metadata())
+        self._columns = [
+            get_value_and_prefix_sizes(type_, metadata) for type_, metadata in self.types
+        ]
         self._last_columns = 0xFF >> (-len(table.types) % 8)
         """The mask of the bits in a column bitmap's last byte that stand for real columns. The
         server may set the remaining padding bits arbitrarily.
@@ -94,7 +96,7 @@ class TableRowCounter:
         self._json_columns = table.types.count(_JSON_TYPE_CODE)
         self._steps: dict[tuple[bytes, bytes], list[_SkipAndPrefixSizes]] = {}
 
-    def count(self, events: Sequence[bytes]) -> int:
+    def count_rows_in_events(self, events: Sequence[bytes]) -> int:
         """Return the total number of rows in these binlog row events, which are given without their
         checksums. Raises MalformedEventError.
         """
@@ -103,9 +105,9 @@ class TableRowCounter:
             first = bodies[0]
             if (
                 len(bodies) >= NUMPY_COUNT_EVENTS_MIN
-                and not first.is_partial
-                and any(map(any, first.images))
-                and all(body.images == first.images for body in bodies)
+                and not first.is_partial_json_update
+                and any(map(any, first.column_bitmaps))
+                and all(body.column_bitmaps == first.column_bitmaps for body in bodies)
             ):
                 return self._count_rows_with_numpy(bodies)
             return sum(map(self._count_event_rows, bodies))
@@ -125,16 +127,16 @@ class TableRowCounter:
             raise MalformedEventError(
                 "a row event does not fit the columns in its table's TABLE_MAP event"
             ) from None
-        found_by, written = (int.from_bytes(body.images[at], "little") for at in (0, -1))
+        found_by, written = (int.from_bytes(body.column_bitmaps[at], "little") for at in (0, -1))
         afterwards: list[int] | None = None
         # An insert or delete has only one row image, and a minimal update may leave all columns of
         # its before image unchanged. In these cases a later event identifies the row by the same
         # values, so reuse the hashes.
         if not second or not found_by & written:
             afterwards = first
-        elif found_by == written and not body.is_partial:
+        elif found_by == written and not body.is_partial_json_update:
             afterwards = second[0]
-        form = tuple(self._columns), body.images[0]
+        form = tuple(self._columns), body.column_bitmaps[0]
         return RowImageHashes(
             image_layout=form, first_image_hashes=first, hashes_after_change=afterwards
         )
@@ -148,29 +150,31 @@ class TableRowCounter:
         """
         body = self._parse_row_event_body(event)
         data, at, found = body.event, body.rows_offset, list[RawValuesByColumn]()
-        wanted = int(afterwards and body.images[:1] == body.images[1:])
-        bits = int.from_bytes(body.images[0], "little")
+        wanted = int(afterwards and body.column_bitmaps[:1] == body.column_bitmaps[1:])
+        bits = int.from_bytes(body.column_bitmaps[0], "little")
         columns = [each for each in enumerate(self._columns) if bits >> each[0] & 1]
         while at < len(data):
-            for number, present in enumerate(body.images):
-                if number and body.is_partial:
+            for number, present in enumerate(body.column_bitmaps):
+                if number and body.is_partial_json_update:
                     at = self._skip_partial_update_options(data, at)
                 if number == wanted:
                     found.append(_read_raw_values(data, at, columns))
                 at = self._find_row_image_end(data, at, present)
         return found
 
-    def _hash_row_images(self, body: "_RowEventBody") -> list[list[int]]:
+    def _hash_row_images(self, body: "_ParsedRowEvent") -> list[list[int]]:
         """Hash each row image in a binlog row event, and return one list of hashes per kind of
         image (before, after). The padding bits of the NULL bitmap are ignored, because servers set
         them differently.
         """
         event, at = body.event, body.rows_offset
-        found: list[list[int]] = [[] for _ in body.images]
-        widths = [int.from_bytes(image, "little").bit_count() for image in body.images]
+        found: list[list[int]] = [[] for _ in body.column_bitmaps]
+        widths = [int.from_bytes(image, "little").bit_count() for image in body.column_bitmaps]
         while at < len(event) and any(widths):
-            for number, (present, width) in enumerate(zip(body.images, widths, strict=True)):
-                if number and body.is_partial:
+            for number, (present, width) in enumerate(
+                zip(body.column_bitmaps, widths, strict=True)
+            ):
+                if number and body.is_partial_json_update:
                     at = self._skip_partial_update_options(event, at)
                 values, end = at + (width + 7) // 8, self._find_row_image_end(event, at, present)
                 nulls = int.from_bytes(event[at:values], "little") & ((1 << width) - 1)
@@ -180,7 +184,7 @@ class TableRowCounter:
             raise IndexError
         return found
 
-    def _parse_row_event_body(self, event: bytes) -> "_RowEventBody":
+    def _parse_row_event_body(self, event: bytes) -> "_ParsedRowEvent":
         type_, (width, bitmaps) = event[4], parse_row_event_header(event)
         if width != len(self._columns):
             raise MalformedEventError(
@@ -193,40 +197,42 @@ class TableRowCounter:
             images.append(bytes(image))
         if type_ in COMPRESSED_ROW_EVENT_TYPES:
             event, at = decompress_mariadb_data(event, at, bytes_max=DECOMPRESSED_BYTES_MAX), 0
-        return _RowEventBody(
+        return _ParsedRowEvent(
             event=event,
             rows_offset=at,
-            images=images,
-            is_partial=type_ == PARTIAL_UPDATE_EVENT_TYPE,
+            column_bitmaps=images,
+            is_partial_json_update=type_ == PARTIAL_UPDATE_EVENT_TYPE,
         )
 
-    def _count_event_rows(self, body: "_RowEventBody") -> int:
+    def _count_event_rows(self, body: "_ParsedRowEvent") -> int:
         event, at, end, rows = body.event, body.rows_offset, len(body.event), 0
-        if not any(map(any, body.images)):
+        if not any(map(any, body.column_bitmaps)):
             # The event has no columns, as with `binlog_row_image=MINIMAL` for a row of default
             # values. Such rows take no bytes and cannot be counted, so assume one row.
             if at < end:
                 raise IndexError
             return 1
         while at < end:
-            at = self._find_row_image_end(event, at, body.images[0])
-            if len(body.images) > 1:
-                if body.is_partial:
+            at = self._find_row_image_end(event, at, body.column_bitmaps[0])
+            if len(body.column_bitmaps) > 1:
+                if body.is_partial_json_update:
                     at = self._skip_partial_update_options(event, at)
-                at = self._find_row_image_end(event, at, body.images[1])
+                at = self._find_row_image_end(event, at, body.column_bitmaps[1])
             rows += 1
         if at > end:
             raise IndexError
         return rows
 
-    def _count_rows_with_numpy(self, bodies: Sequence["_RowEventBody"]) -> int:
+    def _count_rows_with_numpy(self, bodies: Sequence["_ParsedRowEvent"]) -> int:
         """Count the rows of many row events with numpy, by advancing through all events at the same
         time, one row of each per step.
         """
         ends = np.cumsum([len(body.event) for body in bodies])
         places = ends - [len(body.event) - body.rows_offset for body in bodies]
         data = np.frombuffer(b"".join([*(body.event for body in bodies), bytes(8)]), np.uint8)
-        images = [ImageSizes(self._columns, present) for present in bodies[0].images]
+        images = [
+            RowImageSizeCalculator(self._columns, present) for present in bodies[0].column_bitmaps
+        ]
         rows = 0
         while True:
             goes_on = places < ends
@@ -246,7 +252,7 @@ class TableRowCounter:
         nulls = event[at : at + size]
         steps = self._steps.get((present, nulls))
         if steps is None:
-            steps = self._steps[present, nulls] = self._compute_skip_steps(present, nulls)
+            steps = self._steps[present, nulls] = self._compute_row_image_skip_sizes(present, nulls)
         at += size
         for skipped, prefix in steps:
             at += skipped
@@ -261,7 +267,9 @@ class TableRowCounter:
         options, at = read_lenenc_int(event, at)
         return at + (self._json_columns + 7) // 8 if options & PARTIAL_JSON_OPTION_FLAG else at
 
-    def _compute_skip_steps(self, present: bytes, nulls: bytes) -> list[_SkipAndPrefixSizes]:
+    def _compute_row_image_skip_sizes(
+        self, present: bytes, nulls: bytes
+    ) -> list[_SkipAndPrefixSizes]:
         steps: list[_SkipAndPrefixSizes] = []
         skipped = number = 0
         for column, (size, prefix) in enumerate(self._columns):

@@ -14,29 +14,33 @@ from pymysqlreplication.constants import FIELD_TYPE
 
 from kingbus.binlog import charsets
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.rows.json_values import decode_json
-from kingbus.rows.layout import column_value_size
+from kingbus.rows.json_values import decode_binary_json
+from kingbus.rows.layout import get_value_and_prefix_sizes
 from kingbus.rows.table_maps import (
-    BLOB_COMPRESSED,
-    VARCHAR_COMPRESSED,
+    BLOB_COMPRESSED_COLUMN_TYPE,
+    VARCHAR_COMPRESSED_COLUMN_TYPE,
     VECTOR,
     ByteReader,
-    Column,
+    TableMapColumn,
 )
-from kingbus.rows.times import decimal_layout, format_packed_datetime, format_packed_time
+from kingbus.rows.times import (
+    format_packed_datetime,
+    format_packed_time,
+    get_decimal_size_and_formatter,
+)
 
-_DATETIME_OFFSET: Final = 1 << 39
-_TIME_OFFSET: Final = 1 << 23
+_DATETIME2_ENCODING_OFFSET: Final = 1 << 39
+_TIME2_ENCODING_OFFSET: Final = 1 << 23
 
 
-def decode_value(column: Column, data: ByteReader) -> Any:
+def decode_column_value(column: TableMapColumn, data: ByteReader) -> Any:
     """Read the next non-NULL value of `column` from a binlog row event, and decode it for display.
     Raises MalformedEventError.
     """
     decode = _DECODERS_BY_COLUMN_TYPE.get(column.type)
     if decode is None:
         raise MalformedEventError(f"column {column.name} is of the unknown type {column.type}")
-    size, prefix = column_value_size(column.type, column.metadata)
+    size, prefix = get_value_and_prefix_sizes(column.type, column.type_metadata)
     return decode(column, data.read_bytes(data.read_uint(prefix) if prefix else size))
 
 
@@ -46,7 +50,7 @@ def decode_text_or_hex(data: bytes, collation: int | None) -> str:
     If the character set is unknown or binary, the bytes are tried as UTF-8.
     """
     if collation not in {None, charsets.BINARY_COLLATION_ID}:
-        text = charsets.decode(data, collation or 0)
+        text = charsets.decode_in_collation_charset(data, collation or 0)
         if text is not None:
             return text
     try:
@@ -64,30 +68,32 @@ def _format_as_hex(data: bytes) -> str:
     return f"0x{data.hex()}"
 
 
-def _decode_integer(column: Column, raw: bytes) -> int:
+def _decode_integer(column: TableMapColumn, raw: bytes) -> int:
     return int.from_bytes(raw, "little", signed=not column.is_unsigned)
 
 
-def _little_endian_integer(raw: bytes) -> int:
+def _decode_little_endian_integer(raw: bytes) -> int:
     return int.from_bytes(raw, "little")
 
 
-def _decode_float(_: Column, raw: bytes) -> float:
+def _decode_float(_: TableMapColumn, raw: bytes) -> float:
     # Use the shortest text that gives this FLOAT: 1.1, not 1.100000023841858.
     return float(str(np.frombuffer(raw, "<f4")[0]))
 
 
-def _decode_double(_: Column, raw: bytes) -> float:
+def _decode_double(_: TableMapColumn, raw: bytes) -> float:
     return float(struct.unpack("<d", raw)[0])
 
 
-def _decode_bit(column: Column, raw: bytes) -> str:
-    bits = (column.metadata & 0xFF) + 8 * (column.metadata >> 8)
+def _decode_bit(column: TableMapColumn, raw: bytes) -> str:
+    bits = (column.type_metadata & 0xFF) + 8 * (column.type_metadata >> 8)
     return f"{int.from_bytes(raw):0{bits}b}"
 
 
-def _decode_decimal_column(column: Column, raw: bytes) -> str:
-    return decimal_layout(column.metadata & 0xFF, column.metadata >> 8)[1](raw)
+def _decode_decimal_column(column: TableMapColumn, raw: bytes) -> str:
+    return get_decimal_size_and_formatter(column.type_metadata & 0xFF, column.type_metadata >> 8)[
+        1
+    ](raw)
 
 
 def _decode_second_fraction(digits: int, raw: bytes) -> str:
@@ -101,23 +107,23 @@ def _format_second_fraction(value: int, digits: int) -> str:
     return "." + f"{value:0{digits + digits % 2}d}"[:digits]
 
 
-def _decode_date(_: Column, raw: bytes) -> str:
-    packed = _little_endian_integer(raw)
+def _decode_date(_: TableMapColumn, raw: bytes) -> str:
+    packed = _decode_little_endian_integer(raw)
     return f"{packed >> 9:04d}-{packed >> 5 & 15:02d}-{packed & 31:02d}"
 
 
-def _decode_datetime2(column: Column, raw: bytes) -> str:
-    packed = int.from_bytes(raw[:5]) - _DATETIME_OFFSET
-    return format_packed_datetime(packed) + _decode_second_fraction(column.metadata, raw[5:])
+def _decode_datetime2(column: TableMapColumn, raw: bytes) -> str:
+    packed = int.from_bytes(raw[:5]) - _DATETIME2_ENCODING_OFFSET
+    return format_packed_datetime(packed) + _decode_second_fraction(column.type_metadata, raw[5:])
 
 
-def _decode_time2(column: Column, raw: bytes) -> str:
+def _decode_time2(column: TableMapColumn, raw: bytes) -> str:
     """Decode a TIME column value in the binlog's TIME2 format as `[-]HH:MM:SS[.fraction]`. The sign
     applies to the seconds and the fraction together, so they are decoded as one number.
     """
-    digits = column.metadata
+    digits = column.type_metadata
     size = len(raw) - 3
-    packed = int.from_bytes(raw) - (_TIME_OFFSET << 8 * size)
+    packed = int.from_bytes(raw) - (_TIME2_ENCODING_OFFSET << 8 * size)
     whole, fraction = divmod(abs(packed), 1 << 8 * size)
     sign = "-" if packed < 0 else ""
     return (
@@ -127,9 +133,9 @@ def _decode_time2(column: Column, raw: bytes) -> str:
     )
 
 
-def _decode_timestamp2(column: Column, raw: bytes) -> str:
+def _decode_timestamp2(column: TableMapColumn, raw: bytes) -> str:
     return format_utc_timestamp(int.from_bytes(raw[:4])) + _decode_second_fraction(
-        column.metadata, raw[4:]
+        column.type_metadata, raw[4:]
     )
 
 
@@ -141,15 +147,15 @@ def format_utc_timestamp(seconds: int) -> str:
     return at.strftime("%Y-%m-%d %H:%M:%S")
 
 
-def _decode_old_datetime(_: Column, raw: bytes) -> str:
-    date, time = divmod(_little_endian_integer(raw), 1_000_000)
+def _decode_old_datetime(_: TableMapColumn, raw: bytes) -> str:
+    date, time = divmod(_decode_little_endian_integer(raw), 1_000_000)
     return (
         f"{date // 10000:04d}-{date // 100 % 100:02d}-{date % 100:02d} "
         f"{_format_hhmmss_number(time)}"
     )
 
 
-def _decode_old_time(_: Column, raw: bytes) -> str:
+def _decode_old_time(_: TableMapColumn, raw: bytes) -> str:
     packed = int.from_bytes(raw, "little", signed=True)
     return ("-" if packed < 0 else "") + _format_hhmmss_number(abs(packed))
 
@@ -158,32 +164,32 @@ def _format_hhmmss_number(time: int) -> str:
     return f"{time // 10000:02d}:{time // 100 % 100:02d}:{time % 100:02d}"
 
 
-def _decode_year(_: Column, raw: bytes) -> int:
-    years = _little_endian_integer(raw)
+def _decode_year(_: TableMapColumn, raw: bytes) -> int:
+    years = _decode_little_endian_integer(raw)
     return years + 1900 if years else 0
 
 
-def _decode_text(column: Column, raw: bytes) -> str:
+def _decode_text(column: TableMapColumn, raw: bytes) -> str:
     return decode_text_or_hex(raw, column.collation)
 
 
-def _decode_char(column: Column, raw: bytes) -> str:
+def _decode_char(column: TableMapColumn, raw: bytes) -> str:
     if column.collation == charsets.BINARY_COLLATION_ID:
         # Restore the trailing zero bytes of a BINARY value, which the binlog omits.
-        raw = raw.ljust(column.char_bytes, b"\0")
+        raw = raw.ljust(column.char_column_bytes_max, b"\0")
     return decode_text_or_hex(raw, column.collation)
 
 
-def _decode_as_hex(_: Column, raw: bytes) -> str:
+def _decode_as_hex(_: TableMapColumn, raw: bytes) -> str:
     return _format_as_hex(raw)
 
 
-def _decode_enum(column: Column, raw: bytes) -> str | int:
+def _decode_enum(column: TableMapColumn, raw: bytes) -> str | int:
     """Decode an ENUM value to its member's name, or to its number if the names are unknown.
 
     The number 0 stands for an invalid value, and is shown as an empty string.
     """
-    number = _little_endian_integer(raw)
+    number = _decode_little_endian_integer(raw)
     if not number:
         return ""
     if not column.members:
@@ -193,8 +199,8 @@ def _decode_enum(column: Column, raw: bytes) -> str | int:
     return decode_text_or_hex(column.members[number - 1], column.collation)
 
 
-def _decode_set(column: Column, raw: bytes) -> list[str] | int:
-    bits = _little_endian_integer(raw)
+def _decode_set(column: TableMapColumn, raw: bytes) -> list[str] | int:
+    bits = _decode_little_endian_integer(raw)
     if not column.members:
         return bits
     return [
@@ -204,11 +210,11 @@ def _decode_set(column: Column, raw: bytes) -> list[str] | int:
     ]
 
 
-def _decode_json_column(_: Column, raw: bytes) -> Any:
-    return decode_json(raw)
+def _decode_json_column(_: TableMapColumn, raw: bytes) -> Any:
+    return decode_binary_json(raw)
 
 
-_DECODERS_BY_COLUMN_TYPE: Final[dict[int, Callable[[Column, bytes], Any]]] = {
+_DECODERS_BY_COLUMN_TYPE: Final[dict[int, Callable[[TableMapColumn, bytes], Any]]] = {
     FIELD_TYPE.TINY: _decode_integer,
     FIELD_TYPE.SHORT: _decode_integer,
     FIELD_TYPE.INT24: _decode_integer,
@@ -225,7 +231,7 @@ _DECODERS_BY_COLUMN_TYPE: Final[dict[int, Callable[[Column, bytes], Any]]] = {
     FIELD_TYPE.DATETIME2: _decode_datetime2,
     FIELD_TYPE.TIME: _decode_old_time,
     FIELD_TYPE.TIME2: _decode_time2,
-    FIELD_TYPE.TIMESTAMP: lambda _, raw: format_utc_timestamp(_little_endian_integer(raw)),
+    FIELD_TYPE.TIMESTAMP: lambda _, raw: format_utc_timestamp(_decode_little_endian_integer(raw)),
     FIELD_TYPE.TIMESTAMP2: _decode_timestamp2,
     FIELD_TYPE.VARCHAR: _decode_text,
     FIELD_TYPE.VAR_STRING: _decode_text,
@@ -239,6 +245,6 @@ _DECODERS_BY_COLUMN_TYPE: Final[dict[int, Callable[[Column, bytes], Any]]] = {
     FIELD_TYPE.JSON: _decode_json_column,
     FIELD_TYPE.GEOMETRY: _decode_as_hex,
     VECTOR: _decode_as_hex,
-    BLOB_COMPRESSED: _decode_as_hex,
-    VARCHAR_COMPRESSED: _decode_as_hex,
+    BLOB_COMPRESSED_COLUMN_TYPE: _decode_as_hex,
+    VARCHAR_COMPRESSED_COLUMN_TYPE: _decode_as_hex,
 }

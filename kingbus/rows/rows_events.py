@@ -6,9 +6,9 @@ from typing import NamedTuple
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.table_map import decompress_mariadb_data
 from kingbus.rows.layout import (
+    CHANGE_KIND_BY_ROW_EVENT_TYPE,
     COMPRESSED_ROW_EVENT_TYPES,
     PARTIAL_UPDATE_EVENT_TYPE,
-    ROW_EVENTS,
     parse_row_event_header,
 )
 from kingbus.rows.table_maps import ByteReader
@@ -19,8 +19,8 @@ class RowsEvent(NamedTuple):
     says for each row image which columns it contains.
     """
 
-    kind: str
-    is_partial: bool
+    change_kind: str
+    is_partial_json_update: bool
     present_columns_by_image: tuple[tuple[bool, ...], ...]
     data: bytes
 
@@ -46,4 +46,6 @@ def decode_rows_event(event: memoryview, columns: int, *, bytes_max: int) -> Row
         data = decompress_mariadb_data(data, 0, bytes_max=bytes_max, strict=True)
     if data and not any(map(any, present)):
         raise MalformedEventError("a row event is malformed: its rows have bytes and no columns")
-    return RowsEvent(ROW_EVENTS[type_], type_ == PARTIAL_UPDATE_EVENT_TYPE, present, data)
+    return RowsEvent(
+        CHANGE_KIND_BY_ROW_EVENT_TYPE[type_], type_ == PARTIAL_UPDATE_EVENT_TYPE, present, data
+    )

@@ -7,7 +7,7 @@ from typing import Final
 NULL: Final = "NULL"
 FLOAT_MINUS_ZERO: Final = "(-1e-60)"
 """A literal that becomes -0 in a FLOAT column. MariaDB drops the sign of a literal -0."""
-NON_STRICT_VALUE_MARK: Final = "/*lax*/"
+NON_STRICT_VALUE_SQL_COMMENT: Final = "/*lax*/"
 """An SQL comment that is appended to a literal which a table can hold but strict sql_mode rejects,
 such as ENUM's error value. A statement with this comment must run with strict mode off.
 """
@@ -30,7 +30,7 @@ def needs_non_strict_mode(statement: str) -> bool:
     """Tell whether a statement contains a value that strict SQL mode would reject, and so must run
     with strict mode off.
 
-    Such values are marked with the comment `NON_STRICT_VALUE_MARK`, which no text literal can
-    contain.
+    Such values are marked with the comment `NON_STRICT_VALUE_SQL_COMMENT`, which no text literal
+    can contain.
     """
-    return NON_STRICT_VALUE_MARK in statement
+    return NON_STRICT_VALUE_SQL_COMMENT in statement

@@ -13,17 +13,17 @@ from pymysqlreplication.constants import FIELD_TYPE
 
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.table_map import (
-    COLUMN_METADATA_BYTES,
+    METADATA_BYTES_BY_COLUMN_TYPE,
     TRUNCATED_EVENT_MESSAGE,
     TableMap,
     read_lenenc_int,
 )
-from kingbus.rows.layout import char_bytes
+from kingbus.rows.layout import decode_char_column_byte_size
 
 VECTOR: Final = 242
 # This type code and the next belong to MariaDB's compressed BLOB and VARCHAR columns.
-BLOB_COMPRESSED: Final = 140
-VARCHAR_COMPRESSED: Final = 141
+BLOB_COMPRESSED_COLUMN_TYPE: Final = 140
+VARCHAR_COMPRESSED_COLUMN_TYPE: Final = 141
 
 _NUMERIC_COLUMN_TYPES: Final = frozenset(
     {
@@ -44,8 +44,8 @@ _STRING_COLUMN_TYPES: Final = frozenset(
         FIELD_TYPE.VAR_STRING,
         FIELD_TYPE.STRING,
         FIELD_TYPE.BLOB,
-        VARCHAR_COMPRESSED,
-        BLOB_COMPRESSED,
+        VARCHAR_COMPRESSED_COLUMN_TYPE,
+        BLOB_COMPRESSED_COLUMN_TYPE,
     }
 )
 _ENUM_AND_SET_TYPES: Final = frozenset({FIELD_TYPE.ENUM, FIELD_TYPE.SET})
@@ -67,16 +67,16 @@ class _OptionalMetadataType(IntEnum):
 
 
 @dataclass(slots=True, kw_only=True)
-class Column:
+class TableMapColumn:
     """A column as a binlog TABLE_MAP event describes it. Attributes that the event does not include
     are None.
 
-    `metadata` is the type-specific metadata, such as a length or precision, as a little-endian
+    `type_metadata` is the type-specific metadata, such as a length or precision, as a little-endian
     number.
     """
 
     type: int
-    metadata: int
+    type_metadata: int
     name: str
     has_logged_name: bool = False
     is_nullable: bool = True
@@ -87,18 +87,18 @@ class Column:
     them."""
 
     @property
-    def char_bytes(self) -> int:
+    def char_column_bytes_max(self) -> int:
         """The maximum size in bytes of a value of this CHAR or BINARY column."""
-        return char_bytes(self.metadata)
+        return decode_char_column_byte_size(self.type_metadata)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MappedTable:
+class DecodedTableMap:
     """The schema, name and columns of a table, as a binlog TABLE_MAP event describes them."""
 
     schema: str
     name: str
-    columns: list[Column]
+    columns: list[TableMapColumn]
 
 
 class ByteReader:
@@ -146,21 +146,23 @@ class ByteReader:
             yield self.read_packed_integer()
 
 
-def decode_table_map(event: memoryview, *, is_mariadb: bool) -> MappedTable:
+def decode_table_map(event: memoryview, *, is_mariadb: bool) -> DecodedTableMap:
     """Decode a binlog TABLE_MAP event, given without its checksum, into the table's name and
     columns. Raises MalformedEventError.
     """
     table = TableMap.decode(bytes(event))
-    metadata_bytes = sum(COLUMN_METADATA_BYTES.get(type_, 0) for type_ in table.types)
-    if table.column_metadata_offset + metadata_bytes > table.metadata_end:
+    metadata_bytes = sum(METADATA_BYTES_BY_COLUMN_TYPE.get(type_, 0) for type_ in table.types)
+    if table.column_metadata_offset + metadata_bytes > table.column_metadata_end_offset:
         raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
     columns = []
-    for number, (type_, metadata) in enumerate(table.columns()):
+    for number, (type_, metadata) in enumerate(table.iter_column_types_and_metadata()):
         if type_ == FIELD_TYPE.STRING and metadata & 0xFF in _ENUM_AND_SET_TYPES:
             type_ = metadata & 0xFF  # noqa: PLW2901 - such columns hide behind strings
-        columns.append(Column(type=type_, metadata=metadata, name=f"UNKNOWN_COL{number}"))
+        columns.append(
+            TableMapColumn(type=type_, type_metadata=metadata, name=f"UNKNOWN_COL{number}")
+        )
     body = ByteReader(event)
-    body.read_bytes(table.metadata_end)
+    body.read_bytes(table.column_metadata_end_offset)
     for column, is_nullable in zip(columns, body.read_bitmap(len(columns)), strict=True):
         column.is_nullable = is_nullable
     while body.remaining_bytes:
@@ -169,11 +171,11 @@ def decode_table_map(event: memoryview, *, is_mariadb: bool) -> MappedTable:
             columns, kind, body.read_subreader(body.read_packed_integer()), is_mariadb=is_mariadb
         )
     schema, name = table.schema.decode(errors="replace"), table.name.decode(errors="replace")
-    return MappedTable(schema=schema, name=name, columns=columns)
+    return DecodedTableMap(schema=schema, name=name, columns=columns)
 
 
 def _apply_optional_metadata(
-    columns: list[Column], kind: int, values: ByteReader, *, is_mariadb: bool
+    columns: list[TableMapColumn], kind: int, values: ByteReader, *, is_mariadb: bool
 ) -> None:
     """Store one optional metadata field of a TABLE_MAP event, such as signedness or column names,
     in `columns`.
@@ -183,14 +185,14 @@ def _apply_optional_metadata(
     """
     match kind:
         case _OptionalMetadataType.SIGNEDNESS:
-            numeric = _columns_of_types(columns, _NUMERIC_COLUMN_TYPES)
+            numeric = _filter_columns_by_type(columns, _NUMERIC_COLUMN_TYPES)
             bits = values.read_bytes((len(numeric) + 7) // 8)
             for number, column in enumerate(numeric):
                 column.is_unsigned = bool(bits[number // 8] & 0x80 >> number % 8)
         case _OptionalMetadataType.DEFAULT_CHARSET | _OptionalMetadataType.COLUMN_CHARSET:
             texts = _STRING_COLUMN_TYPES | {FIELD_TYPE.GEOMETRY if is_mariadb else VECTOR}
             _set_collations(
-                _columns_of_types(columns, texts),
+                _filter_columns_by_type(columns, texts),
                 values,
                 by_default=kind == _OptionalMetadataType.DEFAULT_CHARSET,
             )
@@ -200,7 +202,7 @@ def _apply_optional_metadata(
         ):
             by_default = kind == _OptionalMetadataType.MEMBERS_DEFAULT_CHARSET
             _set_collations(
-                _columns_of_types(columns, _ENUM_AND_SET_TYPES), values, by_default=by_default
+                _filter_columns_by_type(columns, _ENUM_AND_SET_TYPES), values, by_default=by_default
             )
         case _OptionalMetadataType.COLUMN_NAME:
             for column in columns:
@@ -210,18 +212,20 @@ def _apply_optional_metadata(
                 )
         case _OptionalMetadataType.SET_MEMBERS | _OptionalMetadataType.ENUM_MEMBERS:
             type_ = FIELD_TYPE.SET if kind == _OptionalMetadataType.SET_MEMBERS else FIELD_TYPE.ENUM
-            for column in _columns_of_types(columns, {type_}):
+            for column in _filter_columns_by_type(columns, {type_}):
                 column.members = [
                     values.read_bytes(values.read_packed_integer())
                     for _ in range(values.read_packed_integer())
                 ]
 
 
-def _columns_of_types(columns: list[Column], types: Collection[int]) -> list[Column]:
+def _filter_columns_by_type(
+    columns: list[TableMapColumn], types: Collection[int]
+) -> list[TableMapColumn]:
     return [column for column in columns if column.type in types]
 
 
-def _set_collations(columns: list[Column], values: ByteReader, *, by_default: bool) -> None:
+def _set_collations(columns: list[TableMapColumn], values: ByteReader, *, by_default: bool) -> None:
     """Set the columns' collations from optional metadata.
 
     The metadata has either one collation per column or, with `by_default`, a default followed by

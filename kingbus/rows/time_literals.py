@@ -8,13 +8,13 @@ from typing import Final
 
 from pymysqlreplication.constants import FIELD_TYPE
 
-from kingbus.rows.row_values import decode_value, format_utc_timestamp
-from kingbus.rows.table_maps import ByteReader, Column
+from kingbus.rows.row_values import decode_column_value, format_utc_timestamp
+from kingbus.rows.table_maps import ByteReader, TableMapColumn
 from kingbus.rows.times import format_packed_datetime, format_packed_time
 
 SqlLiteralFormatter = Callable[[bytes], str]
 
-TIME_TYPES: Final = frozenset(
+TEMPORAL_COLUMN_TYPES: Final = frozenset(
     {FIELD_TYPE.DATE, FIELD_TYPE.NEWDATE, FIELD_TYPE.TIME, FIELD_TYPE.TIME2}
     | {FIELD_TYPE.DATETIME, FIELD_TYPE.DATETIME2, FIELD_TYPE.TIMESTAMP, FIELD_TYPE.TIMESTAMP2}
 )
@@ -24,12 +24,12 @@ TIME_TYPES: Final = frozenset(
 _int_from_bytes: Final = int.from_bytes
 _SECONDS_PER_DAY: Final = 86400
 _DATE_CACHE_SIZE: Final = 1 << 14
-_OLD_TIME_OFFSET_SECONDS: Final = 839 * 3600
+_OLD_TIME_ENCODING_OFFSET_SECONDS: Final = 839 * 3600
 _HOUR_MINUTE_TEXTS: Final = [format_packed_time(packed << 6)[:-2] for packed in range(32 * 64)]
 _TWO_DIGIT_SECOND_TEXTS: Final = [f"{seconds:02d}" for seconds in range(64)]
 
 
-def make_time_formatter(column: Column, digits: int) -> SqlLiteralFormatter:
+def make_temporal_literal_formatter(column: TableMapColumn, digits: int) -> SqlLiteralFormatter:
     """Return a function that converts a date or time column's raw bytes from a binlog row event
     into an SQL literal with `digits` fractional digits. TIMESTAMP values are written in UTC.
     """
@@ -44,13 +44,13 @@ def make_time_formatter(column: Column, digits: int) -> SqlLiteralFormatter:
             return functools.partial(_format_old_datetime, digits)
         case FIELD_TYPE.TIME if digits:
             return functools.partial(_format_old_time, digits)
-    return functools.partial(_quoted_display_value, column.type, column.metadata)
+    return functools.partial(_decode_and_quote_value, column.type, column.type_metadata)
 
 
 @functools.lru_cache(_DATE_CACHE_SIZE)
-def _quoted_display_value(type_: int, metadata: int, raw: bytes) -> str:
-    column = Column(type=type_, metadata=metadata, name="")
-    return f"'{decode_value(column, ByteReader(memoryview(raw)))}'"
+def _decode_and_quote_value(type_: int, metadata: int, raw: bytes) -> str:
+    column = TableMapColumn(type=type_, type_metadata=metadata, name="")
+    return f"'{decode_column_value(column, ByteReader(memoryview(raw)))}'"
 
 
 @functools.lru_cache(_DATE_CACHE_SIZE)
@@ -59,7 +59,7 @@ def _format_packed_date(packed: int) -> str:
 
 
 @functools.lru_cache(_DATE_CACHE_SIZE)
-def _format_unix_day(days: int) -> str:
+def _format_days_since_epoch(days: int) -> str:
     return format_utc_timestamp(days * _SECONDS_PER_DAY + 1)[:10]
 
 
@@ -88,7 +88,7 @@ def _make_datetime_formatter(digits: int) -> SqlLiteralFormatter:
 def _make_timestamp_formatter(digits: int, stored: int) -> SqlLiteralFormatter:
     def write(raw: bytes) -> str:
         days, seconds = divmod(_int_from_bytes(raw[:4]), _SECONDS_PER_DAY)
-        day = _format_unix_day(days) if any(raw) else "0000-00-00"
+        day = _format_days_since_epoch(days) if any(raw) else "0000-00-00"
         rest = _format_second_fraction(raw[4:], digits, stored) if digits else ""
         return f"'{day} {_format_time_of_day(seconds)}{rest}'"
 
@@ -102,7 +102,7 @@ def _format_old_datetime(digits: int, raw: bytes) -> str:
 
 
 def _format_old_time(digits: int, raw: bytes) -> str:
-    units = _int_from_bytes(raw) - _OLD_TIME_OFFSET_SECONDS * 10**digits
+    units = _int_from_bytes(raw) - _OLD_TIME_ENCODING_OFFSET_SECONDS * 10**digits
     seconds, fraction = divmod(abs(units), 10**digits)
     clock = f"{seconds // 3600:02d}{_format_time_of_day(seconds % 3600)[2:]}"
     return f"'{'-' if units < 0 else ''}{clock}.{fraction:0{digits}d}'"

@@ -14,12 +14,14 @@ def decode_decimal(precision: int, scale: int, data: ByteReader) -> str:
     """Read a DECIMAL(precision, scale) value in MySQL's packed binary format from `data`, and
     return it as text. Raises MalformedEventError.
     """
-    size, text = decimal_layout(precision, scale)
+    size, text = get_decimal_size_and_formatter(precision, scale)
     return text(data.read_bytes(size))
 
 
 @functools.lru_cache(256)
-def decimal_layout(precision: int, scale: int) -> tuple[int, Callable[[bytes], str]]:
+def get_decimal_size_and_formatter(
+    precision: int, scale: int
+) -> tuple[int, Callable[[bytes], str]]:
     """Return the size in bytes of a DECIMAL(precision, scale), and a function that formats its
     values.
 

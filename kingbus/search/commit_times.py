@@ -17,11 +17,11 @@ import numpy.typing as npt
 
 from kingbus.binlog.arrays import Int64Array
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType
-from kingbus.binlog.events import GTID_TIMESTAMP_BYTES, GTID_TIMESTAMP_OFFSET, Gtid
-from kingbus.binlog.header import HEADER_BYTES
+from kingbus.binlog.event_types import MYSQL_ROW_EVENT_TYPES, EventType
+from kingbus.binlog.events import GTID_TIMESTAMP_BYTES, GTID_TIMESTAMP_OFFSET, GtidEvent
+from kingbus.binlog.header import EVENT_HEADER_BYTES
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_batch import PACKET_HEADER_BYTES, ServedBatch
+from kingbus.relay.served_batch import PACKET_HEADER_BYTES, DecodedEventBatch
 
 MICROSECONDS_PER_SECOND: Final = 1_000_000
 CLOCK_TOLERANCE_MICROSECONDS: Final = 2 * MICROSECONDS_PER_SECOND
@@ -29,19 +29,21 @@ CLOCK_TOLERANCE_MICROSECONDS: Final = 2 * MICROSECONDS_PER_SECOND
 the relay received the transaction, because the two servers' clocks may differ.
 """
 _EVENT_OFFSET_IN_PACKET: Final = PACKET_HEADER_BYTES + 1
-_EXEC_TIME_OFFSET: Final = HEADER_BYTES + 4
+_EXEC_TIME_OFFSET: Final = EVENT_HEADER_BYTES + 4
 _HAS_ORIGINAL_TIMESTAMP_BIT: Final = 1 << (8 * GTID_TIMESTAMP_BYTES - 1)
 """The highest bit of `immediate_commit_timestamp` in a GTID event. If it is set, the event also has
 an `original_commit_timestamp`.
 """
-_IS_NOT_GTID_EVENT: Final = np.ones(256, dtype=np.bool_)
-_IS_NOT_GTID_EVENT[
+_NON_GTID_EVENT_TYPE_MASK: Final = np.ones(256, dtype=np.bool_)
+_NON_GTID_EVENT_TYPE_MASK[
     [EventType.GTID, EventType.ANONYMOUS_GTID, EventType.GTID_TAGGED, EventType.GTID_MARIADB]
 ] = False
-_HAS_EXEC_TIME: Final = np.zeros(256, dtype=np.bool_)
-_HAS_EXEC_TIME[[EventType.QUERY, EventType.QUERY_COMPRESSED, EventType.EXECUTE_LOAD_QUERY]] = True
-_IS_ROW_EVENT: Final = np.zeros(256, dtype=np.bool_)
-_IS_ROW_EVENT[list(ROW_EVENT_TYPES)] = True
+_EXEC_TIME_EVENT_TYPE_MASK: Final = np.zeros(256, dtype=np.bool_)
+_EXEC_TIME_EVENT_TYPE_MASK[
+    [EventType.QUERY, EventType.QUERY_COMPRESSED, EventType.EXECUTE_LOAD_QUERY]
+] = True
+_ROW_EVENT_TYPE_MASK: Final = np.zeros(256, dtype=np.bool_)
+_ROW_EVENT_TYPE_MASK[list(MYSQL_ROW_EVENT_TYPES)] = True
 
 BoolArray = npt.NDArray[np.bool_]
 
@@ -66,7 +68,7 @@ class TransactionTimes:
     """Each transaction's commit time on the server where it originated, or, if that is not logged,
     the time at which its committing statement began there.
     """
-    is_replicated: BoolArray
+    was_replicated_to_source: BoolArray
     """Whether each transaction is known to have reached the relay's source by replication from
     another server.
     """
@@ -78,8 +80,8 @@ class TransactionTimes:
     """The time by which the relay had received the transaction; 0 if unknown."""
 
 
-def commit_times(
-    batch: ServedBatch, packets: int, *, first: int = 0, file: FileRow | None = None
+def estimate_commit_times(
+    batch: DecodedEventBatch, packets: int, *, first: int = 0, file: FileRow | None = None
 ) -> Int64Array:
     """Return the commit time, in microseconds, of each transaction that starts in the batch's
     packets `first` to `packets` - 1.
@@ -91,7 +93,7 @@ def commit_times(
 
 
 def read_transaction_times(
-    batch: ServedBatch, packets: int, *, first: int = 0, file: FileRow | None = None
+    batch: DecodedEventBatch, packets: int, *, first: int = 0, file: FileRow | None = None
 ) -> TransactionTimes:
     """Return the estimated commit time of each transaction that starts in the batch's packets
     `first` to `packets` - 1, together with the logged and received times from which the estimate
@@ -100,11 +102,11 @@ def read_transaction_times(
     starts = batch.transaction_packets
     chosen = slice(np.searchsorted(starts, first), np.searchsorted(starts, packets))
     starts = starts[chosen]
-    logged, original = _exact_commit_times(batch, starts)
+    logged, original = _read_gtid_commit_timestamps(batch, starts)
     is_exact = logged > 0
     is_replicated, is_timed = original != logged, is_exact
     if not is_exact.all():
-        begun, ended, has_end = _times_from_headers(batch, starts, packets)
+        begun, ended, has_end = _estimate_times_from_event_headers(batch, starts, packets)
         logged = np.where(is_exact, logged, ended * MICROSECONDS_PER_SECOND)
         original = np.where(is_exact, original, np.minimum(begun, ended) * MICROSECONDS_PER_SECOND)
         is_timed = is_exact | has_end
@@ -134,7 +136,7 @@ def read_transaction_times(
         latest_commit_time=latest,
         logged_commit_time=logged,
         first=original,
-        is_replicated=is_replicated,
+        was_replicated_to_source=is_replicated,
         may_have_committed_later=~is_timed,
         received_time=received,
     )
@@ -148,7 +150,7 @@ def latest_commit_time(received_time: int) -> int:
     return (received_time + 2) * MICROSECONDS_PER_SECOND + CLOCK_TOLERANCE_MICROSECONDS
 
 
-def file_committed_by(file: FileRow, following: FileRow | None, limit: int) -> bool:
+def is_file_fully_committed_by(file: FileRow, following: FileRow | None, limit: int) -> bool:
     """Return whether all transactions in the binlog `file` were certainly committed by the time
     `limit`, in microseconds. `following` is the next file, if any.
     """
@@ -163,7 +165,7 @@ def file_committed_by(file: FileRow, following: FileRow | None, limit: int) -> b
     return latest_commit_time(max(file.last_time, following.first_time)) <= limit
 
 
-def file_started_after(file: FileRow, limit: int) -> bool:
+def is_file_clearly_after_time(file: FileRow, limit: int) -> bool:
     """Return whether all known timestamps of the binlog `file` are clearly after the time `limit`,
     in microseconds.
     """
@@ -171,14 +173,19 @@ def file_started_after(file: FileRow, limit: int) -> bool:
     return min(known, default=0) * MICROSECONDS_PER_SECOND > limit + CLOCK_TOLERANCE_MICROSECONDS
 
 
-def _exact_commit_times(batch: ServedBatch, starts: Int64Array) -> tuple[Int64Array, Int64Array]:
+def _read_gtid_commit_timestamps(
+    batch: DecodedEventBatch, starts: Int64Array
+) -> tuple[Int64Array, Int64Array]:
     """Return arrays of `immediate_commit_timestamp` and `original_commit_timestamp` from the GTID
     events at the packet indexes `starts`, with 0 for an event that has none.
     """
-    places, types = batch.offsets[starts] + _EVENT_OFFSET_IN_PACKET, batch.event_types[starts]
+    places, types = (
+        batch.packet_offsets[starts] + _EVENT_OFFSET_IN_PACKET,
+        batch.event_types[starts],
+    )
     plain = (types == EventType.GTID) | (types == EventType.ANONYMOUS_GTID)
     at = places + GTID_TIMESTAMP_OFFSET
-    has_time = plain & (at + GTID_TIMESTAMP_BYTES <= batch.offsets[starts + 1])
+    has_time = plain & (at + GTID_TIMESTAMP_BYTES <= batch.packet_offsets[starts + 1])
     immediate = np.where(has_time, batch.read_integers_at(at, GTID_TIMESTAMP_BYTES), 0)
     original = immediate
     if (has_original := immediate >= _HAS_ORIGINAL_TIMESTAMP_BIT).any():
@@ -189,7 +196,7 @@ def _exact_commit_times(batch: ServedBatch, starts: Int64Array) -> tuple[Int64Ar
         original = np.where(has_original & (second > 0), second, immediate)
     for number in np.flatnonzero(types == EventType.GTID_TAGGED).tolist():
         try:
-            gtid = Gtid.decode(batch.event(int(starts[number])), crc_bytes=0)
+            gtid = GtidEvent.decode(batch.event(int(starts[number])), crc_bytes=0)
         except MalformedEventError:
             continue
         immediate[number] = gtid.immediate_commit_microseconds
@@ -197,8 +204,8 @@ def _exact_commit_times(batch: ServedBatch, starts: Int64Array) -> tuple[Int64Ar
     return immediate, original
 
 
-def _times_from_headers(
-    batch: ServedBatch, starts: Int64Array, packets: int
+def _estimate_times_from_event_headers(
+    batch: DecodedEventBatch, starts: Int64Array, packets: int
 ) -> tuple[Int64Array, Int64Array, BoolArray]:
     """Estimate commit times in whole seconds from event headers, for transactions whose GTID events
     have no commit timestamp.
@@ -207,17 +214,20 @@ def _times_from_headers(
     transaction is known to have run, and whether that second is its end. A statement's end is its
     timestamp plus `exec_time`, which is correct even on a replica or after SET TIMESTAMP.
     """
-    begins = np.flatnonzero(batch.begins_event[:packets])
-    places, types = batch.offsets[begins] + _EVENT_OFFSET_IN_PACKET, batch.event_types[begins]
+    begins = np.flatnonzero(batch.event_start_mask[:packets])
+    places, types = (
+        batch.packet_offsets[begins] + _EVENT_OFFSET_IN_PACKET,
+        batch.event_types[begins],
+    )
     firsts = np.searchsorted(begins, starts)
     lasts = np.append(firsts[1:], len(begins)) - 1
     # Take each transaction's time from its GTID event, or, if it has none, from its last event,
     # which is the commit.
     begun = batch.read_integers_at(
-        places[np.where(_IS_NOT_GTID_EVENT[types[firsts]], lasts, firsts)], 4
+        places[np.where(_NON_GTID_EVENT_TYPE_MASK[types[firsts]], lasts, firsts)], 4
     )
     numbers = np.arange(len(begins))
-    query = np.maximum.accumulate(np.where(_HAS_EXEC_TIME[types], numbers, -1))[lasts]
+    query = np.maximum.accumulate(np.where(_EXEC_TIME_EVENT_TYPE_MASK[types], numbers, -1))[lasts]
     has_query = query >= firsts
     took = (
         batch.read_integers_at(places[query] + _EXEC_TIME_OFFSET, 4)
@@ -226,7 +236,7 @@ def _times_from_headers(
     )
     ended = batch.read_integers_at(places[query], 4) + took
     ended = np.where(took < 0, ended, np.maximum(begun, ended))
-    rows = np.maximum.accumulate(np.where(_IS_ROW_EVENT[types], numbers, -1))[lasts]
+    rows = np.maximum.accumulate(np.where(_ROW_EVENT_TYPE_MASK[types], numbers, -1))[lasts]
     has_end = has_query & (query > rows)
     # A transaction's commit time is also reliable if its COMMIT began later than its last row
     # change, because that shows a separate COMMIT statement instead of a possibly long autocommit

@@ -15,11 +15,11 @@ import numpy as np
 from kingbus.binlog.arrays import Int64Array
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import FormatDescription
-from kingbus.binlog.header import HEADER_BYTES
+from kingbus.binlog.header import EVENT_HEADER_BYTES
 from kingbus.binlog.packet_layout import PACKET_EVENT_OFFSET
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.contents import build_event_type_mask, get_packet_event_types
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import ReadableBinlog
 from kingbus.statements.statement import QUERY_EVENT_TYPES
 
@@ -32,13 +32,13 @@ CONNECTION_ID_NOT_READ: Final = -1
 or in the next batch.
 """
 
-_IS_QUERY_EVENT: Final = build_event_type_mask(*QUERY_EVENT_TYPES)
+_QUERY_EVENT_TYPE_MASK: Final = build_event_type_mask(*QUERY_EVENT_TYPES)
 _CONNECTION_ID_BYTES: Final = 4
 # A MariaDB GTID event begins with the sequence number (u64), the domain (u32) and flags (u8). Each
 # later field is present only if its flag is set: the commit id (u64), the XID (format u32, two
 # lengths u8, and the parts), more flags (u8), the engines (u8), the sequence number of an ALTER's
 # start (u64), and the connection id (u32).
-_GTID_FLAGS_OFFSET: Final = HEADER_BYTES + 12
+_GTID_FLAGS_OFFSET: Final = EVENT_HEADER_BYTES + 12
 _HAS_COMMIT_ID, _HAS_XID = 0x02, 0xC0
 _HAS_ENGINES, _ENDS_ALTER, _HAS_CONNECTION = 0x01, 0x0C, 0x10
 
@@ -53,7 +53,7 @@ def read_connection_id(event: bytes) -> int:
     def byte(at: int) -> int:
         return event[at] if at < len(event) else 0
 
-    at = HEADER_BYTES
+    at = EVENT_HEADER_BYTES
     if event[4] == EventType.GTID_MARIADB:
         flags = byte(_GTID_FLAGS_OFFSET)
         at = _GTID_FLAGS_OFFSET + 1 + 8 * bool(flags & _HAS_COMMIT_ID)
@@ -70,23 +70,26 @@ def read_connection_id(event: bytes) -> int:
 
 
 def read_connection_ids(
-    batch: ServedBatch, starts: Int64Array, count: int, *, crc_bytes: int
+    batch: DecodedEventBatch, starts: Int64Array, count: int, *, crc_bytes: int
 ) -> Int64Array:
     """Return the id of the client connection that wrote each transaction which begins at the packet
     indexes `starts` of a batch of binlog events. Unknown ids are CONNECTION_ID_NOT_LOGGED or
     CONNECTION_ID_NOT_READ.
     """
     types = get_packet_event_types(batch, count)
-    naming = np.flatnonzero(_IS_QUERY_EVENT[types] | (types == EventType.TRANSACTION_PAYLOAD))
+    naming = np.flatnonzero(
+        _QUERY_EVENT_TYPE_MASK[types] | (types == EventType.TRANSACTION_PAYLOAD)
+    )
     firsts = np.append(naming, count)[np.searchsorted(naming, starts)]
     has_one = firsts < np.append(starts[1:], count)
     firsts = np.where(has_one, firsts, starts)
     ids = batch.read_integers_at(
-        batch.offsets[firsts] + PACKET_EVENT_OFFSET + HEADER_BYTES, _CONNECTION_ID_BYTES
+        batch.packet_offsets[firsts] + PACKET_EVENT_OFFSET + EVENT_HEADER_BYTES,
+        _CONNECTION_ID_BYTES,
     )
     ids = np.where(
         has_one,
-        np.where(_IS_QUERY_EVENT[types[firsts]], ids, CONNECTION_ID_NOT_READ),
+        np.where(_QUERY_EVENT_TYPE_MASK[types[firsts]], ids, CONNECTION_ID_NOT_READ),
         CONNECTION_ID_NOT_LOGGED,
     )
     is_mariadb = types[starts] == EventType.GTID_MARIADB
@@ -97,16 +100,16 @@ def read_connection_ids(
 
 
 def _read_mariadb_connection_ids(
-    batch: ServedBatch, packets: Int64Array, crc_bytes: int
+    batch: DecodedEventBatch, packets: Int64Array, crc_bytes: int
 ) -> Int64Array:
-    at = batch.offsets[packets] + PACKET_EVENT_OFFSET + _GTID_FLAGS_OFFSET
+    at = batch.packet_offsets[packets] + PACKET_EVENT_OFFSET + _GTID_FLAGS_OFFSET
     flags = batch.read_integers_at(at, 1)
     at = at + 1 + 8 * (flags & _HAS_COMMIT_ID > 0)
     xid_bytes = 6 + batch.read_integers_at(at + 4, 1) + batch.read_integers_at(at + 5, 1)
     at += xid_bytes * (flags & _HAS_XID > 0)
     more = batch.read_integers_at(at, 1)
     at += 1 + (more & _HAS_ENGINES > 0) + 8 * (more & _ENDS_ALTER > 0)
-    is_there = at + _CONNECTION_ID_BYTES <= batch.offsets[packets + 1] - crc_bytes
+    is_there = at + _CONNECTION_ID_BYTES <= batch.packet_offsets[packets + 1] - crc_bytes
     ids: Int64Array = batch.read_integers_at(at, _CONNECTION_ID_BYTES) * (
         is_there & (more & _HAS_CONNECTION > 0)
     )
@@ -125,12 +128,14 @@ async def find_files_after_restart(log: ReadableBinlog, first: str, last: str) -
     found = []
     with log.guard_long_read():
         for former, file in pairwise(files[numbers.get(first, 0) : numbers.get(last, 0) + 1]):
-            if not _is_next_file(former, file) or await _is_first_after_restart(log, file):
+            if not _is_consecutive_binlog_file(former, file) or await _is_first_file_after_restart(
+                log, file
+            ):
                 found.append(file)
     return found
 
 
-def _is_next_file(former: FileRow, file: FileRow) -> bool:
+def _is_consecutive_binlog_file(former: FileRow, file: FileRow) -> bool:
     """Return whether `file` directly follows the binlog file `former` on the same source server.
 
     If a file in between is missing, it may have been the first after a restart of the source, so a
@@ -141,7 +146,7 @@ def _is_next_file(former: FileRow, file: FileRow) -> bool:
     return is_next and former.epoch == file.epoch
 
 
-async def _is_first_after_restart(log: ReadableBinlog, file: FileRow) -> bool:
+async def _is_first_file_after_restart(log: ReadableBinlog, file: FileRow) -> bool:
     """Return whether the source wrote this binlog file right after starting up, which is the only
     case in which its FORMAT_DESCRIPTION event has a `created` time.
     """

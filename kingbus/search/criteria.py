@@ -8,7 +8,7 @@ from typing import Self
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.table_patterns import TablePatterns, has_wildcards_or_exclusions
-from kingbus.statements.statement import ALL_TABLES, Table
+from kingbus.statements.statement import ALL_TABLES, QualifiedTableName
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,12 +22,12 @@ class SearchCriteria:
     in its binlog file. `min_rows` counts the rows that match `tables` and `kind`, and is met if the
     count is unknown. `connection` never matches a transaction without a logged connection id.
 
-    `patterns` is set if the table list has wildcards or exclusions. It selects tables in addition
-    to `tables`, and its exclusions apply to both.
+    `table_patterns` is set if the table list has wildcards or exclusions. It selects tables in
+    addition to `tables`, and its exclusions apply to both.
     """
 
-    tables: tuple[Table, ...] = ()
-    patterns: TablePatterns | None = None
+    tables: tuple[QualifiedTableName, ...] = ()
+    table_patterns: TablePatterns | None = None
     kind: str = ""
     text: str = ""
     gtids: GtidSet | None = None
@@ -42,50 +42,52 @@ class SearchCriteria:
         """Create search criteria for the transactions that change any table matching `patterns`,
         ignoring letter case.
         """
-        tables = [Table(db, name or ALL_TABLES) for db, name in patterns.exact_names]
+        tables = [QualifiedTableName(db, name or ALL_TABLES) for db, name in patterns.exact_names]
         if not has_wildcards_or_exclusions(patterns.texts):
             return cls(tables=tuple(tables))
         folded = TablePatterns.from_patterns(patterns.texts, ignore_case=True)
-        named = (it for it in tables if it.name == ALL_TABLES or _matches_patterns(folded, it))
-        return cls(tables=tuple(named), patterns=folded)
+        named = (
+            it for it in tables if it.name == ALL_TABLES or _table_matches_patterns(folded, it)
+        )
+        return cls(tables=tuple(named), table_patterns=folded)
 
     @property
     def has_table_condition(self) -> bool:
         """Whether the search is limited to transactions that change certain tables."""
-        return bool(self.tables or self.patterns)
+        return bool(self.tables or self.table_patterns)
 
     @property
-    def candidate_tables(self) -> tuple[Table, ...]:
+    def candidate_tables(self) -> tuple[QualifiedTableName, ...]:
         """The tables and whole schemas outside of which no change can match this search, for
         quickly ruling out binlog events. Empty if tables of any schema may match.
         """
         found = dict.fromkeys(self.tables)
-        for pattern in self.patterns.inclusions if self.patterns else ():
-            if pattern.db.literal is None:
+        for pattern in self.table_patterns.including_patterns if self.table_patterns else ():
+            if pattern.db.exact_name is None:
                 return ()
             if pattern.exact_lookup_key is None:
-                found[Table(pattern.db.literal, ALL_TABLES)] = None
+                found[QualifiedTableName(pattern.db.exact_name, ALL_TABLES)] = None
         return tuple(found)
 
-    def matches_table_change(self, table: Table, kind: str) -> bool:
-        """Return whether a change of this kind to this table meets `tables`, `patterns` and
+    def matches_table_change(self, table: QualifiedTableName, kind: str) -> bool:
+        """Return whether a change of this kind to this table meets `tables`, `table_patterns` and
         `kind`.
         """
         if self.kind not in {"", kind}:
             return False
-        if self.patterns is None:
+        if self.table_patterns is None:
             return not self.tables or any(map(table.may_be_same_table, self.tables))
-        if _matches_patterns(self.patterns, table):
+        if _table_matches_patterns(self.table_patterns, table):
             return True
         # The table matches no pattern, but it may be an earlier or later name of a searched table
         # that was renamed. Such names are listed only in `tables`.
         is_named = any(
             table.may_be_same_table(each) for each in self.tables if each.name != ALL_TABLES
         )
-        return is_named and not self.patterns.excludes(table.schema, table.name)
+        return is_named and not self.table_patterns.is_table_excluded(table.schema, table.name)
 
 
-def _matches_patterns(patterns: TablePatterns, table: Table) -> bool:
+def _table_matches_patterns(patterns: TablePatterns, table: QualifiedTableName) -> bool:
     # A change of all tables, such as DROP DATABASE, matches if any table of that schema is listed.
     if table.name == ALL_TABLES:
         return patterns.may_match_in_database(table.schema)

@@ -9,35 +9,41 @@ from typing import Final
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import table_id
-from kingbus.binlog.header import HEADER_BYTES
-from kingbus.binlog.payload import PayloadReader
+from kingbus.binlog.header import EVENT_HEADER_BYTES
+from kingbus.binlog.payload import TransactionPayloadDecompressor
 from kingbus.binlog.payload import is_event_untruncated as is_whole_inside
-from kingbus.rows.layout import ROW_EVENTS
+from kingbus.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
 from kingbus.rows.row_counts import TableRowCounter
 from kingbus.search.connections import CONNECTION_ID_NOT_LOGGED, read_connection_id
 from kingbus.search.criteria import SearchCriteria
 from kingbus.statements.phrases import get_cached_search_phrase
-from kingbus.statements.statement import DDL, QUERY_EVENT_TYPES, Table, is_begin, parse_query_event
+from kingbus.statements.statement import (
+    CHANGE_KIND_DDL,
+    QUERY_EVENT_TYPES,
+    QualifiedTableName,
+    is_begin_query_event,
+    parse_query_event,
+)
 
 CACHED_TABLE_MAPS_MAX: Final = 4096
 """The maximum number of decoded TABLE_MAP events that a binlog search keeps in its cache."""
-STATEMENT_CHARS_MAX: Final = 1000
+SHOWN_STATEMENT_CHARS_MAX: Final = 1000
 """A binlog search result shows at most this many characters of the transaction's first SQL
 statement.
 """
-PENDING_ROW_EVENT_BYTES_MAX: Final = 4 << 20
+UNCOUNTED_ROW_EVENT_BYTES_MAX: Final = 4 << 20
 _SERVER_ID_OFFSET: Final = 5
 # Keep these event types as plain integers, because looking up enumeration members is slow.
 _TABLE_MAP_EVENT_TYPE: Final = int(EventType.TABLE_MAP)
 _PAYLOAD_EVENT_TYPE: Final = int(EventType.TRANSACTION_PAYLOAD)
 _MARIADB_GTID_EVENT_TYPE: Final = int(EventType.GTID_MARIADB)
 _XA_PREPARE_EVENT_TYPE: Final = int(EventType.XA_PREPARE)
-STATEMENT_TEXT_TYPES: Final = frozenset({EventType.ROWS_QUERY, EventType.ANNOTATE_ROWS})
-_COMPRESSED_SIZE_FACTORS: Final = {
+STATEMENT_TEXT_EVENT_TYPES: Final = frozenset({EventType.ROWS_QUERY, EventType.ANNOTATE_ROWS})
+_EXPANSION_FACTOR_BY_EVENT_TYPE: Final = {
     int(each): 256 for each in EventType if "ROWS_COMPRESSED" in each.name
 }
 """The factor by which a compressed row event's size is multiplied when it is counted towards
-`PENDING_ROW_EVENT_BYTES_MAX`. Pending events are decompressed together to count their rows, and
+`UNCOUNTED_ROW_EVENT_BYTES_MAX`. Pending events are decompressed together to count their rows, and
 each may grow a thousandfold.
 """
 _XA_PREPARE_HEADER_STRUCT: Final = Struct("<?iII")
@@ -50,7 +56,7 @@ def read_annotated_statement(event: bytes) -> str:
     """Return the statement in a ROWS_QUERY or ANNOTATE_ROWS event."""
     # A ROWS_QUERY event has a one-byte length before its SQL text. Skip that byte and read to the
     # event's end, because the length overflows for long statements.
-    return event[HEADER_BYTES + (event[4] == EventType.ROWS_QUERY) :].decode(errors="replace")
+    return event[EVENT_HEADER_BYTES + (event[4] == EventType.ROWS_QUERY) :].decode(errors="replace")
 
 
 def read_prepared_xid(event: bytes) -> str:
@@ -58,10 +64,12 @@ def read_prepared_xid(event: bytes) -> str:
 
     Raises MalformedEventError.
     """
-    at = HEADER_BYTES + _XA_PREPARE_HEADER_STRUCT.size
+    at = EVENT_HEADER_BYTES + _XA_PREPARE_HEADER_STRUCT.size
     if len(event) < at:
         raise MalformedEventError("an XA_PREPARE event is truncated")
-    commits, format_id, first, second = _XA_PREPARE_HEADER_STRUCT.unpack_from(event, HEADER_BYTES)
+    commits, format_id, first, second = _XA_PREPARE_HEADER_STRUCT.unpack_from(
+        event, EVENT_HEADER_BYTES
+    )
     parts = event[at : at + first].hex(), event[at + first : at + first + second].hex()
     return "" if commits else f"X'{parts[0]}',X'{parts[1]}',{format_id}"
 
@@ -74,7 +82,7 @@ class TableMapCache:
 
     def get_or_decode(self, event: bytes) -> TableRowCounter:
         """Return the decoded table of a TABLE_MAP event. Raises MalformedEventError."""
-        body = event[HEADER_BYTES:]
+        body = event[EVENT_HEADER_BYTES:]
         table = self._tables.get(body)
         if table is None:
             table = self._tables[body] = TableRowCounter(event)
@@ -94,7 +102,7 @@ class TransactionSummary:
         """Start summarizing one binlog transaction for a search with these `criteria`. With
         `counts=False`, changed rows are not counted, which is faster.
         """
-        self.changes: dict[tuple[Table, str], int] = {}
+        self.changes: dict[tuple[QualifiedTableName, str], int] = {}
         """The number of changed rows by table and kind. A statement with an unknown number of rows
         counts as 0.
         """
@@ -118,22 +126,24 @@ class TransactionSummary:
         self._annotation = ""
         self._known = tables
         self._tables: dict[int, TableRowCounter] = {}
-        self._payload: PayloadReader | None = None
-        self._uncounted: dict[tuple[Table, str, int], tuple[TableRowCounter, list[bytes]]] = {}
+        self._payload: TransactionPayloadDecompressor | None = None
+        self._uncounted: dict[
+            tuple[QualifiedTableName, str, int], tuple[TableRowCounter, list[bytes]]
+        ] = {}
         self._uncounted_bytes = 0
 
     @property
-    def matches(self) -> bool:
+    def matches_search_criteria(self) -> bool:
         """Whether the transaction meets the search's conditions on tables, kind of change,
         statement text, row count and connection. A transaction whose compressed events cannot be
         read counts as a match, so that it is not missed.
         """
         if self._criteria.connection not in {0, self.connection}:
             return self._is_unreadable and self.connection == CONNECTION_ID_NOT_LOGGED
-        return self.matches_any_connection
+        return self.matches_ignoring_connection_id
 
     @property
-    def matches_any_connection(self) -> bool:
+    def matches_ignoring_connection_id(self) -> bool:
         """Whether the transaction meets all conditions of the search except the condition on its
         connection id.
         """
@@ -165,7 +175,7 @@ class TransactionSummary:
         return sum(self.kinds.values()) if self.is_counted else None
 
     @property
-    def tables(self) -> tuple[str, ...]:
+    def changed_table_names(self) -> tuple[str, ...]:
         return tuple(dict.fromkeys(str(table) for table, _ in self.changes))
 
     @property
@@ -176,19 +186,25 @@ class TransactionSummary:
         """
         if self._criteria.kind in self.kinds:
             return self._criteria.kind
-        return DDL if DDL in self.kinds else max(self.kinds, key=self.kinds.__getitem__, default="")
+        return (
+            CHANGE_KIND_DDL
+            if CHANGE_KIND_DDL in self.kinds
+            else max(self.kinds, key=self.kinds.__getitem__, default="")
+        )
 
     def add_event(self, event: bytes, *, is_whole: bool = True) -> None:
         """Add the transaction's next binlog event, without its checksum, to the summary. For an
         event that spans several packets, pass its first part with `is_whole=False`.
         """
-        self._payload = PayloadReader() if event[4] == _PAYLOAD_EVENT_TYPE else None
+        self._payload = (
+            TransactionPayloadDecompressor() if event[4] == _PAYLOAD_EVENT_TYPE else None
+        )
         if self._payload is None:
             self._read_event(event, is_whole=is_whole)
         else:
-            self.read_event_part(event)
+            self.add_payload_event_fragment(event)
 
-    def read_event_part(self, part: bytes) -> None:
+    def add_payload_event_fragment(self, part: bytes) -> None:
         """Add the next part of a compressed transaction (TRANSACTION_PAYLOAD event) to the summary.
         Continuations of other large events are ignored.
         """
@@ -217,11 +233,11 @@ class TransactionSummary:
                 # ANNOTATE_ROWS events do not name the default schema.
                 if self._annotation:
                     self._record_statement_text(self._annotation, table.schema)
-            elif type_ in ROW_EVENTS:
-                self._read_rows(event, is_whole=is_whole)
+            elif type_ in CHANGE_KIND_BY_ROW_EVENT_TYPE:
+                self._add_rows_event(event, is_whole=is_whole)
             elif type_ in QUERY_EVENT_TYPES:
-                self._read_query(event)
-            elif type_ in STATEMENT_TEXT_TYPES:
+                self._add_query_event(event)
+            elif type_ in STATEMENT_TEXT_EVENT_TYPES:
                 text = read_annotated_statement(event)
                 self._record_statement_text(text, "")
                 self._annotation = (
@@ -234,21 +250,21 @@ class TransactionSummary:
         except MalformedEventError:
             self.is_counted = False
 
-    def _read_rows(self, event: bytes, *, is_whole: bool) -> None:
+    def _add_rows_event(self, event: bytes, *, is_whole: bool) -> None:
         table = self._tables.get(table_id(event))
         if table is None:
             # Ignore a row event whose table id had no TABLE_MAP event, because MySQL may log such
             # an empty event just to mark the end of a statement.
             return
-        kind = ROW_EVENTS[event[4]]
-        name = Table(table.schema, table.name)
+        kind = CHANGE_KIND_BY_ROW_EVENT_TYPE[event[4]]
+        name = QualifiedTableName(table.schema, table.name)
         # Count a row event of 16 MiB or more, of which only the start is available, as one row.
         # Servers put several rows only into much smaller events.
         self._add_changed_rows(name, kind, 0 if is_whole else 1)
         if is_whole and self.is_counted:
             self._uncounted.setdefault((name, kind, id(table)), (table, []))[1].append(event)
-            self._uncounted_bytes += len(event) * _COMPRESSED_SIZE_FACTORS.get(event[4], 1)
-            if self._uncounted_bytes >= PENDING_ROW_EVENT_BYTES_MAX:
+            self._uncounted_bytes += len(event) * _EXPANSION_FACTOR_BY_EVENT_TYPE.get(event[4], 1)
+            if self._uncounted_bytes >= UNCOUNTED_ROW_EVENT_BYTES_MAX:
                 self._count_pending_rows()
 
     def _count_pending_rows(self) -> None:
@@ -258,30 +274,30 @@ class TransactionSummary:
         uncounted, self._uncounted, self._uncounted_bytes = self._uncounted, {}, 0
         try:
             for (name, kind, _), (table, events) in uncounted.items():
-                self._add_changed_rows(name, kind, table.count(events))
+                self._add_changed_rows(name, kind, table.count_rows_in_events(events))
         except MalformedEventError:
             self.is_counted = False
 
-    def _add_changed_rows(self, table: Table, kind: str, rows: int) -> None:
+    def _add_changed_rows(self, table: QualifiedTableName, kind: str, rows: int) -> None:
         self.changes[table, kind] = self.changes.get((table, kind), 0) + rows
         self.kinds[kind] = self.kinds.get(kind, 0) + rows
 
-    def _read_query(self, event: bytes) -> None:
+    def _add_query_event(self, event: bytes) -> None:
         self.connection = self.connection or read_connection_id(event)
-        if is_begin(event):
+        if is_begin_query_event(event):
             return
         found = parse_query_event(event)
         if not found.kind:
             return
         self.thread_id = read_connection_id(event)
-        self._record_statement_text(found.text, found.schema)
-        self._has_unknown_tables |= found.has_unknown_tables
+        self._record_statement_text(found.text, found.default_schema)
+        self._has_unknown_tables |= found.may_change_unlisted_tables
         self.kinds.setdefault(found.kind, 0)
         for table in found.tables:
             self._add_changed_rows(table, found.kind, 0)
-        if found.kind != DDL:
+        if found.kind != CHANGE_KIND_DDL:
             self.is_counted = False
 
     def _record_statement_text(self, text: str, schema: str) -> None:
-        self.statement = self.statement or text[:STATEMENT_CHARS_MAX]
+        self.statement = self.statement or text[:SHOWN_STATEMENT_CHARS_MAX]
         self._says_text = self._says_text or self._phrase.matches_statement(text, schema)

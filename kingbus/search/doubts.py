@@ -10,24 +10,24 @@ from datetime import UTC, datetime, timedelta
 import numpy as np
 
 from kingbus.binlog.gtid import format_gtid
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.search.commit_times import MICROSECONDS_PER_SECOND, BoolArray, TransactionTimes
 
 
 @dataclass(frozen=True, slots=True)
-class _Transaction:
+class _TimedTransaction:
     """One transaction in a batch of binlog events, with its commit times. `index_in_batch` counts
     the transactions that start in that batch, from 0.
     """
 
-    batch: ServedBatch
-    times: TransactionTimes
+    event_batch: DecodedEventBatch
+    batch_commit_times: TransactionTimes
     index_in_batch: int
 
     @property
     def gtid(self) -> str:
-        named = self.batch.transaction_before(
-            int(self.batch.transaction_packets[self.index_in_batch]) + 1
+        named = self.event_batch.last_gtid_before_packet(
+            int(self.event_batch.transaction_packets[self.index_in_batch]) + 1
         )
         return format_gtid(*named) if named is not None and named[0] else ""
 
@@ -35,7 +35,7 @@ class _Transaction:
         return f"`{name} {self.gtid}`" if self.gtid else "another time"
 
     def __str__(self) -> str:
-        times, at = self.times, self.index_in_batch
+        times, at = self.batch_commit_times, self.index_in_batch
         time, logged, first = (
             int(times.commit_time[at]),
             int(times.logged_commit_time[at]),
@@ -44,7 +44,7 @@ class _Transaction:
         parts = [_format_time(time)]
         if times.latest_commit_time[at] != time:
             parts.append(f"at the latest {_format_time(int(times.latest_commit_time[at]))}")
-        if times.is_replicated[at]:
+        if times.was_replicated_to_source[at]:
             parts.append(f"committed on the original server at {_format_time(first)}")
         elif first != logged:
             parts.append(f"begun {_format_time(first)}")
@@ -53,7 +53,7 @@ class _Transaction:
         return f"{self.gtid or 'a transaction without a GTID'} ({', '.join(parts)})"
 
 
-class EndUncertainty:
+class RecoveryCutoffWarningBuilder:
     """Collects evidence that a point-in-time recovery to the time `limit` may include or exclude
     the wrong transactions, so that the user can be warned.
 
@@ -63,67 +63,75 @@ class EndUncertainty:
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
-        self._last: _Transaction | None = None
+        self._last: _TimedTransaction | None = None
         # If the last transactions before the recovery's cut-off have logged timestamps later than
         # the requested time (`limit`), this is the first of them. They may be included wrongly.
-        self._ahead: _Transaction | None = None
-        self._next: _Transaction | None = None
+        self._ahead: _TimedTransaction | None = None
+        self._next: _TimedTransaction | None = None
         # If the first transactions after the recovery's cut-off may have been committed by the
         # requested time (`limit`), this is the last of them. They may be excluded wrongly.
-        self._behind: _Transaction | None = None
+        self._behind: _TimedTransaction | None = None
         # This is a transaction further past the recovery's cut-off that may have been committed by
         # the requested time (`limit`), although a transaction before it was not.
-        self._stray: _Transaction | None = None
+        self._stray: _TimedTransaction | None = None
         self._is_past = False
         # This is true if the search did not examine the last transaction before the cut-off
         # (`_last`), because that transaction was known to be committed before the requested time.
         self._is_skipped = False
 
-    def record_before_end(self, batch: ServedBatch, times: TransactionTimes, count: int) -> None:
+    def record_included_transactions(
+        self, batch: DecodedEventBatch, times: TransactionTimes, count: int
+    ) -> None:
         """Record the first `count` transactions of a batch of binlog events as included in a
         point-in-time recovery, and note whether the last of them have timestamps after the
         requested time.
         """
         if not count:
             return
-        self._last = _Transaction(batch, times, count - 1)
+        self._last = _TimedTransaction(batch, times, count - 1)
         is_ahead = np.maximum(times.logged_commit_time, times.first)[:count] > self.limit
         ahead = _count_leading_true(is_ahead[::-1])
         if ahead < count or self._ahead is None:
-            self._ahead = _Transaction(batch, times, count - ahead) if ahead else None
+            self._ahead = _TimedTransaction(batch, times, count - ahead) if ahead else None
 
-    def record_last_before_end(self, batch: ServedBatch, times: TransactionTimes) -> None:
+    def record_last_included_transaction(
+        self, batch: DecodedEventBatch, times: TransactionTimes
+    ) -> None:
         """Record the last transaction of a batch of binlog events as the last transaction that a
         point-in-time recovery includes, unless that transaction is already recorded.
         """
-        last = _Transaction(batch, times, len(times.commit_time) - 1)
+        last = _TimedTransaction(batch, times, len(times.commit_time) - 1)
         if self._last is None or self._last.gtid != last.gtid:
             self._last, self._ahead, self._is_skipped = last, None, True
 
-    def record_after_end(self, batch: ServedBatch, times: TransactionTimes, place: int) -> None:
+    def record_excluded_transactions(
+        self, batch: DecodedEventBatch, times: TransactionTimes, place: int
+    ) -> None:
         """Record the transactions of a batch of binlog events, from index `place` on, as excluded
         from a point-in-time recovery, and note those that may have been committed by the requested
         time.
         """
-        self._next = self._next or _Transaction(batch, times, place)
+        self._next = self._next or _TimedTransaction(batch, times, place)
         is_early = np.minimum(times.commit_time, times.first)[place:] <= self.limit
         if not self._is_past:
             early = _count_leading_true(is_early)
             if early:
-                self._behind = _Transaction(batch, times, place + early - 1)
+                self._behind = _TimedTransaction(batch, times, place + early - 1)
             self._is_past = early < len(is_early)
         # Ignore a transaction that began before the requested recovery time but is known to have
         # committed after that time, because the recovery is right to exclude it.
-        is_early &= (times.is_replicated | (times.commit_time <= self.limit))[place:]
+        is_early &= (times.was_replicated_to_source | (times.commit_time <= self.limit))[place:]
         if self._is_past and self._stray is None and is_early.any():
-            self._stray = _Transaction(batch, times, place + int(is_early.argmax()))
+            self._stray = _TimedTransaction(batch, times, place + int(is_early.argmax()))
 
     def sentence(self) -> str:
         """Return a warning with advice if the point-in-time recovery may stop at the wrong
         transaction, and otherwise "". The text has no final full stop.
         """
         reasons = [
-            each for each in (self._why_end_may_be_late(), self._why_end_may_be_early()) if each
+            each
+            for each in (self._explain_cutoff_may_be_late(), self._explain_cutoff_may_be_early())
+            if each
         ]
         if not reasons:
             return ""
@@ -135,16 +143,22 @@ class EndUncertainty:
             reasons.append(f"{self._last.format_cli_option('--after')} confirms this end")
         return f"the end is {' and '.join(sides)}, but {'; '.join(reasons)}"
 
-    def _why_end_may_be_late(self) -> str:
+    def _explain_cutoff_may_be_late(self) -> str:
         last, ahead = self._last, self._ahead
         if ahead is not None:
             return (
                 f"another clock puts transaction {ahead} after the requested time: "
                 f"{ahead.format_cli_option('--before')} leaves it out"
             )
-        if last is None or not last.times.may_have_committed_later[last.index_in_batch]:
+        if (
+            last is None
+            or not last.batch_commit_times.may_have_committed_later[last.index_in_batch]
+        ):
             return ""
-        if self._is_skipped or 0 < last.times.received_time[last.index_in_batch] <= self.limit:
+        if (
+            self._is_skipped
+            or 0 < last.batch_commit_times.received_time[last.index_in_batch] <= self.limit
+        ):
             return ""
         return (
             "the binlog only tells when the last statement before the end began, and its "
@@ -152,7 +166,7 @@ class EndUncertainty:
             f"{last.format_cli_option('--before')} leaves it out"
         )
 
-    def _why_end_may_be_early(self) -> str:
+    def _explain_cutoff_may_be_early(self) -> str:
         last, early = self._last, self._behind or self._stray
         if early is not None:
             which = "the latter" if early.gtid == (self._next or early).gtid else early
@@ -164,7 +178,7 @@ class EndUncertainty:
         if (
             self._next is None
             and last is not None
-            and last.times.is_replicated[last.index_in_batch]
+            and last.batch_commit_times.was_replicated_to_source[last.index_in_batch]
         ):
             return (
                 "the source is a replica, and may lack transactions that its upstream server had "

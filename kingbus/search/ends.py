@@ -13,38 +13,40 @@ from itertools import islice
 import numpy as np
 
 from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, is_mariadb_key
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, is_mariadb_domain_server_key
 from kingbus.errors import KingbusError
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.log_end import LogEnd
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.log_end import BinlogStopPosition
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import ReadableBinlog, decode_cached_gtid_set
 from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
-from kingbus.search.doubts import EndUncertainty
-from kingbus.search.file_scan import FileScan, row_starts_transaction
+from kingbus.search.doubts import RecoveryCutoffWarningBuilder
+from kingbus.search.file_scan import BinlogFileBatchCursor, batch_has_transaction_start
 from kingbus.search.moments import CommitTimeSearch
-from kingbus.state.gaps import purged_before_first_file
+from kingbus.state.gaps import gtids_purged_before_first_file
 
 
-class LogEndNotFoundError(KingbusError):
+class RecoveryStopPointNotFoundError(KingbusError):
     """The time or GTID at which a point-in-time recovery should stop cannot be found in the binlog.
     The message says why.
     """
 
 
-class NoEarlierTransactionError(LogEndNotFoundError):
+class NoEarlierTransactionError(RecoveryStopPointNotFoundError):
     """A recovery was asked to stop before a transaction, but that transaction is the oldest in the
     stored and archived binlog files, so there is nothing to replay.
     """
 
 
-def time_before_log_error(moment: float, files: Sequence[FileRow]) -> LogEndNotFoundError:
+def build_time_before_binlog_error(
+    moment: float, files: Sequence[FileRow]
+) -> RecoveryStopPointNotFoundError:
     """Build the error that says that the requested Unix time `moment` is earlier than every
     transaction in the binlog `files`.
     """
     if not files:
-        return LogEndNotFoundError("the log has no transactions yet")
-    return LogEndNotFoundError(
+        return RecoveryStopPointNotFoundError("the log has no transactions yet")
+    return RecoveryStopPointNotFoundError(
         f"{_format_time(moment)} is before the oldest transaction in log and archive",
         hint=f"The oldest file is {files[0].served_name}.",
     )
@@ -65,50 +67,50 @@ class RecoveryEndAtTime:
     if the commit times around the position are ambiguous.
     """
 
-    end: LogEnd
+    end: BinlogStopPosition
     is_log_complete: bool = True
     received_until: float | None = None
     uncertainty_warning: str = ""
 
 
-async def find_recovery_end(
+async def find_recovery_stop_position(
     log: ReadableBinlog,
     *,
     before: GtidSet | None = None,
     after: GtidSet | None = None,
     until: float | None = None,
-) -> LogEnd:
+) -> BinlogStopPosition:
     """Find the binlog position at which a point-in-time recovery must stop: just before the GTID
     `before`, just after the GTID `after`, or at the Unix time `until`.
 
     Give exactly one of the three; MariaDB's `0-1-9` means that transaction alone. With `until`, the
     recovery stops before the first transaction that may have been committed later. Raises
-    LogEndNotFoundError, PurgedWhileReadingError and SnapshotInstallingError.
+    RecoveryStopPointNotFoundError, PurgedWhileReadingError and SnapshotInstallingError.
     """
     assert sum(each is not None for each in (before, after, until)) == 1
     if until is not None:
         return (await find_end_at_time(log, until)).end
-    end: LogEnd | None = None
+    end: BinlogStopPosition | None = None
     with log.guard_long_read():
-        search = _EndSearch(log)
+        search = _RecoveryStopPositionSearch(log)
         if before is not None:
             end = await search.beside(before, is_after=False)
         elif after is not None:
             end = await search.beside(after, is_after=True)
     assert end is not None, "`guard_long_read` raises if it ends early"
-    _check_sequence_is_highest(end)
+    _check_gtid_is_highest_in_domain(end)
     return end
 
 
-def _check_sequence_is_highest(end: LogEnd) -> None:
-    """Raise LogEndNotFoundError if a MariaDB recovery would stop at a GTID whose sequence number is
-    lower than that of an earlier transaction in the same domain.
+def _check_gtid_is_highest_in_domain(end: BinlogStopPosition) -> None:
+    """Raise RecoveryStopPointNotFoundError if a MariaDB recovery would stop at a GTID whose
+    sequence number is lower than that of an earlier transaction in the same domain.
 
     MariaDB compares only sequence numbers when it waits for a GTID position, so the recovering
     server would seem to reach that GTID too early.
     """
     if end.fallen:
-        raise LogEndNotFoundError(
+        raise RecoveryStopPointNotFoundError(
             "the log has sequence numbers up to "
             f"{MariadbGtidPosition.from_gtid_set(end.executed)} before {end.fallen}, "
             "so a MariaDB server cannot be recovered to exactly that GTID",
@@ -128,32 +130,34 @@ async def find_end_at_time(
 
     `received_until` is the last time at which the relay had received everything from the source, if
     known. Determine that time before this call, because transactions that arrive later may have
-    been committed earlier. Raises LogEndNotFoundError, PurgedWhileReadingError and
+    been committed earlier. Raises RecoveryStopPointNotFoundError, PurgedWhileReadingError and
     SnapshotInstallingError.
     """
     found: RecoveryEndAtTime | None = None
     with log.guard_long_read():
-        found = await _EndSearch(log).find_end_at_time(until, received_until or 0.0)
+        found = await _RecoveryStopPositionSearch(log).find_end_at_time(
+            until, received_until or 0.0
+        )
     assert found is not None, "`guard_long_read` raises if it ends early"
-    _check_sequence_is_highest(found.end)
+    _check_gtid_is_highest_in_domain(found.end)
     return found
 
 
-class _EndSearch:
+class _RecoveryStopPositionSearch:
     """Searches the binlog files for the position at which a point-in-time recovery should stop. The
     files are numbered from 0.
     """
 
     def __init__(self, log: ReadableBinlog) -> None:
         if not log.state.files:
-            raise LogEndNotFoundError("the log has no transactions yet")
+            raise RecoveryStopPointNotFoundError("the log has no transactions yet")
         self._log = log
         self._moments = CommitTimeSearch(log)
         self._files = self._moments.files
 
-    async def _last_end_before_file(
-        self, number: int, doubts: EndUncertainty | None = None
-    ) -> LogEnd | None:
+    async def _find_last_commit_before_file(
+        self, number: int, doubts: RecoveryCutoffWarningBuilder | None = None
+    ) -> BinlogStopPosition | None:
         """Return the binlog position and GTID set after the last transaction that precedes the
         binlog file with index `number`, or None if there is no such transaction.
 
@@ -161,52 +165,55 @@ class _EndSearch:
         never received and whose loss an operator accepted, because a recovery needs them too.
         """
         for file in reversed(self._files[:number]):
-            scan = FileScan(self._log, file)
-            while await scan.next_row() is not None:
+            scan = BinlogFileBatchCursor(self._log, file)
+            while await scan.advance_to_next_batch() is not None:
                 pass
-            end = await scan.end_of_last_transaction()
+            end = await scan.get_position_after_last_commit()
             if end is not None:
-                if doubts is not None and (last := await scan.last_commit_times()) is not None:
-                    doubts.record_last_before_end(*last)
-                return self._include_accepted_gaps(end, number)
+                if (
+                    doubts is not None
+                    and (last := await scan.get_last_batch_with_commit_times()) is not None
+                ):
+                    doubts.record_last_included_transaction(*last)
+                return self._add_accepted_gap_gtids(end, number)
         return None
 
-    def _include_accepted_gaps(self, end: LogEnd, number: int) -> LogEnd:
+    def _add_accepted_gap_gtids(self, end: BinlogStopPosition, number: int) -> BinlogStopPosition:
         state = self._log.state
         gaps = state.purged.subtract(end.executed)
         if gaps and number < len(self._files):
             gaps = gaps.intersect(GtidSet.decode(state.previous_gtids(self._files[number])))
         return replace(end, executed=end.executed.union(gaps)) if gaps else end
 
-    async def beside(self, gtids: GtidSet, *, is_after: bool) -> LogEnd:
-        uuid, tag, number = _single_gtid(gtids)
+    async def beside(self, gtids: GtidSet, *, is_after: bool) -> BinlogStopPosition:
+        uuid, tag, number = _extract_single_gtid(gtids)
         gtids = GtidSet()
         gtids.add(uuid, tag, number, number)
         name = format_gtid(uuid, tag, number)
         at = self._find_file_with_gtid(gtids, name)
-        scan, is_found = FileScan(self._log, self._files[at]), False
-        while (row := await scan.next_row()) is not None:
-            if is_found and row_starts_transaction(row):
-                end = await scan.end_before_transaction(row, 0)
+        scan, is_found = BinlogFileBatchCursor(self._log, self._files[at]), False
+        while (row := await scan.advance_to_next_batch()) is not None:
+            if is_found and batch_has_transaction_start(row):
+                end = await scan.get_position_before_transaction(row, 0)
                 assert end is not None, "it comes after the transaction"
                 return end
             if is_found or not decode_cached_gtid_set(row.batch_row.gtids).contains(gtids):
                 continue
             is_found, batch = True, await scan.read_batch(row)
-            place = _transaction_index(batch, uuid, tag, number) + is_after
+            place = _find_transaction_index_in_batch(batch, uuid, tag, number) + is_after
             if place < int(np.count_nonzero(batch.transaction_packets < row.batch_row.packets)):
-                end = await scan.end_before_transaction(
+                end = await scan.get_position_before_transaction(
                     row, place
-                ) or await self._last_end_before_file(at)
+                ) or await self._find_last_commit_before_file(at)
                 if end is None:
                     raise NoEarlierTransactionError(
                         f"there is nothing before transaction {name} in the relay's log or its "
                         "archive"
                     )
                 return end
-        end = await scan.end_of_last_transaction() if is_found else None
+        end = await scan.get_position_after_last_commit() if is_found else None
         if end is None:
-            raise LogEndNotFoundError(
+            raise RecoveryStopPointNotFoundError(
                 f"transaction {name} is in the relay's executed GTID set, but its events were "
                 "never received"
             )
@@ -214,24 +221,24 @@ class _EndSearch:
 
     def _find_file_with_gtid(self, gtids: GtidSet, name: str) -> int:
         """Return the index of the binlog file that contains the single GTID in `gtids`. Raises
-        LogEndNotFoundError if the transaction was purged or never received.
+        RecoveryStopPointNotFoundError if the transaction was purged or never received.
         """
         state = self._log.state
-        if purged_before_first_file(state).contains(gtids):
-            raise LogEndNotFoundError(
+        if gtids_purged_before_first_file(state).contains(gtids):
+            raise RecoveryStopPointNotFoundError(
                 f"transaction {name} is older than everything in the relay's log and its archive"
             )
         if state.purged.contains(gtids):
-            raise LogEndNotFoundError(
+            raise RecoveryStopPointNotFoundError(
                 f"{name} is in an accepted gap: it was never received, and an operator has "
                 "accepted its loss"
             )
         if not state.executed.contains(gtids):
-            raise LogEndNotFoundError(f"{name} is not in the log")
+            raise RecoveryStopPointNotFoundError(f"{name} is not in the log")
         file = state.find_start_file_for_gtids(state.executed.subtract(gtids))
         ordinals = [each.ordinal for each in self._files]
         if file is None or file.ordinal not in ordinals:
-            raise LogEndNotFoundError(
+            raise RecoveryStopPointNotFoundError(
                 f"transaction {name} is older than everything in the relay's log and its archive"
             )
         return ordinals.index(file.ordinal)
@@ -239,25 +246,27 @@ class _EndSearch:
     async def find_end_at_time(self, until: float, received_until: float) -> RecoveryEndAtTime:
         now = time.time()
         if until > now:
-            raise LogEndNotFoundError(
+            raise RecoveryStopPointNotFoundError(
                 "the end is in the future: the requested recovery time is later than the current "
                 f"time, {_format_time(now)}"
             )
-        doubts = EndUncertainty(round(until * MICROSECONDS_PER_SECOND))
+        doubts = RecoveryCutoffWarningBuilder(round(until * MICROSECONDS_PER_SECOND))
         later = await self._moments.find_first_committed_after(doubts.limit, doubts)
         if later is None:
-            end = await self._last_end_before_file(len(self._files), doubts)
+            end = await self._find_last_commit_before_file(len(self._files), doubts)
         else:
-            end = await later.scan.end_before_transaction(later.row, later.index_in_batch)
+            end = await later.file_cursor.get_position_before_transaction(
+                later.row, later.index_in_batch
+            )
             if (
                 not later.index_in_batch
-                and (last := await later.scan.last_commit_times()) is not None
+                and (last := await later.file_cursor.get_last_batch_with_commit_times()) is not None
             ):
-                doubts.record_last_before_end(*last)
-            end = end or await self._last_end_before_file(later.file, doubts)
-            await self._moments.scan_for_earlier_times(later, doubts)
+                doubts.record_last_included_transaction(*last)
+            end = end or await self._find_last_commit_before_file(later.file, doubts)
+            await self._moments.scan_past_cutoff_for_earlier_times(later, doubts)
         if end is None:
-            raise time_before_log_error(until, self._files)
+            raise build_time_before_binlog_error(until, self._files)
         doubt = doubts.sentence()
         if later is not None or until <= received_until:
             return RecoveryEndAtTime(end=end, uncertainty_warning=doubt)
@@ -270,8 +279,9 @@ class _EndSearch:
         )
 
 
-def _single_gtid(gtids: GtidSet) -> tuple[bytes, str, int]:
-    """Return the UUID, tag and number of the only GTID in the set, or raise LogEndNotFoundError.
+def _extract_single_gtid(gtids: GtidSet) -> tuple[bytes, str, int]:
+    """Return the UUID, tag and number of the only GTID in the set, or raise
+    RecoveryStopPointNotFoundError.
 
     MariaDB's `0-1-9` is parsed as the range 1 to 9, so for such a range the last number is
     returned.
@@ -279,12 +289,14 @@ def _single_gtid(gtids: GtidSet) -> tuple[bytes, str, int]:
     runs = list(islice(gtids.runs(), 2))
     if len(runs) == 1:
         uuid, tag, first, last = runs[0]
-        if first == last or (first == 1 and is_mariadb_key(uuid)):
+        if first == last or (first == 1 and is_mariadb_domain_server_key(uuid)):
             return uuid, tag, last
-    raise LogEndNotFoundError(f"{str(gtids)[:200]!r} is not the GTID of one transaction")
+    raise RecoveryStopPointNotFoundError(f"{str(gtids)[:200]!r} is not the GTID of one transaction")
 
 
-def _transaction_index(batch: ServedBatch, uuid: bytes, tag: str, number: int) -> int:
+def _find_transaction_index_in_batch(
+    batch: DecodedEventBatch, uuid: bytes, tag: str, number: int
+) -> int:
     """Return the index, from 0, of the transaction with the given GTID among the transactions that
     start in this batch of binlog events.
     """

@@ -18,20 +18,20 @@ from kingbus.binlog.mariadb_order import (
     mariadb_position_at_end,
 )
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.log_end import LogEnd
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.log_end import BinlogStopPosition
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import (
-    ARCHIVED_ROW_INDEX_BASE,
+    ARCHIVED_BATCH_INDEX_BASE,
     IndexedBatchMetadata,
     PurgedWhileReadingError,
     ReadableBinlog,
     decode_cached_gtid_set,
 )
-from kingbus.relay.walk import FileWalk
+from kingbus.relay.walk import BinlogFileBatchIterator
 from kingbus.search.commit_times import (
     MICROSECONDS_PER_SECOND,
     TransactionTimes,
-    commit_times,
+    estimate_commit_times,
     read_transaction_times,
 )
 
@@ -49,13 +49,13 @@ _NON_TRANSACTION_EVENT_TYPES: Final = frozenset(
 """The binlog event types that belong to no transaction, such as ROTATE and FORMAT_DESCRIPTION."""
 
 
-class FileScan:
+class BinlogFileBatchCursor:
     """Steps through the batches of events in one binlog file while tracking the executed GTID set,
     so that the exact position and GTID set between any two transactions can be determined.
     """
 
     def __init__(self, log: ReadableBinlog, file: FileRow) -> None:
-        self._walk = FileWalk(log, file)
+        self._walk = BinlogFileBatchIterator(log, file)
         encoded = log.state.previous_gtids(file)
         if not encoded:
             raise PurgedWhileReadingError(f"{file.served_name} has been purged")
@@ -67,30 +67,30 @@ class FileScan:
         self._position = self._passed = mariadb_position_at_end(self._executed, file.fallen)
         self._current: IndexedBatchMetadata | None = None
         self._last: IndexedBatchMetadata | None = None
-        self._last_batch: ServedBatch | None = None
+        self._last_batch: DecodedEventBatch | None = None
         self._last_begun: IndexedBatchMetadata | None = None
-        self._last_begun_batch: ServedBatch | None = None
+        self._last_begun_batch: DecodedEventBatch | None = None
 
-    async def next_row(self) -> IndexedBatchMetadata | None:
+    async def advance_to_next_batch(self) -> IndexedBatchMetadata | None:
         """Advance to the next batch of events in the binlog file, and return the batch's metadata,
         or None at the end of the file. Raises PurgedWhileReadingError.
         """
         if self._current is not None:
-            await self._advance_past_row(self._current)
-        self._current = await self._walk.next_row()
+            await self._advance_past_batch(self._current)
+        self._current = await self._walk.next_batch_metadata()
         return self._current
 
-    async def _advance_past_row(self, row: IndexedBatchMetadata) -> None:
-        if not (row_starts_transaction(row) or row.batch_row.begins_in_transaction):
+    async def _advance_past_batch(self, row: IndexedBatchMetadata) -> None:
+        if not (batch_has_transaction_start(row) or row.batch_row.begins_in_transaction):
             return
-        self._executed = self._update_executed_set()
+        self._executed = self._add_passed_batch_to_gtid_set()
         self._last = row
         # Read the events of an archived batch now, in case they are needed later, because an
         # archived file can only be read forwards.
         self._last_batch = (
-            await self.read_batch(row) if row.index >= ARCHIVED_ROW_INDEX_BASE else None
+            await self.read_batch(row) if row.index >= ARCHIVED_BATCH_INDEX_BASE else None
         )
-        if row_starts_transaction(row):
+        if batch_has_transaction_start(row):
             self._last_begun, self._last_begun_batch = row, self._last_batch
         self._position, self._passed = (
             self._passed,
@@ -109,10 +109,10 @@ class FileScan:
             row.batch_row.packets
         )
 
-    async def read_batch(self, row: IndexedBatchMetadata) -> ServedBatch:
+    async def read_batch(self, row: IndexedBatchMetadata) -> DecodedEventBatch:
         return await self._walk.read_batch(row)
 
-    def _update_executed_set(self) -> GtidSet:
+    def _add_passed_batch_to_gtid_set(self) -> GtidSet:
         """Add the GTIDs of the batch of events that the scan passed last to the executed GTID set,
         and return that set.
 
@@ -123,20 +123,22 @@ class FileScan:
                 self._executed.add(*run)
         return self._executed
 
-    async def end_before_transaction(self, row: IndexedBatchMetadata, place: int) -> LogEnd | None:
+    async def get_position_before_transaction(
+        self, row: IndexedBatchMetadata, place: int
+    ) -> BinlogStopPosition | None:
         """Return the binlog position and executed GTID set just before transaction number `place`
         (from 0) of the current batch of events, `row`.
 
         Return None if that transaction is the first of the binlog file.
         """
         if not place and not row.batch_row.begins_in_transaction:
-            return await self.end_of_last_transaction()
+            return await self.get_position_after_last_commit()
         batch = await self.read_batch(row)
-        executed = self._update_executed_set().copy()
+        executed = self._add_passed_batch_to_gtid_set().copy()
         stop = int(batch.transaction_packets[place])
         return await self._build_log_end(batch, executed, self._passed, stop=stop)
 
-    async def end_of_last_transaction(self) -> LogEnd | None:
+    async def get_position_after_last_commit(self) -> BinlogStopPosition | None:
         """Return the binlog position and executed GTID set after the last transaction scanned so
         far in this file, or None if no transaction has been scanned.
         """
@@ -158,7 +160,7 @@ class FileScan:
         if not place:
             return await self.last_transaction_start()
         batch = await self.read_batch(row)
-        return row, batch.position_of(int(batch.transaction_packets[place - 1]))
+        return row, batch.get_event_binlog_position(int(batch.transaction_packets[place - 1]))
 
     async def last_transaction_start(self) -> tuple[IndexedBatchMetadata, int] | None:
         """Return where the last transaction scanned so far begins: the metadata of its batch of
@@ -166,29 +168,41 @@ class FileScan:
         """
         if self._last_begun is None:
             return None
-        batch, packets = await self._batch_of_last_start(), self._last_begun.batch_row.packets
+        batch, packets = (
+            await self._read_batch_of_last_transaction(),
+            self._last_begun.batch_row.packets,
+        )
         last = int(np.count_nonzero(batch.transaction_packets < packets)) - 1
-        return self._last_begun, batch.position_of(int(batch.transaction_packets[last]))
+        return self._last_begun, batch.get_event_binlog_position(
+            int(batch.transaction_packets[last])
+        )
 
-    async def last_commit_times(self) -> tuple[ServedBatch, TransactionTimes] | None:
+    async def get_last_batch_with_commit_times(
+        self,
+    ) -> tuple[DecodedEventBatch, TransactionTimes] | None:
         """Return the most recent batch of events that the scan has passed and in which a
         transaction begins, together with the commit times of its transactions. Return None if there
         is no such batch.
         """
         if self._last_begun is None:
             return None
-        batch = await self._batch_of_last_start()
+        batch = await self._read_batch_of_last_transaction()
         return batch, read_transaction_times(
             batch, self._last_begun.batch_row.packets, file=self._walk.file
         )
 
-    async def _batch_of_last_start(self) -> ServedBatch:
+    async def _read_batch_of_last_transaction(self) -> DecodedEventBatch:
         assert self._last_begun is not None
         return self._last_begun_batch or await self.read_batch(self._last_begun)
 
     async def _build_log_end(
-        self, batch: ServedBatch, executed: GtidSet, position: MariadbGtidPosition, *, stop: int
-    ) -> LogEnd:
+        self,
+        batch: DecodedEventBatch,
+        executed: GtidSet,
+        position: MariadbGtidPosition,
+        *,
+        stop: int,
+    ) -> BinlogStopPosition:
         """Build the point at which a recovery would stop (binlog position, executed GTIDs and
         commit time) after the last transaction before the batch's packet number `stop`.
         """
@@ -200,27 +214,29 @@ class FileScan:
         committed = _last_commit_time(batch, stop, file)
         if not committed and self._last_begun is not None:
             committed = _last_commit_time(
-                await self._batch_of_last_start(), self._last_begun.batch_row.packets, file
+                await self._read_batch_of_last_transaction(),
+                self._last_begun.batch_row.packets,
+                file,
             )
-        return LogEnd(
+        return BinlogStopPosition(
             ordinal=file.ordinal,
             file=file.served_name,
-            position=position_of_packet(batch, stop),
+            position=binlog_position_of_packet(batch, stop),
             executed=executed,
             time=committed // MICROSECONDS_PER_SECOND,
             fallen=format_out_of_order_domains(executed, position.after(runs)),
         )
 
 
-def _last_commit_time(batch: ServedBatch, packets: int, file: FileRow) -> int:
+def _last_commit_time(batch: DecodedEventBatch, packets: int, file: FileRow) -> int:
     """Return the commit time, in microseconds, of the last transaction that starts in the first
     `packets` packets of a batch of binlog events, or 0 if none starts there.
     """
-    times = commit_times(batch, packets, file=file)
+    times = estimate_commit_times(batch, packets, file=file)
     return int(times[-1]) if len(times) else 0
 
 
-def trim_to_transaction_end(batch: ServedBatch, stop: int) -> int:
+def trim_to_transaction_end(batch: DecodedEventBatch, stop: int) -> int:
     """Decrease the packet index `stop` until the packet before it belongs to a transaction,
     skipping trailing binlog events such as ROTATE, and return the new index.
     """
@@ -229,14 +245,18 @@ def trim_to_transaction_end(batch: ServedBatch, stop: int) -> int:
     return stop
 
 
-def position_of_packet(batch: ServedBatch, packet: int) -> int:
+def binlog_position_of_packet(batch: DecodedEventBatch, packet: int) -> int:
     """Return the binlog position of the event that begins at packet index `packet`. For an index
     past the last packet, return the position at which the batch of events ends.
     """
-    return batch.position_of(packet) if packet < batch.count else batch.batch_metadata.end_position
+    return (
+        batch.get_event_binlog_position(packet)
+        if packet < batch.count
+        else batch.batch_metadata.end_position
+    )
 
 
-def row_starts_transaction(row: IndexedBatchMetadata) -> bool:
+def batch_has_transaction_start(row: IndexedBatchMetadata) -> bool:
     """Return whether a committed transaction starts in the batch of binlog events that `row`
     describes.
     """

@@ -8,10 +8,10 @@ from enum import StrEnum
 from typing import Any, Final
 
 from kingbus.search.criteria import SearchCriteria
-from kingbus.statements.statement import DDL
+from kingbus.statements.statement import CHANGE_KIND_DDL
 from kingbus.texts import format_count_with_noun
 
-SOURCE_SILENCE_SECONDS_MAX: Final = 5
+SOURCE_SILENCE_WARNING_SECONDS: Final = 5
 """After this many seconds without an event or heartbeat from the source server, a binlog search
 warns that its results may be incomplete.
 """
@@ -59,13 +59,13 @@ def explain_unlogged_changes(criteria: SearchCriteria) -> str:
     find, such as those made with sql_log_bin=0. Return "" if no hint applies.
     """
     reasons = []
-    if criteria.text and criteria.kind != DDL:
+    if criteria.text and criteria.kind != CHANGE_KIND_DDL:
         reasons.append(
             "row events have no statement text unless the source logs it "
             "(binlog_rows_query_log_events, binlog_annotate_row_events), so try --table and --kind "
             "without --statement"
         )
-    if (criteria.has_table_condition or criteria.kind) and criteria.kind != DDL:
+    if (criteria.has_table_condition or criteria.kind) and criteria.kind != CHANGE_KIND_DDL:
         reasons.append(
             "rows changed by a foreign key's cascade may not be logged, so try the parent table"
         )
@@ -73,7 +73,7 @@ def explain_unlogged_changes(criteria: SearchCriteria) -> str:
             "a statement that is logged as text does not name the tables that it changes through "
             "a trigger, a function or a view"
         )
-    if criteria.kind and criteria.kind != DDL:
+    if criteria.kind and criteria.kind != CHANGE_KIND_DDL:
         reasons.append("TRUNCATE and DROP are of the kind ddl, so search for them with --kind ddl")
     if any(table.schema.startswith("!") for table in criteria.tables):
         reasons.append(
@@ -84,7 +84,7 @@ def explain_unlogged_changes(criteria: SearchCriteria) -> str:
     return "; ".join(reasons)
 
 
-def warn_unknown_connection(count: int) -> str:
+def format_missing_connection_id_warning(count: int) -> str:
     """Return a warning that a search by connection id left out `count` transactions because the
     binlog does not record their connection id. Return "" if `count` is 0.
     """
@@ -97,7 +97,9 @@ def warn_unknown_connection(count: int) -> str:
     )
 
 
-def explain_receiver_lag(receiver: Mapping[str, Any], *, until: float | None, now: float) -> str:
+def format_relay_lag_warning(
+    receiver: Mapping[str, Any], *, until: float | None, now: float
+) -> str:
     """Return a warning for a binlog search if the relay may not yet have received all of the
     source's transactions up to the Unix time `until`, or else "".
 
@@ -114,7 +116,7 @@ def explain_receiver_lag(receiver: Mapping[str, Any], *, until: float | None, no
         why = f"the receiver is not running ({receiver['status']})"
     elif behind := receiver["seconds_behind_source"]:
         why = f"the receiver is {behind} s behind the source"
-    elif heard and now - heard > SOURCE_SILENCE_SECONDS_MAX:
+    elif heard and now - heard > SOURCE_SILENCE_WARNING_SECONDS:
         why = f"the source has been silent for {now - heard:.0f} s"
     else:
         return ""

@@ -8,37 +8,41 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_rows import ARCHIVED_ROW_INDEX_BASE, IndexedBatchMetadata, ReadableBinlog
-from kingbus.relay.walk import FileWalk
+from kingbus.relay.served_rows import (
+    ARCHIVED_BATCH_INDEX_BASE,
+    IndexedBatchMetadata,
+    ReadableBinlog,
+)
+from kingbus.relay.walk import BinlogFileBatchIterator
 from kingbus.search.commit_times import (
-    file_committed_by,
-    file_started_after,
+    is_file_clearly_after_time,
+    is_file_fully_committed_by,
     latest_commit_time,
     read_transaction_times,
 )
-from kingbus.search.doubts import EndUncertainty
-from kingbus.search.file_scan import FileScan, row_starts_transaction
+from kingbus.search.doubts import RecoveryCutoffWarningBuilder
+from kingbus.search.file_scan import BinlogFileBatchCursor, batch_has_transaction_start
 
 NEAR_BYTES: Final = 16 << 20
 """A search by time bisects a binlog file until the remaining range is at most this many bytes, and
 then reads the events in order.
 """
-LOOKAHEAD_BYTES: Final = 16 << 20
-LOOKAHEAD_INDEX_ROWS: Final = 4096
+SCAN_PAST_CUTOFF_BYTES_MAX: Final = 16 << 20
+SCAN_PAST_CUTOFF_BATCHES_MAX: Final = 4096
 """After finding where a point-in-time recovery stops, the search reads at most this many further
 bytes and batches of events, to warn about transactions with earlier timestamps.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FirstLaterTransaction:
+class FirstTransactionAfterTime:
     """The first transaction that may have been committed after a requested time. `file` is the
     index of its binlog file in the searched list, `row` is its batch of events, `index_in_batch` is
     its index in that batch, and `position` is its binlog position.
     """
 
     file: int
-    scan: FileScan
+    file_cursor: BinlogFileBatchCursor
     row: IndexedBatchMetadata
     index_in_batch: int
     position: int
@@ -54,8 +58,8 @@ class CommitTimeSearch:
         self.files = list(log.state.files)
 
     async def find_first_committed_after(
-        self, limit: int, doubts: EndUncertainty | None = None
-    ) -> FirstLaterTransaction | None:
+        self, limit: int, doubts: RecoveryCutoffWarningBuilder | None = None
+    ) -> FirstTransactionAfterTime | None:
         """Find the first transaction that may have been committed after the time `limit`
         (microseconds), or None.
 
@@ -64,44 +68,50 @@ class CommitTimeSearch:
         """
         for number in await self.files_with_commits_after(limit):
             file = self.files[number]
-            scan = FileScan(self._log, file)
+            scan = BinlogFileBatchCursor(self._log, file)
             near = await self.bisect_file_by_time(file, limit)
-            while (row := await scan.next_row()) is not None:
-                if row.index < near or not row_starts_transaction(row):
+            while (row := await scan.advance_to_next_batch()) is not None:
+                if row.index < near or not batch_has_transaction_start(row):
                     continue
                 batch = await scan.read_batch(row)
                 times = read_transaction_times(batch, row.batch_row.packets, file=file)
                 is_later = times.latest_commit_time > limit
                 place = int(is_later.argmax()) if is_later.any() else len(is_later)
                 if doubts is not None:
-                    doubts.record_before_end(batch, times, place)
+                    doubts.record_included_transactions(batch, times, place)
                 if place < len(is_later):
-                    position = batch.position_of(int(batch.transaction_packets[place]))
-                    return FirstLaterTransaction(
-                        file=number, scan=scan, row=row, index_in_batch=place, position=position
+                    position = batch.get_event_binlog_position(
+                        int(batch.transaction_packets[place])
+                    )
+                    return FirstTransactionAfterTime(
+                        file=number,
+                        file_cursor=scan,
+                        row=row,
+                        index_in_batch=place,
+                        position=position,
                     )
         return None
 
-    async def scan_for_earlier_times(
-        self, later: FirstLaterTransaction, doubts: EndUncertainty
+    async def scan_past_cutoff_for_earlier_times(
+        self, later: FirstTransactionAfterTime, doubts: RecoveryCutoffWarningBuilder
     ) -> None:
-        """Scan up to LOOKAHEAD_BYTES past a recovery's cut-off for transactions with earlier
-        timestamps, and record them in `doubts`, so that the user can be warned.
+        """Scan up to SCAN_PAST_CUTOFF_BYTES_MAX past a recovery's cut-off for transactions with
+        earlier timestamps, and record them in `doubts`, so that the user can be warned.
         """
         first, size, rows = later.row.first, 0, 0
         for file in self.files[later.file :]:
-            if not first and file_started_after(file, doubts.limit):
+            if not first and is_file_clearly_after_time(file, doubts.limit):
                 return
-            walk = FileWalk(self._log, file, first=first)
-            while (row := await walk.next_row()) is not None:
-                if row_starts_transaction(row):
+            walk = BinlogFileBatchIterator(self._log, file, first=first)
+            while (row := await walk.next_batch_metadata()) is not None:
+                if batch_has_transaction_start(row):
                     batch = await walk.read_batch(row)
                     times = read_transaction_times(batch, row.batch_row.packets, file=file)
-                    place = batch.transactions_before(later.position) if first else 0
+                    place = batch.count_transactions_before(later.position) if first else 0
                     if place < len(times.commit_time):
-                        doubts.record_after_end(batch, times, place)
+                        doubts.record_excluded_transactions(batch, times, place)
                 size, rows = size + row.batch_row.bytes, rows + 1
-                if size >= LOOKAHEAD_BYTES or rows >= LOOKAHEAD_INDEX_ROWS:
+                if size >= SCAN_PAST_CUTOFF_BYTES_MAX or rows >= SCAN_PAST_CUTOFF_BATCHES_MAX:
                     return
             first = 0
 
@@ -113,7 +123,7 @@ class CommitTimeSearch:
         left = [
             number
             for number, file in enumerate(self.files)
-            if not file_committed_by(file, following[number], limit)
+            if not is_file_fully_committed_by(file, following[number], limit)
         ]
         # If the relay did not record when it received the preceding binlog file, that file's
         # timestamps are trusted only if the first transaction after it was also committed by
@@ -131,9 +141,9 @@ class CommitTimeSearch:
         """Return whether the first transaction in the binlog file may have been committed after the
         time `limit`. Also return True if the file has no transactions.
         """
-        walk = FileWalk(self._log, file)
-        while (row := await walk.next_row()) is not None:
-            if row_starts_transaction(row):
+        walk = BinlogFileBatchIterator(self._log, file)
+        while (row := await walk.next_batch_metadata()) is not None:
+            if batch_has_transaction_start(row):
                 times = read_transaction_times(
                     await walk.read_batch(row), row.batch_row.packets, file=file
                 )
@@ -150,7 +160,7 @@ class CommitTimeSearch:
         bisected.
         """
         low, high, index = file.start_position, file.end_position, 0
-        while file.first_index < ARCHIVED_ROW_INDEX_BASE and high - low > NEAR_BYTES:
+        while file.first_index < ARCHIVED_BATCH_INDEX_BASE and high - low > NEAR_BYTES:
             middle = (low + high) // 2
             row = await self._log.find_row(file, middle)
             if row is None:

@@ -14,29 +14,33 @@ from typing import Any, Final
 import trio
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid, iter_gtid_strings
-from kingbus.binlog.mariadb_gtid import is_mariadb_key, make_domain_server_key, parse_gtid
+from kingbus.binlog.mariadb_gtid import (
+    is_mariadb_domain_server_key,
+    make_domain_server_key,
+    parse_gtid,
+)
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.relay.served_rows import ReadableBinlog, ServedState
+from kingbus.relay.served_rows import ReadableBinlog, ReadOnlyChannelState
 from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
 from kingbus.search.connections import find_files_after_restart
 from kingbus.search.criteria import FoundTransaction, SearchCriteria
-from kingbus.search.ends import LogEndNotFoundError
+from kingbus.search.ends import RecoveryStopPointNotFoundError
 from kingbus.search.limits import (
     SearchWarningCode,
     SearchWarnings,
     explain_unlogged_changes,
-    warn_unknown_connection,
+    format_missing_connection_id_warning,
 )
-from kingbus.search.search import TransactionSearch, find_transactions_around
-from kingbus.search.times import TimeError, parse_time
+from kingbus.search.search import TransactionSearch, find_transactions_around_time
+from kingbus.search.times import TimeParseError, parse_time
 from kingbus.search.xa_outcomes import (
     XA_PREPARED_OUTCOME,
     XA_ROLLED_BACK_OUTCOME,
     resolve_xa_outcomes,
 )
-from kingbus.state.gaps import missing_before, purged_before_first_file
-from kingbus.statements.statement import CHANGE_KINDS, Table
+from kingbus.state.gaps import gtids_purged_before_first_file, missing_before
+from kingbus.statements.statement import CHANGE_KINDS, QualifiedTableName
 from kingbus.texts import escape_and_truncate
 
 SEARCH_OPTION_NAMES: Final = (
@@ -59,7 +63,7 @@ SEARCH_RESULTS_MAX: Final = 250_000
 many.
 """
 PROGRESS_SECONDS: Final = 0.5
-RESULTS_PER_REPORT: Final = 200
+RESULTS_PER_JSON_BATCH: Final = 200
 """How many search results are converted to JSON and reported at once. A larger number would block
 the event loop for more than a few milliseconds.
 """
@@ -68,10 +72,10 @@ HELD_MAX: Final = 10_000
 whether their XA transactions were committed or rolled back.
 """
 _WARNING_LIST_CHARS_MAX: Final = 500
-_IN_GAP_MESSAGE: Final = "is in an accepted gap, and was never received"
+_GTID_IN_ACCEPTED_GAP_MESSAGE: Final = "is in an accepted gap, and was never received"
 
 SearchResultJson = Mapping[str, Any]
-ResultCallback = Callable[[Sequence[SearchResultJson]], Awaitable[None]]
+SearchResultCallback = Callable[[Sequence[SearchResultJson]], Awaitable[None]]
 """A callback that receives the output of a binlog search as a list of JSON objects: `{"found": …}`
 for each transaction, and `{"read": …, "size": …}` for progress.
 """
@@ -94,8 +98,8 @@ class SearchRequest:
         """Parse the search options in `given`, such as `{"table": "shop.orders"}`. Times without a
         zone are in UTC.
 
-        Raises SearchOptionError for an invalid option, and LogEndNotFoundError if `time` or `from`
-        is in the future.
+        Raises SearchOptionError for an invalid option, and RecoveryStopPointNotFoundError if `time`
+        or `from` is in the future.
         """
         try:
             gtids = transactions(given["gtid"]) if given.get("gtid") else None
@@ -141,13 +145,13 @@ def transactions(text: str) -> GtidSet:
     return found
 
 
-def format_transaction_set(gtids: GtidSet) -> str:
+def format_transaction_gtids(gtids: GtidSet) -> str:
     """Format a GTID set so that `transactions` parses the text back to the same set. That parser
     reads MariaDB's `0-1-9` as one transaction, not as all transactions up to 9.
     """
     ones = GtidSet()
     for uuid, tag, first, _ in gtids.runs():
-        if first == 1 and is_mariadb_key(uuid):
+        if first == 1 and is_mariadb_domain_server_key(uuid):
             ones.add(uuid, tag, 1, 1)
     return ",".join(filter(None, [*iter_gtid_strings(ones), str(gtids.subtract(ones))]))
 
@@ -167,7 +171,7 @@ def _parse_table_criteria(text: str) -> SearchCriteria:
         if not (schema and name):
             hint = "Write SCHEMA.TABLE, or SCHEMA.* for all."
             raise SearchOptionError(f"table: {text!r} has no schema", hint=hint) from error
-        return SearchCriteria(tables=(Table(schema, name),))
+        return SearchCriteria(tables=(QualifiedTableName(schema, name),))
 
 
 def _parse_change_kind(text: str) -> str:
@@ -184,10 +188,10 @@ def _parse_time_option(
         return None
     try:
         found = parse_time(given[name], zone=UTC)
-    except TimeError as error:
+    except TimeParseError as error:
         raise SearchOptionError(f"{name}: {error}", hint=error.hint) from error
     if found > datetime.now(UTC) and not may_be_future:
-        raise LogEndNotFoundError(f"{name}: {found.isoformat(sep=' ')} is in the future")
+        raise RecoveryStopPointNotFoundError(f"{name}: {found.isoformat(sep=' ')} is in the future")
     return round(found.timestamp() * MICROSECONDS_PER_SECOND)
 
 
@@ -205,21 +209,23 @@ class SearchSummary:
 
 
 async def run_search_request(
-    log: ReadableBinlog, question: SearchRequest, report: ResultCallback
+    log: ReadableBinlog, question: SearchRequest, report: SearchResultCallback
 ) -> SearchSummary:
     """Search the binlog for the transactions that `question` describes, and pass them to `report`
     as JSON, oldest first.
 
-    Raises LogEndNotFoundError if the requested time is before all transactions, and any error of
-    reading the binlog.
+    Raises RecoveryStopPointNotFoundError if the requested time is before all transactions, and any
+    error of reading the binlog.
     """
     if question.moment is not None:
-        before, after = await find_transactions_around(log, question.moment)
+        before, after = await find_transactions_around_time(log, question.moment)
         for side, found in (("before", before), ("after", after)):
             for ended in await resolve_xa_outcomes(log, [found] if found else []):
-                await report([{"found": {**found_as_json(ended), "side": side}}])
+                await report([{"found": {**found_transaction_to_json(ended), "side": side}}])
         return SearchSummary(
-            is_cut=False, is_empty=False, search_warnings=await warn_outside_log(log, question)
+            is_cut=False,
+            is_empty=False,
+            search_warnings=await build_uncovered_range_warnings(log, question),
         )
     search = TransactionSearch(log, question.criteria, limit=question.limit, follows_renames=True)
     results = _ResultReporter(log, question.criteria, report)
@@ -227,18 +233,20 @@ async def run_search_request(
     while (part := await search.step()) is not None:
         await results.add(part)
         if trio.current_time() - reported_at >= PROGRESS_SECONDS:
-            await report([{"read": search.progress.read, "size": search.progress.size}])
+            await report([{"read": search.scan_progress.read, "size": search.scan_progress.size}])
             reported_at = trio.current_time()
-    await results.flush()
-    limits = await warn_outside_log(log, question)
+    await results.report_buffered_results()
+    limits = await build_uncovered_range_warnings(log, question)
     if search.rename_scan_error:
         limits[SearchWarningCode.RENAMES_UNREAD] = (
             "a table that was renamed later may be found only by the name that it had at the "
             f"time, because the later log cannot be read: {search.rename_scan_error}"
         )
     if question.criteria.connection:
-        limits[SearchWarningCode.NO_CONNECTION] = warn_unknown_connection(search.unnamed)
-        limits[SearchWarningCode.CONNECTION_REUSED] = await results.connection_reuse_warning()
+        limits[SearchWarningCode.NO_CONNECTION] = format_missing_connection_id_warning(
+            search.unnamed
+        )
+        limits[SearchWarningCode.CONNECTION_REUSED] = await results.connection_id_reuse_warning()
     return SearchSummary(
         is_cut=search.left <= 0,
         is_empty=results.is_empty,
@@ -255,7 +263,7 @@ class _ResultReporter:
     """
 
     def __init__(
-        self, log: ReadableBinlog, criteria: SearchCriteria, report: ResultCallback
+        self, log: ReadableBinlog, criteria: SearchCriteria, report: SearchResultCallback
     ) -> None:
         self.is_empty = True
         self._log = log
@@ -271,9 +279,9 @@ class _ResultReporter:
         is_waiting = bool(self._held) or any(found.xid for found in part)
         self._held += part
         if not is_waiting or len(self._held) >= HELD_MAX:
-            await self.flush()
+            await self.report_buffered_results()
 
-    async def flush(self) -> None:
+    async def report_buffered_results(self) -> None:
         criteria, held, self._held = self._criteria, self._held, []
         wants_changes = any(
             (criteria.has_table_condition, criteria.kind, criteria.text, criteria.min_rows)
@@ -290,11 +298,11 @@ class _ResultReporter:
                 self.is_empty = False
                 self._first_file, self._last_file = self._first_file or found.file, found.file
                 self._servers.add(found.server_id)
-        for at in range(0, len(listed), RESULTS_PER_REPORT):
-            some = listed[at : at + RESULTS_PER_REPORT]
-            await self._report([{"found": found_as_json(found)} for found in some])
+        for at in range(0, len(listed), RESULTS_PER_JSON_BATCH):
+            some = listed[at : at + RESULTS_PER_JSON_BATCH]
+            await self._report([{"found": found_transaction_to_json(found)} for found in some])
 
-    async def connection_reuse_warning(self) -> str:
+    async def connection_id_reuse_warning(self) -> str:
         """Return a warning if the results of a search by connection id may come from different
         connections that had the same id, as after a server restart. Otherwise return "".
         """
@@ -331,25 +339,27 @@ class _ResultReporter:
             yield SearchWarningCode.NOT_LOGGED, explain_unlogged_changes(self._criteria)
 
 
-async def warn_outside_log(log: ReadableBinlog, question: SearchRequest) -> SearchWarnings:
+async def build_uncovered_range_warnings(
+    log: ReadableBinlog, question: SearchRequest
+) -> SearchWarnings:
     """Return warnings if a search asks for times or GTIDs that the stored binlog does not cover,
     because they were purged or never received. Errors of reading the binlog are passed on.
     """
     criteria, state = question.criteria, log.state
-    older = purged_before_first_file(state)
+    older = gtids_purged_before_first_file(state)
     times = [time for time in (criteria.since, criteria.until) if time is not None]
-    begins = await _log_start_time(log) if state.files and older and times else 0
+    begins = await _find_oldest_binlog_time(log) if state.files and older and times else 0
     is_early = any(time < begins for time in times)
     early = f"log and archive only begin at {format_rfc3339_time(begins)}" if is_early else ""
     gtids = criteria.gtids
     if gtids is None:
         return {
             SearchWarningCode.BEFORE_LOG: early,
-            SearchWarningCode.GAP: _warn_gaps_in_time_range(state, question, older),
+            SearchWarningCode.GAP: _format_gap_in_time_range_warning(state, question, older),
         }
 
     def said(missing: GtidSet, why: str) -> str:
-        return f"{_format_gtids(missing)} {why}" if missing else ""
+        return f"{_format_gtids_for_warning(missing)} {why}" if missing else ""
 
     def compare() -> SearchWarnings:
         too_old = said(
@@ -358,7 +368,7 @@ async def warn_outside_log(log: ReadableBinlog, question: SearchRequest) -> Sear
         return {
             SearchWarningCode.BEFORE_LOG: "; ".join(filter(None, [early, too_old])),
             SearchWarningCode.GAP: said(
-                gtids.intersect(state.purged).subtract(older), _IN_GAP_MESSAGE
+                gtids.intersect(state.purged).subtract(older), _GTID_IN_ACCEPTED_GAP_MESSAGE
             ),
             SearchWarningCode.NOT_IN_LOG: said(
                 gtids.subtract(state.executed), "is not in the log that the relay has received"
@@ -368,7 +378,7 @@ async def warn_outside_log(log: ReadableBinlog, question: SearchRequest) -> Sear
     return await log.in_thread(compare)
 
 
-async def _log_start_time(log: ReadableBinlog) -> int:
+async def _find_oldest_binlog_time(log: ReadableBinlog) -> int:
     """Return the time at which the oldest stored binlog file begins, in microseconds.
 
     If the file's beginning was purged, the file's recorded start time is too early, so the time of
@@ -384,7 +394,9 @@ async def _log_start_time(log: ReadableBinlog) -> int:
     return file.last_time * MICROSECONDS_PER_SECOND
 
 
-def _warn_gaps_in_time_range(state: ServedState, question: SearchRequest, older: GtidSet) -> str:
+def _format_gap_in_time_range_warning(
+    state: ReadOnlyChannelState, question: SearchRequest, older: GtidSet
+) -> str:
     """Return a warning if transactions that the relay never received (accepted gaps) may fall in
     the searched time range, or else "". A gap's time is estimated from the binlog files before and
     after it.
@@ -401,10 +413,10 @@ def _warn_gaps_in_time_range(state: ServedState, question: SearchRequest, older:
         )
         if following.missing_before and (is_later or is_earlier):
             gaps = gaps.subtract(missing_before(following))
-    return f"{_format_gtids(gaps)} {_IN_GAP_MESSAGE}" if gaps else ""
+    return f"{_format_gtids_for_warning(gaps)} {_GTID_IN_ACCEPTED_GAP_MESSAGE}" if gaps else ""
 
 
-def _format_gtids(gtids: GtidSet) -> str:
+def _format_gtids_for_warning(gtids: GtidSet) -> str:
     """Format a GTID set for a warning. A single transaction is written as a plain GTID, such as
     MariaDB's `0-1-9`, and a long set is truncated.
     """
@@ -414,7 +426,7 @@ def _format_gtids(gtids: GtidSet) -> str:
     return escape_and_truncate(str(gtids), _WARNING_LIST_CHARS_MAX)
 
 
-def found_as_json(found: FoundTransaction) -> dict[str, Any]:
+def found_transaction_to_json(found: FoundTransaction) -> dict[str, Any]:
     """Convert one result of a binlog search to the JSON object that the admin API and `--json`
     output. Unknown values become null.
     """
@@ -442,14 +454,14 @@ def format_rfc3339_time(microseconds: int) -> str | None:
         return None
     seconds, part = divmod(microseconds, MICROSECONDS_PER_SECOND)
     return (
-        f"{_format_whole_second(seconds)}.{part:06}Z"
+        f"{_format_unix_seconds_as_iso(seconds)}.{part:06}Z"
         if part
-        else f"{_format_whole_second(seconds)}Z"
+        else f"{_format_unix_seconds_as_iso(seconds)}Z"
     )
 
 
 @lru_cache(maxsize=16)
-def _format_whole_second(seconds: int) -> str:
+def _format_unix_seconds_as_iso(seconds: int) -> str:
     """Format Unix seconds as an ISO 8601 time in UTC, without a zone suffix. The result is cached,
     because thousands of transactions may share one commit second.
     """

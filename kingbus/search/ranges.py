@@ -5,9 +5,9 @@ from functools import partial
 
 from kingbus.errors import KingbusError
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_batch import event_bytes
-from kingbus.relay.served_rows import ReadableBinlog, clip_row_to_visible_end
-from kingbus.relay.walk import FileWalk
+from kingbus.relay.served_batch import extract_leading_event_bytes
+from kingbus.relay.served_rows import ReadableBinlog, clip_batch_to_committed_end
+from kingbus.relay.walk import BinlogFileBatchIterator
 
 
 class RangeNotStoredError(KingbusError):
@@ -31,7 +31,9 @@ async def read_file_ranges(
     data, data_at = b"", 0
     parts: list[bytes] = []
     with log.guard_long_read():
-        walk = await FileWalk.starting_at_position(log, file, ranges[0][0] if ranges else 0)
+        walk = await BinlogFileBatchIterator.starting_at_position(
+            log, file, ranges[0][0] if ranges else 0
+        )
         for start, stop in ranges:
             at = start
             while at < stop:
@@ -42,7 +44,7 @@ async def read_file_ranges(
                 if parts:
                     await take(b"".join(parts))
                     parts.clear()
-                row = await walk.next_row()
+                row = await walk.next_batch_metadata()
                 if row is None or data_at > at:
                     raise RangeNotStoredError(
                         f"position {at} of {file.served_name} is not in the log or the archive"
@@ -51,9 +53,11 @@ async def read_file_ranges(
                     continue
                 batch = await walk.read_batch(row)
                 data_at = (
-                    batch.first_byte_position if batch.begins_event.any() else data_at + len(data)
+                    batch.first_byte_position
+                    if batch.event_start_mask.any()
+                    else data_at + len(data)
                 )
-                packets = clip_row_to_visible_end(row, log.state.visible).batch_row.packets
-                data = await log.in_thread(partial(event_bytes, batch, packets))
+                packets = clip_batch_to_committed_end(row, log.state.visible).batch_row.packets
+                data = await log.in_thread(partial(extract_leading_event_bytes, batch, packets))
         if parts:
             await take(b"".join(parts))

@@ -21,31 +21,40 @@ from kingbus.errors import KingbusError
 from kingbus.relay.contents import (
     BinlogContentSummary,
     find_statements_with_words,
-    may_have_statement,
+    may_contain_statement_words,
 )
 from kingbus.relay.served_rows import ReadableBinlog
-from kingbus.relay.walk import BinlogScanStep, FilteredWalk, RowFilterPredicate
+from kingbus.relay.walk import BatchFilterPredicate, BinlogScanStep, FilteredBinlogScanner
 from kingbus.search.criteria import SearchCriteria
-from kingbus.search.prefilter import CandidateEventFinder, may_match, table_names_in_sql
+from kingbus.search.prefilter import (
+    CandidateEventFinder,
+    encode_table_names_for_sql_search,
+    may_contain_search_match,
+)
 from kingbus.statements.history import TableHistory
-from kingbus.statements.statement import DDL, Statement, Table, parse_query_event
+from kingbus.statements.statement import (
+    CHANGE_KIND_DDL,
+    ParsedBinlogStatement,
+    QualifiedTableName,
+    parse_query_event,
+)
 
 DDL_STATEMENTS_KEPT_MAX: Final = 50_000
 """The maximum number of RENAME, CREATE and DROP statements that are kept in memory while the log is
 scanned for a table's other names. Beyond that, the oldest statements are dropped.
 """
 
-RENAME_KEYWORDS: Final = (b"rename",)
-TABLE_NAMING_KEYWORDS: Final = (*RENAME_KEYWORDS, b"create", b"drop")
+RENAME_SQL_KEYWORDS: Final = (b"rename",)
+RENAME_CREATE_DROP_KEYWORDS: Final = (*RENAME_SQL_KEYWORDS, b"create", b"drop")
 """Every SQL statement that creates, renames or drops a table contains one of these words, so other
 statements need not be parsed.
 """
 
-_LogPosition = tuple[int, int]
+_FileOrdinalAndPosition = tuple[int, int]
 """A place in the log: the ordinal number of a binlog file, and a position in that file."""
 
 
-class RenameTracker:
+class TableRenameTracker:
     """Finds the other names that the searched tables have had, so that a transaction search also
     finds changes made before or after a RENAME TABLE.
 
@@ -56,16 +65,18 @@ class RenameTracker:
         self,
         log: ReadableBinlog,
         criteria: SearchCriteria,
-        walk: Callable[[RowFilterPredicate], FilteredWalk],
+        walk: Callable[[BatchFilterPredicate], FilteredBinlogScanner],
     ) -> None:
         self._log = log
         self._criteria = criteria
         self._walk = walk
-        self._words: tuple[bytes, ...] = RENAME_KEYWORDS
+        self._words: tuple[bytes, ...] = RENAME_SQL_KEYWORDS
         self._wanted = SearchCriteria(tables=criteria.tables)
-        self._steps = walk(self._needs_log_part)
-        self._read: deque[tuple[_LogPosition, Statement]] = deque(maxlen=DDL_STATEMENTS_KEPT_MAX)
-        self._places: list[_LogPosition] = []
+        self._steps = walk(self._should_read_binlog_section)
+        self._read: deque[tuple[_FileOrdinalAndPosition, ParsedBinlogStatement]] = deque(
+            maxlen=DDL_STATEMENTS_KEPT_MAX
+        )
+        self._places: list[_FileOrdinalAndPosition] = []
         self._by_point = [criteria]
         self._has_match = False
         self._files: set[int] = set()
@@ -78,14 +89,14 @@ class RenameTracker:
         whole log was scanned.
         """
 
-    def may_match(self, ordinal: int) -> bool:
+    def file_may_contain_match(self, ordinal: int) -> bool:
         """Return whether the binlog file with this ordinal number may contain a match for the
         search. The answer was noted while the binlog was scanned for table renames, so nothing is
         read again.
         """
         return ordinal in self._files or self.criteria != self._criteria or bool(self.unread)
 
-    def criteria_at(self, ordinal: int, position: int) -> SearchCriteria:
+    def get_criteria_at_binlog_position(self, ordinal: int, position: int) -> SearchCriteria:
         """Return the search criteria with the names that the searched tables had at this binlog
         file and position, taking RENAME TABLE into account.
         """
@@ -107,41 +118,45 @@ class RenameTracker:
                 self._files.add(step.file.ordinal)
             if step.rows_and_batches:
                 await self._log.in_thread(
-                    partial(self._read.extend, self._iter_naming_statements(step))
+                    partial(self._read.extend, self._iter_rename_create_drop_statements(step))
                 )
-            is_first = self._words is RENAME_KEYWORDS and self._wanted.tables
+            is_first = self._words is RENAME_SQL_KEYWORDS and self._wanted.tables
             if not (is_first and self._read):
                 return True
         if not self._read:
             return False
-        if self._words is TABLE_NAMING_KEYWORDS:
-            await self._log.in_thread(self._build_name_history)
+        if self._words is RENAME_CREATE_DROP_KEYWORDS:
+            await self._log.in_thread(self._build_table_name_history)
             return False
         if self._wanted.tables:
             self._wanted = SearchCriteria()
         elif names := await self._log.in_thread(self._names_linked_by_renames):
-            self._words, self._wanted = TABLE_NAMING_KEYWORDS, SearchCriteria(tables=names)
+            self._words, self._wanted = RENAME_CREATE_DROP_KEYWORDS, SearchCriteria(tables=names)
         else:
             return False
-        self._steps = self._walk(self._needs_log_part)
+        self._steps = self._walk(self._should_read_binlog_section)
         self._read.clear()
         return True
 
-    def _needs_log_part(self, gtids: GtidSet, contents: BinlogContentSummary | None) -> bool:
-        self._has_match = self._has_match or may_match(self._criteria, contents)
-        if not may_have_statement(gtids, contents, self._words):
+    def _should_read_binlog_section(
+        self, gtids: GtidSet, contents: BinlogContentSummary | None
+    ) -> bool:
+        self._has_match = self._has_match or may_contain_search_match(self._criteria, contents)
+        if not may_contain_statement_words(gtids, contents, self._words):
             return False
-        names = table_names_in_sql(self._wanted.tables) or [b""]
-        if self._words is TABLE_NAMING_KEYWORDS:
+        names = encode_table_names_for_sql_search(self._wanted.tables) or [b""]
+        if self._words is RENAME_CREATE_DROP_KEYWORDS:
             names += [b"database", b"schema"]
-        return may_have_statement(gtids, contents, names)
+        return may_contain_statement_words(gtids, contents, names)
 
-    def _iter_naming_statements(
+    def _iter_rename_create_drop_statements(
         self, step: BinlogScanStep
-    ) -> Iterator[tuple[_LogPosition, Statement]]:
+    ) -> Iterator[tuple[_FileOrdinalAndPosition, ParsedBinlogStatement]]:
         crc_bytes = CRC_BYTES if step.file.start.checksum_algorithm else 0
-        verbs = {"CREATE", "DROP"} if self._words is TABLE_NAMING_KEYWORDS else set()
-        relevant = CandidateEventFinder(replace(self._wanted, kind=DDL), crc_bytes=crc_bytes)
+        verbs = {"CREATE", "DROP"} if self._words is RENAME_CREATE_DROP_KEYWORDS else set()
+        relevant = CandidateEventFinder(
+            replace(self._wanted, kind=CHANGE_KIND_DDL), crc_bytes=crc_bytes
+        )
         for row, batch in step.rows_and_batches:
             packets = relevant.find_candidate_statements(batch, row.batch_row.packets)
             for packet, event in find_statements_with_words(
@@ -149,32 +164,39 @@ class RenameTracker:
             ):
                 with suppress(MalformedEventError):
                     found = parse_query_event(event)
-                    if (found.renames or found.verb in verbs) and any(
-                        self._wanted.matches_table_change(each, DDL) for each in found.tables
+                    if (found.table_renames or found.verb in verbs) and any(
+                        self._wanted.matches_table_change(each, CHANGE_KIND_DDL)
+                        for each in found.tables
                     ):
                         text = found.text if found.object_kind == "TRIGGER" else ""
-                        place = step.file.ordinal, batch.position_of(packet)
+                        place = step.file.ordinal, batch.get_event_binlog_position(packet)
                         yield place, replace(found, text=text)
 
-    def _names_linked_by_renames(self) -> tuple[Table, ...]:
+    def _names_linked_by_renames(self) -> tuple[QualifiedTableName, ...]:
         """Return every table name that is linked to a searched table by one or more RENAME
         statements. After `a` was renamed to `b` and `b` to `c`, a search for `a` gives all three.
         """
-        links: dict[Table, set[Table]] = defaultdict(set)
+        links: dict[QualifiedTableName, set[QualifiedTableName]] = defaultdict(set)
         for _, statement in self._read:
-            for pair in statement.renames:
-                old, new = (Table(each.db.lower(), each.table.lower()) for each in pair)
+            for pair in statement.table_renames:
+                old, new = (
+                    QualifiedTableName(each.schema_name.lower(), each.table.lower())
+                    for each in pair
+                )
                 links[old].add(new)
                 links[new].add(old)
-        names = [Table(each.schema.lower(), each.name.lower()) for each in self._criteria.tables]
-        found: set[Table] = set()
+        names = [
+            QualifiedTableName(each.schema.lower(), each.name.lower())
+            for each in self._criteria.tables
+        ]
+        found: set[QualifiedTableName] = set()
         while names:
             others = links.pop(names.pop(), set())
             found |= others
             names += others
         return tuple(found)
 
-    def _build_name_history(self) -> None:
+    def _build_table_name_history(self) -> None:
         history, criteria = TableHistory(ignores_case=True), self._criteria
         for place, statement in self._read:
             history.add_ddl_statement(statement)

@@ -18,12 +18,12 @@ from kingbus.binlog.arrays import Int64Array
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_batch import PACKET_HEADER_BYTES, PACKET_PAYLOAD_MAX, ServedBatch
+from kingbus.relay.served_batch import PACKET_HEADER_BYTES, PACKET_PAYLOAD_MAX, DecodedEventBatch
 from kingbus.relay.served_rows import IndexedBatchMetadata
 from kingbus.search.commit_times import (
     CLOCK_TOLERANCE_MICROSECONDS,
     BoolArray,
-    commit_times,
+    estimate_commit_times,
     read_transaction_times,
 )
 from kingbus.search.connections import (
@@ -33,7 +33,7 @@ from kingbus.search.connections import (
 )
 from kingbus.search.criteria import FoundTransaction, SearchCriteria
 from kingbus.search.descriptions import TableMapCache, TransactionSummary
-from kingbus.search.file_scan import position_of_packet, trim_to_transaction_end
+from kingbus.search.file_scan import binlog_position_of_packet, trim_to_transaction_end
 from kingbus.search.prefilter import CandidateEventFinder
 
 KEPT_BYTES_MAX: Final = 64 << 20
@@ -41,19 +41,19 @@ KEPT_BYTES_MAX: Final = 64 << 20
 not yet know whether the transaction matches. If the transaction matches only after that, its number
 of rows is reported as unknown.
 """
-TRANSACTIONS_PER_YIELD: Final = 32
+TRANSACTIONS_PER_GIL_RELEASE: Final = 32
 """The search thread releases the GIL after parsing this many transactions, which take a few
 milliseconds, so that the event loop can run.
 """
 
-_PacketRange = tuple[ServedBatch, int, int]
+_PacketRange = tuple[DecodedEventBatch, int, int]
 """A slice of a batch of binlog packets, as (batch, index of the first packet, index after the last
 packet).
 """
 
 
 @dataclass(slots=True, kw_only=True)
-class _OpenTransaction:
+class _PartlyReadTransaction:
     """A transaction whose first binlog events a search has read, but whose last event the search
     has not reached yet.
     """
@@ -64,10 +64,10 @@ class _OpenTransaction:
     description: TransactionSummary
     has_candidate_events: bool = False
     kept: list[_PacketRange] = field(default_factory=list)
-    kept_bytes: int = 0
+    unparsed_bytes: int = 0
 
 
-class FileScanner:
+class BinlogFileSearcher:
     """Searches one binlog file for transactions that match `criteria`. `tables` caches parsed
     TABLE_MAP events, and is shared by all files of a search.
     """
@@ -89,7 +89,7 @@ class FileScanner:
         self._crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
         self._relevant = CandidateEventFinder(criteria, crc_bytes=self._crc_bytes)
         self._has_window = criteria.since is not None or criteria.until is not None
-        self._open: _OpenTransaction | None = None
+        self._open: _PartlyReadTransaction | None = None
         self.is_past = False
         """Whether the search has passed the end of the requested time range, so that the rest of
         this binlog file can be skipped.
@@ -100,7 +100,7 @@ class FileScanner:
         """
 
     def scan_batch(
-        self, row: IndexedBatchMetadata, batch: ServedBatch, limit: int
+        self, row: IndexedBatchMetadata, batch: DecodedEventBatch, limit: int
     ) -> list[FoundTransaction]:
         """Scan the next batch of events of the binlog file, and return up to `limit` transactions
         that match the search and end in this batch.
@@ -113,10 +113,10 @@ class FileScanner:
         if self._open is not None:
             stop = int(starts[0]) if len(starts) else count
             self._open.has_candidate_events |= relevant is None or bool((relevant < stop).any())
-            self._add_part(self._open, (batch, 0, stop))
+            self._add_packets_to_transaction(self._open, (batch, 0, stop))
             if not batch.batch_metadata.closes_transaction:
                 return found
-            found += self._finish_transaction(self._open, batch, stop)
+            found += self._build_result_if_matching(self._open, batch, stop)
             self._open = None
         matters = np.ones(len(starts), dtype=np.bool_)
         closed = len(starts) - self._last_transaction_continues(batch, count)
@@ -128,37 +128,37 @@ class FileScanner:
             matters[:closed] &= self._relevant.may_have_enough_rows(batch, starts, count)[:closed]
         if not (matters.any() or self._has_window) and closed == len(starts):
             return found
-        allowed = self._match_position_time_gtid(batch, starts, count)
+        allowed = self._filter_by_position_time_and_gtid(batch, starts, count)
         if self._criteria.connection and closed > 0:
-            self._filter_by_connection(batch, starts, count, allowed[:closed], matters[:closed])
+            self._filter_by_connection_id(batch, starts, count, allowed[:closed], matters[:closed])
         stops = [*starts[1:].tolist(), count]
         selected = np.flatnonzero((matters & allowed)[:closed]).tolist()
-        times = commit_times(batch, count, file=self._file) if selected else starts
-        gtids = _format_gtids_at(batch, selected)
+        times = estimate_commit_times(batch, count, file=self._file) if selected else starts
+        gtids = _format_gtids_of_transactions(batch, selected)
         for turn, (number, gtid) in enumerate(zip(selected, gtids, strict=True)):
             if len(found) >= limit:
                 return found
-            if turn % TRANSACTIONS_PER_YIELD == 0:
+            if turn % TRANSACTIONS_PER_GIL_RELEASE == 0:
                 # Release the GIL from this search thread, because the event loop would otherwise
                 # wait up to 5 ms for it.
                 time.sleep(0)
             start = int(starts[number])
-            begun = self._begin_transaction(batch, start, gtid, int(times[number]))
+            begun = self._start_reading_transaction(batch, start, gtid, int(times[number]))
             begun.has_candidate_events = True
-            self._read_part_events(begun.description, (batch, start, stops[number]))
-            found += self._finish_transaction(begun, batch, stops[number])
+            self._add_packet_events_to_summary(begun.description, (batch, start, stops[number]))
+            found += self._build_result_if_matching(begun, batch, stops[number])
         if closed < len(starts) and allowed[-1]:
             last = int(starts[-1])
-            (committed,) = commit_times(batch, count, first=last, file=self._file).tolist()
-            (gtid,) = _format_gtids_at(batch, [len(starts) - 1])
-            self._open = self._begin_transaction(batch, last, gtid, committed)
+            (committed,) = estimate_commit_times(batch, count, first=last, file=self._file).tolist()
+            (gtid,) = _format_gtids_of_transactions(batch, [len(starts) - 1])
+            self._open = self._start_reading_transaction(batch, last, gtid, committed)
             self._open.has_candidate_events = bool(matters[-1])
-            self._add_part(self._open, (batch, last, count))
+            self._add_packets_to_transaction(self._open, (batch, last, count))
         return found
 
-    def _filter_by_connection(
+    def _filter_by_connection_id(
         self,
-        batch: ServedBatch,
+        batch: DecodedEventBatch,
         starts: Int64Array,
         count: int,
         allowed: BoolArray,
@@ -173,15 +173,15 @@ class FileScanner:
         allowed &= (ids == self._criteria.connection) | (ids == CONNECTION_ID_NOT_READ)
 
     @staticmethod
-    def _last_transaction_continues(batch: ServedBatch, count: int) -> bool:
+    def _last_transaction_continues(batch: DecodedEventBatch, count: int) -> bool:
         """Return whether the last transaction that starts in this batch of binlog events is
         unfinished, and continues in the next batch.
         """
         meta = batch.batch_metadata
         return count == batch.count and meta.visible_transactions < len(batch.transaction_packets)
 
-    def _match_position_time_gtid(
-        self, batch: ServedBatch, starts: Int64Array, count: int
+    def _filter_by_position_time_and_gtid(
+        self, batch: DecodedEventBatch, starts: Int64Array, count: int
     ) -> npt.NDArray[np.bool_]:
         """Return a flag for each transaction in the batch of binlog events that says whether the
         transaction meets the search's conditions on binlog position, commit time and GTID.
@@ -198,7 +198,9 @@ class FileScanner:
         if times is not None and self._criteria.since is not None:
             allowed &= times.latest_commit_time >= self._criteria.since
         if self._criteria.position is not None:
-            first, stop = (batch.transactions_before(self._criteria.position + at) for at in (0, 1))
+            first, stop = (
+                batch.count_transactions_before(self._criteria.position + at) for at in (0, 1)
+            )
             allowed[:first] = allowed[stop:] = False
         if self._criteria.gtids is not None:
             at = 0
@@ -217,14 +219,14 @@ class FileScanner:
                 at = end
         return allowed
 
-    def _begin_transaction(
-        self, batch: ServedBatch, start: int, gtid: str, committed: int
-    ) -> _OpenTransaction:
+    def _start_reading_transaction(
+        self, batch: DecodedEventBatch, start: int, gtid: str, committed: int
+    ) -> _PartlyReadTransaction:
         """Create the object that collects the details of a possible search result, for the
         transaction that begins at packet index `start`.
         """
-        position = batch.position_of(start)
-        return _OpenTransaction(
+        position = batch.get_event_binlog_position(start)
+        return _PartlyReadTransaction(
             gtid=gtid,
             time=committed,
             position=position,
@@ -233,43 +235,47 @@ class FileScanner:
             ),
         )
 
-    def _add_part(self, begun: _OpenTransaction, part: _PacketRange) -> None:
+    def _add_packets_to_transaction(
+        self, begun: _PartlyReadTransaction, part: _PacketRange
+    ) -> None:
         """Add the next range of packets to a transaction that spans several batches of events. The
         packets are only buffered, not parsed, until some event shows that the transaction may match
         or KEPT_BYTES_MAX is reached.
         """
         begun.kept.append(part)
-        begun.kept_bytes += len(part[0].packets)
+        begun.unparsed_bytes += len(part[0].packets)
         if not begun.has_candidate_events:
-            if begun.kept_bytes < KEPT_BYTES_MAX:
+            if begun.unparsed_bytes < KEPT_BYTES_MAX:
                 return
             begun.description.is_counted = False
         for each in begun.kept:
-            self._read_part_events(begun.description, each)
+            self._add_packet_events_to_summary(begun.description, each)
         begun.kept.clear()
 
-    def _read_part_events(self, description: TransactionSummary, part: _PacketRange) -> None:
+    def _add_packet_events_to_summary(
+        self, description: TransactionSummary, part: _PacketRange
+    ) -> None:
         for data, begins, is_whole in iter_event_data(*part, crc_bytes=self._crc_bytes):
             if begins:
                 description.add_event(data, is_whole=is_whole)
             else:
-                description.read_event_part(data)
+                description.add_payload_event_fragment(data)
 
-    def _finish_transaction(
-        self, begun: _OpenTransaction, batch: ServedBatch, stop: int
+    def _build_result_if_matching(
+        self, begun: _PartlyReadTransaction, batch: DecodedEventBatch, stop: int
     ) -> Sequence[FoundTransaction]:
         """Build the search result for a fully read transaction, which ends before packet index
         `stop`. Return a tuple with that result, or an empty tuple if the transaction does not match
         the search.
         """
         description = begun.description
-        if not (begun.has_candidate_events and description.matches):
+        if not (begun.has_candidate_events and description.matches_search_criteria):
             if begun.has_candidate_events and description.connection == CONNECTION_ID_NOT_LOGGED:
-                self.unnamed += description.matches_any_connection
+                self.unnamed += description.matches_ignoring_connection_id
             return ()
         rows, end = (
             description.rows(),
-            position_of_packet(batch, trim_to_transaction_end(batch, stop)),
+            binlog_position_of_packet(batch, trim_to_transaction_end(batch, stop)),
         )
         return (
             FoundTransaction(
@@ -279,7 +285,7 @@ class FileScanner:
                 position=begun.position,
                 size=end - begun.position,
                 kind=description.kind,
-                tables=description.tables,
+                tables=description.changed_table_names,
                 rows=rows,
                 changes=dict(description.kinds),
                 statement=description.statement,
@@ -292,7 +298,7 @@ class FileScanner:
 
 
 def iter_event_data(
-    batch: ServedBatch, first: int, stop: int, *, crc_bytes: int
+    batch: DecodedEventBatch, first: int, stop: int, *, crc_bytes: int
 ) -> Iterator[tuple[bytes, bool, bool]]:
     """Yield `(data, begins_event, is_whole_event)` for the binlog packets with indexes `first` to
     `stop` - 1.
@@ -300,14 +306,16 @@ def iter_event_data(
     A large event spans several packets. An event that fits in one packet is yielded without its
     checksum.
     """
-    offsets = batch.offsets[first : stop + 1].tolist()
-    for number, begins in enumerate(batch.begins_event[first:stop].tolist()):
+    offsets = batch.packet_offsets[first : stop + 1].tolist()
+    for number, begins in enumerate(batch.event_start_mask[first:stop].tolist()):
         start, end = offsets[number] + PACKET_HEADER_BYTES, offsets[number + 1]
         is_whole = begins and end - start < PACKET_PAYLOAD_MAX
         yield bytes(batch.packets[start + begins : end - crc_bytes * is_whole]), begins, is_whole
 
 
-def _format_gtids_at(batch: ServedBatch, numbers: Sequence[int]) -> Iterator[str]:
+def _format_gtids_of_transactions(
+    batch: DecodedEventBatch, numbers: Sequence[int]
+) -> Iterator[str]:
     """Yield the GTID, as text, of each transaction whose index in the batch of binlog events is in
     the sorted list `numbers`. Yield "" for a transaction without a GTID.
     """

@@ -12,18 +12,18 @@ import trio
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.contents import BinlogContentSummary
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import IndexedBatchMetadata, ReadableBinlog
-from kingbus.relay.walk import FileWalk, FilteredWalk, ScanProgress
-from kingbus.search.commit_times import MICROSECONDS_PER_SECOND, file_started_after
+from kingbus.relay.walk import BinlogFileBatchIterator, FilteredBinlogScanner, ScanProgress
+from kingbus.search.commit_times import MICROSECONDS_PER_SECOND, is_file_clearly_after_time
 from kingbus.search.criteria import FoundTransaction, SearchCriteria
 from kingbus.search.descriptions import TableMapCache
-from kingbus.search.ends import time_before_log_error
-from kingbus.search.file_scan import FileScan
+from kingbus.search.ends import build_time_before_binlog_error
+from kingbus.search.file_scan import BinlogFileBatchCursor
 from kingbus.search.moments import CommitTimeSearch
-from kingbus.search.prefilter import may_match
-from kingbus.search.renames import RenameTracker
-from kingbus.search.scanner import FileScanner
+from kingbus.search.prefilter import may_contain_search_match
+from kingbus.search.renames import TableRenameTracker
+from kingbus.search.scanner import BinlogFileSearcher
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.statements.statement import ALL_TABLES
 
@@ -51,13 +51,13 @@ class TransactionSearch:
         self._end = log.state.visible.file, log.state.visible.position
         self._tables = TableMapCache()
         self._follows = follows_renames and any(it.name != ALL_TABLES for it in criteria.tables)
-        self._renames: RenameTracker | None = None
+        self._renames: TableRenameTracker | None = None
         self._range: tuple[Sequence[FileRow], int] | None = None
-        self._steps: FilteredWalk | None = None
-        self._scanner: tuple[FileRow, FileScanner] | None = None
+        self._steps: FilteredBinlogScanner | None = None
+        self._scanner: tuple[FileRow, BinlogFileSearcher] | None = None
 
     @property
-    def progress(self) -> ScanProgress:
+    def scan_progress(self) -> ScanProgress:
         return ScanProgress(read=0, size=0) if self._steps is None else self._steps.progress
 
     @property
@@ -75,32 +75,34 @@ class TransactionSearch:
         """
         found: Sequence[FoundTransaction] | None = None
         with self._log.guard_long_read():
-            self._steps = self._steps or await self._prepare_walk()
-            found = await self._search_next_part(self._steps) if self._steps else ()
+            self._steps = self._steps or await self._prepare_binlog_iterator()
+            found = await self._search_next_binlog_section(self._steps) if self._steps else ()
         return found  # noqa: RET504 - `guard_long_read` may end the block early and raise
 
-    async def _prepare_walk(self) -> FilteredWalk | None:
+    async def _prepare_binlog_iterator(self) -> FilteredBinlogScanner | None:
         """Choose the binlog files to search, and return an iterator over their relevant parts.
         Return None while the preliminary scan for table renames is unfinished; each call advances
         that scan by one step.
         """
-        files, first = self._range = self._range or await self._choose_files()
+        files, first = self._range = self._range or await self._choose_binlog_files_to_search()
         if self._follows and files:
             start = files[0].ordinal
             if self._renames is None:
                 rest = [each for each in self._log.state.files if each.ordinal > start]
                 walk = partial(
-                    FilteredWalk, self._log, [files[0], *rest], end=self._end, first=first
+                    FilteredBinlogScanner, self._log, [files[0], *rest], end=self._end, first=first
                 )
-                self._renames = RenameTracker(self._log, self._criteria, walk)
+                self._renames = TableRenameTracker(self._log, self._criteria, walk)
             if await self._renames.step():
                 return None
             self._criteria = self._renames.criteria
-            files = [each for each in files if self._renames.may_match(each.ordinal)]
-            first = first if self._renames.may_match(start) else 0
-        return FilteredWalk(self._log, files, self._needs_log_part, end=self._end, first=first)
+            files = [each for each in files if self._renames.file_may_contain_match(each.ordinal)]
+            first = first if self._renames.file_may_contain_match(start) else 0
+        return FilteredBinlogScanner(
+            self._log, files, self._should_read_binlog_section, end=self._end, first=first
+        )
 
-    async def _choose_files(self) -> tuple[Sequence[FileRow], int]:
+    async def _choose_binlog_files_to_search(self) -> tuple[Sequence[FileRow], int]:
         """Return the binlog files that may contain the searched GTIDs and time range, and the Raft
         log index at which to start reading the first of these files.
         """
@@ -109,7 +111,7 @@ class TransactionSearch:
         if criteria.gtids is not None:
             files = await self._files_with_gtids(files, criteria.gtids)
         if criteria.until is not None:
-            files = [each for each in files if not file_started_after(each, criteria.until)]
+            files = [each for each in files if not is_file_clearly_after_time(each, criteria.until)]
         if criteria.since is not None:
             numbers = await moments.files_with_commits_after(criteria.since - 1)
             left = {moments.files[each].ordinal for each in numbers}
@@ -151,20 +153,29 @@ class TransactionSearch:
             ranges += [(middle, last), (first, middle)]
         return found
 
-    def _needs_log_part(self, gtids: GtidSet, contents: BinlogContentSummary | None) -> bool:
+    def _should_read_binlog_section(
+        self, gtids: GtidSet, contents: BinlogContentSummary | None
+    ) -> bool:
         wanted = self._criteria.gtids
-        return (wanted is None or gtids.overlaps(wanted)) and may_match(self._criteria, contents)
+        return (wanted is None or gtids.overlaps(wanted)) and may_contain_search_match(
+            self._criteria, contents
+        )
 
-    async def _search_next_part(self, steps: FilteredWalk) -> Sequence[FoundTransaction] | None:
+    async def _search_next_binlog_section(
+        self, steps: FilteredBinlogScanner
+    ) -> Sequence[FoundTransaction] | None:
         step = await steps.next() if self.left > 0 else None
         if step is None or not step.rows_and_batches:
             return None if step is None else ()
         if self._scanner is None or self._scanner[0] is not step.file:
-            at = self._renames.criteria_at if self._renames else None
-            self._scanner = step.file, FileScanner(step.file, self._criteria, self._tables, at)
+            at = self._renames.get_criteria_at_binlog_position if self._renames else None
+            self._scanner = (
+                step.file,
+                BinlogFileSearcher(step.file, self._criteria, self._tables, at),
+            )
         scanner = self._scanner[1]
         found = await self._log.in_thread(
-            partial(_scan_batches, scanner, step.rows_and_batches, self.left)
+            partial(_find_matches_in_batches, scanner, step.rows_and_batches, self.left)
         )
         self.left -= len(found)
         self.unnamed, scanner.unnamed = self.unnamed + scanner.unnamed, 0
@@ -173,8 +184,10 @@ class TransactionSearch:
         return found
 
 
-def _scan_batches(
-    scanner: FileScanner, parts: Sequence[tuple[IndexedBatchMetadata, ServedBatch]], limit: int
+def _find_matches_in_batches(
+    scanner: BinlogFileSearcher,
+    parts: Sequence[tuple[IndexedBatchMetadata, DecodedEventBatch]],
+    limit: int,
 ) -> list[FoundTransaction]:
     found: list[FoundTransaction] = []
     for row, batch in parts:
@@ -184,14 +197,14 @@ def _scan_batches(
     return found
 
 
-async def find_transactions_around(
+async def find_transactions_around_time(
     log: ReadableBinlog, moment: int
 ) -> tuple[FoundTransaction | None, FoundTransaction | None]:
     """Find the last transaction committed up to the Unix time `moment` (microseconds), and the
     first transaction after that time.
 
-    Raises LogEndNotFoundError if nothing was committed by then, and also PurgedWhileReadingError
-    and SnapshotInstallingError.
+    Raises RecoveryStopPointNotFoundError if nothing was committed by then, and also
+    PurgedWhileReadingError and SnapshotInstallingError.
     """
     before: FoundTransaction | None = None
     after: FoundTransaction | None = None
@@ -200,7 +213,7 @@ async def find_transactions_around(
         later = await moments.find_first_committed_after(moment)
         number, start = len(moments.files), None
         if later is not None:
-            number, scan = later.file, later.scan
+            number, scan = later.file, later.file_cursor
             start = await scan.previous_transaction_start(later.row, later.index_in_batch)
             after = await _describe_transaction_at(
                 log, moments.files[number], later.row, later.position
@@ -209,12 +222,12 @@ async def find_transactions_around(
         while start is None and number:
             number -= 1
             file = moments.files[number]
-            scan = FileScan(log, file)
-            while await scan.next_row() is not None:
+            scan = BinlogFileBatchCursor(log, file)
+            while await scan.advance_to_next_batch() is not None:
                 pass
             start = await scan.last_transaction_start()
         if start is None or file is None:
-            raise time_before_log_error(moment / MICROSECONDS_PER_SECOND, moments.files)
+            raise build_time_before_binlog_error(moment / MICROSECONDS_PER_SECOND, moments.files)
         before = await _describe_transaction_at(log, file, *start)
     return before, after
 
@@ -225,9 +238,9 @@ async def _describe_transaction_at(
     """Read and summarize the transaction that begins at the binlog `position`, within the batch of
     events that `row` describes. Return None if no transaction begins there.
     """
-    walk = FileWalk(log, file, first=row.first)
-    scanner = FileScanner(walk.file, SearchCriteria(position=position), TableMapCache())
-    while (each := await walk.next_row()) is not None:
+    walk = BinlogFileBatchIterator(log, file, first=row.first)
+    scanner = BinlogFileSearcher(walk.file, SearchCriteria(position=position), TableMapCache())
+    while (each := await walk.next_batch_metadata()) is not None:
         batch = await walk.read_batch(each)
         found = await log.in_thread(partial(scanner.scan_batch, each, batch, 1))
         if found:

@@ -16,12 +16,12 @@ from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.contents import BinlogContentSummary
-from kingbus.relay.served_batch import ServedBatch, event_bytes
+from kingbus.relay.served_batch import DecodedEventBatch, extract_leading_event_bytes
 from kingbus.relay.served_rows import IndexedBatchMetadata, ReadableBinlog
-from kingbus.relay.walk import FilteredWalk, ScanProgress
+from kingbus.relay.walk import FilteredBinlogScanner, ScanProgress
 from kingbus.search.criteria import SearchCriteria
-from kingbus.search.prefilter import CandidateEventFinder, may_match
-from kingbus.statements.statement import Table
+from kingbus.search.prefilter import CandidateEventFinder, may_contain_search_match
+from kingbus.statements.statement import QualifiedTableName
 
 
 class BinlogChunk(NamedTuple):
@@ -31,14 +31,14 @@ class BinlogChunk(NamedTuple):
 
     data: bytes
     has_checksums: bool
-    progress: ScanProgress
+    scan_progress: ScanProgress
 
 
 async def read_table_transactions(
     log: ReadableBinlog,
     first: FileRow,
     position: int,
-    tables: Sequence[Table],
+    tables: Sequence[QualifiedTableName],
     take: Callable[[BinlogChunk], Awaitable[None]],
 ) -> None:
     """Read the binlog from `position` in the file `first` to the end, and pass the events of all
@@ -51,25 +51,27 @@ async def read_table_transactions(
     def needs(_gtids: GtidSet, contents: BinlogContentSummary | None) -> bool:
         if not wanted or contents is None or contents.may_contain_word(b""):
             return True
-        return any(may_match(each, contents) for each in wanted)
+        return any(may_contain_search_match(each, contents) for each in wanted)
 
     files = [each for each in log.state.files if each.ordinal >= first.ordinal]
-    steps = FilteredWalk(log, files, needs, position=position)
-    pickers: dict[int, _TransactionPicker] = {}
+    steps = FilteredBinlogScanner(log, files, needs, position=position)
+    pickers: dict[int, _TableTransactionExtractor] = {}
     with log.guard_long_read():
         while (step := await steps.next()) is not None:
             ordinal, has_checksums = step.file.ordinal, bool(step.file.start.checksum_algorithm)
             if ordinal not in pickers:
                 start = position if ordinal == first.ordinal else 0
                 pickers = {
-                    ordinal: _TransactionPicker(wanted, start, crc_bytes=CRC_BYTES * has_checksums)
+                    ordinal: _TableTransactionExtractor(
+                        wanted, start, crc_bytes=CRC_BYTES * has_checksums
+                    )
                 }
-            pick = partial(pickers[ordinal].pick, step.rows_and_batches)
+            pick = partial(pickers[ordinal].extract_matching_event_bytes, step.rows_and_batches)
             data = await log.in_thread(pick) if step.rows_and_batches else b""
             await take(BinlogChunk(data, has_checksums, steps.progress))
 
 
-class _TransactionPicker:
+class _TableTransactionExtractor:
     """Extracts from one binlog file the raw events of the transactions that may change given
     tables. Pass the file's batches of events in order. The code may run in a thread.
     """
@@ -80,12 +82,14 @@ class _TransactionPicker:
         self._position = position
         self._keeps_last = False
 
-    def pick(self, parts: Sequence[tuple[IndexedBatchMetadata, ServedBatch]]) -> bytes:
+    def extract_matching_event_bytes(
+        self, parts: Sequence[tuple[IndexedBatchMetadata, DecodedEventBatch]]
+    ) -> bytes:
         return b"".join(
-            self._select_from_batch(batch, row.batch_row.packets) for row, batch in parts
+            self._extract_events_from_batch(batch, row.batch_row.packets) for row, batch in parts
         )
 
-    def _select_from_batch(self, batch: ServedBatch, count: int) -> bytes:
+    def _extract_events_from_batch(self, batch: DecodedEventBatch, count: int) -> bytes:
         starts = batch.transaction_packets[batch.transaction_packets < count]
         # Compute for each packet which transaction it belongs to, counting from 1. The number 0
         # stands for a transaction that began in an earlier batch of events.
@@ -98,6 +102,10 @@ class _TransactionPicker:
         keeps[0] = self._keeps_last and (
             batch.batch_metadata.begins_in_transaction or not self._filters
         )
-        keeps[1 : 1 + batch.transactions_before(self._position)] = False
+        keeps[1 : 1 + batch.count_transactions_before(self._position)] = False
         self._keeps_last = bool(keeps[-1])
-        return event_bytes(batch, count, only=keeps[owners]) if keeps[owners].any() else b""
+        return (
+            extract_leading_event_bytes(batch, count, only=keeps[owners])
+            if keeps[owners].any()
+            else b""
+        )

@@ -30,7 +30,7 @@ _TIME_AGO_PATTERN: Final = re.compile(
     r"(\d{1,9})\s*(s|m|h|d|w)(?:|ecs?|econds?|ins?|inutes?|ours?|ays?|eeks?) ago"
 )
 _NEGATIVE_DURATION_PATTERN: Final = re.compile(r"-(\d{1,9})(s|m|h|d|w)")
-_UNIT_SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
+_SECONDS_BY_TIME_UNIT: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
 _YEAR_FIRST_DATE_PATTERN: Final = re.compile(r"(\d{4})([-/.])(\d\d?)\2(\d\d?)")
 _YEAR_LAST_DATE_PATTERN: Final = re.compile(r"(\d\d?)([-/.])(\d\d?)\2(\d{4})")
 # This matches a date as mysqlbinlog prints it, such as `#261223`.
@@ -42,7 +42,7 @@ _DAY_OF_MONTH_PATTERN: Final = re.compile(r"(\d\d?)(?:st|nd|rd|th)?")
 _TIME_TEXT_CHARS_MAX: Final = 100
 
 
-class TimeError(KingbusError):
+class TimeParseError(KingbusError):
     """A time that the user typed cannot be parsed, or is ambiguous."""
 
     hint = "Write it like 2026-12-23 14:29:59+01:00."
@@ -52,10 +52,10 @@ def parse_time(text: str, *, zone: tzinfo, now: datetime | None = None) -> datet
     """Parse a time in one of the accepted formats, using `zone` if the text names no time zone.
 
     A time without a date is today's, and a date without a time is its midnight. Relative times
-    refer to `now`. Raises TimeError.
+    refer to `now`. Raises TimeParseError.
     """
     if len(text) > _TIME_TEXT_CHARS_MAX:
-        raise TimeError(f"a text of {len(text)} characters is not a time")
+        raise TimeParseError(f"a text of {len(text)} characters is not a time")
     now = (now or datetime.now(UTC)).astimezone(zone)
     return _TimeParser(" ".join(text.split()), zone, now).parse_datetime()
 
@@ -72,8 +72,8 @@ class _TimeParser:
         self._year = self._month = self._day = 0
         self._zone_words: list[str] = []
 
-    def _build_time_error(self, why: str, hint: str = "") -> TimeError:
-        return TimeError(f"{self._text!r} {why}", hint=hint)
+    def _build_time_error(self, why: str, hint: str = "") -> TimeParseError:
+        return TimeParseError(f"{self._text!r} {why}", hint=hint)
 
     def parse_datetime(self) -> datetime:
         lower = self._text.lower()
@@ -82,7 +82,7 @@ class _TimeParser:
         if (
             ago := _TIME_AGO_PATTERN.fullmatch(lower) or _NEGATIVE_DURATION_PATTERN.fullmatch(lower)
         ) is not None:
-            return self._time_seconds_ago(int(ago[1]) * _UNIT_SECONDS[ago[2]])
+            return self._subtract_seconds_from_now(int(ago[1]) * _SECONDS_BY_TIME_UNIT[ago[2]])
         if (unix := _UNIX_TIME_PATTERN.fullmatch(self._text)) is not None:
             found = datetime.fromtimestamp(int(unix[1]), UTC)
             return found.replace(microsecond=_fraction_to_microseconds(unix[2])).astimezone(
@@ -97,7 +97,7 @@ class _TimeParser:
         if clock is not None and clock[6]:
             self._zone_words.insert(0, clock[6])
         try:
-            found = self._combine_with_zone(
+            found = self._combine_date_time_and_zone(
                 self._build_date(has_clock=clock is not None), _parse_time_of_day(clock)
             )
             found.astimezone(UTC)
@@ -109,7 +109,7 @@ class _TimeParser:
             ) from None
         return found
 
-    def _time_seconds_ago(self, seconds: int) -> datetime:
+    def _subtract_seconds_from_now(self, seconds: int) -> datetime:
         try:
             return (self._now.astimezone(UTC) - timedelta(seconds=seconds)).astimezone(self._zone)
         except OverflowError:
@@ -155,8 +155,8 @@ class _TimeParser:
         """Decide which of the first two numbers in a date such as `23/12/2026` is the day, and
         return (day, month).
 
-        In a date written with dots, the day comes first. Raises TimeError for an ambiguous date
-        such as `03/04/2026`.
+        In a date written with dots, the day comes first. Raises TimeParseError for an ambiguous
+        date such as `03/04/2026`.
         """
         if dots or one == two or one > 12:
             return one, two
@@ -186,7 +186,9 @@ class _TimeParser:
         except ValueError:
             raise self._build_time_error("has a date that does not exist in the calendar") from None
 
-    def _combine_with_zone(self, day: date, clock: tuple[int, int, int, int] | None) -> datetime:
+    def _combine_date_time_and_zone(
+        self, day: date, clock: tuple[int, int, int, int] | None
+    ) -> datetime:
         if clock is None:
             raise self._build_time_error(
                 "has a time of day that does not exist: the hour, minute or second is out of range"
@@ -194,7 +196,7 @@ class _TimeParser:
         local = datetime(day.year, day.month, day.day, *clock)  # noqa: DTZ001 - found below
         zone = " ".join(self._zone_words)
         if not zone:
-            return self._localize_unambiguously(local, self._zone)
+            return self._attach_zone_if_unambiguous(local, self._zone)
         if zone.upper() in {"Z", "UTC", "GMT"}:
             return local.replace(tzinfo=UTC)
         if (offset := _UTC_OFFSET_PATTERN.fullmatch(zone)) is not None:
@@ -204,7 +206,7 @@ class _TimeParser:
             if here.tzname() == zone and here.astimezone(UTC).astimezone(self._zone) == here:
                 return here
         try:
-            return self._localize_unambiguously(local, ZoneInfo(zone))
+            return self._attach_zone_if_unambiguous(local, ZoneInfo(zone))
         except (ZoneInfoNotFoundError, ValueError, OSError):
             raise self._build_time_error(f"has the unknown time zone {zone!r}") from None
 
@@ -214,9 +216,9 @@ class _TimeParser:
             raise self._build_time_error("has an invalid time zone")
         return timezone(timedelta(minutes=-minutes if offset[1] == "-" else minutes))
 
-    def _localize_unambiguously(self, local: datetime, zone: tzinfo) -> datetime:
-        """Attach a time zone to a local time. Raise TimeError if a change of daylight saving time
-        makes that time occur twice or not at all.
+    def _attach_zone_if_unambiguous(self, local: datetime, zone: tzinfo) -> datetime:
+        """Attach a time zone to a local time. Raise TimeParseError if a change of daylight saving
+        time makes that time occur twice or not at all.
         """
         first, second = (local.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
         offsets = first.utcoffset() or timedelta(), second.utcoffset() or timedelta()
@@ -252,7 +254,7 @@ def _parse_time_of_day(clock: re.Match[str] | None) -> tuple[int, int, int, int]
     return hour, minute, second, _fraction_to_microseconds(clock[4])
 
 
-class LocalZone(tzinfo):
+class LocalTimeZone(tzinfo):
     """The time zone of this machine, or of the TZ variable, with its past and future changes."""
 
     def _as_local_datetime(self, moment: datetime | None) -> datetime:

@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
-from kingbus.archive.errors import ArchiveKeyError, StoreError
+from kingbus.archive.errors import ArchiveEncryptionKeyError, ArchiveStorageError
 from kingbus.relay.served_rows import ReadableBinlog
 
 if TYPE_CHECKING:
     from kingbus.archive.archived_file import ArchivedFile
     from kingbus.archive.archiver import Archiver
 
-STORE_RETRY_TOTAL_SECONDS: Final = 20.0
-STORE_RETRY_PAUSE_SECONDS: Final = 1.0
-STORE_TIMEOUT_SECONDS: Final = 300.0
+ARCHIVE_RETRY_TOTAL_SECONDS: Final = 20.0
+ARCHIVE_RETRY_PAUSE_SECONDS: Final = 1.0
+ARCHIVE_REQUEST_TIMEOUT_SECONDS: Final = 300.0
 """The timeout of one request to the archive's storage (S3 or a directory).
 
 A timeout is needed because a network mount can hang for ever. It is long because the first listing
@@ -39,39 +39,44 @@ async def open_log_with_archive(
     live: ReadableBinlog,
     archive: "Archiver | None",
     *,
-    retry_for_seconds: float = STORE_RETRY_TOTAL_SECONDS,
-    answer_seconds: float = STORE_TIMEOUT_SECONDS,
+    retry_for_seconds: float = ARCHIVE_RETRY_TOTAL_SECONDS,
+    answer_seconds: float = ARCHIVE_REQUEST_TIMEOUT_SECONDS,
 ) -> ReadableBinlog:
     """Return a reader that presents the archived binlog files and the local binlog `live` as one
     log, for one caller that only reads forwards.
 
-    Raises StoreError if the archive's files are unknown and cannot be listed. A request to the
-    archive's storage fails after `answer_seconds`.
+    Raises ArchiveStorageError if the archive's files are unknown and cannot be listed. A request to
+    the archive's storage fails after `answer_seconds`.
     """
     if archive is None:
         return live
-    from kingbus.archive.extended_log import LogWithArchive
+    from kingbus.archive.extended_log import BinlogReaderWithArchive
 
     catalogue = archive.catalogue
 
     async def call_with_timeout(call: Callable[[], Awaitable[_T]]) -> _T:
         with trio.move_on_after(answer_seconds):
             return await call()
-        raise StoreError(
+        raise ArchiveStorageError(
             f"{catalogue.store.display_location} has not answered for {answer_seconds:g} s"
         )
 
     refresh = partial(
-        _retry_store_call, partial(call_with_timeout, archive.refresh), retry_for_seconds
+        _retry_archive_storage_call,
+        partial(call_with_timeout, archive.reload_catalogue),
+        retry_for_seconds,
     )
 
     async def fetch(file: "ArchivedFile", number: int) -> bytes:
         read = partial(file.read_chunk, catalogue.store, number)
         in_thread = partial(
-            trio.to_thread.run_sync, read, abandon_on_cancel=True, limiter=_get_thread_limiter()
+            trio.to_thread.run_sync,
+            read,
+            abandon_on_cancel=True,
+            limiter=_get_archive_thread_limiter(),
         )
-        return await _retry_store_call(
-            partial(call_with_timeout, in_thread), STORE_RETRY_TOTAL_SECONDS
+        return await _retry_archive_storage_call(
+            partial(call_with_timeout, in_thread), ARCHIVE_RETRY_TOTAL_SECONDS
         )
 
     held = live.state.files
@@ -79,10 +84,10 @@ async def open_log_with_archive(
         # The binlog file before the oldest local file is not in the cached list of archived files.
         # Reload the list, because another node may have just archived that file.
         await refresh()
-    return LogWithArchive(live, catalogue, refresh=refresh, fetch=fetch)
+    return BinlogReaderWithArchive(live, catalogue, refresh=refresh, fetch=fetch)
 
 
-def _get_thread_limiter() -> trio.CapacityLimiter:
+def _get_archive_thread_limiter() -> trio.CapacityLimiter:
     """Return the limiter for threads that read archived binlog files, creating one for each Trio
     event loop.
 
@@ -96,17 +101,17 @@ def _get_thread_limiter() -> trio.CapacityLimiter:
         return _archive_thread_limiter.get()
 
 
-async def _retry_store_call(call: Callable[[], Awaitable[_T]], seconds_max: float) -> _T:
+async def _retry_archive_storage_call(call: Callable[[], Awaitable[_T]], seconds_max: float) -> _T:
     """Run `call`, a request to the binlog archive's storage (S3 or a directory), and retry on
-    StoreError for up to `seconds_max`. Then raise the last StoreError.
+    ArchiveStorageError for up to `seconds_max`. Then raise the last ArchiveStorageError.
     """
     give_up_at = trio.current_time() + seconds_max
     while True:
         try:
             return await call()
-        except ArchiveKeyError:
+        except ArchiveEncryptionKeyError:
             raise  # Do not retry, because waiting does not fix a wrong encryption key.
-        except StoreError:
-            if trio.current_time() + STORE_RETRY_PAUSE_SECONDS > give_up_at:
+        except ArchiveStorageError:
+            if trio.current_time() + ARCHIVE_RETRY_PAUSE_SECONDS > give_up_at:
                 raise
-        await trio.sleep(STORE_RETRY_PAUSE_SECONDS)
+        await trio.sleep(ARCHIVE_RETRY_PAUSE_SECONDS)

@@ -18,11 +18,11 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.contents import BinlogContentSummary
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import IndexedBatchMetadata, PurgedWhileReadingError, ReadableBinlog
-from kingbus.relay.walk import FilteredWalk
+from kingbus.relay.walk import FilteredBinlogScanner
 from kingbus.search.criteria import FoundTransaction, SearchCriteria
-from kingbus.search.prefilter import CandidateEventFinder, may_match
+from kingbus.search.prefilter import CandidateEventFinder, may_contain_search_match
 from kingbus.search.scanner import iter_event_data
 from kingbus.statements.statement import QUERY_EVENT_TYPES, parse_query_event
 
@@ -36,7 +36,7 @@ _OUTCOME_BY_XA_VERB: Final = {
     ("XA", "ROLLBACK"): XA_ROLLED_BACK_OUTCOME,
 }
 
-_XaEnd = tuple[int, str, str]
+_XaCommitOrRollback = tuple[int, str, str]
 """An XA COMMIT or XA ROLLBACK in the log: its position, its XID in lower case, and the outcome."""
 
 
@@ -60,14 +60,14 @@ async def resolve_xa_outcomes(
     if first.file not in numbers:
         raise PurgedWhileReadingError(f"{first.file} was purged while it was read")
     prepared: dict[str, int] = {}
-    steps = FilteredWalk(
-        log, files[numbers[first.file] :], _may_contain_xa_end, position=first.position
+    steps = FilteredBinlogScanner(
+        log, files[numbers[first.file] :], _may_have_xa_commit_or_rollback, position=first.position
     )
     with log.guard_long_read():
         while (ahead or prepared) and (step := await steps.next()) is not None:
             number = numbers[step.file.served_name]
             for position, xid, outcome in await log.in_thread(
-                partial(_find_xa_ends, step.file, step.rows_and_batches)
+                partial(_find_xa_commits_and_rollbacks, step.file, step.rows_and_batches)
             ):
                 while ahead:
                     found = every[ahead[0]]
@@ -79,10 +79,12 @@ async def resolve_xa_outcomes(
     return result
 
 
-def _may_contain_xa_end(_gtids: GtidSet, contents: BinlogContentSummary | None) -> bool:
+def _may_have_xa_commit_or_rollback(_gtids: GtidSet, contents: BinlogContentSummary | None) -> bool:
     # When looking for XA COMMIT and XA ROLLBACK, ignore ROWS_QUERY and ANNOTATE_ROWS events,
     # because these statements change no rows and never appear there.
-    return may_match(_XA_SEARCH_CRITERIA, contents and replace(contents, has_annotations=False))
+    return may_contain_search_match(
+        _XA_SEARCH_CRITERIA, contents and replace(contents, has_annotation_events=False)
+    )
 
 
 def _with_xa_outcome(found: FoundTransaction, outcome: str) -> FoundTransaction:
@@ -91,9 +93,9 @@ def _with_xa_outcome(found: FoundTransaction, outcome: str) -> FoundTransaction:
     return replace(found, xa_outcome=outcome)
 
 
-def _find_xa_ends(
-    file: FileRow, parts: Sequence[tuple[IndexedBatchMetadata, ServedBatch]]
-) -> list[_XaEnd]:
+def _find_xa_commits_and_rollbacks(
+    file: FileRow, parts: Sequence[tuple[IndexedBatchMetadata, DecodedEventBatch]]
+) -> list[_XaCommitOrRollback]:
     crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
     relevant = CandidateEventFinder(_XA_SEARCH_CRITERIA, crc_bytes=crc_bytes)
     ends = []
@@ -110,6 +112,10 @@ def _find_xa_ends(
                 continue
             if outcome := _OUTCOME_BY_XA_VERB.get((statement.verb, statement.object_kind)):
                 ends.append(
-                    (batch.position_of(packet), statement.savepoint_name_or_xa_id.lower(), outcome)
+                    (
+                        batch.get_event_binlog_position(packet),
+                        statement.savepoint_name_or_xa_id.lower(),
+                        outcome,
+                    )
                 )
     return ends

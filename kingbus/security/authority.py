@@ -29,9 +29,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kingbus.pb.command_pb2 import ClusterKey
 from kingbus.security.certificate_files import X509_PARSE_ERRORS
-from kingbus.security.secrets import ClusterSecret, Secret
+from kingbus.security.secrets import ClusterKeyring, Secret
 
-MEMBER_ROLE: Final = "member"
+MEMBER_ORGANIZATIONAL_UNIT: Final = "member"
 """The organizational unit (OU) in the TLS certificate with which a cluster member authenticates to
 other members.
 """
@@ -39,17 +39,17 @@ ADMIN_API_ROLE: Final = "api"
 """The organizational unit (OU) in the TLS server certificate of a node's admin API. A certificate
 with this OU grants no access to any node.
 """
-AUTHORITY_NAME: Final = "kingbus cluster CA"
+CA_COMMON_NAME_PREFIX: Final = "kingbus cluster CA"
 """The prefix of the common name (CN) in the certificates of the cluster's built-in CA. The CA key's
 fingerprint follows the prefix.
 """
 CERTIFICATE_LIFETIME: Final = timedelta(days=90)
-RENEWAL_LEAD_TIME: Final = timedelta(days=30)
+CERTIFICATE_RENEWAL_LEAD_TIME: Final = timedelta(days=30)
 CLOCK_SKEW_MAX: Final = timedelta(days=1)
 """The start of a new certificate's validity is backdated by this much, so that cluster members with
 slow clocks accept the certificate.
 """
-TRUSTED_FUTURE_GENERATIONS: Final = 4
+TRUSTED_FUTURE_CA_GENERATIONS: Final = 4
 """How many future generations of the cluster's certificate authority a node already trusts. This
 lets a node rejoin if the authority was rotated while the node was down.
 """
@@ -57,12 +57,12 @@ CA_GENERATIONS_MAX: Final = 200
 """The maximum number of generations of the cluster's certificate authority that a node tries when
 it looks for a certificate's issuer. Deriving all their keys takes 15 ms, and the result is cached.
 """
-SERIAL_SUFFIX_BITS: Final = 80
+CERTIFICATE_SERIAL_RANDOM_BITS: Final = 80
 """The number of random bits in a client certificate's serial number, after the 64-bit prefix that
 is used for revocation. RFC 5280 allows 159 bits in total.
 """
 
-ClientKey = ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey | rsa.RSAPublicKey
+ClientPublicKey = ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey | rsa.RSAPublicKey
 
 _SERVER_AND_CLIENT_USAGES: Final = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
 _ELLIPTIC_CURVE: Final = ec.SECP256R1()
@@ -137,7 +137,7 @@ class IssuedCertificate:
         Renewal is also due if the certificate was issued while the clock was ahead, because other
         nodes would reject it as not yet valid.
         """
-        issued_at = self.renewal_due_at - CERTIFICATE_LIFETIME + RENEWAL_LEAD_TIME
+        issued_at = self.renewal_due_at - CERTIFICATE_LIFETIME + CERTIFICATE_RENEWAL_LEAD_TIME
         return not issued_at - CLOCK_SKEW_MAX <= now < self.renewal_due_at
 
 
@@ -154,12 +154,12 @@ class ClusterCertificateAuthority:
 
     @staticmethod
     def derive_from_cluster_key(
-        secret: ClusterSecret, generation: int = 1
+        secret: ClusterKeyring, generation: int = 1
     ) -> "ClusterCertificateAuthority":
         """Derive the CA's signing key from the shared cluster key `secret`, and return the CA.
         `generation` starts at 1 and increases with each CA rotation.
         """
-        return _cached_authority(secret.key, generation)
+        return _derive_cached_ca(secret.key, generation)
 
     @cached_property
     def fingerprint(self) -> str:
@@ -178,18 +178,20 @@ class ClusterCertificateAuthority:
     def _self_signed_certificate(self) -> x509.Certificate:
         return _sign_ca_certificate(self, by=self)
 
-    def with_successor(self, successor: "ClusterCertificateAuthority") -> "FormerAuthority":
+    def cross_sign_successor_ca(
+        self, successor: "ClusterCertificateAuthority"
+    ) -> "ReplacedCaCertificates":
         """When this CA is replaced by `successor`, sign the successor's certificate with this CA's
         key. Return both certificates, so that clients that trust only this CA can verify the new
         one.
         """
         der = serialization.Encoding.DER
-        return FormerAuthority(
+        return ReplacedCaCertificates(
             certificate=self._self_signed_certificate.public_bytes(der),
             successor_certificate=_sign_ca_certificate(successor, by=self).public_bytes(der),
         )
 
-    def issue(
+    def issue_member_certificate(
         self,
         identity: MemberCertificateIdentity,
         now: datetime,
@@ -217,11 +219,17 @@ class ClusterCertificateAuthority:
         return IssuedCertificate(
             certificate=made.public_bytes(serialization.Encoding.PEM).decode(),
             key=Secret(pem.decode()),
-            renewal_due_at=now + CERTIFICATE_LIFETIME - RENEWAL_LEAD_TIME,
+            renewal_due_at=now + CERTIFICATE_LIFETIME - CERTIFICATE_RENEWAL_LEAD_TIME,
         )
 
-    def issue_client(
-        self, name: str, key: ClientKey, *, now: datetime, until: datetime, serial_prefix: int = 0
+    def issue_client_certificate(
+        self,
+        name: str,
+        key: ClientPublicKey,
+        *,
+        now: datetime,
+        until: datetime,
+        serial_prefix: int = 0,
     ) -> str:
         """Issue a TLS client certificate (PEM) with the common name `name` for the public key
         `key`. The certificate cannot be used by a cluster member or a server.
@@ -240,11 +248,19 @@ class ClusterCertificateAuthority:
         return made.public_bytes(serialization.Encoding.PEM).decode()
 
     def _new_certificate_builder(
-        self, subject: x509.Name, key: ClientKey, *, now: datetime, until: datetime, prefix: int = 0
+        self,
+        subject: x509.Name,
+        key: ClientPublicKey,
+        *,
+        now: datetime,
+        until: datetime,
+        prefix: int = 0,
     ) -> x509.CertificateBuilder:
         public, serial = self.key.public_key(), x509.random_serial_number()
         if prefix:
-            serial = prefix << SERIAL_SUFFIX_BITS | serial % (1 << SERIAL_SUFFIX_BITS)
+            serial = prefix << CERTIFICATE_SERIAL_RANDOM_BITS | serial % (
+                1 << CERTIFICATE_SERIAL_RANDOM_BITS
+            )
         return (
             x509.CertificateBuilder()
             .subject_name(subject)
@@ -260,7 +276,7 @@ class ClusterCertificateAuthority:
             )
         )
 
-    def has_issued(self, shown: x509.Certificate) -> bool:
+    def has_issued_certificate(self, shown: x509.Certificate) -> bool:
         """Return whether the certificate `shown` names this CA as its issuer and has a valid
         signature from this CA's key.
         """
@@ -281,9 +297,9 @@ class ClusterCertificateAuthority:
         Such a certificate names only a host, so other nodes need the signature to know which member
         they are connected to.
         """
-        return self.key.sign(_statement_to_sign(member, fingerprint), _SIGNATURE_ALGORITHM)
+        return self.key.sign(_build_ownership_statement(member, fingerprint), _SIGNATURE_ALGORITHM)
 
-    def verifies_ownership_proof(
+    def is_ownership_signature_valid(
         self, member: MemberCertificateIdentity, fingerprint: bytes, signature: bytes
     ) -> bool:
         """Return whether `signature` is this CA's valid confirmation that the TLS certificate with
@@ -291,7 +307,7 @@ class ClusterCertificateAuthority:
         """
         try:
             self.key.public_key().verify(
-                signature, _statement_to_sign(member, fingerprint), _SIGNATURE_ALGORITHM
+                signature, _build_ownership_statement(member, fingerprint), _SIGNATURE_ALGORITHM
             )
         except InvalidSignature:
             return False
@@ -309,7 +325,7 @@ class ClusterCertificateAuthority:
         )
 
 
-def _statement_to_sign(member: MemberCertificateIdentity, fingerprint: bytes) -> bytes:
+def _build_ownership_statement(member: MemberCertificateIdentity, fingerprint: bytes) -> bytes:
     # Begin the signed data with a text with which no X.509 certificate begins, so that the CA's
     # signature cannot be misused to forge a certificate.
     named = f"kingbus {member.role} {member.cluster_id:x} {member.member_id:x} "
@@ -336,8 +352,8 @@ def _sign_ca_certificate(
     )
 
 
-@lru_cache(maxsize=4 * (TRUSTED_FUTURE_GENERATIONS + 1))
-def _cached_authority(key: bytes, generation: int) -> ClusterCertificateAuthority:
+@lru_cache(maxsize=4 * (TRUSTED_FUTURE_CA_GENERATIONS + 1))
+def _derive_cached_ca(key: bytes, generation: int) -> ClusterCertificateAuthority:
     return ClusterCertificateAuthority(generation=generation, key=_derive_ca_key(key, generation))
 
 
@@ -351,12 +367,12 @@ def _derive_ca_key(key: bytes, generation: int) -> ec.EllipticCurvePrivateKey:
 
 
 @lru_cache(maxsize=4 * CA_GENERATIONS_MAX)
-def _generation_common_name(key: bytes, generation: int) -> str:
+def _ca_common_name_for_generation(key: bytes, generation: int) -> str:
     return _ca_common_name(public_key_fingerprint(_derive_ca_key(key, generation).public_key()))
 
 
 def _ca_common_name(fingerprint: str) -> str:
-    return f"{AUTHORITY_NAME} {fingerprint[:16]}"
+    return f"{CA_COMMON_NAME_PREFIX} {fingerprint[:16]}"
 
 
 def _find_issuer_generation(
@@ -371,7 +387,9 @@ def _find_issuer_generation(
     if not name.startswith(_ca_common_name("")):
         return None
     generations = range(first, first + ahead + 1)
-    return next((each for each in generations if _generation_common_name(key, each) == name), None)
+    return next(
+        (each for each in generations if _ca_common_name_for_generation(key, each) == name), None
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -379,15 +397,16 @@ class TrustedAuthorities:
     """The certificate authorities that a cluster member trusts: the CA derived from the cluster key
     `secret` at rotation number `generation`, and the next few rotations.
 
-    While the cluster key is being replaced, `next_secret` is the new key, whose CA is trusted too.
+    While the cluster key is being replaced, `next_cluster_key` is the new key, whose CA is trusted
+    too.
     """
 
-    secret: ClusterSecret
+    secret: ClusterKeyring
     generation: int = 1
-    next_secret: ClusterSecret | None = None
+    next_cluster_key: ClusterKeyring | None = None
 
     @classmethod
-    def from_key_announcement(cls, secret: ClusterSecret, announced: ClusterKey | None) -> Self:
+    def from_key_announcement(cls, secret: ClusterKeyring, announced: ClusterKey | None) -> Self:
         """Determine which of the cluster's certificate authorities this node trusts. The
         authorities are derived from the cluster key, and `announced` is the Raft log's record of
         the current key and CA generation.
@@ -405,7 +424,7 @@ class TrustedAuthorities:
         generation = max(announced.generation, 1) if announced and present else 1
         if present is None or present == secret:
             return cls(secret=secret, generation=generation)
-        return cls(secret=present, generation=generation, next_secret=secret)
+        return cls(secret=present, generation=generation, next_cluster_key=secret)
 
     @property
     def authority(self) -> ClusterCertificateAuthority:
@@ -419,18 +438,20 @@ class TrustedAuthorities:
         current CA, its next few rotations, and the CAs of the next cluster key, if any.
         """
         coming = (
-            trusted_authorities_pem(self.next_secret, 1) if self.next_secret is not None else ""
+            trusted_authorities_pem(self.next_cluster_key, 1)
+            if self.next_cluster_key is not None
+            else ""
         )
         return trusted_authorities_pem(self.secret, self.generation) + coming
 
-    def updated_from_certificate(self, certificate: bytes) -> "TrustedAuthorities":
+    def with_newer_ca_from_certificate(self, certificate: bytes) -> "TrustedAuthorities":
         """Return the set of CAs to trust after another cluster member has presented `certificate`
         (DER).
 
         If a newer rotation of the cluster's CA issued the certificate, the CA was rotated while
         this node was away, so trust moves to that rotation. Otherwise return `self`.
         """
-        return self._find_issuing_trust(certificate, CA_GENERATIONS_MAX) or self
+        return self._find_authorities_for_issuer(certificate, CA_GENERATIONS_MAX) or self
 
     def is_older_than(self, other: "TrustedAuthorities") -> bool:
         """Return whether `other` is based on a later rotation of the cluster's certificate
@@ -438,32 +459,37 @@ class TrustedAuthorities:
         """
         if other.secret == self.secret:
             return other.generation > self.generation
-        return other.secret == self.next_secret
+        return other.secret == self.next_cluster_key
 
-    def has_issued(self, certificate: bytes) -> bool:
+    def has_issued_certificate(self, certificate: bytes) -> bool:
         """Return whether the certificate (DER) was signed by one of the cluster CAs that this node
         trusts.
         """
-        return self._find_issuing_trust(certificate, TRUSTED_FUTURE_GENERATIONS) is not None
+        return (
+            self._find_authorities_for_issuer(certificate, TRUSTED_FUTURE_CA_GENERATIONS)
+            is not None
+        )
 
-    def verifies_ownership_proof(
+    def is_ownership_signature_valid(
         self, member: MemberCertificateIdentity, fingerprint: bytes, signature: bytes
     ) -> bool:
         """Return whether `signature` is a trusted cluster CA's confirmation that the
         operator-provided TLS certificate with this fingerprint belongs to `member`.
         """
-        accepted = [*_accepted_generations(self.secret, self.generation)]
-        if self.next_secret is not None:
-            accepted += _accepted_generations(self.next_secret, 1)
+        accepted = [*_iter_trusted_ca_generations(self.secret, self.generation)]
+        if self.next_cluster_key is not None:
+            accepted += _iter_trusted_ca_generations(self.next_cluster_key, 1)
         return any(
-            each.verifies_ownership_proof(member, fingerprint, signature) for each in accepted
+            each.is_ownership_signature_valid(member, fingerprint, signature) for each in accepted
         )
 
-    def _find_issuing_trust(self, certificate: bytes, ahead: int) -> "TrustedAuthorities | None":
+    def _find_authorities_for_issuer(
+        self, certificate: bytes, ahead: int
+    ) -> "TrustedAuthorities | None":
         shown = parse_certificate(certificate)
         if shown is None:
             return None
-        for secret, first in ((self.secret, self.generation), (self.next_secret, 1)):
+        for secret, first in ((self.secret, self.generation), (self.next_cluster_key, 1)):
             generation = (
                 _find_issuer_generation(shown, secret.key, first, ahead) if secret else None
             )
@@ -472,17 +498,17 @@ class TrustedAuthorities:
                 and generation
                 and ClusterCertificateAuthority.derive_from_cluster_key(
                     secret, generation
-                ).has_issued(shown)
+                ).has_issued_certificate(shown)
             ):
-                following = self.next_secret if secret == self.secret else None
+                following = self.next_cluster_key if secret == self.secret else None
                 return TrustedAuthorities(
-                    secret=secret, generation=generation, next_secret=following
+                    secret=secret, generation=generation, next_cluster_key=following
                 )
         return None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FormerAuthority:
+class ReplacedCaCertificates:
     """The certificate of a cluster CA that has been replaced, and the certificate that this old CA
     signed for the new CA (both DER). With these, clients that trust the old CA can verify the new
     one.
@@ -498,12 +524,12 @@ class FormerAuthority:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuthorityLineage:
-    """The cluster's current certificate authority (`trust`), and the replaced CAs that clients may
-    still trust (`former`, newest first).
+    """The cluster's current certificate authority (`trusted_authorities`), and the replaced CAs
+    that clients may still trust (`former`, newest first).
     """
 
-    trust: TrustedAuthorities
-    former: tuple[FormerAuthority, ...] = ()
+    trusted_authorities: TrustedAuthorities
+    former: tuple[ReplacedCaCertificates, ...] = ()
 
     def chain(self) -> str:
         """Return the cross-signed CA certificates (PEM) with which a client that trusts only a
@@ -520,13 +546,13 @@ class AuthorityLineage:
         before = (
             each.certificate for each in self.former[:1] if not each.refuses_client_certificates
         )
-        return self.trust.accepted_authorities_pem() + "".join(
+        return self.trusted_authorities.accepted_authorities_pem() + "".join(
             map(ssl.DER_cert_to_PEM_cert, before)
         )
 
 
 def is_pinned_ca_or_successor(
-    authority: x509.Certificate, former: Sequence[FormerAuthority], fingerprint: str
+    authority: x509.Certificate, former: Sequence[ReplacedCaCertificates], fingerprint: str
 ) -> bool:
     """Return whether the CA certificate `authority` has the pinned public key `fingerprint`, or is
     linked to the pinned CA by the cross-signed certificates in `former`.
@@ -562,14 +588,14 @@ def parse_certificate(certificate: bytes) -> x509.Certificate | None:
         return None
 
 
-def trusted_authorities_pem(secret: ClusterSecret, generation: int) -> str:
+def trusted_authorities_pem(secret: ClusterKeyring, generation: int) -> str:
     """Return the CA certificates (PEM) of `generation` and of the next TRUSTED_FUTURE_GENERATIONS
     generations.
     """
-    return "".join(each.certificate() for each in _accepted_generations(secret, generation))
+    return "".join(each.certificate() for each in _iter_trusted_ca_generations(secret, generation))
 
 
-def all_generations_pem(secret: ClusterSecret) -> str:
+def all_ca_generations_pem(secret: ClusterKeyring) -> str:
     """Return the PEM certificates of every CA rotation that can be derived from the cluster key,
     for a caller that has the key but does not know how often the CA was rotated.
     """
@@ -580,10 +606,10 @@ def all_generations_pem(secret: ClusterSecret) -> str:
     )
 
 
-def _accepted_generations(
-    secret: ClusterSecret, generation: int
+def _iter_trusted_ca_generations(
+    secret: ClusterKeyring, generation: int
 ) -> Iterator[ClusterCertificateAuthority]:
-    for each in range(generation, generation + TRUSTED_FUTURE_GENERATIONS + 1):
+    for each in range(generation, generation + TRUSTED_FUTURE_CA_GENERATIONS + 1):
         yield ClusterCertificateAuthority.derive_from_cluster_key(secret, each)
 
 

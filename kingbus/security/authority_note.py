@@ -8,9 +8,9 @@ directory, and never reads it. If the file is missing, commands assume generatio
 from contextlib import suppress
 from pathlib import Path
 
-from kingbus.durable_files import replace_file
+from kingbus.durable_files import replace_file_atomically
 from kingbus.security.authority import TrustedAuthorities
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 
 
 def write_ca_generation_file(path: Path, trust: TrustedAuthorities) -> None:
@@ -18,10 +18,10 @@ def write_ca_generation_file(path: Path, trust: TrustedAuthorities) -> None:
     derive the current CA. Does blocking I/O, and raises OSError.
     """
     text = f"{trust.secret.key_id} {trust.generation}\n"
-    replace_file(path, text.encode(), mode=0o640)
+    replace_file_atomically(path, text.encode(), mode=0o640)
 
 
-def read_ca_generation_file(path: Path, secret: ClusterSecret) -> TrustedAuthorities:
+def read_ca_generation_file(path: Path, secret: ClusterKeyring) -> TrustedAuthorities:
     """Return the cluster CAs to trust, using the key id and CA rotation number that the node last
     wrote to `path`. If the file is unusable, assume that the CA was never rotated. Does blocking
     I/O.
@@ -31,6 +31,6 @@ def read_ca_generation_file(path: Path, secret: ClusterSecret) -> TrustedAuthori
         if (present := secret.with_current_key(key_id)) is not None:
             coming = secret if present != secret else None
             return TrustedAuthorities(
-                secret=present, generation=int(generation), next_secret=coming
+                secret=present, generation=int(generation), next_cluster_key=coming
             )
     return TrustedAuthorities(secret=secret)

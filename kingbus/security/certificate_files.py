@@ -25,7 +25,7 @@ from kingbus.syscalls import create_memory_file
 
 X509NameTuple: TypeAlias = tuple[tuple[tuple[str, str], ...], ...]
 
-FILE_BYTES_MAX: Final = 1 << 20
+PEM_FILE_BYTES_MAX: Final = 1 << 20
 """The size limit for a certificate, key or CA file. The bundle of all public CAs needs about a
 quarter of this limit.
 """
@@ -35,7 +35,7 @@ _PEM_BEGIN_PATTERN = re.compile(rb"^-----BEGIN ([A-Z0-9 ]+)-----", re.MULTILINE)
 _PEM_END_PATTERN = re.compile(rb"^-----END [A-Z0-9 ]+-----", re.MULTILINE)
 _PEM_CERTIFICATE_LABELS = frozenset({b"CERTIFICATE", b"X509 CERTIFICATE", b"TRUSTED CERTIFICATE"})
 _BYTE_ORDER_MARKS = (b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")
-_DER_SEQUENCE = b"\x30"
+_DER_SEQUENCE_TAG = b"\x30"
 _KEY_MISMATCH_REASONS = frozenset(
     {"KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"}
 )
@@ -59,7 +59,7 @@ class CertificateError(KingbusError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class CertificatePair:
+class CertificateAndKey:
     """A TLS certificate chain and its private key, as read from an operator's PEM files."""
 
     cert: Path
@@ -67,7 +67,7 @@ class CertificatePair:
     """The parsed certificate chain, beginning with the leaf certificate. It is empty if the
     `cryptography` library cannot parse the file, although OpenSSL can.
     """
-    certificates: bytes = field(repr=False)
+    certificate_chain_pem: bytes = field(repr=False)
     key: bytes = field(repr=False)
 
     @property
@@ -98,7 +98,7 @@ class CertificatePair:
             )
         return ""
 
-    def server_usage_problem(self) -> str:
+    def describe_missing_server_auth(self) -> str:
         """Return an error message if the certificate's extendedKeyUsage lacks serverAuth, and
         otherwise an empty string.
         """
@@ -108,25 +108,25 @@ class CertificatePair:
                 return f"{self.cert} is not for servers: its extendedKeyUsage lacks serverAuth"
         return ""
 
-    def check_host(self, host: str) -> None:
+    def check_valid_for_host(self, host: str) -> None:
         """Raise CertificateError if clients would refuse the certificate for this host."""
-        if problem := host_mismatch(self.chain[0] if self.chain else None, host):
+        if problem := describe_host_mismatch(self.chain[0] if self.chain else None, host):
             raise CertificateError("cert", f"{self.cert} {problem}")
 
-    def server_context(self) -> ssl.SSLContext:
+    def build_server_tls_context(self) -> ssl.SSLContext:
         """Build a server's TLS context with this certificate, for TLS 1.2 or later as in MySQL
         8.
         """
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
-        self.load_into(context)
+        self.load_into_tls_context(context)
         return context
 
-    def load_into(self, context: ssl.SSLContext) -> None:
+    def load_into_tls_context(self, context: ssl.SSLContext) -> None:
         """Load this certificate chain and its private key into the TLS `context`. Raises
         OSError.
         """
-        load_pem(context, self.certificates, self.key)
+        load_pem_into_tls_context(context, self.certificate_chain_pem, self.key)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -136,7 +136,7 @@ class RevocationList:
     """
 
     issuer: X509NameTuple
-    serials: frozenset[int]
+    revoked_serial_numbers: frozenset[int]
     expires: datetime | None
 
 
@@ -150,7 +150,7 @@ class CaCertificateBundle:
     revocation_lists: tuple[RevocationList, ...] = ()
 
     @property
-    def pem(self) -> str:
+    def reencoded_certificates_pem(self) -> str:
         """The CA certificates, encoded again as PEM. Comments from the original file are left out,
         because they may be in any character encoding.
         """
@@ -158,13 +158,13 @@ class CaCertificateBundle:
         return b"".join(encoded).decode()
 
     @property
-    def can_sign(self) -> bool:
+    def has_ca_or_self_signed_certificate(self) -> bool:
         """Whether at least one certificate in the file is a CA certificate or is self-signed. Also
         true if the certificates could not be parsed.
         """
         return not self.chain or any(map(_is_ca_certificate, self.chain))
 
-    def verification_problem(self, pair: CertificatePair) -> str:
+    def verification_problem(self, pair: CertificateAndKey) -> str:
         """Return why a TLS client that trusts these CAs would refuse the server certificate `pair`,
         or "" if it would accept it.
 
@@ -173,10 +173,10 @@ class CaCertificateBundle:
         """
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
-        self.load_into(context)
+        self.load_into_tls_context(context)
         there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
         client = context.wrap_bio(back, there)
-        server = pair.server_context().wrap_bio(there, back, server_side=True)
+        server = pair.build_server_tls_context().wrap_bio(there, back, server_side=True)
         try:
             for side in (client, server, client):
                 with suppress(ssl.SSLWantReadError):
@@ -186,17 +186,17 @@ class CaCertificateBundle:
                 return f"{pair.cert} is not signed by an authority in {self.path}"
             return f"{pair.cert} cannot be verified with {self.path}: {error.verify_message}"
         except ssl.SSLError as error:
-            return f"{pair.cert} cannot be used: {_openssl_reason(error)}"
+            return f"{pair.cert} cannot be used: {_format_openssl_error_reason(error)}"
         return ""
 
-    def load_into(self, context: ssl.SSLContext) -> None:
+    def load_into_tls_context(self, context: ssl.SSLContext) -> None:
         """Load these CA certificates into the TLS `context`, which then verifies its peer's
         certificate against them. Raises OSError.
         """
         with _as_in_memory_files(self.text) as (file,):
             context.load_verify_locations(file)
-        if self.can_sign:
-            set_chain_rules(context)
+        if self.has_ca_or_self_signed_certificate:
+            set_chain_verification_flags(context)
 
     def validity_problem(self, now: datetime) -> str:
         """Return a message if all CA certificates or a revocation list have expired, or else ""."""
@@ -212,7 +212,7 @@ class CaCertificateBundle:
         return f"{self.path} expired on {_format_time(last)}"
 
 
-def read_certificate_and_key(cert: Path, key: Path) -> CertificatePair:
+def read_certificate_and_key(cert: Path, key: Path) -> CertificateAndKey:
     """Read a certificate and its key. Does not check dates and names. Raises CertificateError."""
     certificates, private = _read_pem_file(cert, "cert"), _read_pem_file(key, "key")
     if not _has_certificate(certificates):
@@ -223,29 +223,32 @@ def read_certificate_and_key(cert: Path, key: Path) -> CertificatePair:
         ):
             raise CertificateError("", f"{cert} holds the key and {key} the certificate: swap them")
         raise CertificateError(
-            "cert", f"{cert} holds {_describe_content(certificates)}, not a certificate"
+            "cert", f"{cert} holds {_describe_pem_content(certificates)}, not a certificate"
         )
     if not _has_private_key(private):
         raise CertificateError(
-            "key", f"{key} holds {_describe_content(private)}, not a private key"
+            "key", f"{key} holds {_describe_pem_content(private)}, not a private key"
         )
     if b"BEGIN ENCRYPTED PRIVATE KEY" in private or b"Proc-Type: 4,ENCRYPTED" in private:
         raise CertificateError(
             "key", f"{key}: the key has a passphrase; store it without one, mode 0600"
         )
-    pair = CertificatePair(
-        cert=cert, chain=_parse_certificates(certificates), certificates=certificates, key=private
+    pair = CertificateAndKey(
+        cert=cert,
+        chain=_parse_certificates(certificates),
+        certificate_chain_pem=certificates,
+        key=private,
     )
     try:
-        pair.load_into(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
+        pair.load_into_tls_context(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
     except OSError as error:
         _check_pem_complete(cert, certificates, "cert")
         _check_pem_complete(key, private, "key")
-        raise _key_pair_error(pair, key, error) from None
+        raise _build_key_pair_load_error(pair, key, error) from None
     return pair
 
 
-def host_mismatch(certificate: x509.Certificate | None, host: str) -> str:
+def describe_host_mismatch(certificate: x509.Certificate | None, host: str) -> str:
     """Return why clients would refuse a certificate for `host`, or "" if they would accept it."""
     names = _subject_alt_names(certificate) if certificate is not None else []
     if any(_name_matches_host(name, host) for name in names):
@@ -254,13 +257,15 @@ def host_mismatch(certificate: x509.Certificate | None, host: str) -> str:
     return f"is for {shown}, not for {host}"
 
 
-def read_authorities(path: Path) -> CaCertificateBundle:
+def read_ca_bundle(path: Path) -> CaCertificateBundle:
     """Read the CA certificates from a PEM file, without checking their expiry dates. Raises
     CertificateError.
     """
     text = _read_pem_file(path, "ca")
     if not _has_certificate(text):
-        raise CertificateError("ca", f"{path} holds {_describe_content(text)}, not a certificate")
+        raise CertificateError(
+            "ca", f"{path} holds {_describe_pem_content(text)}, not a certificate"
+        )
     try:
         # Give OpenSSL an in-memory copy of the CA file instead of its path, because the path may be
         # a pipe, which can be read only once.
@@ -272,22 +277,24 @@ def read_authorities(path: Path) -> CaCertificateBundle:
             # OpenSSL rejected the CA file without saying where. Parse each revocation list in the
             # file, so that a damaged list gets a specific error.
             _parse_revocation_list(path, each)
-        raise CertificateError("ca", f"{path} cannot be used: {_openssl_reason(error)}") from None
+        raise CertificateError(
+            "ca", f"{path} cannot be used: {_format_openssl_error_reason(error)}"
+        ) from None
     return CaCertificateBundle(path=path, chain=_parse_certificates(text), text=text)
 
 
-def read_authorities_of_clients(path: Path) -> CaCertificateBundle:
+def read_client_ca_bundle_with_crls(path: Path) -> CaCertificateBundle:
     """Read the PEM file with the CAs that verify client certificates, including the certificate
     revocation lists in that file. Raises CertificateError.
     """
-    found = read_authorities(path)
+    found = read_ca_bundle(path)
     lists = [
         _load_signed_crl(path, each, found.chain) for each in _PEM_CRL_PATTERN.findall(found.text)
     ]
     return replace(found, revocation_lists=tuple(lists))
 
 
-def set_chain_rules(context: ssl.SSLContext) -> None:
+def set_chain_verification_flags(context: ssl.SSLContext) -> None:
     """Set the certificate verification flags of a TLS context, so that all ports and all Python
     versions accept the same chains.
 
@@ -298,7 +305,7 @@ def set_chain_rules(context: ssl.SSLContext) -> None:
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
 
 
-def load_pem(context: ssl.SSLContext, certificates: bytes, key: bytes) -> None:
+def load_pem_into_tls_context(context: ssl.SSLContext, certificates: bytes, key: bytes) -> None:
     """Load a PEM certificate chain and private key from bytes into the TLS `context`, without
     writing them to disk. Raises OSError.
     """
@@ -332,22 +339,22 @@ def _refuse_passphrase_prompt() -> str:
 def _read_pem_file(path: Path, part: str) -> bytes:
     try:
         with path.open("rb") as file:
-            text = file.read(FILE_BYTES_MAX + 1)
+            text = file.read(PEM_FILE_BYTES_MAX + 1)
     except OSError as error:
         raise CertificateError(part, f"{path}: {error.strerror}") from None
     # `open` raises ValueError for a path with a NUL character, which can come from the TLS options
     # that a user configured for a source server.
     except ValueError as error:
         raise CertificateError(part, f"{path}: {error}") from None
-    if len(text) > FILE_BYTES_MAX:
-        raise CertificateError(part, f"{path} is larger than {FILE_BYTES_MAX} bytes")
+    if len(text) > PEM_FILE_BYTES_MAX:
+        raise CertificateError(part, f"{path} is larger than {PEM_FILE_BYTES_MAX} bytes")
     if not text.strip():
         raise CertificateError(part, f"{path} is empty")
     if text.startswith(_BYTE_ORDER_MARKS):
         raise CertificateError(
             part, f"{path} begins with a byte order mark (BOM); save it as plain text without one"
         )
-    if text.startswith(_DER_SEQUENCE):
+    if text.startswith(_DER_SEQUENCE_TAG):
         raise CertificateError(
             part,
             f"{path} is binary (DER or PKCS #12), not PEM; convert it with: openssl x509, pkey or "
@@ -364,7 +371,7 @@ def _has_private_key(text: bytes) -> bool:
     return any(label.endswith(b"PRIVATE KEY") for label in _PEM_BEGIN_PATTERN.findall(text))
 
 
-def _describe_content(text: bytes) -> str:
+def _describe_pem_content(text: bytes) -> str:
     """Describe what a PEM file contains, for an error message."""
     labels = [label.decode().lower() for label in _PEM_BEGIN_PATTERN.findall(text)]
     return f"a {labels[0]}" if labels else "nothing in PEM form (no BEGIN line)"
@@ -399,8 +406,8 @@ def _load_signed_crl(path: Path, text: bytes, chain: Iterable[x509.Certificate])
     for authority in chain:
         if authority.subject == found.issuer and _is_crl_signed_by(found, authority):
             return RevocationList(
-                issuer=_subject_as_getpeercert(authority),
-                serials=frozenset(each.serial_number for each in found),
+                issuer=_subject_in_getpeercert_format(authority),
+                revoked_serial_numbers=frozenset(each.serial_number for each in found),
                 expires=found.next_update_utc,
             )
     raise CertificateError(
@@ -417,7 +424,7 @@ def _is_crl_signed_by(found: x509.CertificateRevocationList, by: x509.Certificat
         return False
 
 
-def _subject_as_getpeercert(authority: x509.Certificate) -> X509NameTuple:
+def _subject_in_getpeercert_format(authority: x509.Certificate) -> X509NameTuple:
     """Return a CA certificate's subject in the form that `getpeercert` uses."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(cadata=authority.public_bytes(serialization.Encoding.DER))
@@ -425,12 +432,14 @@ def _subject_as_getpeercert(authority: x509.Certificate) -> X509NameTuple:
     return found[0]["subject"] if found else ()
 
 
-def _key_pair_error(pair: CertificatePair, key: Path, error: OSError) -> CertificateError:
+def _build_key_pair_load_error(
+    pair: CertificateAndKey, key: Path, error: OSError
+) -> CertificateError:
     if getattr(error, "reason", "") not in _KEY_MISMATCH_REASONS:
         return CertificateError(
-            "", f"{pair.cert} and {key} cannot be used: {_openssl_reason(error)}"
+            "", f"{pair.cert} and {key} cannot be used: {_format_openssl_error_reason(error)}"
         )
-    if any(_key_matches(pair.key, each) for each in pair.chain[1:]):
+    if any(_key_matches_certificate(pair.key, each) for each in pair.chain[1:]):
         return CertificateError("cert", f"{pair.cert}: the certificate of {key} must come first")
     return CertificateError("", f"{pair.cert} and {key} are not a certificate and its key")
 
@@ -443,7 +452,7 @@ def _is_ca_certificate(certificate: x509.Certificate) -> bool:
     return found.value.ca or certificate.issuer == certificate.subject
 
 
-def _key_matches(key: bytes, certificate: x509.Certificate) -> bool:
+def _key_matches_certificate(key: bytes, certificate: x509.Certificate) -> bool:
     try:
         return (
             serialization.load_pem_private_key(key, password=None).public_key()
@@ -453,7 +462,7 @@ def _key_matches(key: bytes, certificate: x509.Certificate) -> bool:
         return False
 
 
-def _openssl_reason(error: Exception) -> str:
+def _format_openssl_error_reason(error: Exception) -> str:
     """Return OpenSSL's reason for an error in readable form."""
     reason = getattr(error, "reason", None) or str(error)
     return str(reason).replace("_", " ").lower()

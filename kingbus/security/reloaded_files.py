@@ -18,7 +18,7 @@ from kingbus.security.certificate_files import CertificateError
 _log = get_logger("certificates")
 
 T = TypeVar("T")
-FileStamps = tuple[tuple[int, ...] | None, ...]
+FileChangeStamps = tuple[tuple[int, ...] | None, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,11 +37,11 @@ class CertificateState:
     file: str = ""
     expires: datetime | None = None
     problem: str = ""
-    is_outdated: bool = False
+    is_outside_validity_period: bool = False
     """Whether the certificate in use has expired or is not valid yet."""
 
 
-class ReloadedFiles(Generic[T]):
+class CertificateFileReloader(Generic[T]):
     """Holds `value`, the parsed content of TLS certificate files, and reloads it when the files
     change.
 
@@ -66,7 +66,7 @@ class ReloadedFiles(Generic[T]):
         self._outdated = outdated
         self._lock = threading.Lock()
         self._taken = self._current_file_stamps()
-        self._failed: FileStamps | None = None
+        self._failed: FileChangeStamps | None = None
         self.value = read()
         self.newest = self.value
         """The most recent valid content that was read from the certificate files. It differs from
@@ -75,7 +75,7 @@ class ReloadedFiles(Generic[T]):
         self.problem = ""
 
     @property
-    def is_outdated(self) -> bool:
+    def is_outside_validity_period(self) -> bool:
         """Whether the certificates in use have expired or are not valid yet. Does not block."""
         return bool(self.problem and self._outdated(self.value, datetime.now(UTC)))
 
@@ -91,7 +91,7 @@ class ReloadedFiles(Generic[T]):
             stamps = self._current_file_stamps()
             if stamps == self._taken:
                 self.newest = self.value
-                self._report_problem(self._outdated(self.value, datetime.now(UTC)))
+                self._record_and_log_load_error(self._outdated(self.value, datetime.now(UTC)))
                 return False
             try:
                 value = self._read()
@@ -102,7 +102,7 @@ class ReloadedFiles(Generic[T]):
                     raise CertificateError("", problem)
             except CertificateError as error:
                 if stamps == self._failed:
-                    self._report_problem(
+                    self._record_and_log_load_error(
                         f"{error}; the new certificate file is ignored, and the previous one is "
                         "still used"
                     )
@@ -112,12 +112,12 @@ class ReloadedFiles(Generic[T]):
             _log.info("new certificate files are in use", key=self.key)
             return True
 
-    def _report_problem(self, problem: str) -> None:
+    def _record_and_log_load_error(self, problem: str) -> None:
         if problem and problem != self.problem:
             _log.error("certificate files cannot be used", key=self.key, reason=problem)
         self.problem = problem
 
-    def _current_file_stamps(self) -> FileStamps:
+    def _current_file_stamps(self) -> FileChangeStamps:
         return tuple(_file_change_stamp(path) for path in self._files)
 
 

@@ -26,60 +26,65 @@ differ.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ConnectionTls:
+class ConnectionTlsProperties:
     """The TLS properties of a connection, and the client's certificate if one was verified.
 
-    `name` is the certificate's common name, and is empty if there are several. `serial` is the
-    certificate's serial number. Times are in seconds since 1970.
+    `name` is the certificate's common name, and is empty if there are several.
+    `certificate_serial_number` is the certificate's serial number. Times are in seconds since 1970.
     """
 
-    protocol: str = ""
+    tls_version: str = ""
     cipher: str = ""
     subject: str = ""
     issuer: str = ""
     name: str = ""
-    serial: int = 0
-    valid_from: int = 0
+    certificate_serial_number: int = 0
+    certificate_valid_from: int = 0
     valid_until: int = 0
-    is_verified: bool = False
+    has_verified_certificate: bool = False
 
     def __str__(self) -> str:
         """Describe the connection's TLS version, cipher and client certificate for a log line, in
         the SUBJECT and ISSUER syntax of MySQL's REQUIRE clause.
         """
-        if not self.protocol:
+        if not self.tls_version:
             return "no TLS"
         shown = (
             f"a certificate with SUBJECT {quote_sql_string(self.subject)} "
             f"ISSUER {quote_sql_string(self.issuer)}"
         )
-        return f"{self.protocol}, {self.cipher}, {shown if self.is_verified else 'no certificate'}"
+        return (
+            f"{self.tls_version}, {self.cipher}, "
+            f"{shown if self.has_verified_certificate else 'no certificate'}"
+        )
 
 
-NO_TLS_CONNECTION: Final = ConnectionTls()
+NO_TLS_CONNECTION: Final = ConnectionTlsProperties()
 """The properties of a connection without TLS."""
 
 
-def secured(protocol: str, cipher: str, certificate: Mapping[str, Any] | None) -> ConnectionTls:
+def secured(
+    protocol: str, cipher: str, certificate: Mapping[str, Any] | None
+) -> ConnectionTlsProperties:
     """Collect the TLS properties of a connection.
 
     `certificate` is the result of `SSLSocket.getpeercert`, which is empty if no certificate was
     verified.
     """
     if not certificate:
-        return ConnectionTls(protocol=protocol, cipher=cipher)
+        return ConnectionTlsProperties(tls_version=protocol, cipher=cipher)
     subject = certificate["subject"]
     names = [text for part in subject for attribute, text in part if attribute == "commonName"]
-    return ConnectionTls(
-        protocol=protocol,
+    return ConnectionTlsProperties(
+        tls_version=protocol,
         cipher=cipher,
         subject=format_x509_name(subject),
         issuer=format_x509_name(certificate["issuer"]),
         name=names[0] if len(names) == 1 else "",
-        serial=int(certificate["serialNumber"], 16),
-        valid_from=ssl.cert_time_to_seconds(certificate["notBefore"]),
+        certificate_serial_number=int(certificate["serialNumber"], 16),
+        certificate_valid_from=ssl.cert_time_to_seconds(certificate["notBefore"]),
         valid_until=ssl.cert_time_to_seconds(certificate["notAfter"]),
-        is_verified=True,
+        has_verified_certificate=True,
     )
 
 
@@ -88,14 +93,14 @@ def format_x509_name(name: Iterable[Iterable[tuple[str, str]]]) -> str:
     return "".join(
         "/"
         + "+".join(
-            f"{_SHORT_ATTRIBUTE_NAMES.get(kind, kind)}={_escape_name_value(value)}"
+            f"{_SHORT_ATTRIBUTE_NAMES.get(kind, kind)}={_escape_x509_attribute_value(value)}"
             for kind, value in part
         )
         for part in name
     )
 
 
-def _escape_name_value(value: str) -> str:
+def _escape_x509_attribute_value(value: str) -> str:
     # Escape `/` and `+`, which separate the attributes of an X.509 name, so that a crafted value
     # cannot pose as two attributes.
     value = value.replace("/", "\\/").replace("+", "\\+")
@@ -140,13 +145,13 @@ class AccountTlsRequirement:
         )
 
     @property
-    def needs_certificate(self) -> bool:
+    def needs_client_certificate(self) -> bool:
         """Whether the account's REQUIRE clause demands a client certificate. As in MySQL, REQUIRE
         CIPHER alone demands a certificate too.
         """
         return self.kind in {"X509", "SPECIFIED"}
 
-    def is_met(self, by: ConnectionTls) -> bool:
+    def is_met_by_connection(self, by: ConnectionTlsProperties) -> bool:
         """Return whether the TLS properties of the connection `by` satisfy this account's REQUIRE
         clause.
         """
@@ -154,11 +159,11 @@ class AccountTlsRequirement:
             case "":
                 return True
             case "ANY":
-                return bool(by.protocol)
+                return bool(by.tls_version)
             case "X509":
-                return by.is_verified
+                return by.has_verified_certificate
             case "SPECIFIED":
-                return by.is_verified and (
+                return by.has_verified_certificate and (
                     self.subject in {"", by.subject}
                     and self.issuer in {"", by.issuer}
                     and self.cipher in {"", by.cipher}

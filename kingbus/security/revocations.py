@@ -11,11 +11,15 @@ from dataclasses import dataclass, field, replace
 from typing import Final, Self
 
 from kingbus.pb.command_pb2 import ClusterKey
-from kingbus.security.authority import AUTHORITY_NAME, CLOCK_SKEW_MAX, SERIAL_SUFFIX_BITS
+from kingbus.security.authority import (
+    CA_COMMON_NAME_PREFIX,
+    CERTIFICATE_SERIAL_RANDOM_BITS,
+    CLOCK_SKEW_MAX,
+)
 from kingbus.security.certificate_files import RevocationList
-from kingbus.security.requirement import ConnectionTls, format_x509_name
+from kingbus.security.requirement import ConnectionTlsProperties, format_x509_name
 
-CLOCK_TOLERANCE_SECONDS: Final = 3600
+REVOCATION_CLOCK_SKEW_SECONDS: Final = 3600
 """When a client name is revoked by time, its certificates that were issued up to this many seconds
 after the revocation count as revoked too. The node that issued a certificate may have had a faster
 clock than the node that revoked it.
@@ -23,18 +27,18 @@ clock than the node that revoked it.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Revocations:
+class RevokedClientCertificates:
     """The client certificates that are revoked, by the cluster's own certificate authority or by
     others.
 
-    `serial_prefixes` maps a revoked common name to the serial number prefix of its newer, valid
-    certificates. `times` maps the name to the Unix time of the revocation, and is used only for
-    names without a prefix, which were revoked while a node ran kingbus 0.2.0. `revocation_lists`
-    holds the CRLs of other authorities.
+    `valid_serial_prefixes_by_name` maps a revoked common name to the serial number prefix of its
+    newer, valid certificates. `times` maps the name to the Unix time of the revocation, and is used
+    only for names without a prefix, which were revoked while a node ran kingbus 0.2.0.
+    `revocation_lists` holds the CRLs of other authorities.
     """
 
     times: Mapping[str, int] = field(default_factory=dict)
-    serial_prefixes: Mapping[str, int] = field(default_factory=dict)
+    valid_serial_prefixes_by_name: Mapping[str, int] = field(default_factory=dict)
     revocation_lists: tuple[RevocationList, ...] = ()
 
     @classmethod
@@ -45,7 +49,7 @@ class Revocations:
         revoked = announced.revoked if announced else ()
         return cls(
             times={each.name: each.time for each in revoked},
-            serial_prefixes={
+            valid_serial_prefixes_by_name={
                 each.name: each.serial_prefix for each in revoked if each.serial_prefix
             },
         )
@@ -54,9 +58,9 @@ class Revocations:
         """Return the Unix time before which client certificates for the common name `name` must not
         have been issued, because they were revoked. Return 0 if the name was not revoked by time.
         """
-        if name not in self.times or name in self.serial_prefixes:
+        if name not in self.times or name in self.valid_serial_prefixes_by_name:
             return 0
-        return self.times[name] + CLOCK_TOLERANCE_SECONDS + 1
+        return self.times[name] + REVOCATION_CLOCK_SKEW_SECONDS + 1
 
     def with_revocation_lists(self, lists: Iterable[RevocationList]) -> Self:
         """Return a copy that also checks client certificates against the certificate revocation
@@ -64,20 +68,24 @@ class Revocations:
         """
         return replace(self, revocation_lists=tuple(lists))
 
-    def is_certificate_revoked(self, client: ConnectionTls) -> bool:
+    def is_certificate_revoked(self, client: ConnectionTlsProperties) -> bool:
         """Return whether a client's certificate is revoked."""
-        if not client.is_verified:
+        if not client.has_verified_certificate:
             return False
-        if client.issuer.startswith(f"/CN={AUTHORITY_NAME} ") and self._precedes_revocation(client):
+        if client.issuer.startswith(
+            f"/CN={CA_COMMON_NAME_PREFIX} "
+        ) and self._was_issued_before_revocation(client):
             return True
         return any(
-            client.serial in each.serials and format_x509_name(each.issuer) == client.issuer
+            client.certificate_serial_number in each.revoked_serial_numbers
+            and format_x509_name(each.issuer) == client.issuer
             for each in self.revocation_lists
         )
 
-    def _precedes_revocation(self, client: ConnectionTls) -> bool:
-        if prefix := self.serial_prefixes.get(client.name):
-            return client.serial >> SERIAL_SUFFIX_BITS != prefix
-        return client.valid_from + CLOCK_SKEW_MAX.total_seconds() < self.earliest_valid_issue_time(
-            client.name
+    def _was_issued_before_revocation(self, client: ConnectionTlsProperties) -> bool:
+        if prefix := self.valid_serial_prefixes_by_name.get(client.name):
+            return client.certificate_serial_number >> CERTIFICATE_SERIAL_RANDOM_BITS != prefix
+        return (
+            client.certificate_valid_from + CLOCK_SKEW_MAX.total_seconds()
+            < self.earliest_valid_issue_time(client.name)
         )

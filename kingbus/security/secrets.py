@@ -1,6 +1,6 @@
 """Keeps secrets out of printed output, and encrypts the passwords that are stored in the Raft log.
 
-`Secret` is a string whose repr hides its value. `ClusterSecret` is the encryption key that all
+`Secret` is a string whose repr hides its value. `ClusterKeyring` is the encryption key that all
 nodes share. It uses AES-GCM (NIST SP 800-38D) with a 256-bit key and a new random 96-bit nonce for
 each text. A text's purpose is part of the associated data, so an encrypted password cannot be
 reused for another purpose.
@@ -19,9 +19,9 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
-from kingbus.durable_files import replace_file
+from kingbus.durable_files import replace_file_atomically
 from kingbus.errors import KingbusError
-from kingbus.inputs.text_files import TextFileError, read_text
+from kingbus.inputs.text_files import TextFileError, read_normalized_text_file
 from kingbus.texts import quote_shell_word
 
 # Import protobuf and cryptography only when needed, because they load slowly and `Secret` needs
@@ -29,7 +29,7 @@ from kingbus.texts import quote_shell_word
 if TYPE_CHECKING:
     from kingbus.pb import command_pb2
 
-KEY_BYTES = 32
+CLUSTER_KEY_BYTES = 32
 KEYS_PER_FILE_MAX = 50
 """The maximum number of encryption keys in the cluster key file: the current key, and other keys
 that are kept for decryption.
@@ -38,12 +38,12 @@ NONCE_BYTES = 12
 # The size limit for a secret that is encrypted with the cluster key. It is generous, because MySQL
 # accepts no password longer than a few hundred bytes.
 SECRET_TEXT_BYTES_MAX = 4096
-FILE_BYTES_MAX = 4096
+SECRET_FILE_BYTES_MAX = 4096
 
-SOURCE_PASSWORD_PURPOSE = "source-password"
-QUERIES_PASSWORD_PURPOSE = "queries-password"
-_KEY_CHECK_PURPOSE = "cluster-key-check"
-_NEXT_KEY_PURPOSE = "cluster-key"
+SOURCE_PASSWORD_CIPHER_CONTEXT = "source-password"
+FORWARDING_PASSWORD_CIPHER_CONTEXT = "queries-password"
+_KEY_CHECK_CIPHER_CONTEXT = "cluster-key-check"
+_NEXT_KEY_CIPHER_CONTEXT = "cluster-key"
 _KEY_CHECK_PLAINTEXT = "kingbus cluster key"
 
 
@@ -102,7 +102,7 @@ class Secret:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ClusterSecret:
+class ClusterKeyring:
     """The AES key that all nodes of a cluster share for encrypting stored passwords. `key_id`
     identifies the key without revealing it.
 
@@ -111,34 +111,34 @@ class ClusterSecret:
 
     key_id: str
     key: bytes = field(repr=False)
-    decrypt_only_keys: tuple[ClusterSecret, ...] = field(default=(), repr=False, compare=False)
+    decrypt_only_keys: tuple[ClusterKeyring, ...] = field(default=(), repr=False, compare=False)
 
     @classmethod
     def from_key_bytes(cls, key: bytes) -> Self:
         """Create a cluster encryption key from exactly 32 raw bytes, and derive its id. Raises
         SecretError for another length.
         """
-        if len(key) != KEY_BYTES:
-            raise SecretError(f"a key has {KEY_BYTES} bytes, this one has {len(key)}")
+        if len(key) != CLUSTER_KEY_BYTES:
+            raise SecretError(f"a key has {CLUSTER_KEY_BYTES} bytes, this one has {len(key)}")
         return cls(key_id=hashlib.sha256(b"kingbus key id" + key).hexdigest()[:16], key=key)
 
     @classmethod
-    def from_peer_reply(cls, keys: bytes) -> ClusterSecret:
+    def from_peer_reply(cls, keys: bytes) -> ClusterKeyring:
         """Parse the cluster keys that another node has sent: the current 32-byte key, followed by
         the keys that are kept only for decryption. Raises SecretError if a key has the wrong
         length.
         """
-        first, *others = [keys[at : at + KEY_BYTES] for at in range(0, len(keys), KEY_BYTES)] or [
-            b""
-        ]
+        first, *others = [
+            keys[at : at + CLUSTER_KEY_BYTES] for at in range(0, len(keys), CLUSTER_KEY_BYTES)
+        ] or [b""]
         return replace(
             cls.from_key_bytes(first), decrypt_only_keys=tuple(map(cls.from_key_bytes, others))
         )
 
     @classmethod
-    def generate(cls) -> Self:
+    def generate_random_key(cls) -> Self:
         """Generate a new random key."""
-        return cls.from_key_bytes(random_source.token_bytes(KEY_BYTES))
+        return cls.from_key_bytes(random_source.token_bytes(CLUSTER_KEY_BYTES))
 
     @classmethod
     def load(cls, path: Path, what: str = "cluster key") -> Self:
@@ -150,7 +150,7 @@ class ClusterSecret:
         users.
         """
         try:
-            text = read_text(path, FILE_BYTES_MAX)
+            text = read_normalized_text_file(path, SECRET_FILE_BYTES_MAX)
             status = path.stat()
         except (TextFileError, OSError) as error:
             raise SecretError(f"{what} file {_unreadable_file_message(path, error)}") from None
@@ -165,7 +165,7 @@ class ClusterSecret:
             first, *others = [bytes.fromhex(line) for line in text.split("\n") if line.strip()]
         except ValueError:
             raise KeyFormatError(
-                f"{what} file {path} is not a line of {2 * KEY_BYTES} hexadecimal digits",
+                f"{what} file {path} is not a line of {2 * CLUSTER_KEY_BYTES} hexadecimal digits",
                 hint="make one with: openssl rand -hex 32",
             ) from None
         try:
@@ -182,16 +182,16 @@ class ClusterSecret:
         """
         return [each.key_id for each in (self, *self.decrypt_only_keys)]
 
-    def with_current_key(self, key_id: str) -> ClusterSecret | None:
+    def with_current_key(self, key_id: str) -> ClusterKeyring | None:
         """Return a copy of this set of cluster keys in which the key with id `key_id` is used for
         encryption, or None if the set has no such key.
         """
         if key_id == self.key_id:
             return self
         found = next((each for each in self.decrypt_only_keys if each.key_id == key_id), None)
-        return self.with_successor(found) if found is not None else None
+        return self.with_new_encryption_key(found) if found is not None else None
 
-    def with_other_key(self, key: ClusterSecret) -> ClusterSecret:
+    def with_decrypt_only_key(self, key: ClusterKeyring) -> ClusterKeyring:
         """Return a copy of this set of cluster keys with `key` added for decryption only. The key
         used for encryption stays the same.
         """
@@ -202,7 +202,7 @@ class ClusterSecret:
             ],
         )
 
-    def with_successor(self, key: ClusterSecret) -> ClusterSecret:
+    def with_new_encryption_key(self, key: ClusterKeyring) -> ClusterKeyring:
         """Return a set of cluster keys that encrypts with the new `key`, and keeps the existing
         keys only for decrypting older data.
         """
@@ -217,13 +217,13 @@ class ClusterSecret:
         """
         text = "".join(f"{each.key.hex()}\n" for each in (self, *self.decrypt_only_keys))
         try:
-            replace_file(path, text.encode("ascii"), mode=0o600)
+            replace_file_atomically(path, text.encode("ascii"), mode=0o600)
         except OSError as error:
             raise ClusterKeyWriteError(
                 f"the cluster key cannot be kept in {path}: {error.strerror}"
             ) from error
 
-    def seal(self, text: str, purpose: str) -> command_pb2.Sealed:
+    def encrypt_text(self, text: str, purpose: str) -> command_pb2.Sealed:
         """Encrypt `text` with the cluster key (AES-GCM). `purpose`, such as `source-password`, is
         authenticated too, so decryption succeeds only with the same purpose.
         """
@@ -273,11 +273,12 @@ class ClusterSecret:
         from kingbus.pb import command_pb2
 
         return command_pb2.ClusterKey(
-            key_id=self.key_id, check=self.seal(_KEY_CHECK_PLAINTEXT, _KEY_CHECK_PURPOSE)
+            key_id=self.key_id,
+            check=self.encrypt_text(_KEY_CHECK_PLAINTEXT, _KEY_CHECK_CIPHER_CONTEXT),
         )
 
-    def announce_as_replacement(
-        self, former: ClusterSecret, *, handed: bool
+    def build_key_rotation_record(
+        self, former: ClusterKeyring, *, handed: bool
     ) -> command_pb2.ClusterKey:
         """Build the Raft log record that declares that this key replaces the cluster key `former`.
 
@@ -287,10 +288,10 @@ class ClusterSecret:
         announced = self.announce()
         announced.former_id = former.key_id
         if handed:
-            announced.handed.CopyFrom(former.seal(self.key.hex(), _NEXT_KEY_PURPOSE))
+            announced.handed.CopyFrom(former.encrypt_text(self.key.hex(), _NEXT_KEY_CIPHER_CONTEXT))
         return announced
 
-    def taken(self, announced: command_pb2.ClusterKey) -> ClusterSecret:
+    def taken(self, announced: command_pb2.ClusterKey) -> ClusterKeyring:
         """Return a copy whose current key is the cluster key that the Raft log record `announced`
         names.
 
@@ -299,8 +300,8 @@ class ClusterSecret:
         """
         found = self.with_current_key(announced.key_id)
         if found is None and announced.HasField("handed"):
-            key = bytes.fromhex(self.open(announced.handed, _NEXT_KEY_PURPOSE))
-            found = self.with_successor(self.from_key_bytes(key))
+            key = bytes.fromhex(self.open(announced.handed, _NEXT_KEY_CIPHER_CONTEXT))
+            found = self.with_new_encryption_key(self.from_key_bytes(key))
         if found is None:
             raise WrongKeyError(
                 f"the cluster has key {announced.key_id}, this node has {', '.join(self.key_ids)}"
@@ -312,7 +313,7 @@ class ClusterSecret:
         """Raise WrongKeyError unless this is the cluster's key. The check decrypts a known test
         text from `announced`, the Raft log's record of the cluster key.
         """
-        if self.open(announced.check, _KEY_CHECK_PURPOSE) != _KEY_CHECK_PLAINTEXT:
+        if self.open(announced.check, _KEY_CHECK_CIPHER_CONTEXT) != _KEY_CHECK_PLAINTEXT:
             raise WrongKeyError(
                 f"cluster key {self.key_id} is wrong: it does not decrypt the announcement in the "
                 "Raft log to the expected text"
@@ -332,7 +333,7 @@ def has_private_permissions(*, mode: int, owner: int, reader: int) -> bool:
 def read_secret_file(path: Path) -> Secret:
     """Read the first line of a password file, keeping its spaces. Raises SecretError."""
     try:
-        first, _, rest = read_text(path, FILE_BYTES_MAX).partition("\n")
+        first, _, rest = read_normalized_text_file(path, SECRET_FILE_BYTES_MAX).partition("\n")
     except TextFileError as error:
         raise SecretError(_unreadable_file_message(path, error)) from None
     if not first.strip() and rest.strip():

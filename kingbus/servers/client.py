@@ -25,23 +25,23 @@ from kingbus.inputs.reasons import pymysql_error_text
 from kingbus.mysql.constants import DumpFlag
 from kingbus.mysql.errors import ProtocolError
 from kingbus.security.secrets import Secret
-from kingbus.servers.dialect import Dialect
-from kingbus.servers.errors import ServerLostError, ServerRefusedError
+from kingbus.servers.dialect import ReplicationSqlDialect
+from kingbus.servers.errors import ServerConnectionLostError, ServerRefusedError
 from kingbus.servers.login_policy import PERMISSIVE_LOGIN_POLICY, LoginPolicy
-from kingbus.servers.privileges import ALL_PRIVILEGES_GRANTS, Grants, PrivilegeNeeds
-from kingbus.servers.replica_status import ReplicaStatus, ThreadError
-from kingbus.servers.session_settings import set_up_session
-from kingbus.servers.wire.commands import by_position, dump_by_gtid_set_command
+from kingbus.servers.privileges import ALL_PRIVILEGES_GRANTS, Grants, PrivilegeRequirements
+from kingbus.servers.replica_status import ReplicaStatus, ReplicationThreadError
+from kingbus.servers.session_settings import apply_standard_session_settings
+from kingbus.servers.wire.commands import build_dump_by_gtid_set_command, by_position
 from kingbus.servers.wire.driver import (
     Parts,
-    PasswordGuardConnection,
+    PasswordWithholdingConnection,
     create_bare_tls_context,
     enable_connection_tls,
 )
 from kingbus.servers.wire.driver_errors import is_tls_too_old
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 
-Row = dict[str, Any]
+RowByColumnName = dict[str, Any]
 
 _CONNECTION_LOST_ERROR_CODES: Final = frozenset(
     (0, 1053, 1927, 2002, 2003, 2006, 2013, 2055, 3169, 4031)
@@ -100,14 +100,15 @@ def open_mysql_connection(
     )
 
     def log_in(context: ssl.SSLContext) -> "pymysql.Connection[Any]":
-        connection = PasswordGuardConnection(
+        connection = PasswordWithholdingConnection(
             is_trusted=is_trusted,
             tls_mode=tls.mode,
             **place,
             user=user,
             password=password.reveal().encode(),
             charset="utf8mb4",
-            # Tell PyMySQL not to set autocommit, because `set_up_session` sets it after the login.
+            # Tell PyMySQL not to set autocommit, because `apply_standard_session_settings` sets it
+            # after the login.
             autocommit=None,
             connect_timeout=connect_seconds,
             read_timeout=read_seconds,
@@ -139,11 +140,11 @@ def open_mysql_connection(
     return log_in(context)
 
 
-class Client:
+class BlockingDatabaseClient:
     """A blocking connection to a database server, which logs in on first use. It is not
     thread-safe.
 
-    All methods block, and raise ServerLostError and ServerRefusedError.
+    All methods block, and raise ServerConnectionLostError and ServerRefusedError.
     """
 
     def __init__(
@@ -168,7 +169,7 @@ class Client:
         self._is_trusted = is_trusted
         self._policy = policy
         self._reconnects = reconnects
-        self._dialect: Dialect | None = None
+        self._dialect: ReplicationSqlDialect | None = None
         self._may_connect = True
         self.address = address
         self._user = user
@@ -188,10 +189,13 @@ class Client:
             with contextlib.suppress(pymysql.err.Error, OSError):
                 connection.close()
 
-    def ask(self, statement: str, *, seconds: float = 0.0) -> list[Row]:
+    def ask(self, statement: str, *, seconds: float = 0.0) -> list[RowByColumnName]:
         """Run a statement, and return its rows by column name."""
         connection = self._ensure_connected(seconds)
-        with self._close_if_lost(), connection.cursor(pymysql.cursors.DictCursor) as cursor:
+        with (
+            self._close_connection_if_lost(),
+            connection.cursor(pymysql.cursors.DictCursor) as cursor,
+        ):
             cursor.execute(statement)
             return [dict(row) for row in cursor.fetchall()]
 
@@ -200,19 +204,19 @@ class Client:
     ) -> list[tuple[Any, ...]]:
         """Run a query with an argument for each `%s`, and return its rows as tuples."""
         connection = self._ensure_connected(seconds)
-        with self._close_if_lost(), connection.cursor() as cursor:
+        with self._close_connection_if_lost(), connection.cursor() as cursor:
             cursor.execute(query, tuple(arguments) or None)
             return list(cursor.fetchall())
 
     def execute_change(self, statement: str) -> tuple[int, int]:
         """Run a statement, and return the numbers of its changed rows and of its warnings."""
         connection = self._ensure_connected(0.0)
-        with self._close_if_lost(), connection.cursor() as cursor:
+        with self._close_connection_if_lost(), connection.cursor() as cursor:
             return cursor.execute(statement), cursor.warning_count
 
-    def interrupt(self) -> None:
+    def interrupt_running_statement(self) -> None:
         """Shut down the socket, so that a statement for which another thread waits fails with
-        ServerLostError.
+        ServerConnectionLostError.
         """
         with contextlib.suppress(OSError, AttributeError):
             cast("Any", self._connection)._sock.shutdown(socket.SHUT_RDWR)  # noqa: SLF001
@@ -221,26 +225,26 @@ class Client:
         for statement in statements:
             self.ask(statement, seconds=seconds)
 
-    def dialect(self) -> Dialect:
+    def get_sql_dialect(self) -> ReplicationSqlDialect:
         """Return the SQL dialect for the server's flavor and version. The server is asked once for
         each login.
         """
         if self._dialect is None or self._connection is None:
             version = self.rows("SELECT VERSION()", seconds=self._login_seconds)[0][0]
-            self._dialect = Dialect.from_version_string(str(version))
+            self._dialect = ReplicationSqlDialect.from_version_string(str(version))
         return self._dialect
 
     def replica_status(self, *, seconds: float = 0.0) -> list[ReplicaStatus]:
         """Run SHOW REPLICA STATUS (or its equivalent), and return one status for each replication
         channel. The list is empty only if the server is not a replica.
         """
-        rows = self.ask(self.dialect().replica_status_statement, seconds=seconds)
+        rows = self.ask(self.get_sql_dialect().replica_status_statement, seconds=seconds)
         return [
             self._add_parallel_worker_error(ReplicaStatus.from_status_row(row), seconds)
             for row in rows
         ]
 
-    def grants(self) -> Grants:
+    def read_current_user_grants(self) -> Grants:
         """Read the logged-in user's privileges with SHOW GRANTS."""
         try:
             # Remove the password hash that MariaDB appends to the lines of SHOW GRANTS.
@@ -253,19 +257,19 @@ class Client:
 
     def require_privileges(
         self,
-        needs: PrivilegeNeeds,
+        needs: PrivilegeRequirements,
         *,
         error: type[KingbusError] = KingbusError,
-        tables: Collection[Table] = (),
+        tables: Collection[QualifiedTableName] = (),
         is_logged: bool = False,
     ) -> None:
         """Raise `error` if the logged-in user lacks one of the needed privileges. The error's hint
         has the GRANT statements that fix it.
         """
         guard = self.rows("SHOW GLOBAL VARIABLES LIKE 'super_read_only'")
-        self.grants().require_privileges(
+        self.read_current_user_grants().require_privileges(
             needs,
-            self.dialect(),
+            self.get_sql_dialect(),
             address=self.address,
             error=error,
             tables=tables,
@@ -280,11 +284,11 @@ class Client:
         MariaDB cannot skip an arbitrary set, so it starts after the GTID position that corresponds
         to `skipped`.
         """
-        command = dump_by_gtid_set_command(skipped, server_id=0, flags=DumpFlag.NON_BLOCK)
-        is_mariadb = self.dialect().is_mariadb
+        command = build_dump_by_gtid_set_command(skipped, server_id=0, flags=DumpFlag.NON_BLOCK)
+        is_mariadb = self.get_sql_dialect().is_mariadb
         connection = self._log_in()
         parts = cast("Parts", connection)
-        with contextlib.closing(connection), _translate_errors(self.address):
+        with contextlib.closing(connection), _translate_pymysql_errors(self.address):
             # Declare that this client understands binlog checksums, because a server with checksums
             # otherwise refuses the dump.
             connection.query("SET @master_binlog_checksum='NONE', @source_binlog_checksum='NONE'")
@@ -299,8 +303,8 @@ class Client:
                 yield packet.get_all_data()[1:]
 
     def _log_in(self) -> "pymysql.Connection[Any]":
-        self._policy.check_address(self.address)
-        with _translate_errors(self.address):
+        self._policy.check_address_approved(self.address)
+        with _translate_pymysql_errors(self.address):
             connection = open_mysql_connection(
                 Path(self.address) if self.address.startswith("/") else Address.parse(self.address),
                 user=self._user,
@@ -311,14 +315,14 @@ class Client:
                 write_seconds=self._seconds,
                 policy=self._policy,
             )
-            set_up_session(cast("Parts", connection))
+            apply_standard_session_settings(cast("Parts", connection))
         cast("Parts", connection)._read_timeout = self._seconds  # noqa: SLF001
         return connection
 
     def _ensure_connected(self, seconds: float) -> "pymysql.Connection[Any]":
         if self._connection is None:
             if not self._may_connect:
-                raise ServerLostError(f"{self.address}: connection lost")
+                raise ServerConnectionLostError(f"{self.address}: connection lost")
             self._connection, self._dialect = self._log_in(), None
             self._may_connect = self._reconnects
             self._after_login()
@@ -330,7 +334,7 @@ class Client:
         from performance_schema. With parallel replication, MySQL's replica status shows only the
         coordinator's generic error.
         """
-        if not channel.apply_error or self.dialect().is_mariadb:
+        if not channel.apply_error or self.get_sql_dialect().is_mariadb:
             return channel
         try:
             failed = self.rows(_LAST_WORKER_ERROR_QUERY, (channel.name,), seconds=seconds)
@@ -338,10 +342,12 @@ class Client:
             # If performance_schema cannot be queried for the failed replication worker's error,
             # keep the generic error from SHOW REPLICA STATUS.
             return channel
-        return replace(channel, apply_error=ThreadError(*failed[0])) if failed else channel
+        return (
+            replace(channel, apply_error=ReplicationThreadError(*failed[0])) if failed else channel
+        )
 
     @contextlib.contextmanager
-    def _close_if_lost(self) -> Iterator[None]:
+    def _close_connection_if_lost(self) -> Iterator[None]:
         """Translate PyMySQL's errors into kingbus's exceptions, and close the connection if it was
         lost.
 
@@ -349,15 +355,15 @@ class Client:
         any cleanup statements run on a new connection.
         """
         try:
-            with _translate_errors(self.address):
+            with _translate_pymysql_errors(self.address):
                 yield
-        except (ServerLostError, KeyboardInterrupt):
+        except (ServerConnectionLostError, KeyboardInterrupt):
             self.close()
             raise
 
 
 @contextlib.contextmanager
-def _translate_errors(address: str) -> Iterator[None]:
+def _translate_pymysql_errors(address: str) -> Iterator[None]:
     try:
         yield
     except pymysql.err.MySQLError as error:
@@ -365,16 +371,16 @@ def _translate_errors(address: str) -> Iterator[None]:
         text = pymysql_error_text(error)
         if code not in _CONNECTION_LOST_ERROR_CODES:
             raise ServerRefusedError(f"{address}: {text} (error {code})", code) from error
-        raise ServerLostError(f"{address}: {text or 'connection lost'}") from error
+        raise ServerConnectionLostError(f"{address}: {text or 'connection lost'}") from error
     except OSError as error:
-        raise ServerLostError(f"{address}: {error.strerror or error}") from error
+        raise ServerConnectionLostError(f"{address}: {error.strerror or error}") from error
     except ProtocolError as error:
-        raise ServerLostError(f"{address}: {error.message}") from error
+        raise ServerConnectionLostError(f"{address}: {error.message}") from error
     except KingbusError:
         raise
     # Catch every other exception, because PyMySQL can raise almost anything for data that is not
     # the MySQL protocol.
     except Exception as error:
-        raise ServerLostError(
+        raise ServerConnectionLostError(
             f"the service at {address} does not answer as a MySQL server does ({error})"
         ) from error

@@ -22,12 +22,12 @@ from pymysql.connections import Connection
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, Address
-from kingbus.mysql.compression import Algorithm
+from kingbus.mysql.compression import CompressionAlgorithm
 from kingbus.mysql.constants import Command
 from kingbus.mysql.errors import ProtocolError
 from kingbus.net import idle_reads
 from kingbus.pb.command_pb2 import TlsOptions
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 from kingbus.security.secrets import Secret
 from kingbus.servers.errors import (
     ReplicationImpossibleError,
@@ -35,18 +35,18 @@ from kingbus.servers.errors import (
     SourcePrivilegeError,
     SourceUnreachableError,
 )
-from kingbus.servers.questions import SPARE_WAIT_TIMEOUT_SECONDS, SourceQueries
+from kingbus.servers.questions import STANDBY_WAIT_TIMEOUT_SECONDS, SourceQueries
 from kingbus.servers.reader import ServerQueries
 from kingbus.servers.server_info import (
     DEFAULT_SOURCE_TIMEOUT_SECONDS,
     ReplicationState,
     SourceInfo,
-    SourcePoll,
+    SourcePollResult,
     SourceSettings,
-    SpareAccount,
+    StandbyConnectionAccount,
 )
-from kingbus.servers.session_settings import set_up_session
-from kingbus.servers.survey import SourceSurvey, read_source_survey
+from kingbus.servers.session_settings import apply_standard_session_settings
+from kingbus.servers.survey import SourceConfigurationReport, read_source_configuration_report
 from kingbus.servers.wire.commands import build_register_replica_body
 from kingbus.servers.wire.compressed_socket import CompressedSocket
 from kingbus.servers.wire.driver import (
@@ -54,24 +54,24 @@ from kingbus.servers.wire.driver import (
     ClientSessionOptions,
     CompressedConnection,
     Parts,
-    PasswordGuardConnection,
+    PasswordWithholdingConnection,
     enable_connection_tls,
 )
 from kingbus.servers.wire.driver_errors import (
-    call_translating_errors,
+    call_translating_pymysql_errors,
     os_error_message,
     underlying_os_error,
 )
 from kingbus.servers.wire.tls import SourceTlsContextCache
 from kingbus.texts import quote_sql_string
 
-CONNECT_SECONDS_MAX: Final = 9.0
+TCP_CONNECT_SECONDS_MAX: Final = 9.0
 """The timeout for opening the TCP connection to a source server. It is shorter than the 10 s limit
 for checking a source, so that the check can tell an unreachable host from a server that is slow to
 send its greeting.
 """
 
-HEARTBEAT_SECONDS: Final = 1.0
+SOURCE_HEARTBEAT_PERIOD_SECONDS: Final = 1.0
 """The heartbeat period that is requested from the source. It is short, so that a frozen source is
 noticed within seconds.
 """
@@ -173,17 +173,17 @@ class SourceConnection:
         if traits is not None:
             connection = ClientProxyConnection(traits, **options)
         elif compression:
-            connection = CompressedConnection(Algorithm(compression), **options)
+            connection = CompressedConnection(CompressionAlgorithm(compression), **options)
         else:
-            connection = PasswordGuardConnection(**options)
+            connection = PasswordWithholdingConnection(**options)
         self = cls(connection, address, user, seconds)
         if is_encrypted:
             # Use a thread, because loading the system's CA certificates takes a tenth of a second.
             context = await trio.to_thread.run_sync(
-                (contexts or SourceTlsContextCache()).context, tls
+                (contexts or SourceTlsContextCache()).get_tls_context, tls
             )
             enable_connection_tls(self._parts, tls, context)
-        opened = await _open_tcp_socket(target, min(seconds, CONNECT_SECONDS_MAX))
+        opened = await _open_tcp_socket(target, min(seconds, TCP_CONNECT_SECONDS_MAX))
         opened.settimeout(seconds)
 
         def log_in() -> None:
@@ -196,7 +196,7 @@ class SourceConnection:
             # handshake takes the descriptor away from `opened`.
             with opened.dup() as twin:
                 await _run_cancellable_in_thread(
-                    twin, lambda: call_translating_errors(address, log_in)
+                    twin, lambda: call_translating_pymysql_errors(address, log_in)
                 )
         except BaseException:
             self._parts._force_close()  # noqa: SLF001
@@ -212,7 +212,7 @@ class SourceConnection:
         variables.
         """
         try:
-            set_up_session(self._parts)
+            apply_standard_session_settings(self._parts)
         except pymysql.err.MySQLError:
             if not self._connection.open:
                 raise
@@ -279,14 +279,14 @@ class SourceConnection:
         """
         return await self._run(self._questions.extra_port)
 
-    async def find_login_lockout_problem(self) -> Problem | None:
+    async def find_login_lockout_problem(self) -> HealthProblem | None:
         """Return a health problem if the relay's account could not log in once the source has
         reached `max_connections`, because it may not use the connection that is reserved for
         administrators.
         """
         return await self._run(self._questions.find_login_lockout_problem)
 
-    async def prepare_as_spare(self) -> SpareAccount:
+    async def prepare_as_spare(self) -> StandbyConnectionAccount:
         """Prepare this connection to stay open as a spare, which the relay uses if the source stops
         accepting logins. `ask` must have been called once before.
 
@@ -296,19 +296,19 @@ class SourceConnection:
         self.is_spare = True
         return await self._run(self._questions.prepare_as_spare)
 
-    async def ping(self) -> bool:
+    async def ping_and_check_read_only(self) -> bool:
         """Check that this idle connection to the source still works, by reading `read_only`, and
         return that value. The read timeout is raised to the session's `wait_timeout` for this
         query.
         """
         parts = self._parts
-        usual, parts._read_timeout = parts._read_timeout, SPARE_WAIT_TIMEOUT_SECONDS  # noqa: SLF001
+        usual, parts._read_timeout = parts._read_timeout, STANDBY_WAIT_TIMEOUT_SECONDS  # noqa: SLF001
         try:
             return await self.is_read_only()
         finally:
             parts._read_timeout = usual  # noqa: SLF001
 
-    async def pulse(self) -> SourcePoll:
+    async def pulse(self) -> SourcePollResult:
         """Poll whether the server accepts writes, and whether its commits wait for replicas."""
         return await self._run(self._questions.poll_commit_state)
 
@@ -319,11 +319,11 @@ class SourceConnection:
         """
         return await self._run(lambda: self._questions.read_replication_state(files))
 
-    async def survey_source_settings(self) -> SourceSurvey:
+    async def survey_source_settings(self) -> SourceConfigurationReport:
         """Read the source's binlog, durability and semi-sync settings and its replicas, for the
         report of `kingbus source check`.
         """
-        return await self._run(lambda: read_source_survey(self._questions))
+        return await self._run(lambda: read_source_configuration_report(self._questions))
 
     async def newest_binlog_end(self) -> tuple[str, int]:
         """Return the name and the size of the binlog file that the source is writing.
@@ -398,7 +398,7 @@ class SourceConnection:
         """The connection id and the server version that the source sent in its handshake."""
         return self._parts.server_thread_id[0], self._parts.server_version
 
-    def take_socket(self) -> socket.socket:
+    def detach_nonblocking_socket(self) -> socket.socket:
         """Switch the connection's socket to non-blocking mode and return it, so that the caller can
         exchange packets directly. Afterwards only `close` may be called on this object.
         """
@@ -536,7 +536,7 @@ class SourceConnection:
         if opened is None:
             raise SourceUnreachableError(f"{self.address}: connection lost")
         return await _run_cancellable_in_thread(
-            opened, lambda: call_translating_errors(self.address, call)
+            opened, lambda: call_translating_pymysql_errors(self.address, call)
         )
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
-from kingbus.mysql.versions import MANAGED_SOURCE_LIST_VERSION, parse_server_version
+from kingbus.mysql.versions import MANAGED_FAILOVER_MYSQL_VERSION_MIN, parse_server_version
 from kingbus.texts import quote_sql_string
 
 HOST_PLACEHOLDER: Final = "<host>"
@@ -29,7 +29,7 @@ _CHANNELS_SINCE_VERSION: Final = (5, 7)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Dialect:
+class ReplicationSqlDialect:
     """The replication SQL syntax of one MySQL or MariaDB version, such as CHANGE MASTER TO versus
     CHANGE REPLICATION SOURCE TO.
     """
@@ -38,7 +38,7 @@ class Dialect:
     version: tuple[int, ...]
 
     @classmethod
-    def from_flavor_and_version(cls, flavor: str, version: str) -> "Dialect":
+    def from_flavor_and_version(cls, flavor: str, version: str) -> "ReplicationSqlDialect":
         """Create the dialect for a flavor and a version string such as `8.4.6-log`."""
         return cls(
             flavor=flavor or MYSQL,
@@ -46,7 +46,7 @@ class Dialect:
         )
 
     @classmethod
-    def from_version_string(cls, version: str) -> "Dialect":
+    def from_version_string(cls, version: str) -> "ReplicationSqlDialect":
         """Create the dialect from a server's version string alone, which also shows the flavor."""
         return cls.from_flavor_and_version(parse_server_version(version).flavor, version)
 
@@ -55,12 +55,12 @@ class Dialect:
         return self.flavor == MARIADB
 
     @property
-    def can_persist(self) -> bool:
+    def supports_set_persist(self) -> bool:
         """Whether the server supports SET PERSIST."""
         return not self.is_mariadb and self.version >= _SET_PERSIST_SINCE_VERSION
 
     @property
-    def can_clone(self) -> bool:
+    def has_clone_plugin(self) -> bool:
         """Whether this server version ships the clone plugin."""
         return not self.is_mariadb and self.version >= _CLONE_PLUGIN_SINCE_VERSION
 
@@ -69,7 +69,7 @@ class Dialect:
         """The scope of SET that lasts longest on this server: PERSIST if available, or else
         GLOBAL.
         """
-        return "PERSIST" if self.can_persist else "GLOBAL"
+        return "PERSIST" if self.supports_set_persist else "GLOBAL"
 
     @property
     def _replica_keyword(self) -> str:
@@ -77,11 +77,11 @@ class Dialect:
         return "REPLICA" if is_new else "SLAVE"
 
     @property
-    def has_source_lists(self) -> bool:
+    def supports_connection_failover(self) -> bool:
         """Whether the server supports MySQL's asynchronous connection failover with a managed list
         of sources, from which a replica picks another source when its own fails.
         """
-        return not self.is_mariadb and self.version >= MANAGED_SOURCE_LIST_VERSION
+        return not self.is_mariadb and self.version >= MANAGED_FAILOVER_MYSQL_VERSION_MIN
 
     def attach(
         self,
@@ -152,7 +152,7 @@ class Dialect:
         return f"{verb} {', '.join(words)}"
 
     @property
-    def has_channels(self) -> bool:
+    def supports_multiple_channels(self) -> bool:
         """Whether the server can replicate from several sources."""
         return self.is_mariadb or self.version >= _CHANNELS_SINCE_VERSION
 
@@ -199,7 +199,7 @@ class Dialect:
         return "replica_parallel_workers" if is_new else "slave_parallel_workers"
 
     @property
-    def has_source_variables(self) -> bool:
+    def uses_source_replica_terminology(self) -> bool:
         """Whether the server's variables and plugins are named source and replica, not master and
         slave.
         """
@@ -210,7 +210,9 @@ class Dialect:
         """The name of the variable that sets how long a replica waits for data before it
         reconnects: `replica_net_timeout` or `slave_net_timeout`.
         """
-        return "replica_net_timeout" if self.has_source_variables else "slave_net_timeout"
+        return (
+            "replica_net_timeout" if self.uses_source_replica_terminology else "slave_net_timeout"
+        )
 
     @property
     def start(self) -> str:

@@ -31,12 +31,12 @@ class ServerError(KingbusError):
         return self.code == ER_TOO_MANY_CONNECTIONS
 
     @property
-    def is_unsupported(self) -> bool:
+    def is_unsupported_feature(self) -> bool:
         """Whether the server does not know a variable, table or statement of the request."""
         return self.code in _UNSUPPORTED_FEATURE_ERROR_CODES
 
 
-class ServerLostError(ServerError):
+class ServerConnectionLostError(ServerError):
     """The connection to a database server could not be opened, was lost, or timed out."""
 
     @property
@@ -50,7 +50,7 @@ class ServerRefusedError(ServerError):
     """A server answered with an error."""
 
 
-class SourceUnreachableError(ServerLostError):
+class SourceUnreachableError(ServerConnectionLostError):
     """The connection to the source server failed or was lost. The caller should retry soon, or try
     another configured source address.
     """
@@ -83,7 +83,7 @@ class SourceLoginError(SourceRefusedError):
     problem = "source-password"
 
 
-class SourceAccountError(SourceRefusedError):
+class SourceAccountUnusableError(SourceRefusedError):
     """The source refuses the account whatever the password, for example because the account is
     locked.
     """

@@ -5,10 +5,10 @@ the rules of Amazon RDS, Aurora and Azure. This module does no I/O.
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from kingbus.servers.server_info import EXPIRY_VARIABLES, expiry_variables_seconds
+from kingbus.servers.server_info import BINLOG_EXPIRY_VARIABLES, compute_binlog_expiry_seconds
 
 BINLOG_RETENTION_VARIABLES: Final = (
-    *EXPIRY_VARIABLES,
+    *BINLOG_EXPIRY_VARIABLES,
     "aad_auth_only",
     "aurora_version",
     "basedir",
@@ -17,12 +17,12 @@ BINLOG_RETENTION_VARIABLES: Final = (
 variables that identify RDS, Aurora and Azure.
 """
 RDS_RETENTION_QUERY: Final = "CALL mysql.rds_show_configuration"
-NO_BINLOG_RETENTION: Final = -1
+BINLOG_RETENTION_DELETE_AT_ONCE: Final = -1
 """The binlog retention value that means that the server deletes each binlog file as soon as it is
 closed. The value 0 cannot be used for this, because it means that files never expire.
 """
 
-_AURORA_RETENTION_SECONDS: Final = 86400
+_AURORA_DEFAULT_RETENTION_SECONDS: Final = 86400
 """Without a configured retention, Aurora still keeps binlog files for about a day."""
 _RDS_BASEDIR_MARKER: Final = "/rdsdbbin/"
 _RDS_RETENTION_SETTING_NAME: Final = "binlog retention hours"
@@ -51,17 +51,21 @@ def parse_rds_retention_hours(rows: Iterable[Sequence[Any]]) -> str | None:
 def binlog_retention_seconds(version: str, variables: Mapping[str, str], hours: str | None) -> int:
     """Return for how many seconds the server keeps closed binlog files.
 
-    The result is `NO_BINLOG_RETENTION` if the server keeps nothing, and 0 if it keeps files until
-    somebody purges them or if that is unknown. `hours` is the result of
+    The result is `BINLOG_RETENTION_DELETE_AT_ONCE` if the server keeps nothing, and 0 if it keeps
+    files until somebody purges them or if that is unknown. `hours` is the result of
     `parse_rds_retention_hours`. RDS ignores MySQL's expiry variables, and on Azure their value 0
     means that nothing is kept.
     """
     if hours is not None:
         if hours.isdecimal() and int(hours):
             return int(hours) * 3600
-        return _AURORA_RETENTION_SECONDS if "aurora_version" in variables else NO_BINLOG_RETENTION
+        return (
+            _AURORA_DEFAULT_RETENTION_SECONDS
+            if "aurora_version" in variables
+            else BINLOG_RETENTION_DELETE_AT_ONCE
+        )
     if is_rds(variables):
         return 0
-    return expiry_variables_seconds(variables) or (
-        NO_BINLOG_RETENTION if is_azure(version, variables) else 0
+    return compute_binlog_expiry_seconds(variables) or (
+        BINLOG_RETENTION_DELETE_AT_ONCE if is_azure(version, variables) else 0
     )

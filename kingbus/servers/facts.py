@@ -10,10 +10,10 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.errors import KingbusError
 from kingbus.servers import json_form
-from kingbus.servers.dialect import Dialect
-from kingbus.servers.privileges import Grants, PrivilegeNeeds
+from kingbus.servers.dialect import ReplicationSqlDialect
+from kingbus.servers.privileges import Grants, PrivilegeRequirements
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.semi_sync import SemiSync
+from kingbus.servers.semi_sync import SemiSyncState
 
 READ_ONLY_VARIABLES: Final = (
     "tx_read_only",
@@ -36,13 +36,13 @@ class DatabaseServerFacts:
     """
 
     address: str
-    dialect: Dialect
+    dialect: ReplicationSqlDialect
     uuid: str
     server_id: int
     executed: GtidSet
     guards: frozenset[str] = frozenset()
     persisted: frozenset[str] = frozenset()
-    semi_sync: SemiSync | None = None
+    semi_sync: SemiSyncState | None = None
     persisted_semi_sync: frozenset[str] = frozenset()
     """The names of the semi-sync variables that have been saved with SET PERSIST on this server,
     limited to the variables that kingbus manages.
@@ -121,13 +121,13 @@ class DatabaseServerFacts:
         This is always true on MySQL 5.7 with the plugin, because 5.7 does not show where a value
         came from.
         """
-        tells = self.dialect.is_mariadb or self.dialect.can_persist
+        tells = self.dialect.is_mariadb or self.dialect.supports_set_persist
         return self.semi_sync is not None and (
             not tells or self.semi_sync.variable_name_for("enabled") in self.set_by_hand
         )
 
     def require_privileges(
-        self, needs: PrivilegeNeeds, *, error: type[KingbusError] = KingbusError
+        self, needs: PrivilegeRequirements, *, error: type[KingbusError] = KingbusError
     ) -> None:
         """Raise `error` if the user lacks one of these privileges."""
         is_sealed = "super_read_only" in self.guards

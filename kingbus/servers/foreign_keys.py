@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 
 FOREIGN_KEY_COLUMNS_QUERY: Final = (
     "SELECT constraint_schema, table_name, constraint_name, referenced_table_schema,"
@@ -29,30 +29,30 @@ HIDDEN_FOREIGN_KEY_RULE: Final = "(hidden from this user)"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ForeignKey:
-    """A foreign key from `columns` of the `child` table to `referenced_columns` of the `parent`
-    table.
+    """A foreign key from `columns` of the `child_table` table to `referenced_columns` of the
+    `parent_table` table.
 
-    Column names are in lower case, and the parent table need not exist. `on_update` and `on_delete`
-    are an action such as CASCADE, "" for RESTRICT and NO ACTION, or `HIDDEN_FOREIGN_KEY_RULE` if
-    the user may not see the action.
+    Column names are in lower case, and the parent table need not exist. `on_update_rule` and
+    `on_delete_rule` are an action such as CASCADE, "" for RESTRICT and NO ACTION, or
+    `HIDDEN_FOREIGN_KEY_RULE` if the user may not see the action.
     """
 
     name: str
-    child: Table
+    child_table: QualifiedTableName
     columns: tuple[str, ...]
-    parent: Table
+    parent_table: QualifiedTableName
     referenced_columns: tuple[str, ...]
-    on_update: str
-    on_delete: str
+    on_update_rule: str
+    on_delete_rule: str
 
     @property
-    def may_change_rows(self) -> bool:
-        return bool(self.on_update or self.on_delete)
+    def may_change_child_rows(self) -> bool:
+        return bool(self.on_update_rule or self.on_delete_rule)
 
     def __str__(self) -> str:
-        rules = {"DELETE": self.on_delete, "UPDATE": self.on_update}
+        rules = {"DELETE": self.on_delete_rule, "UPDATE": self.on_update_rule}
         acts = "".join(f" ON {kind} {rule}" for kind, rule in rules.items() if rule)
-        return f"foreign key {self.name} from {self.child} to {self.parent}{acts}"
+        return f"foreign key {self.name} from {self.child_table} to {self.parent_table}{acts}"
 
 
 def parse_foreign_keys(
@@ -77,12 +77,12 @@ def parse_foreign_keys(
         found.append(
             ForeignKey(
                 name=name,
-                child=Table(schema, table),
+                child_table=QualifiedTableName(schema, table),
                 columns=columns,
-                parent=Table(*parent),
+                parent_table=QualifiedTableName(*parent),
                 referenced_columns=referenced,
-                on_update=on_update,
-                on_delete=on_delete,
+                on_update_rule=on_update,
+                on_delete_rule=on_delete,
             )
         )
     return found

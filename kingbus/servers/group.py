@@ -13,15 +13,15 @@ from typing import Final
 from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 
-GROUP_MEMBERS_KEY: Final = "replication_group"
+GROUP_MEMBERS_VARIABLE_NAME: Final = "replication_group"
 GROUP_DISCOVERY_ADDRESS_KEY: Final = "replication_group_found_by"
 """The key, among the source's stored variables, for the source address that was configured when the
 relay discovered the Group Replication group. It is kept because the group may list that server
 under another address.
 """
-OUTSIDE_GROUP_REASON: Final = "it takes writes outside of its replication group"
-PRIMARY: Final = "primary"
-SECONDARY: Final = "secondary"
+WRITES_OUTSIDE_GROUP_REASON: Final = "it takes writes outside of its replication group"
+GROUP_ROLE_PRIMARY: Final = "primary"
+GROUP_ROLE_SECONDARY: Final = "secondary"
 _MEMBER_LIST_CHARACTERS_MAX: Final = 1000
 
 _ACTIVE_MEMBER_STATES: Final = frozenset({"ONLINE", "RECOVERING"})
@@ -50,10 +50,10 @@ class ReplicationGroup:
     """
     role: str = ""
     """The queried member's role, primary or secondary, or "" while no primary is known."""
-    primaries: tuple[str, ...] = ()
-    secondaries: tuple[str, ...] = ()
-    """The addresses of the group's secondaries. Like `primaries`, this lists only members that are
-    ONLINE.
+    primary_addresses: tuple[str, ...] = ()
+    secondary_addresses: tuple[str, ...] = ()
+    """The addresses of the group's secondaries. Like `primary_addresses`, this lists only members
+    that are ONLINE.
     """
 
 
@@ -100,13 +100,13 @@ def parse_replication_group(
     return ReplicationGroup(
         members=tuple(members),
         problem=problem,
-        role=PRIMARY if server_uuid.lower() in primaries else SECONDARY,
-        primaries=tuple(each for each, is_primary in online.items() if is_primary),
-        secondaries=tuple(each for each, is_primary in online.items() if not is_primary),
+        role=GROUP_ROLE_PRIMARY if server_uuid.lower() in primaries else GROUP_ROLE_SECONDARY,
+        primary_addresses=tuple(each for each, is_primary in online.items() if is_primary),
+        secondary_addresses=tuple(each for each, is_primary in online.items() if not is_primary),
     )
 
 
-def reason_to_leave_member(
+def explain_need_to_switch_member(
     group: ReplicationGroup | None, members: Sequence[str], *, is_present: bool = True
 ) -> str:
     """Return why the relay should stop replicating from this Group Replication member and switch to
@@ -122,7 +122,7 @@ def reason_to_leave_member(
     others = len(members) - is_present
     if others > 0:
         if group.is_writable_outside_group:
-            return OUTSIDE_GROUP_REASON
+            return WRITES_OUTSIDE_GROUP_REASON
         if group.is_stopped_and_read_only:
             return (
                 "it has left its replication group and no longer receives the group's transactions"
@@ -130,7 +130,7 @@ def reason_to_leave_member(
     return group.problem
 
 
-def add_group_to_variables(
+def add_group_members_to_variables(
     variables: Mapping[str, str],
     group: ReplicationGroup | None,
     known: Mapping[str, str],
@@ -145,7 +145,7 @@ def add_group_to_variables(
     is recorded when a group is first discovered.
     """
     if group is None or group.is_stopped_and_read_only:
-        kept = {GROUP_MEMBERS_KEY, GROUP_DISCOVERY_ADDRESS_KEY} & set(known)
+        kept = {GROUP_MEMBERS_VARIABLE_NAME, GROUP_DISCOVERY_ADDRESS_KEY} & set(known)
         return {**variables, **{name: known[name] for name in kept}}
     if not group.members:
         return dict(variables)
@@ -155,18 +155,18 @@ def add_group_to_variables(
             text += f",{member}" if text else member
     return {
         **variables,
-        GROUP_MEMBERS_KEY: text,
+        GROUP_MEMBERS_VARIABLE_NAME: text,
         GROUP_DISCOVERY_ADDRESS_KEY: known.get(GROUP_DISCOVERY_ADDRESS_KEY) or found_by,
     }
 
 
-def known_group_members(config: SourceConfig, source: ReceiverSession | None) -> list[str]:
+def list_stored_group_members(config: SourceConfig, source: ReceiverSession | None) -> list[str]:
     """Return the known members of the configured source's replication group."""
-    known = stored_replication_group(config, source)
-    return known[GROUP_MEMBERS_KEY].split(",") if known else []
+    known = get_stored_group_variables(config, source)
+    return known[GROUP_MEMBERS_VARIABLE_NAME].split(",") if known else []
 
 
-def stored_replication_group(
+def get_stored_group_variables(
     config: SourceConfig, source: ReceiverSession | None
 ) -> Mapping[str, str]:
     """Return the stored member list of the source's Group Replication group, and the address
@@ -175,14 +175,15 @@ def stored_replication_group(
     Return an empty mapping if nothing is stored, or if the first configured source address is now a
     server outside that group, such as a replica that has replaced the group.
     """
-    if source is None or GROUP_MEMBERS_KEY not in source.variables:
+    if source is None or GROUP_MEMBERS_VARIABLE_NAME not in source.variables:
         return {}
     known = {
-        name: source.variables[name] for name in (GROUP_MEMBERS_KEY, GROUP_DISCOVERY_ADDRESS_KEY)
+        name: source.variables[name]
+        for name in (GROUP_MEMBERS_VARIABLE_NAME, GROUP_DISCOVERY_ADDRESS_KEY)
     }
     is_of_it = config.addresses[0] in {
         known[GROUP_DISCOVERY_ADDRESS_KEY],
-        *known[GROUP_MEMBERS_KEY].split(","),
+        *known[GROUP_MEMBERS_VARIABLE_NAME].split(","),
     }
     return known if is_of_it else {}
 
@@ -191,4 +192,4 @@ def candidate_source_addresses(config: SourceConfig, source: ReceiverSession | N
     """List the addresses from which the relay could replicate: the configured source addresses,
     followed by the other known members of their Group Replication group.
     """
-    return list(dict.fromkeys([*config.addresses, *known_group_members(config, source)]))
+    return list(dict.fromkeys([*config.addresses, *list_stored_group_members(config, source)]))

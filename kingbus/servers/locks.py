@@ -6,8 +6,8 @@ that need the same locks but change nothing.
 
 from typing import Final
 
-from kingbus.servers.client import Client
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.client import BlockingDatabaseClient
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.errors import ServerRefusedError
 
 _ER_LOCK_WAIT_TIMEOUT: Final = 1205
@@ -29,7 +29,7 @@ too.
 """
 
 
-def find_backup_lock(server: Client, dialect: Dialect) -> str:
+def find_active_backup_lock(server: BlockingDatabaseClient, dialect: ReplicationSqlDialect) -> str:
     """Return the name of a backup lock or global read lock that another session holds on the
     server. Return an empty string if there is none, or if the user may not test for it.
     """
@@ -48,7 +48,7 @@ def find_backup_lock(server: Client, dialect: Dialect) -> str:
     return "FLUSH TABLES WITH READ LOCK" if is_locked else ""
 
 
-def is_applier_waiting_for_lock(server: Client, *, seconds: int = 2) -> bool:
+def is_applier_waiting_for_lock(server: BlockingDatabaseClient, *, seconds: int = 2) -> bool:
     """Return whether SHOW PROCESSLIST has a replication thread that is waiting for a table, commit
     or backup lock, and whose Time column is at least `seconds`.
     """
@@ -60,7 +60,7 @@ def is_applier_waiting_for_lock(server: Client, *, seconds: int = 2) -> bool:
     )
 
 
-def _run_and_get_error_code(server: Client, statement: str) -> int:
+def _run_and_get_error_code(server: BlockingDatabaseClient, statement: str) -> int:
     try:
         server.ask(statement)
     except ServerRefusedError as error:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from kingbus.pb.command_pb2 import TlsOptions
-from kingbus.security.certificate_files import CertificateError, read_authorities
+from kingbus.security.certificate_files import CertificateError, read_ca_bundle
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.wire.driver import create_bare_tls_context
 
@@ -29,7 +29,7 @@ class CertificateRefusedError(ServerRefusedError):
     """
 
 
-class UnapprovedAddressError(ServerRefusedError):
+class UnapprovedServerAddressError(ServerRefusedError):
     """The automatic failover process (`kingbus source guard`) did not connect to a database
     server's address, because no administrator has approved that address. The server's state is
     therefore unknown.
@@ -40,12 +40,13 @@ class UnapprovedAddressError(ServerRefusedError):
 class LoginPolicy:
     """The addresses and TLS conditions under which a client may send the operator's password.
 
-    `check_address` raises UnapprovedAddressError for an address that must not be contacted.
+    `check_address_approved` raises UnapprovedServerAddressError for an address that must not be
+    contacted.
     """
 
     tls_mode: str = "preferred"
     ca_file: Path | None = None
-    check_address: Callable[[str], None] = lambda _address: None
+    check_address_approved: Callable[[str], None] = lambda _address: None
 
     @property
     def tls_options(self) -> TlsOptions:
@@ -69,7 +70,7 @@ class LoginPolicy:
         context = create_bare_tls_context(self.tls_options)
         if self.ca_file is not None:
             try:
-                read_authorities(self.ca_file).load_into(context)
+                read_ca_bundle(self.ca_file).load_into_tls_context(context)
             except CertificateError as error:
                 message = f"no certificate can be verified: {error}"
                 raise CertificateRefusedError(message, hint=_TARGET_TLS_HINT) from None

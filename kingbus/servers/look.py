@@ -11,7 +11,7 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.servers import locks, sighting
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.facts import READ_ONLY_VARIABLES, DatabaseServerFacts
 from kingbus.servers.privileges import (
@@ -21,13 +21,17 @@ from kingbus.servers.privileges import (
     Grants,
 )
 from kingbus.servers.reader import LOG_REPLICA_UPDATES_NAMES
-from kingbus.servers.semi_sync import DEFAULT_TRACE_LEVEL, DISABLED_BY_OPERATOR_BIT, SemiSync
-from kingbus.servers.server import Server
+from kingbus.servers.semi_sync import (
+    DEFAULT_TRACE_LEVEL,
+    TRACE_LEVEL_OPERATOR_DISABLED_BIT,
+    SemiSyncState,
+)
+from kingbus.servers.server import AdminServerConnection
 from kingbus.servers.survey import binlog_filters
 from kingbus.state.identity import derive_server_identity
 
 _GROUP_MEMBERS_TABLE: Final = "performance_schema.replication_group_members"
-_DUMP_LOAD_SESSIONS_QUERY: Final = (
+_MYSQLDUMP_IMPORT_SESSIONS_QUERY: Final = (
     "SELECT 1 FROM performance_schema.user_variables_by_thread AS own {}"
     " WHERE own.variable_name = 'OLD_UNIQUE_CHECKS' LIMIT 1"
 )
@@ -48,32 +52,32 @@ _SERVER_STATE_VARIABLES: Final = (
     *READ_ONLY_VARIABLES,
     *("version", "server_id", "server_uuid", "master_info_repository", "relay_log_info_repository"),
     *("group_replication_group_name", "wsrep_on", "event_scheduler"),
-    *sighting.ROW_LOSS_VARIABLES,
+    *sighting.ROW_LOSS_RISK_VARIABLES,
 )
 
 
-def look(server: Server, *, is_brief: bool = False) -> DatabaseServerFacts:
+def look(server: AdminServerConnection, *, is_brief: bool = False) -> DatabaseServerFacts:
     """Read a database server's GTID sets, read-only and semi-sync settings, and replica status.
-    This call blocks, and raises ServerLostError and ServerRefusedError.
+    This call blocks, and raises ServerConnectionLostError and ServerRefusedError.
 
     With `is_brief`, skip SHOW GRANTS and every query that needs a privilege, because on MariaDB
     SHOW GRANTS hangs while a GRANT waits for a semi-sync acknowledgement.
     """
     values = server.variables(_SERVER_STATE_VARIABLES)
     version, server_id = values["version"], int(values["server_id"])
-    dialect = Dialect.from_version_string(version)
-    if server.known_grants is None and not is_brief:
-        server.known_grants = server.grants()
-    grants = server.known_grants or Grants()
+    dialect = ReplicationSqlDialect.from_version_string(version)
+    if server.cached_grants is None and not is_brief:
+        server.cached_grants = server.read_current_user_grants()
+    grants = server.cached_grants or Grants()
     # Some server versions have both `tx_read_only` and its alias `transaction_read_only`. Keep only
     # the first on MariaDB, where kingbus uses it to block writes, and only the second on MySQL.
     values.pop("transaction_read_only" if dialect.is_mariadb else "tx_read_only", None)
     # If the user lacks the privilege for SHOW REPLICA STATUS, skip that statement instead of
     # failing, so that the caller can later report all missing privileges in one error.
-    sees_links = grants.satisfies_needs(SEE_REPLICATION, dialect)
+    sees_links = grants.has_required_privileges(SEE_REPLICATION, dialect)
     semi_sync, persisted = (
         server.semi_sync(),
-        _read_persisted_variables(server) if dialect.can_persist else {},
+        _read_persisted_variables(server) if dialect.supports_set_persist else {},
     )
     if values["read_only"] == "OFF":
         # Ignore `super_read_only` while `read_only` is OFF, because it already shows as ON while
@@ -82,14 +86,14 @@ def look(server: Server, *, is_brief: bool = False) -> DatabaseServerFacts:
     # Note whether commits are waiting for semi-sync. They hold the binary log's lock, so reading
     # the log's status would block.
     is_stuck = semi_sync is not None and semi_sync.waiting
-    sees_filters = grants.satisfies_needs(BINLOG_STATUS_PRIVILEGES, dialect)
-    if server.known_filters is None and sees_filters and not is_stuck:
-        server.known_filters = binlog_filters(server.ask(dialect.binlog_status_statement))
+    sees_filters = grants.has_required_privileges(BINLOG_STATUS_PRIVILEGES, dialect)
+    if server.cached_binlog_filters is None and sees_filters and not is_stuck:
+        server.cached_binlog_filters = binlog_filters(server.ask(dialect.binlog_status_statement))
     may_be_member = bool(values.get("group_replication_group_name")) and not is_brief
-    executed, purged = _read_executed_and_purged(server, dialect)
+    executed, purged = _read_executed_and_purged_gtids(server, dialect)
     links = tuple(server.replica_status()) if sees_links else ()
     is_standby = bool(links or values["read_only"] != "OFF") and not (is_brief or is_stuck)
-    is_loading = not (is_brief or is_stuck) and _is_loading_dump(server)
+    is_loading = not (is_brief or is_stuck) and _is_importing_mysqldump(server)
     return DatabaseServerFacts(
         address=server.address,
         dialect=dialect,
@@ -104,10 +108,10 @@ def look(server: Server, *, is_brief: bool = False) -> DatabaseServerFacts:
         persisted_guard=persisted.get("super_read_only", ""),
         runs_events=values.get("event_scheduler") == "ON",
         filters=sighting.list_replication_filters(values),
-        binlog_filters=server.known_filters,
+        binlog_filters=server.cached_binlog_filters,
         semi_sync=semi_sync,
         persisted_semi_sync=_persisted_semi_sync_variables(semi_sync, persisted),
-        configures_semi_sync=dialect.can_persist
+        configures_semi_sync=dialect.supports_set_persist
         and _config_enables_semi_sync(server, semi_sync, persisted),
         links=links,
         has_one_channel="FILE"
@@ -122,7 +126,7 @@ def look(server: Server, *, is_brief: bool = False) -> DatabaseServerFacts:
         started=server.query_start_time(),
         skips=sighting.list_applier_skip_settings(values),
         lax_flushing=sighting.list_non_durable_settings(values),
-        backup_lock=locks.find_backup_lock(server, dialect) if is_standby else "",
+        backup_lock=locks.find_active_backup_lock(server, dialect) if is_standby else "",
         is_applier_blocked=any(link.has_backlog for link in links)
         and locks.is_applier_waiting_for_lock(server),
         loading="a session is loading a dump" if is_loading else "",
@@ -133,23 +137,25 @@ def look(server: Server, *, is_brief: bool = False) -> DatabaseServerFacts:
     )
 
 
-def _is_loading_dump(server: Server) -> bool:
+def _is_importing_mysqldump(server: AdminServerConnection) -> bool:
     """Return whether some session on the server is importing a mysqldump file. MariaDB does not
     show when the import has finished, so a recently active session counts there.
     """
     # First check only whether any session has set mysqldump's variable @OLD_UNIQUE_CHECKS. That
     # query is much cheaper than the joins below, which check whether the import is still running.
-    if not server.run_first_accepted_statement(_DUMP_LOAD_SESSIONS_QUERY.format("")):
+    if not server.run_first_accepted_statement(_MYSQLDUMP_IMPORT_SESSIONS_QUERY.format("")):
         return False
     return bool(
         server.run_first_accepted_statement(
-            _DUMP_LOAD_SESSIONS_QUERY.format(_UNIQUE_CHECKS_OFF_JOIN_SQL),
-            _DUMP_LOAD_SESSIONS_QUERY.format(_RECENTLY_ACTIVE_SESSION_JOIN_SQL),
+            _MYSQLDUMP_IMPORT_SESSIONS_QUERY.format(_UNIQUE_CHECKS_OFF_JOIN_SQL),
+            _MYSQLDUMP_IMPORT_SESSIONS_QUERY.format(_RECENTLY_ACTIVE_SESSION_JOIN_SQL),
         )
     )
 
 
-def _read_executed_and_purged(server: Server, dialect: Dialect) -> tuple[GtidSet, GtidSet]:
+def _read_executed_and_purged_gtids(
+    server: AdminServerConnection, dialect: ReplicationSqlDialect
+) -> tuple[GtidSet, GtidSet]:
     """Read the server's executed and purged GTID sets."""
     if not dialect.is_mariadb:
         purged, executed = server.rows("SELECT @@GLOBAL.gtid_purged, @@GLOBAL.gtid_executed")[0]
@@ -162,12 +168,12 @@ def _read_executed_and_purged(server: Server, dialect: Dialect) -> tuple[GtidSet
 
 
 def _variables_set_at_runtime(
-    server: Server, dialect: Dialect, semi_sync: SemiSync | None
+    server: AdminServerConnection, dialect: ReplicationSqlDialect, semi_sync: SemiSyncState | None
 ) -> frozenset[str]:
     switch = semi_sync.variable_name_for("enabled") if semi_sync else ""
     if dialect.is_mariadb:
         rows = "information_schema.system_variables WHERE global_value_origin = 'SQL'"
-    elif dialect.can_persist:
+    elif dialect.supports_set_persist:
         rows = "performance_schema.variables_info WHERE variable_source = 'DYNAMIC'"
     else:
         marker = (
@@ -175,12 +181,12 @@ def _variables_set_at_runtime(
             if semi_sync
             else 0
         )
-        return frozenset([switch] if int(marker) & DISABLED_BY_OPERATOR_BIT else [])
+        return frozenset([switch] if int(marker) & TRACE_LEVEL_OPERATOR_DISABLED_BIT else [])
     query = f"SELECT LOWER(variable_name) FROM {rows}"  # noqa: S608
     return frozenset(name for (name,) in server.rows(query)) & {*READ_ONLY_VARIABLES, switch}
 
 
-def _read_persisted_variables(server: Server) -> dict[str, str]:
+def _read_persisted_variables(server: AdminServerConnection) -> dict[str, str]:
     rows = server.rows(
         "SELECT variable_name, variable_value FROM performance_schema.persisted_variables"
     )
@@ -188,7 +194,7 @@ def _read_persisted_variables(server: Server) -> dict[str, str]:
 
 
 def _config_enables_semi_sync(
-    server: Server, semi_sync: SemiSync | None, persisted: Mapping[str, str]
+    server: AdminServerConnection, semi_sync: SemiSyncState | None, persisted: Mapping[str, str]
 ) -> bool:
     if semi_sync is None:
         return False
@@ -209,7 +215,7 @@ def _config_enables_semi_sync(
     return semi_sync.is_enabled and bool(server.rows(query, (enabled,)))
 
 
-def _is_replication_group_member(server: Server) -> bool:
+def _is_replication_group_member(server: AdminServerConnection) -> bool:
     """Return whether the server is a member of a replication group.
 
     Raises KingbusError if the user may not see the group's members.
@@ -224,7 +230,7 @@ def _is_replication_group_member(server: Server) -> bool:
 
 
 def _persisted_semi_sync_variables(
-    semi_sync: SemiSync | None, persisted: Mapping[str, str]
+    semi_sync: SemiSyncState | None, persisted: Mapping[str, str]
 ) -> frozenset[str]:
     if semi_sync is None:
         return frozenset()

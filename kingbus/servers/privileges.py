@@ -2,8 +2,8 @@
 against SHOW GRANTS. This module does no I/O.
 
 Privileges are checked in advance, because without some of them a server hides rows instead of
-reporting an error. Each command declares a tuple of `PrivilegeNeed`. Tuples can be concatenated,
-and duplicates count once.
+reporting an error. Each command declares a tuple of `PrivilegeRequirement`. Tuples can be
+concatenated, and duplicates count once.
 """
 
 import re
@@ -12,14 +12,14 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from kingbus.errors import KingbusError
-from kingbus.servers.dialect import Dialect, quoted
-from kingbus.statements.statement import Table
+from kingbus.servers.dialect import ReplicationSqlDialect, quoted
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import quote_sql_identifier
 
 ALL_PRIVILEGES: Final = "ALL PRIVILEGES"
-GLOBAL_PRIVILEGE_LEVEL: Final = Table("", "")
-"""The privilege level `*.*`. A `Table` with a schema but no table name stands for the whole
-schema.
+GLOBAL_PRIVILEGE_LEVEL: Final = QualifiedTableName("", "")
+"""The privilege level `*.*`. A `QualifiedTableName` with a schema but no table name stands for the
+whole schema.
 """
 
 _GRANT_OBJECT_NAME_REGEX: Final = r"\*|`(?:[^`]|``)+`|[\w$]+"
@@ -33,7 +33,7 @@ _PARTIALLY_REVOCABLE_PRIVILEGES: Final = frozenset(
 Only privileges that kingbus needs are listed.
 """
 _SYSTEM_SCHEMAS: Final = frozenset(("mysql", "information_schema", "performance_schema", "sys"))
-_MYSQL_PARTS_OF_SUPER: Final = frozenset(
+_MYSQL_PRIVILEGES_IN_SUPER: Final = frozenset(
     (
         "SYSTEM_VARIABLES_ADMIN",
         "SESSION_VARIABLES_ADMIN",
@@ -43,7 +43,7 @@ _MYSQL_PARTS_OF_SUPER: Final = frozenset(
         "SET_USER_ID",
     )
 )
-_MARIADB_PARTS_OF_SUPER: Final = frozenset(
+_MARIADB_PRIVILEGES_IN_SUPER: Final = frozenset(
     (
         "READ_ONLY ADMIN",
         "REPLICATION MASTER ADMIN",
@@ -68,24 +68,24 @@ the privilege protects needs no substitute privilege.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PrivilegeNeed:
+class PrivilegeRequirement:
     """The MySQL or MariaDB privileges that kingbus needs for one task, named as in the latest
     server releases.
 
-    `purpose` describes the task for error messages, and follows the word "to", as in "to read the
-    replica status". `on` is the privilege level, by default `*.*`. If `on` is None, the privileges
-    are needed on the tables that the command works on, or with `on_schemas` on the schemas of those
-    tables.
+    `task_description` describes the task for error messages, and follows the word "to", as in "to
+    read the replica status". `privilege_level` is the privilege level, by default `*.*`. If
+    `privilege_level` is None, the privileges are needed on the tables that the command works on, or
+    with `is_needed_per_schema` on the schemas of those tables.
     """
 
-    purpose: str
+    task_description: str
     both: tuple[str, ...] = ()
     mysql: tuple[str, ...] = ()
     mariadb: tuple[str, ...] = ()
-    on: Table | None = GLOBAL_PRIVILEGE_LEVEL
-    on_schemas: bool = False
+    privilege_level: QualifiedTableName | None = GLOBAL_PRIVILEGE_LEVEL
+    is_needed_per_schema: bool = False
 
-    def privilege_names_for(self, dialect: Dialect) -> list[str]:
+    def privilege_names_for(self, dialect: ReplicationSqlDialect) -> list[str]:
         """Return the names of the required privileges for the server's flavor and version. For
         example, SYSTEM_VARIABLES_ADMIN becomes SUPER on MySQL 5.7.
         """
@@ -96,60 +96,66 @@ class PrivilegeNeed:
             )
         )
 
-    def privilege_levels(self, tables: Collection[Table]) -> list[Table]:
-        if self.on is not None:
-            return [self.on]
-        return [Table(table.schema, "") if self.on_schemas else table for table in tables]
+    def privilege_levels(self, tables: Collection[QualifiedTableName]) -> list[QualifiedTableName]:
+        if self.privilege_level is not None:
+            return [self.privilege_level]
+        return [
+            QualifiedTableName(table.schema, "") if self.is_needed_per_schema else table
+            for table in tables
+        ]
 
 
-PrivilegeNeeds: TypeAlias = tuple[PrivilegeNeed, ...]
+PrivilegeRequirements: TypeAlias = tuple[PrivilegeRequirement, ...]
 
-SEE_REPLICATION: Final[PrivilegeNeeds] = (
-    PrivilegeNeed(
-        purpose="read the replica status",
+SEE_REPLICATION: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(
+        task_description="read the replica status",
         mysql=("REPLICATION CLIENT",),
         mariadb=("SLAVE MONITOR",),
     ),
 )
-BINLOG_STATUS_PRIVILEGES: Final[PrivilegeNeeds] = (
-    PrivilegeNeed(
-        purpose="read the binlog_do_db and binlog_ignore_db filters of the binary log",
+BINLOG_STATUS_PRIVILEGES: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(
+        task_description="read the binlog_do_db and binlog_ignore_db filters of the binary log",
         mysql=("REPLICATION CLIENT",),
         mariadb=("BINLOG MONITOR",),
     ),
 )
-GROUP_MEMBERS_PRIVILEGES: Final[PrivilegeNeeds] = (
-    PrivilegeNeed(
-        purpose="check whether a server configured for Group Replication is a member of a group",
+GROUP_MEMBERS_PRIVILEGES: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(
+        task_description="check whether a server configured for Group "
+        "Replication is a member of a group",
         mysql=("SELECT",),
-        on=Table("performance_schema", "replication_group_members"),
+        privilege_level=QualifiedTableName("performance_schema", "replication_group_members"),
     ),
 )
-WORKER_STATUS_PRIVILEGES: Final[PrivilegeNeeds] = (
-    PrivilegeNeed(
-        purpose="read the error that stopped a parallel replication worker",
+WORKER_STATUS_PRIVILEGES: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(
+        task_description="read the error that stopped a parallel replication worker",
         mysql=("SELECT",),
-        on=Table("performance_schema", "replication_applier_status_by_worker"),
+        privilege_level=QualifiedTableName(
+            "performance_schema", "replication_applier_status_by_worker"
+        ),
     ),
 )
 """The privilege to read the errors of parallel replication workers from performance_schema. It is
 optional and never checked, because SHOW REPLICA STATUS still gives the error's number.
 """
-REPLICATION_ADMIN_PRIVILEGES: Final[PrivilegeNeeds] = (
-    PrivilegeNeed(
-        purpose="set up and remove replication channels",
+REPLICATION_ADMIN_PRIVILEGES: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(
+        task_description="set up and remove replication channels",
         mysql=("REPLICATION_SLAVE_ADMIN",),
         mariadb=("REPLICATION SLAVE ADMIN",),
         both=("RELOAD",),
     ),
 )
-SET_VARIABLES_PRIVILEGE: Final = PrivilegeNeed(
-    purpose="set read-only and semi-sync",
+SET_VARIABLES_PRIVILEGE: Final = PrivilegeRequirement(
+    task_description="set read-only and semi-sync",
     mysql=("SYSTEM_VARIABLES_ADMIN",),
     # MariaDB also needs SUPER, in order to set `tx_read_only`.
     mariadb=("READ_ONLY ADMIN", "REPLICATION MASTER ADMIN", "SUPER"),
 )
-PROMOTION_PRIVILEGES: Final[PrivilegeNeeds] = (
+PROMOTION_PRIVILEGES: Final[PrivilegeRequirements] = (
     *SEE_REPLICATION,
     *REPLICATION_ADMIN_PRIVILEGES,
     SET_VARIABLES_PRIVILEGE,
@@ -159,11 +165,15 @@ PROMOTION_PRIVILEGES: Final[PrivilegeNeeds] = (
 be the source.
 """
 _INSTALL_PLUGIN_PURPOSE: Final = "install the semi-sync plugin"
-INSTALL_PLUGIN: Final[PrivilegeNeeds] = (
-    PrivilegeNeed(purpose=_INSTALL_PLUGIN_PURPOSE, mysql=("INSERT",), on=Table("mysql", "plugin")),
+INSTALL_PLUGIN: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(
+        task_description=_INSTALL_PLUGIN_PURPOSE,
+        mysql=("INSERT",),
+        privilege_level=QualifiedTableName("mysql", "plugin"),
+    ),
     # INSTALL PLUGIN also needs CONNECTION_ADMIN, because kingbus installs the semi-sync plugin
     # while the replica still has `read_only` on.
-    PrivilegeNeed(purpose=_INSTALL_PLUGIN_PURPOSE, mysql=("CONNECTION_ADMIN",)),
+    PrivilegeRequirement(task_description=_INSTALL_PLUGIN_PURPOSE, mysql=("CONNECTION_ADMIN",)),
 )
 """The privileges that INSTALL PLUGIN needs, for promoting a MySQL replica that lacks the semi-sync
 plugin. MariaDB needs none, because semi-sync is built in.
@@ -180,7 +190,9 @@ class Grants:
     lines: Sequence[str] = ()
     account: str = ""
 
-    def has_privilege(self, privilege: str, place: Table = GLOBAL_PRIVILEGE_LEVEL) -> bool:
+    def has_privilege(
+        self, privilege: str, place: QualifiedTableName = GLOBAL_PRIVILEGE_LEVEL
+    ) -> bool:
         """Return whether the account has `privilege` or ALL PRIVILEGES on all of `place`, which is
         a table, a schema or `*.*`. Privileges implied by SUPER do not count.
 
@@ -192,7 +204,7 @@ class Grants:
             self._levels_with_privilege("REVOKE", privilege),
         )
         if place != GLOBAL_PRIVILEGE_LEVEL:
-            is_revoked = Table(place.schema, "") in revoked
+            is_revoked = QualifiedTableName(place.schema, "") in revoked
         # When checking a privilege on `*.*`, ignore partial revokes on system schemas such as
         # `mysql`, because cloud providers apply those to every account.
         else:
@@ -202,9 +214,9 @@ class Grants:
             _grant_level_covers(on, place) if on.schema else not is_revoked for on in granted
         )
 
-    def _levels_with_privilege(self, verb: str, privilege: str) -> set[Table]:
+    def _levels_with_privilege(self, verb: str, privilege: str) -> set[QualifiedTableName]:
         return {
-            Table(_unquote_grant_name(found[3]), _unquote_grant_name(found[4]))
+            QualifiedTableName(_unquote_grant_name(found[3]), _unquote_grant_name(found[4]))
             for found in filter(None, map(_GRANT_LINE_PATTERN.match, self.lines))
             if found[1] == verb
             and not {privilege, ALL_PRIVILEGES}.isdisjoint(
@@ -212,17 +224,19 @@ class Grants:
             )
         }
 
-    def satisfies_needs(self, needs: PrivilegeNeeds, dialect: Dialect) -> bool:
+    def has_required_privileges(
+        self, needs: PrivilegeRequirements, dialect: ReplicationSqlDialect
+    ) -> bool:
         return not any(self._missing_privileges(needs, dialect, ()))
 
     def require_privileges(
         self,
-        needs: PrivilegeNeeds,
-        dialect: Dialect,
+        needs: PrivilegeRequirements,
+        dialect: ReplicationSqlDialect,
         *,
         address: str,
         error: type[KingbusError],
-        tables: Collection[Table] = (),
+        tables: Collection[QualifiedTableName] = (),
         is_logged: bool = False,
         is_super_read_only: bool = False,
     ) -> None:
@@ -239,7 +253,7 @@ class Grants:
             is_logged=is_logged,
             is_super_read_only=is_super_read_only,
         )
-        purposes = "; ".join(dict.fromkeys(f"to {need.purpose}" for need, _, _ in lacked))
+        purposes = "; ".join(dict.fromkeys(f"to {need.task_description}" for need, _, _ in lacked))
         raise error(
             f"the MySQL user lacks privileges at {address} that are needed {purposes}",
             hint="use another MySQL user, or run on that server as an administrator: "
@@ -248,10 +262,10 @@ class Grants:
 
     def build_missing_grant_statements(
         self,
-        needs: PrivilegeNeeds,
-        dialect: Dialect,
+        needs: PrivilegeRequirements,
+        dialect: ReplicationSqlDialect,
         *,
-        tables: Collection[Table] = (),
+        tables: Collection[QualifiedTableName] = (),
         is_logged: bool = False,
         is_super_read_only: bool = False,
     ) -> list[str]:
@@ -277,8 +291,11 @@ class Grants:
         return statements
 
     def _missing_privileges(
-        self, needs: PrivilegeNeeds, dialect: Dialect, tables: Collection[Table]
-    ) -> Iterator[tuple[PrivilegeNeed, str, Table]]:
+        self,
+        needs: PrivilegeRequirements,
+        dialect: ReplicationSqlDialect,
+        tables: Collection[QualifiedTableName],
+    ) -> Iterator[tuple[PrivilegeRequirement, str, QualifiedTableName]]:
         implied = (
             _privileges_implied_by_super(dialect) if self.has_privilege("SUPER") else frozenset()
         )
@@ -293,7 +310,9 @@ ALL_PRIVILEGES_GRANTS: Final = Grants(lines=(f"GRANT {ALL_PRIVILEGES} ON *.* TO 
 
 
 def format_grant_clauses(
-    needs: PrivilegeNeeds, dialect: Dialect, tables: Collection[Table] = ()
+    needs: PrivilegeRequirements,
+    dialect: ReplicationSqlDialect,
+    tables: Collection[QualifiedTableName] = (),
 ) -> list[str]:
     """Format the needed privileges as clauses for GRANT statements, such as `SELECT, RELOAD ON
     *.*`, with one clause for each table, schema or `*.*`.
@@ -306,8 +325,8 @@ def format_grant_clauses(
     )
 
 
-def _format_grants_by_level(privileges: Iterable[tuple[str, Table]]) -> list[str]:
-    names: dict[Table, dict[str, None]] = {}
+def _format_grants_by_level(privileges: Iterable[tuple[str, QualifiedTableName]]) -> list[str]:
+    names: dict[QualifiedTableName, dict[str, None]] = {}
     for name, place in privileges:
         names.setdefault(place, {})[name] = None
     return [
@@ -317,7 +336,7 @@ def _format_grants_by_level(privileges: Iterable[tuple[str, Table]]) -> list[str
     ]
 
 
-def _privilege_name_for_version(dialect: Dialect, name: str) -> str:
+def _privilege_name_for_version(dialect: ReplicationSqlDialect, name: str) -> str:
     """Translate a privilege name of the latest MySQL or MariaDB into its equivalent on the server's
     version, such as SUPER on MySQL 5.7. Return "" if that version needs no privilege for the
     operation.
@@ -327,23 +346,25 @@ def _privilege_name_for_version(dialect: Dialect, name: str) -> str:
             return ""
         if name == "SET_ANY_DEFINER" and dialect.version < (8, 2):
             name = "SET_USER_ID"
-        return "SUPER" if dialect.version < (8,) and name in _MYSQL_PARTS_OF_SUPER else name
+        return "SUPER" if dialect.version < (8,) and name in _MYSQL_PRIVILEGES_IN_SUPER else name
     if name == "SLAVE MONITOR" and dialect.version < (10, 5, 2):
         return "REPLICATION CLIENT"
-    return "SUPER" if dialect.version < (10, 5, 9) and name in _MARIADB_PARTS_OF_SUPER else name
+    return (
+        "SUPER" if dialect.version < (10, 5, 9) and name in _MARIADB_PRIVILEGES_IN_SUPER else name
+    )
 
 
-def _privileges_implied_by_super(dialect: Dialect) -> frozenset[str]:
+def _privileges_implied_by_super(dialect: ReplicationSqlDialect) -> frozenset[str]:
     if not dialect.is_mariadb:
-        return _MYSQL_PARTS_OF_SUPER | {"REPLICATION CLIENT"}
+        return _MYSQL_PRIVILEGES_IN_SUPER | {"REPLICATION CLIENT"}
     if dialect.version >= (11,):
         return frozenset()
     if dialect.version >= (10, 11):
-        return _MARIADB_PARTS_OF_SUPER - {"READ_ONLY ADMIN"}
-    return _MARIADB_PARTS_OF_SUPER | {"REPLICATION CLIENT"}
+        return _MARIADB_PRIVILEGES_IN_SUPER - {"READ_ONLY ADMIN"}
+    return _MARIADB_PRIVILEGES_IN_SUPER | {"REPLICATION CLIENT"}
 
 
-def _grant_level_covers(on: Table, place: Table) -> bool:
+def _grant_level_covers(on: QualifiedTableName, place: QualifiedTableName) -> bool:
     """Return whether a GRANT on the table or schema `on` covers the table or schema `place`. In a
     grant on a whole schema, `%` and `_` in the name are wildcards.
     """

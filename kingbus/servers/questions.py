@@ -30,32 +30,36 @@ from kingbus.binlog.mariadb_gtid import MARIADB, MariadbGtidPosition, make_domai
 from kingbus.binlog.mariadb_order import format_out_of_order_domains, parse_gtid_binlog_state
 from kingbus.inputs.addresses import Address
 from kingbus.mysql.versions import parse_server_version, server_flavor_of
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 from kingbus.servers import expiry
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.errors import ServerError, SourceBusyError, SourceRefusedError
 from kingbus.servers.group import ReplicationGroup, parse_replication_group
 from kingbus.servers.privileges import Grants
-from kingbus.servers.reader import LOG_REPLICA_UPDATES_NAMES, VARIABLE_CHARS_MAX, ServerQueries
+from kingbus.servers.reader import (
+    LOG_REPLICA_UPDATES_NAMES,
+    VARIABLE_VALUE_CHARS_MAX,
+    ServerQueries,
+)
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.reserved_connection import (
+    build_thread_pool_lockout_warning,
     max_connections_lockout_problem,
-    thread_pool_lockout_problem,
 )
 from kingbus.servers.server_info import (
     ReplicationState,
     SourceInfo,
-    SourcePoll,
+    SourcePollResult,
     SourceSettings,
-    SpareAccount,
+    StandbyConnectionAccount,
     parse_gtid_owned,
 )
 from kingbus.servers.wire.driver_errors import translate_pymysql_error
-from kingbus.sql.system_variables import SOURCE_VARIABLES
-from kingbus.state.identity import derive_galera_identity, derive_server_identity
+from kingbus.sql.system_variables import VARIABLES_READ_FROM_SOURCE
+from kingbus.state.identity import derive_galera_node_identity, derive_server_identity
 from kingbus.texts import quote_sql_string
 
-SPARE_WAIT_TIMEOUT_SECONDS: Final = 900
+STANDBY_WAIT_TIMEOUT_SECONDS: Final = 900
 """The `wait_timeout` for the idle connection that each node keeps open to the source in case new
 logins fail. If the node vanishes, the source closes the connection after this long.
 """
@@ -78,8 +82,8 @@ _TABLE_UNREADABLE_ERROR_CODES: Final = frozenset((1044, 1049, 1054, 1109, 1142, 
 """The error numbers that mean that a table does not exist, or that the user may not read it."""
 
 EMPTY_BINLOGS_SCANNED_MAX: Final = 20
-_MYSQL_HEAD_EVENT_COUNT: Final = 4
-_MARIADB_HEAD_EVENT_COUNT: Final = 8
+_MYSQL_BINLOG_HEADER_EVENT_COUNT: Final = 4
+_MARIADB_BINLOG_HEADER_EVENT_COUNT: Final = 8
 _NON_TRANSACTION_EVENT_TYPES: Final = frozenset(
     (
         "Format_desc",
@@ -96,7 +100,7 @@ _NO_SUCH_BINLOG_ERROR_CODE: Final = 1220
 _ER_SPECIFIC_ACCESS_DENIED: Final = 1227
 _MULTIPLE_CHANNELS_ERROR_CODE: Final = 3079
 
-_WRITABLE_READ_ONLY_VALUES: Final = frozenset(("0", "OFF"))
+_READ_ONLY_OFF_VALUES: Final = frozenset(("0", "OFF"))
 """The values of `read_only` with which a server takes writes. Besides ON, MariaDB 12 has NO_LOCK
 and NO_LOCK_NO_ADMIN."""
 
@@ -182,11 +186,11 @@ class SourceQueries(ServerQueries):
             gtid_purged=purged,
             gtid_owned=owned,
             host_port_and_datadir=self._read_host_port_and_datadir(),
-            group_name="" if is_mariadb else self._group_name().lower(),
+            group_name="" if is_mariadb else self._read_group_replication_name().lower(),
             checksum=checksum.upper(),
             clock=clock,
             max_binlog_size=int(binlog_size) if binlog_size.isdigit() else 0,
-            read_only=read_only not in _WRITABLE_READ_ONLY_VALUES,
+            read_only=read_only not in _READ_ONLY_OFF_VALUES,
             variables=settings.variables,
             unlogged=settings.unlogged,
             group=settings.group,
@@ -196,7 +200,7 @@ class SourceQueries(ServerQueries):
         )
         return self._add_mariadb_details(info) if is_mariadb else info
 
-    def prepare_as_spare(self) -> SpareAccount:
+    def prepare_as_spare(self) -> StandbyConnectionAccount:
         """Prepare this connection to stay open as a spare, which the relay uses when the source
         accepts no new logins. `info` must have been called once before.
 
@@ -204,12 +208,12 @@ class SourceQueries(ServerQueries):
         USER or GRANT waits for a semi-sync acknowledgement.
         """
         self._is_spare = True
-        self.rows(f"SET SESSION wait_timeout = {SPARE_WAIT_TIMEOUT_SECONDS}")
+        self.rows(f"SET SESSION wait_timeout = {STANDBY_WAIT_TIMEOUT_SECONDS}")
         user, _, host = self._query_single_value("SELECT CURRENT_USER()").rpartition("@")
         limit = self._query_single_value("SELECT @@SESSION.MAX_USER_CONNECTIONS", unknown="0")
-        return SpareAccount(
+        return StandbyConnectionAccount(
             name=f"{quote_sql_string(user)}@{quote_sql_string(host)}",
-            connections_max=max(0, int(limit)),
+            max_user_connections=max(0, int(limit)),
             needs_role_to_replicate=not self._try_deactivate_roles(),
         )
 
@@ -220,7 +224,7 @@ class SourceQueries(ServerQueries):
         """
         version, roles = parse_server_version(self.version), "NONE"
         if version.is_mysql_at_least(8):
-            with _ignore_optional_sql_errors():
+            with _ignore_kill_lock_and_role_errors():
                 roles = self._query_single_value("SELECT CURRENT_ROLE()")
         if roles == "NONE":
             return True
@@ -265,7 +269,7 @@ class SourceQueries(ServerQueries):
 
     def _read_thread_pool_ports(self) -> tuple[int, int] | None:
         """Read `port` and `extra_port` if the server is a MariaDB with a thread pool."""
-        if not Dialect.from_version_string(self.version).is_mariadb:
+        if not ReplicationSqlDialect.from_version_string(self.version).is_mariadb:
             return None
         # Tolerate a refusal of this query, because the source may be another relay or a proxy.
         query = "SELECT @@thread_handling AS kind, @@port AS port, @@extra_port AS extra"
@@ -274,7 +278,7 @@ class SourceQueries(ServerQueries):
                 return int(row["port"]), int(row["extra"])
         return None
 
-    def find_login_lockout_problem(self) -> Problem | None:
+    def find_login_lockout_problem(self) -> HealthProblem | None:
         """Return a health problem if the relay's account could not log in once the source has
         reached `max_connections` or has filled its thread pool. Return None if it could, or if that
         is unknown.
@@ -286,10 +290,10 @@ class SourceQueries(ServerQueries):
         lines = [str(line).split(" IDENTIFIED ")[0] for row in rows for line in row.values()]
         grants = Grants(lines=lines, account=self._query_single_value("SELECT CURRENT_USER()"))
         found = max_connections_lockout_problem(
-            self._address, grants, Dialect.from_version_string(self.version)
+            self._address, grants, ReplicationSqlDialect.from_version_string(self.version)
         )
         if found is None and self._read_thread_pool_ports() and not self.extra_port():
-            return thread_pool_lockout_problem(self._address)
+            return build_thread_pool_lockout_warning(self._address)
         return found
 
     def kill_previous_dump(self, server_id: int) -> None:
@@ -301,10 +305,10 @@ class SourceQueries(ServerQueries):
         TCP times out.
         """
         lock = f"'kingbus_dump_{server_id}'"
-        with _ignore_optional_sql_errors():
+        with _ignore_kill_lock_and_role_errors():
             if former := self.rows(f"SELECT IS_USED_LOCK({lock})")[0][0]:
                 self.rows(f"KILL CONNECTION {int(former)}")
-        with _ignore_optional_sql_errors():
+        with _ignore_kill_lock_and_role_errors():
             self.rows(f"DO GET_LOCK({lock}, {_DUMP_LOCK_WAIT_SECONDS})")
 
     def server_uuid(self) -> str:
@@ -316,7 +320,7 @@ class SourceQueries(ServerQueries):
         server_id = int(self._query_single_value("SELECT @@GLOBAL.SERVER_ID"))
         galera = self._query_single_value("SELECT @@GLOBAL.WSREP_ON", unknown="0") in {"1", "ON"}
         return (
-            derive_galera_identity(server_id, self._read_host_port_and_datadir())
+            derive_galera_node_identity(server_id, self._read_host_port_and_datadir())
             if galera
             else derive_server_identity("", server_id)
         )
@@ -367,10 +371,10 @@ class SourceQueries(ServerQueries):
     def is_read_only(self) -> bool:
         return (
             self._query_single_value("SELECT @@GLOBAL.READ_ONLY", unknown="0")
-            not in _WRITABLE_READ_ONLY_VALUES
+            not in _READ_ONLY_OFF_VALUES
         )
 
-    def poll_commit_state(self) -> SourcePoll:
+    def poll_commit_state(self) -> SourcePollResult:
         """Poll whether the server accepts writes, and whether its commits wait for replicas."""
         read_only = self.is_read_only()
         if self._flavor != MARIADB:
@@ -384,7 +388,7 @@ class SourceQueries(ServerQueries):
             )
             for domain, (server, last) in position.last.items():
                 logging.add(make_domain_server_key(domain, server), "", last, last)
-        return SourcePoll(read_only=read_only, semi_sync=self.semi_sync(), logging=logging)
+        return SourcePollResult(read_only=read_only, semi_sync=self.semi_sync(), logging=logging)
 
     def read_replication_state(self, files: Sequence[str]) -> ReplicationState:
         """Return whether this server is itself replicating from another server.
@@ -445,7 +449,7 @@ class SourceQueries(ServerQueries):
         retention, group membership and whether semi-sync is enabled.
         """
         variables = (
-            *SOURCE_VARIABLES,
+            *VARIABLES_READ_FROM_SOURCE,
             "gtid_mode",
             *LOG_REPLICA_UPDATES_NAMES,
             *expiry.BINLOG_RETENTION_VARIABLES,
@@ -488,7 +492,7 @@ class SourceQueries(ServerQueries):
         """
         try:
             rows = self._query_group_members("MEMBER_ID, MEMBER_HOST, MEMBER_PORT, MEMBER_STATE")
-            name = self._group_name()
+            name = self._read_group_replication_name()
             primaries = self._read_group_primary_ids() if rows and name else set()
         except ServerError as error:
             if error.code in _TABLE_UNREADABLE_ERROR_CODES | _QUERY_TIMEOUT_ERROR_CODES:
@@ -511,7 +515,7 @@ class SourceQueries(ServerQueries):
         table = "performance_schema.replication_group_members"
         return self.rows(f"SELECT {hint}{columns} FROM {table}{where}")  # noqa: S608
 
-    def _group_name(self) -> str:
+    def _read_group_replication_name(self) -> str:
         return self._query_single_value(
             "SELECT IFNULL(@@GLOBAL.GROUP_REPLICATION_GROUP_NAME, '')", unknown=""
         )
@@ -552,10 +556,12 @@ class SourceQueries(ServerQueries):
         """
         if self._query_single_value("SELECT @@GLOBAL.WSREP_ON", unknown="0") in {"1", "ON"}:
             uuid, problem = (
-                derive_galera_identity(info.server_id, info.host_port_and_datadir),
+                derive_galera_node_identity(info.server_id, info.host_port_and_datadir),
                 self._describe_galera_sync_problem(),
             )
-            info = replace(info, server_uuid=uuid, is_galera=True, galera_problem=problem)
+            info = replace(
+                info, server_uuid=uuid, is_galera=True, galera_membership_problem=problem
+            )
         applied = self._query_single_value("SELECT @@GLOBAL.GTID_SLAVE_POS", unknown="")
         if info.has_binlog:
             executed, purged, position = self._read_mariadb_gtid_sets()
@@ -598,12 +604,14 @@ class SourceQueries(ServerQueries):
         )
 
     def rows(self, query: str) -> list[tuple[Any, ...]]:
-        return self._fetch(query, pymysql.cursors.Cursor)
+        return self._execute_and_fetch_rows(query, pymysql.cursors.Cursor)
 
     def ask(self, statement: str) -> list[dict[str, Any]]:
-        return self._fetch(statement, pymysql.cursors.DictCursor)
+        return self._execute_and_fetch_rows(statement, pymysql.cursors.DictCursor)
 
-    def _fetch(self, statement: str, kind: type[pymysql.cursors.Cursor]) -> list[Any]:
+    def _execute_and_fetch_rows(
+        self, statement: str, kind: type[pymysql.cursors.Cursor]
+    ) -> list[Any]:
         try:
             with self._connection.cursor(kind) as cursor:
                 cursor.execute(statement)
@@ -632,7 +640,7 @@ class SourceQueries(ServerQueries):
             rows = self.rows("SHOW BINARY LOG STATUS")
         except ServerError as error:
             # Fall back to SHOW MASTER STATUS, which is this statement's name before MySQL 8.2.
-            if not error.is_unsupported:
+            if not error.is_unsupported_feature:
                 raise
             rows = self.rows("SHOW MASTER STATUS")
         if not rows:
@@ -680,7 +688,11 @@ class SourceQueries(ServerQueries):
         BINLOG MONITOR.
         """
         name = ""
-        limit = _MARIADB_HEAD_EVENT_COUNT if self._flavor == MARIADB else _MYSQL_HEAD_EVENT_COUNT
+        limit = (
+            _MARIADB_BINLOG_HEADER_EVENT_COUNT
+            if self._flavor == MARIADB
+            else _MYSQL_BINLOG_HEADER_EVENT_COUNT
+        )
         for number in range(EMPTY_BINLOGS_SCANNED_MAX):
             where = f"IN '{name}' " if number else ""
             try:
@@ -725,7 +737,7 @@ def _to_show_variables_format(selected: object, *, like: str) -> str:
     """Format a variable's value from `SELECT @@name` as SHOW VARIABLES would. If `like`, an earlier
     shown value, is ON or OFF, then 1 and 0 become ON and OFF.
     """
-    text = "" if selected is None else str(selected)[:VARIABLE_CHARS_MAX]
+    text = "" if selected is None else str(selected)[:VARIABLE_VALUE_CHARS_MAX]
     return {"0": "OFF", "1": "ON"}.get(text, text) if like in {"ON", "OFF"} else text
 
 
@@ -739,7 +751,7 @@ def _binlog_includes_position(end_file: str, end: int, file: str, position: int)
 
 
 @contextmanager
-def _ignore_optional_sql_errors() -> Iterator[None]:
+def _ignore_kill_lock_and_role_errors() -> Iterator[None]:
     """Ignore the SQL errors that KILL, GET_LOCK and CURRENT_ROLE() may cause: the session to kill
     may be gone or belong to another user, and some servers support neither named locks nor roles.
     """

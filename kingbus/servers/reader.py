@@ -7,9 +7,13 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from kingbus.servers.errors import ServerRefusedError, SourceBusyError
-from kingbus.servers.semi_sync import SEMI_SYNC_PREFIX, SemiSync, parse_semi_sync_state
+from kingbus.servers.semi_sync import (
+    SEMI_SYNC_VARIABLE_PREFIX,
+    SemiSyncState,
+    parse_semi_sync_state,
+)
 
-VARIABLE_CHARS_MAX: Final = 1024
+VARIABLE_VALUE_CHARS_MAX: Final = 1024
 """The value of a server variable is truncated to this many characters, because the source's
 variables are stored in every Raft snapshot.
 """
@@ -20,7 +24,7 @@ _UPTIME_READ_ATTEMPTS: Final = 5
 
 class ServerQueries(ABC):
     """A base class with blocking queries for a MySQL server's variables, semi-sync state and start
-    time. All methods raise ServerLostError and ServerRefusedError.
+    time. All methods raise ServerConnectionLostError and ServerRefusedError.
     """
 
     @abstractmethod
@@ -45,7 +49,7 @@ class ServerQueries(ABC):
         the values by lower-case name.
         """
         rows = self.rows(f"SHOW GLOBAL {what}")
-        return {str(name).lower(): str(value)[:VARIABLE_CHARS_MAX] for name, value in rows}
+        return {str(name).lower(): str(value)[:VARIABLE_VALUE_CHARS_MAX] for name, value in rows}
 
     def variables(self, names: Iterable[str]) -> dict[str, str]:
         """Return the values of the global variables `names`, by lower-case name. Variables that the
@@ -54,12 +58,16 @@ class ServerQueries(ABC):
         listed = ", ".join(f"'{name}'" for name in names)
         return self.show_global_values(f"VARIABLES WHERE Variable_name IN ({listed})")
 
-    def semi_sync(self) -> SemiSync | None:
+    def semi_sync(self) -> SemiSyncState | None:
         """Read the settings and the state of semi-sync, or return None if the plugin is not
         installed.
         """
-        variables = self.show_global_values(f"VARIABLES LIKE '{SEMI_SYNC_PREFIX}%'")
-        status = self.show_global_values(f"STATUS LIKE '{SEMI_SYNC_PREFIX}%'") if variables else {}
+        variables = self.show_global_values(f"VARIABLES LIKE '{SEMI_SYNC_VARIABLE_PREFIX}%'")
+        status = (
+            self.show_global_values(f"STATUS LIKE '{SEMI_SYNC_VARIABLE_PREFIX}%'")
+            if variables
+            else {}
+        )
         return parse_semi_sync_state(variables, status)
 
     def query_start_time(self) -> int:

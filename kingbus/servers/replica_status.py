@@ -41,7 +41,7 @@ source's error 1236 as 13114.
 
 
 @dataclass(frozen=True, slots=True)
-class ThreadError:
+class ReplicationThreadError:
     """The last error of a replication thread. The object is falsy if there is no error."""
 
     number: int = 0
@@ -54,7 +54,7 @@ class ThreadError:
         return f"{self.text} (error {self.number})" if self else ""
 
 
-NO_THREAD_ERROR: Final = ThreadError()
+NO_THREAD_ERROR: Final = ReplicationThreadError()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,8 +89,8 @@ class ReplicaStatus:
     """The file and position in the replica's relay log up to which the SQL thread has applied
     events.
     """
-    receive_error: ThreadError = NO_THREAD_ERROR
-    apply_error: ThreadError = NO_THREAD_ERROR
+    receive_error: ReplicationThreadError = NO_THREAD_ERROR
+    apply_error: ReplicationThreadError = NO_THREAD_ERROR
     state: str = ""
     """The replication SQL thread's state (Replica_SQL_Running_State), for display."""
     delay: int = 0
@@ -137,8 +137,8 @@ class ReplicaStatus:
             read_until=read_until,
             executed_until=executed_until,
             applied_until=(text("Relay_Log_File"), number("Relay_Log_Pos")),
-            receive_error=ThreadError(number("Last_IO_Errno"), text("Last_IO_Error")),
-            apply_error=ThreadError(number("Last_SQL_Errno"), text("Last_SQL_Error")),
+            receive_error=ReplicationThreadError(number("Last_IO_Errno"), text("Last_IO_Error")),
+            apply_error=ReplicationThreadError(number("Last_SQL_Errno"), text("Last_SQL_Error")),
             state=state,
             delay=number("SQL_Delay"),
             seconds_behind=number("Seconds_Behind_Source"),
@@ -161,7 +161,7 @@ class ReplicaStatus:
         """Whether the channel keeps trying to connect, and fails for a reason other than its login
         or TLS.
         """
-        is_refused = self.is_login_refused or self.lacks_tls
+        is_refused = self.is_login_refused or self.is_refused_for_missing_tls
         return self.receives == "Connecting" and bool(self.receive_error) and not is_refused
 
     @property
@@ -169,7 +169,7 @@ class ReplicaStatus:
         return self.receive_error.number == _ER_ACCESS_DENIED
 
     @property
-    def lacks_tls(self) -> bool:
+    def is_refused_for_missing_tls(self) -> bool:
         """Whether the source has refused the channel because it did not use TLS."""
         return self.receive_error.number == _ER_SECURE_TRANSPORT_REQUIRED
 

@@ -9,9 +9,9 @@ account with this privilege.
 from dataclasses import replace
 from typing import Final
 
-from kingbus.problems import LOCKOUT_RISK_CODE, Problem
-from kingbus.servers.dialect import Dialect
-from kingbus.servers.privileges import Grants, PrivilegeNeed
+from kingbus.problems import SOURCE_LOCKOUT_RISK_PROBLEM_CODE, HealthProblem
+from kingbus.servers.dialect import ReplicationSqlDialect
+from kingbus.servers.privileges import Grants, PrivilegeRequirement
 from kingbus.texts import quote_sql_string
 
 THREAD_POOL_BYPASS_OPTIONS: Final = {"extra_port": "3307", "extra_max_connections": "5"}
@@ -20,23 +20,23 @@ thread pool is blocked.
 """
 
 _LOCKED_ACCOUNT_PASSWORD: Final = "Unused-While-Locked-1"
-_CONNECTION_ADMIN: Final = PrivilegeNeed(
-    purpose="log in when the server has reached max_connections",
+_RESERVED_CONNECTION_PRIVILEGE: Final = PrivilegeRequirement(
+    task_description="log in when the server has reached max_connections",
     mysql=("CONNECTION_ADMIN",),
     mariadb=("CONNECTION ADMIN",),
 )
 
 
-def reserved_connection_privilege(dialect: Dialect) -> str:
+def reserved_connection_privilege(dialect: ReplicationSqlDialect) -> str:
     """Return the weakest privilege that lets an account log in when this server has reached
     `max_connections`.
     """
     if not dialect.is_mariadb and dialect.version >= (8, 0, 14):
         return "SERVICE_CONNECTION_ADMIN"
-    return _CONNECTION_ADMIN.privilege_names_for(dialect)[0]
+    return _RESERVED_CONNECTION_PRIVILEGE.privilege_names_for(dialect)[0]
 
 
-def may_use_reserved_connection(grants: Grants, dialect: Dialect) -> bool:
+def may_use_reserved_connection(grants: Grants, dialect: ReplicationSqlDialect) -> bool:
     """Return whether an account with these privileges may use the one extra connection that the
     server allows beyond `max_connections`.
     """
@@ -45,12 +45,12 @@ def may_use_reserved_connection(grants: Grants, dialect: Dialect) -> bool:
         # privileges cannot be relied on for a login beyond `max_connections`. In SHOW GRANTS, a
         # role's lines have no `@host`.
         grants = replace(grants, lines=[line for line in grants.lines if "@" in line])
-    return grants.has_privilege(reserved_connection_privilege(dialect)) or grants.satisfies_needs(
-        (_CONNECTION_ADMIN,), dialect
-    )
+    return grants.has_privilege(
+        reserved_connection_privilege(dialect)
+    ) or grants.has_required_privileges((_RESERVED_CONNECTION_PRIVILEGE,), dialect)
 
 
-def is_grant_safe_for_replicas(dialect: Dialect) -> bool:
+def is_grant_safe_for_replicas(dialect: ReplicationSqlDialect) -> bool:
     """Return whether the privilege for the extra connection beyond `max_connections` can be granted
     without stopping a replica that lacks the account.
 
@@ -60,7 +60,7 @@ def is_grant_safe_for_replicas(dialect: Dialect) -> bool:
     return dialect.version >= ((10, 4, 2) if dialect.is_mariadb else (8,))
 
 
-def reserved_connection_grants(account: str, dialect: Dialect) -> list[str]:
+def build_reserved_connection_grants(account: str, dialect: ReplicationSqlDialect) -> list[str]:
     """Build the statements that let `account` (`user@host`) log in when the server has reached
     `max_connections`.
 
@@ -80,21 +80,21 @@ def reserved_connection_grants(account: str, dialect: Dialect) -> list[str]:
 
 
 def max_connections_lockout_problem(
-    address: str, grants: Grants, dialect: Dialect
-) -> Problem | None:
+    address: str, grants: Grants, dialect: ReplicationSqlDialect
+) -> HealthProblem | None:
     """Return a health problem if the relay's account could not log in once the source has reached
     `max_connections`, and otherwise None.
     """
     if may_use_reserved_connection(grants, dialect):
         return None
-    statements = "; ".join(reserved_connection_grants(grants.account, dialect))
+    statements = "; ".join(build_reserved_connection_grants(grants.account, dialect))
     caution = (
         "The first statement changes nothing there, and keeps a replica without the account running"
         if is_grant_safe_for_replicas(dialect)
         else "First make sure that every replica has this account, or the statement stops it"
     )
-    return Problem(
-        code=LOCKOUT_RISK_CODE,
+    return HealthProblem(
+        code=SOURCE_LOCKOUT_RISK_PROBLEM_CODE,
         subject=address,
         text="after a restart of the source or a network fault, commits waiting for "
         "semi-sync can take every connection and lock the relay out: its account lacks "
@@ -104,7 +104,7 @@ def max_connections_lockout_problem(
     )
 
 
-def thread_pool_lockout_problem(address: str) -> Problem:
+def build_thread_pool_lockout_warning(address: str) -> HealthProblem:
     """Build the warning for a MariaDB source that uses a thread pool but has no `extra_port` that
     the relay can use.
 
@@ -118,8 +118,8 @@ def thread_pool_lockout_problem(address: str) -> Problem:
         f"at the source and every candidate: put {settings} into the configuration, and restart. "
         "The nodes must reach both ports directly"
     )
-    return Problem(
-        code=LOCKOUT_RISK_CODE,
+    return HealthProblem(
+        code=SOURCE_LOCKOUT_RISK_PROBLEM_CODE,
         subject=address,
         text="after a restart of the source or a network fault, commits waiting for "
         "semi-sync can block the source's thread pool and keep the relay out: there is no "

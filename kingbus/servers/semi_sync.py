@@ -9,10 +9,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.problems import Problem
-from kingbus.servers.dialect import Dialect
+from kingbus.problems import HealthProblem
+from kingbus.servers.dialect import ReplicationSqlDialect
 
-SEMI_SYNC_PREFIX: Final = "rpl_semi_sync_"
+SEMI_SYNC_VARIABLE_PREFIX: Final = "rpl_semi_sync_"
 TIMEOUT_MILLISECONDS_MAX: Final = 0xFFFF_FFFF
 """The longest semi-sync timeout that MySQL accepts, which is 49 days."""
 SAFE_TIMEOUT_SECONDS_MIN: Final = 86400.0
@@ -22,7 +22,7 @@ If a hung source resumes after a failover, its commits must keep waiting until a
 After a timeout it would report commits as successful that no other server has.
 """
 DEFAULT_TRACE_LEVEL: Final = "32"
-DISABLED_BY_OPERATOR_BIT: Final = 2
+TRACE_LEVEL_OPERATOR_DISABLED_BIT: Final = 2
 """An unused bit in the semi-sync `trace_level` variable. On MySQL 5.7, kingbus sets it to tell the
 automatic failover process that an operator has switched semi-sync off on purpose.
 """
@@ -37,7 +37,7 @@ BEFORE_MOVING_REPLICA_ADVICE: Final = (
     "source's last semi-sync replica under the relay, or "
     "commits stall until the timeout and then go on unprotected"
 )
-SAFE_SETTINGS: Final = {
+LOSSLESS_SEMI_SYNC_SETTINGS: Final = {
     "wait_point": "AFTER_SYNC",
     "timeout": str(TIMEOUT_MILLISECONDS_MAX),
     "wait_no_replica": "ON",
@@ -59,7 +59,7 @@ _VARIABLE_SUFFIXES_BY_SETTING: Final = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SemiSync:
+class SemiSyncState:
     """The settings and the status of semi-sync on a source."""
 
     word: str
@@ -94,7 +94,7 @@ class SemiSync:
         return self.settings.get("enabled") == "ON"
 
     @property
-    def holds_commits(self) -> bool:
+    def makes_commits_wait_for_ack(self) -> bool:
         """Whether semi-sync is in effect, so that a new commit blocks until a replica acknowledges
         it or the semi-sync timeout expires.
         """
@@ -110,7 +110,7 @@ class SemiSync:
         """Whether commits block because fewer semi-sync replicas are connected than the source
         needs acknowledgements from.
         """
-        return self.holds_commits and self.clients < self.required_ack_count
+        return self.makes_commits_wait_for_ack and self.clients < self.required_ack_count
 
     @property
     def required_ack_count(self) -> int:
@@ -131,9 +131,9 @@ class SemiSync:
         `rpl_semi_sync_source_timeout` for `timeout`.
         """
         names = _VARIABLE_SUFFIXES_BY_SETTING[setting]
-        return f"{SEMI_SYNC_PREFIX}{self.word}_{names[0 if self.word == 'source' else -1]}"
+        return f"{SEMI_SYNC_VARIABLE_PREFIX}{self.word}_{names[0 if self.word == 'source' else -1]}"
 
-    def wait_count_statement(self, count: int) -> str:
+    def build_set_ack_count_statement(self, count: int) -> str:
         """Build the SET statement that makes each commit wait for semi-sync acknowledgements from
         `count` replicas.
         """
@@ -148,33 +148,38 @@ class SemiSync:
         semi-sync, because MySQL stops showing a setting's origin once the setting is changed at
         runtime.
         """
-        return f"{SEMI_SYNC_PREFIX}{self.word}_trace_level"
+        return f"{SEMI_SYNC_VARIABLE_PREFIX}{self.word}_trace_level"
 
     @property
     def install_plugin_statement(self) -> str:
         """The INSTALL PLUGIN statement for the source-side semi-sync plugin, with the plugin name
         that this server version uses.
         """
-        return f"INSTALL PLUGIN {SEMI_SYNC_PREFIX}{self.word} SONAME 'semisync_{self.word}.so'"
+        return (
+            f"INSTALL PLUGIN {SEMI_SYNC_VARIABLE_PREFIX}{self.word} "
+            f"SONAME 'semisync_{self.word}.so'"
+        )
 
 
-def semi_sync_plugin_for_version(dialect: Dialect) -> SemiSync:
-    """Return an empty `SemiSync` with the variable and plugin names (`source` or `master`) that
-    this server version uses, for a server on which the plugin is not installed yet.
+def build_uninstalled_semi_sync_state(dialect: ReplicationSqlDialect) -> SemiSyncState:
+    """Return an empty `SemiSyncState` with the variable and plugin names (`source` or `master`)
+    that this server version uses, for a server on which the plugin is not installed yet.
     """
-    return SemiSync(word="source" if dialect.has_source_variables else "master", settings={})
+    return SemiSyncState(
+        word="source" if dialect.uses_source_replica_terminology else "master", settings={}
+    )
 
 
 def parse_semi_sync_state(
     variables: Mapping[str, str], status: Mapping[str, str]
-) -> SemiSync | None:
-    """Build a `SemiSync` from the results of SHOW VARIABLES and SHOW STATUS, keyed by lower-case
-    name. Return None if the semi-sync plugin is not installed.
+) -> SemiSyncState | None:
+    """Build a `SemiSyncState` from the results of SHOW VARIABLES and SHOW STATUS, keyed by
+    lower-case name. Return None if the semi-sync plugin is not installed.
     """
     for word in ("source", "master"):
-        prefix = f"{SEMI_SYNC_PREFIX}{word}_"
+        prefix = f"{SEMI_SYNC_VARIABLE_PREFIX}{word}_"
         if f"{prefix}enabled" in variables:
-            return SemiSync(
+            return SemiSyncState(
                 word=word,
                 settings={
                     setting: variables[prefix + name]
@@ -191,17 +196,17 @@ def parse_semi_sync_state(
     return None
 
 
-def unsafe_commits_problem(
-    address: str, semi_sync: SemiSync | None, *, others: int
-) -> Problem | None:
+def find_unacknowledged_commits_problem(
+    address: str, semi_sync: SemiSyncState | None, *, others: int
+) -> HealthProblem | None:
     """Return a health problem if the source may currently complete commits that the relay has not
     acknowledged, for example because semi-sync is off. Otherwise return None.
 
     `others` is the number of the source's semi-sync replicas besides the relay.
     """
 
-    def problem(code: str, text: str, advice: str = "", action: str = "") -> Problem:
-        return Problem(
+    def problem(code: str, text: str, advice: str = "", action: str = "") -> HealthProblem:
+        return HealthProblem(
             code=code,
             subject=address,
             text=f"confirmed commits are not safe: {text}",
@@ -227,13 +232,13 @@ def unsafe_commits_problem(
     if others >= semi_sync.required_ack_count:
         more = ""
         if "wait_for_replica_count" in semi_sync.settings:
-            statement = semi_sync.wait_count_statement(others + 1)
+            statement = semi_sync.build_set_ack_count_statement(others + 1)
             more = f". Or let commits wait for all of them, at the source: `{statement}`"
         word = "replica" if semi_sync.word == "source" else "slave"
         thread = f"{word.upper()} IO_THREAD"
         statements = (
-            f"SET {_set_statement_scope(semi_sync)} "
-            f"{SEMI_SYNC_PREFIX}{word}_enabled = OFF; STOP {thread}; "
+            f"SET {_choose_persist_or_global_scope(semi_sync)} "
+            f"{SEMI_SYNC_VARIABLE_PREFIX}{word}_enabled = OFF; STOP {thread}; "
             f"START {thread}"
         )
         return problem(
@@ -248,75 +253,79 @@ def unsafe_commits_problem(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class UnsafeSetting:
+class UnsafeSemiSyncSetting:
     """A semi-sync setting, such as a short timeout, with which a later failure could lose committed
     transactions, with its effect and its safe value.
     """
 
     setting: str
     display_value: str
-    effect: str
-    remedy: str
+    effect_description: str
+    safe_value: str
     """The value to which the semi-sync variable should be set so that no commits can be lost."""
 
 
-def unsafe_settings(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[UnsafeSetting]:
+def iter_unsafe_semi_sync_settings(
+    semi_sync: SemiSyncState, *, is_in_group: bool
+) -> Iterator[UnsafeSemiSyncSetting]:
     """Yield each semi-sync setting (wait point, timeout, wait_no_replica) whose value could lose
     committed transactions if the source fails.
     """
     settings = semi_sync.settings
     if (point := settings.get("wait_point", "AFTER_SYNC")) != "AFTER_SYNC":
-        yield UnsafeSetting(
+        yield UnsafeSemiSyncSetting(
             setting="wait_point",
             display_value=point,
-            effect="clients can see transactions that are lost if the source dies before "
+            effect_description="clients can see transactions that are "
+            "lost if the source dies before "
             "sending them to the relay",
-            remedy="AFTER_SYNC",
+            safe_value="AFTER_SYNC",
         )
     if "timeout" in settings and semi_sync.timeout_seconds < SAFE_TIMEOUT_SECONDS_MIN:
         seconds = f"{semi_sync.timeout_seconds:g} s"
-        yield UnsafeSetting(
+        yield UnsafeSemiSyncSetting(
             setting="timeout",
             display_value=f"timeout {seconds}",
-            effect=f"after {seconds} the source confirms commits without the relay's "
+            effect_description=f"after {seconds} the source confirms commits without the relay's "
             "acknowledgement, even if it resumes after another server has replaced it",
-            remedy=str(TIMEOUT_MILLISECONDS_MAX),
+            safe_value=str(TIMEOUT_MILLISECONDS_MAX),
         )
     # Accept `wait_no_replica=OFF` in a replication group, because its secondaries would stop
     # applying transactions if they waited for a semi-sync replica.
     if settings.get("wait_no_replica") == "OFF" and not is_in_group:
-        yield UnsafeSetting(
+        yield UnsafeSemiSyncSetting(
             setting="wait_no_replica",
             display_value="only with a replica",
-            effect="while the relay is not connected, the source confirms commits without "
+            effect_description="while the relay is not connected, the "
+            "source confirms commits without "
             "waiting for an acknowledgement",
-            remedy="ON",
+            safe_value="ON",
         )
 
 
-def blocks_commits_at_least(settings: Mapping[str, str], seconds: float) -> bool:
+def would_block_commits_for_seconds(settings: Mapping[str, str], seconds: float) -> bool:
     """Return whether a source with these semi-sync settings would block commits for at least
     `seconds` if no semi-sync replica, not even the relay, were connected.
     """
-    semi_sync = SemiSync(word="", settings=settings)
+    semi_sync = SemiSyncState(word="", settings=settings)
     return semi_sync.lacks_semi_sync_replicas and semi_sync.timeout_seconds >= seconds
 
 
-def weak_settings_problem(
-    address: str, semi_sync: SemiSync | None, *, is_in_group: bool
-) -> Problem | None:
+def find_unsafe_settings_problem(
+    address: str, semi_sync: SemiSyncState | None, *, is_in_group: bool
+) -> HealthProblem | None:
     """Return one health problem that lists the source's semi-sync settings which could lose
     committed transactions, with the command that corrects them. Return None if there are none.
     """
     if semi_sync is None or not semi_sync.is_enabled:
         return None
-    found = list(unsafe_settings(semi_sync, is_in_group=is_in_group))
+    found = list(iter_unsafe_semi_sync_settings(semi_sync, is_in_group=is_in_group))
     if not found:
         return None
     effects = "; ".join(
-        f"{each.effect} ({semi_sync.variable_name_for(each.setting)})" for each in found
+        f"{each.effect_description} ({semi_sync.variable_name_for(each.setting)})" for each in found
     )
-    return Problem(
+    return HealthProblem(
         code="semi-sync-weak",
         subject=address,
         text=f"the source's semi-sync settings can lose commits: {effects}",
@@ -324,15 +333,18 @@ def weak_settings_problem(
     )
 
 
-def _build_set_statement(semi_sync: SemiSync, setting: str, value: str) -> str:
-    return f"SET {_set_statement_scope(semi_sync)} {semi_sync.variable_name_for(setting)} = {value}"
+def _build_set_statement(semi_sync: SemiSyncState, setting: str, value: str) -> str:
+    return (
+        f"SET {_choose_persist_or_global_scope(semi_sync)} "
+        f"{semi_sync.variable_name_for(setting)} = {value}"
+    )
 
 
-def _set_statement_scope(semi_sync: SemiSync) -> str:
+def _choose_persist_or_global_scope(semi_sync: SemiSyncState) -> str:
     return "PERSIST" if semi_sync.word == "source" else "GLOBAL"
 
 
-def _config_file_advice(semi_sync: SemiSync) -> str:
+def _config_file_advice(semi_sync: SemiSyncState) -> str:
     return (
         ""
         if semi_sync.word == "source"

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.security.secrets import Secret
-from kingbus.servers.client import Client
-from kingbus.servers.dialect import Dialect, quoted
+from kingbus.servers.client import BlockingDatabaseClient
+from kingbus.servers.dialect import ReplicationSqlDialect, quoted
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.login_policy import PERMISSIVE_LOGIN_POLICY, LoginPolicy
 from kingbus.servers.privileges import Grants
@@ -24,7 +24,7 @@ _MYSQL_READ_ONLY_ORIGIN_QUERY: Final = (
     "SELECT variable_source AS origin, variable_path AS path FROM performance_schema.variables_info"
     " WHERE variable_name IN ('read_only', 'super_read_only')"
 )
-NAMED_LOCK_TIMEOUT_SECONDS: Final = 15
+LOCK_SESSION_WAIT_TIMEOUT_SECONDS: Final = 15
 """The `wait_timeout` of a session that holds a GET_LOCK lock, so that the server releases the lock
 this soon if the client's host vanishes.
 """
@@ -38,7 +38,7 @@ class OperatorAccount:
 
     user: str
     password: Secret
-    policy: LoginPolicy = PERMISSIVE_LOGIN_POLICY
+    login_policy: LoginPolicy = PERMISSIVE_LOGIN_POLICY
 
     def command(self, name: str, *words: str) -> str:
         """Format the shell command `kingbus source <name> <words> --as USER`, with this account's
@@ -46,37 +46,37 @@ class OperatorAccount:
         """
         named = "".join(f" {quote_shell_word(word)}" for word in words)
         tls = "".join(
-            f" {quote_shell_word(word)}" for word in self.policy.tls_command_line_options()
+            f" {quote_shell_word(word)}" for word in self.login_policy.tls_command_line_options()
         )
         return f"kingbus source {name}{named} --as {quote_shell_word(self.user)}" + tls
 
     def create_server_connection(
         self, address: str, *, login_seconds: float = 0.0, seconds: float = 10.0
-    ) -> "Server":
+    ) -> "AdminServerConnection":
         """Create a connection to this address, which logs in on first use."""
-        return Server(
+        return AdminServerConnection(
             address,
             user=self.user,
             password=self.password,
             login_seconds=login_seconds or seconds,
             seconds=seconds,
-            policy=self.policy,
+            policy=self.login_policy,
         )
 
 
-class Server(Client, ServerQueries):
+class AdminServerConnection(BlockingDatabaseClient, ServerQueries):
     """A blocking connection to a MySQL or MariaDB server, logged in with the operator's
     administrative account. It is not thread-safe.
 
-    All methods raise ServerLostError and ServerRefusedError.
+    All methods raise ServerConnectionLostError and ServerRefusedError.
     """
 
-    known_grants: Grants | None = None
-    known_filters: Mapping[str, str] | None = None
+    cached_grants: Grants | None = None
+    cached_binlog_filters: Mapping[str, str] | None = None
 
-    def create_second_connection(self) -> "Server":
+    def create_second_connection(self) -> "AdminServerConnection":
         """Create another connection to the same server, whose login may take as long as a query."""
-        return Server(
+        return AdminServerConnection(
             self.address,
             user=self._user,
             password=self._password,
@@ -106,7 +106,7 @@ class Server(Client, ServerQueries):
         try:
             if self.rows(f"SELECT IS_USED_LOCK({name}) = CONNECTION_ID()")[0][0]:
                 return True
-            self.ask(f"SET SESSION wait_timeout = {NAMED_LOCK_TIMEOUT_SECONDS}")
+            self.ask(f"SET SESSION wait_timeout = {LOCK_SESSION_WAIT_TIMEOUT_SECONDS}")
             # Make the session writable before taking the lock, because the server's default may be
             # READ ONLY.
             self.ask("SET SESSION TRANSACTION READ WRITE")
@@ -122,7 +122,7 @@ class Server(Client, ServerQueries):
         super().close()
         # Forget the cached grants and binlog filters, because the server may restart before the
         # next login.
-        self.known_grants = self.known_filters = None
+        self.cached_grants = self.cached_binlog_filters = None
 
     def has_reached_max_connections(self) -> bool:
         """Return whether Threads_connected has reached `max_connections`, in which case this
@@ -131,7 +131,7 @@ class Server(Client, ServerQueries):
         connected = int(self.rows("SHOW GLOBAL STATUS LIKE 'Threads_connected'")[0][1])
         return connected >= int(self.rows("SELECT @@GLOBAL.max_connections")[0][0])
 
-    def find_read_only_origin(self, dialect: Dialect) -> str | None:
+    def find_read_only_origin(self, dialect: ReplicationSqlDialect) -> str | None:
         """Find the file or command line that has made the server read-only, or return None if that
         is unknown.
         """
@@ -142,7 +142,7 @@ class Server(Client, ServerQueries):
                 else _MYSQL_READ_ONLY_ORIGIN_QUERY
             )
         except ServerRefusedError as error:
-            if not (error.is_unsupported or error.is_access_denied):
+            if not (error.is_unsupported_feature or error.is_access_denied):
                 raise
             return None
         for row in rows:

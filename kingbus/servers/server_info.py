@@ -12,7 +12,7 @@ from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.mysql.versions import parse_server_version, server_flavor_of
 from kingbus.pb.command_pb2 import ReceiverSession
 from kingbus.servers.group import ReplicationGroup
-from kingbus.servers.semi_sync import SemiSync
+from kingbus.servers.semi_sync import SemiSyncState
 
 DEFAULT_SOURCE_TIMEOUT_SECONDS: Final = 60
 """The timeout for each step of the login and for each answer, unless `connect-timeout` is set. It
@@ -20,12 +20,12 @@ equals the default of a replica's `replica_net_timeout`.
 """
 
 GTID_MODE: Final = "gtid"
-POSITION_MODE: Final = "position"
+FILE_POSITION_MODE: Final = "position"
 """The replication mode in which the relay resumes by binlog file and position. In the other mode,
 `GTID_MODE`, the relay resumes by GTID set.
 """
 
-EXPIRY_VARIABLES: Final[tuple[str, ...]] = (
+BINLOG_EXPIRY_VARIABLES: Final[tuple[str, ...]] = (
     "binlog_expire_logs_seconds",
     "expire_logs_days",
     "binlog_expire_logs_auto_purge",
@@ -115,7 +115,7 @@ class SourceInfo:
     """Whether the source is a MariaDB Galera node. All nodes of such a cluster write under one
     server id.
     """
-    galera_problem: str = ""
+    galera_membership_problem: str = ""
     """Why this Galera node is not receiving its cluster's transactions, such as being outside the
     primary component, or "" if the node is healthy.
     """
@@ -145,13 +145,13 @@ class SourceInfo:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SourcePoll:
+class SourcePollResult:
     """The result of the relay's once-a-second poll of the source: whether it is read-only, its
     semi-sync state, and the transactions being committed.
     """
 
     read_only: bool
-    semi_sync: SemiSync | None = None
+    semi_sync: SemiSyncState | None = None
     """The state of semi-sync, or None if the source has no semi-sync plugin."""
     logging: GtidSet = field(default_factory=GtidSet)
     """The transactions that the source has assigned a GTID to, but may not have written to its
@@ -160,14 +160,14 @@ class SourcePoll:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SpareAccount:
+class StandbyConnectionAccount:
     """The name, connection limit and role dependence of the relay's MySQL account. They decide
     whether each relay node can keep an idle spare connection open to the source.
     """
 
     name: str
     """The account as `'user'@'host'`, quoted for SQL."""
-    connections_max: int
+    max_user_connections: int
     """The account's `max_user_connections`, or 0 if it has no limit of its own."""
     needs_role_to_replicate: bool
     """Whether the account has the replication privilege only through a role. While a role is
@@ -197,7 +197,7 @@ def replica_keyword(info: SourceInfo) -> str:
     return "REPLICA" if parse_server_version(info.version).is_mysql_at_least(8, 0, 22) else "SLAVE"
 
 
-def expiry_variables_seconds(variables: Mapping[str, str]) -> int:
+def compute_binlog_expiry_seconds(variables: Mapping[str, str]) -> int:
     """Return for how many seconds a server keeps closed binlog files, according to its expiry
     variables such as `binlog_expire_logs_seconds`.
 

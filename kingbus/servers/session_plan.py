@@ -8,19 +8,23 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from kingbus.binlog.errors import DifferentFileError, SourceError, UnknownFileError
+from kingbus.binlog.errors import (
+    BinlogFileNameReusedError,
+    BinlogFileNotOnSourceError,
+    SourceStreamError,
+)
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, is_mariadb_key
+from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, is_mariadb_domain_server_key
 from kingbus.binlog.mariadb_order import trim_set_to_position
 from kingbus.inputs.addresses import Address
-from kingbus.mysql.compression import Algorithm
+from kingbus.mysql.compression import CompressionAlgorithm
 from kingbus.pb.command_pb2 import ServerConfig, SourceConfig
 from kingbus.servers.errors import MissingTransactionsError
-from kingbus.servers.group import PRIMARY
+from kingbus.servers.group import GROUP_ROLE_PRIMARY
 from kingbus.servers.server_info import (
     DEFAULT_SOURCE_TIMEOUT_SECONDS,
+    FILE_POSITION_MODE,
     GTID_MODE,
-    POSITION_MODE,
     SourceInfo,
     is_current_source,
 )
@@ -31,7 +35,7 @@ _START_FROM_EARLIEST: Final = "earliest"
 _START_FROM_NOW: Final = "now"
 
 
-def source_config_problem(config: SourceConfig) -> str:
+def describe_invalid_source_config(config: SourceConfig) -> str:
     """Return why a source configuration cannot work, or an empty string if it is valid."""
     if config.flavor not in {"", MYSQL, MARIADB}:
         return f"unknown flavor {config.flavor!r} of a source; it is mysql or mariadb"
@@ -39,20 +43,20 @@ def source_config_problem(config: SourceConfig) -> str:
         # Refuse semi-sync over a compressed connection. Both features reset the packet sequence
         # numbers, and we have not observed how a real source and replica combine them.
         return "semi-sync over a compressed connection is not available yet"
-    if config.semi_sync and config.follow not in {"", PRIMARY}:
+    if config.semi_sync and config.follow not in {"", GROUP_ROLE_PRIMARY}:
         return (
             "semi-sync needs the primary of a replication group, but the `follow` option is set "
             f"to {config.follow}"
         )
-    if config.mode not in {"", GTID_MODE, POSITION_MODE}:
-        return f"mode {config.mode!r} is neither {GTID_MODE} nor {POSITION_MODE}"
-    if config.compression not in {"", *(each.value for each in Algorithm)}:
+    if config.mode not in {"", GTID_MODE, FILE_POSITION_MODE}:
+        return f"mode {config.mode!r} is neither {GTID_MODE} nor {FILE_POSITION_MODE}"
+    if config.compression not in {"", *(each.value for each in CompressionAlgorithm)}:
         return f"compression {config.compression!r} is neither zlib nor zstd"
     if not config.addresses:
         return "no source address is configured"
     if config.start_from in {"", _START_FROM_EARLIEST, _START_FROM_NOW}:
         return ""
-    if config.mode == POSITION_MODE:
+    if config.mode == FILE_POSITION_MODE:
         if _BINLOG_FILE_NAME_PATTERN.fullmatch(config.start_from) is None:
             return f"start-from: {config.start_from[:80]!r} is not the name of a binary log file"
     else:
@@ -61,7 +65,7 @@ def source_config_problem(config: SourceConfig) -> str:
         except MalformedGtidSetError as error:
             return f"start-from: {error}"
         flavor = configured_source_flavor(config)
-        if any(is_mariadb_key(uuid) != (flavor == MARIADB) for uuid in start.uuids()):
+        if any(is_mariadb_domain_server_key(uuid) != (flavor == MARIADB) for uuid in start.uuids()):
             return f"start-from: {start} is no GTID set of a {flavor} source"
     return ""
 
@@ -72,7 +76,7 @@ def configured_source_flavor(config: SourceConfig) -> str:
     """
     if (
         config.flavor
-        or config.mode == POSITION_MODE
+        or config.mode == FILE_POSITION_MODE
         or config.start_from in {"", _START_FROM_EARLIEST, _START_FROM_NOW}
     ):
         return config.flavor
@@ -80,10 +84,10 @@ def configured_source_flavor(config: SourceConfig) -> str:
         uuids = list(GtidSet.parse(config.start_from).uuids())
     except MalformedGtidSetError:
         return ""
-    return "" if not uuids else MARIADB if is_mariadb_key(uuids[0]) else MYSQL
+    return "" if not uuids else MARIADB if is_mariadb_domain_server_key(uuids[0]) else MYSQL
 
 
-def connect_timeout_for_storage(seconds: float | None) -> int:
+def encode_connect_timeout_for_raft(seconds: float | None) -> int:
     """Convert the `connect-timeout` option to whole seconds for the Raft log. The default is stored
     as 0, so that nodes of older versions, which do not know the option, accept the entry.
     """
@@ -99,7 +103,7 @@ def changes_replication_mode(state: RelayState, config: SourceConfig) -> bool:
     return not state.is_empty and (config.mode or GTID_MODE) != (begun or GTID_MODE)
 
 
-def mode_change_problem(state: RelayState, config: SourceConfig) -> str:
+def explain_impossible_mode_change(state: RelayState, config: SourceConfig) -> str:
     """Return why the relay cannot switch between replication by GTID and by file position, as
     `config` asks, given the binlog files that it already has. Return "" if the switch is possible
     or the mode is unchanged.
@@ -107,10 +111,12 @@ def mode_change_problem(state: RelayState, config: SourceConfig) -> str:
     if not changes_replication_mode(state, config):
         return ""
     begun, mode = (
-        (GTID_MODE, POSITION_MODE) if config.mode == POSITION_MODE else (POSITION_MODE, GTID_MODE)
+        (GTID_MODE, FILE_POSITION_MODE)
+        if config.mode == FILE_POSITION_MODE
+        else (FILE_POSITION_MODE, GTID_MODE)
     )
     refusal = f"the relay was started in mode {begun} and cannot continue in mode {mode}"
-    if mode == POSITION_MODE or state.flavor == MARIADB or not state.files:
+    if mode == FILE_POSITION_MODE or state.flavor == MARIADB or not state.files:
         return refusal
     newest = state.files[-1]
     before = newest.start.previous_gtids
@@ -124,7 +130,7 @@ def mode_change_problem(state: RelayState, config: SourceConfig) -> str:
     return ""
 
 
-def flavor_mismatch_problem(log_flavor: str, config: SourceConfig) -> str:
+def describe_source_flavor_mismatch(log_flavor: str, config: SourceConfig) -> str:
     """Return an error message if the configured source flavor (MySQL or MariaDB) differs from
     `log_flavor`, the flavor of the relay's stored binlog files. Otherwise return "".
     """
@@ -147,16 +153,16 @@ def start_set(config: SourceConfig, info: SourceInfo) -> GtidSet:
     to the option `start_from`: the source's purged set for `earliest`, its executed set for `now`,
     or the given set.
     """
-    if config.mode == POSITION_MODE:
+    if config.mode == FILE_POSITION_MODE:
         return GtidSet()
     if config.start_from in {"", _START_FROM_EARLIEST}:
         return info.gtid_purged.copy()
-    if starts_from_now(config):
+    if is_start_from_now_configured(config):
         return trim_set_to_position(info.gtid_executed, info.position).copy()
     return GtidSet.parse(config.start_from)
 
 
-def starts_from_now(config: SourceConfig) -> bool:
+def is_start_from_now_configured(config: SourceConfig) -> bool:
     """Return whether the option `start_from` is `now`, so that a new relay skips the source's
     existing transactions.
     """
@@ -179,7 +185,7 @@ async def choose_start_binlog_file(config: SourceConfig, source: BinlogFileQueri
     set would skip them.
     """
     is_earliest = config.start_from in {"", _START_FROM_EARLIEST}
-    if config.mode != POSITION_MODE:
+    if config.mode != FILE_POSITION_MODE:
         return "" if is_earliest and await source.is_oldest_binlog_empty() else None
     if is_earliest:
         return ""
@@ -190,12 +196,14 @@ async def choose_start_binlog_file(config: SourceConfig, source: BinlogFileQueri
     )
 
 
-def make_missing_file_fatal(error: SourceError) -> SourceError | MissingTransactionsError:
+def make_missing_binlog_error_fatal(
+    error: SourceStreamError,
+) -> SourceStreamError | MissingTransactionsError:
     """Turn the error for a binlog file that the source has lost or replaced into a fatal error,
     because without GTIDs the relay cannot find another place to resume. Other errors are returned
     unchanged.
     """
-    if not isinstance(error, (UnknownFileError, DifferentFileError)):
+    if not isinstance(error, (BinlogFileNotOnSourceError, BinlogFileNameReusedError)):
         return error
     return MissingTransactionsError(
         f"{error}; without GTIDs the relay cannot tell where to resume",
@@ -227,7 +235,7 @@ def address_to_report_to_source(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SessionPlan:
+class ReplicationSessionPlan:
     """The starting values for a new replication connection to the source: the GTID set to start
     from, and `epoch`, a counter that increases whenever the source's binlog files do not continue
     those stored so far.
@@ -242,7 +250,7 @@ class SessionPlan:
 
 def plan_replication_session(
     state: RelayState, config: SourceConfig, info: SourceInfo, *, new_epoch: bool
-) -> SessionPlan:
+) -> ReplicationSessionPlan:
     """Choose the starting GTID set and the epoch number for a new replication connection to the
     source.
 
@@ -251,6 +259,6 @@ def plan_replication_session(
     operator has accepted the loss of some transactions.
     """
     goes_on = is_current_source(info, state.source) and not new_epoch and not state.accepted_gap
-    return SessionPlan(
+    return ReplicationSessionPlan(
         epoch=state.epoch if goes_on else state.epoch + 1, start_set=start_set(config, info)
     )

@@ -15,7 +15,7 @@ from typing import Final
 from kingbus.mysql.constants import ServerStatus
 from kingbus.servers.wire.driver import Parts
 
-_END_TRANSACTION_SQL: Final = "ROLLBACK AND NO CHAIN NO RELEASE"
+_ROLLBACK_OPEN_TRANSACTION_SQL: Final = "ROLLBACK AND NO CHAIN NO RELEASE"
 """The statement that rolls back a transaction which `init_connect` has opened, whatever
 `completion_type` is.
 
@@ -71,7 +71,7 @@ has made read-only may start new sessions as READ ONLY, but kingbus must still a
 """
 
 
-def set_up_session(connection: Parts) -> None:
+def apply_standard_session_settings(connection: Parts) -> None:
     """Apply kingbus's own session settings to a connection that has just logged in, so that the
     server's defaults cannot change query results. This call blocks, and raises PyMySQL's errors.
     """
@@ -79,5 +79,5 @@ def set_up_session(connection: Parts) -> None:
     # shows whether `init_connect` has opened one.
     connection.query(_SET_TRANSACTION_MODE_SQL)
     if connection.server_status & ServerStatus.IN_TRANS:
-        connection.query(_END_TRANSACTION_SQL)
+        connection.query(_ROLLBACK_OPEN_TRANSACTION_SQL)
     connection.query(_SET_SESSION_VARIABLES_SQL)

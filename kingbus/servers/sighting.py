@@ -12,7 +12,7 @@ from typing import Any, Final
 from kingbus.servers.reader import ServerQueries
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.state.identity import derive_server_identity
-from kingbus.state.suspects import ServerObservation, Shutdown
+from kingbus.state.suspects import ServerDurabilityReport, ShutdownKind
 from kingbus.texts import escape_and_truncate
 
 _REPLICATION_FILTER_VARIABLES: Final = (
@@ -27,12 +27,12 @@ _APPLIER_SKIP_VARIABLES: Final = {
 """The variables that make a replica skip errors or transactions, as a mapping from the current name
 to the old name. Some server versions have both names.
 """
-_NO_SKIP_VALUES: Final = frozenset(("", "OFF", "STRICT", "0"))
+_SKIPPING_DISABLED_VALUES: Final = frozenset(("", "OFF", "STRICT", "0"))
 _DURABLE_FLUSH_VALUES: Final = {"innodb_flush_log_at_trx_commit": {"1", "3"}, "sync_binlog": {"1"}}
 """The values of the flush settings with which each commit is synced. Only MariaDB has the value
 3.
 """
-ROW_LOSS_VARIABLES: Final = (
+ROW_LOSS_RISK_VARIABLES: Final = (
     *_REPLICATION_FILTER_VARIABLES,
     *_APPLIER_SKIP_VARIABLES,
     *_APPLIER_SKIP_VARIABLES.values(),
@@ -52,7 +52,7 @@ _ENCRYPTION_HEADER_BYTES: Final = 512
 """The size of an encrypted binlog file's header, which MySQL counts in the file's size but not in
 positions.
 """
-_SETTINGS_CHARS_MAX: Final = 200
+_SETTINGS_SUMMARY_CHARS_MAX: Final = 200
 
 
 def list_replication_filters(variables: Mapping[str, str]) -> tuple[str, ...]:
@@ -68,7 +68,9 @@ def list_applier_skip_settings(variables: Mapping[str, str]) -> tuple[str, ...]:
     """
     names = (new if new in variables else old for new, old in _APPLIER_SKIP_VARIABLES.items())
     return tuple(
-        f"{n}={variables[n]}" for n in names if variables.get(n, "") not in _NO_SKIP_VALUES
+        f"{n}={variables[n]}"
+        for n in names
+        if variables.get(n, "") not in _SKIPPING_DISABLED_VALUES
     )
 
 
@@ -88,7 +90,7 @@ def list_non_durable_settings(variables: Mapping[str, str]) -> tuple[str, ...]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RowLossSigns:
+class RowLossRiskFactors:
     """The settings and the start time of a database server that show whether it may lack rows
     although its GTID set is complete. The relay's own account can read them.
     """
@@ -105,33 +107,33 @@ class RowLossSigns:
     """
     is_replica_status_hidden: bool = False
 
-    def to_server_observation(self) -> ServerObservation:
+    def to_server_observation(self) -> ServerDurabilityReport:
         filters = [each for link in self.links for each in link.filters] or self.filters
-        omissions = _join_settings([*filters, *self.skips])
+        omissions = _join_and_truncate_settings([*filters, *self.skips])
         is_known = self.links or (self.is_replica_status_hidden and omissions)
-        return ServerObservation(
+        return ServerDurabilityReport(
             identity=self.uuid,
             address=self.address,
             started=self.started,
-            lax_flushing=_join_settings(self.lax_flushing),
+            lax_flushing=_join_and_truncate_settings(self.lax_flushing),
             omissions=omissions if is_known else None,
         )
 
 
-def _join_settings(settings: Iterable[str]) -> str:
-    return escape_and_truncate(", ".join(settings), _SETTINGS_CHARS_MAX)
+def _join_and_truncate_settings(settings: Iterable[str]) -> str:
+    return escape_and_truncate(", ".join(settings), _SETTINGS_SUMMARY_CHARS_MAX)
 
 
-def read_row_loss_signs(reader: ServerQueries, address: str) -> RowLossSigns:
+def read_row_loss_risk_factors(reader: ServerQueries, address: str) -> RowLossRiskFactors:
     """Read the settings through which a server could lack rows despite a complete GTID set:
     replication filters, error skipping and non-durable flushing. Also read its start time and
     replica status.
     """
-    variables = reader.variables((*ROW_LOSS_VARIABLES, "server_uuid", "server_id"))
+    variables = reader.variables((*ROW_LOSS_RISK_VARIABLES, "server_uuid", "server_id"))
     is_mariadb = "server_uuid" not in variables
     words = ("ALL SLAVES",) if is_mariadb else ("REPLICA", "SLAVE")
     rows = reader.run_first_accepted_statement(*(f"SHOW {each} STATUS" for each in words))
-    return RowLossSigns(
+    return RowLossRiskFactors(
         address=address,
         uuid=derive_server_identity(variables.get("server_uuid", ""), int(variables["server_id"])),
         started=reader.query_start_time(),
@@ -143,9 +145,9 @@ def read_row_loss_signs(reader: ServerQueries, address: str) -> RowLossSigns:
     )
 
 
-def add_binlog_evidence(
-    reader: ServerQueries, sighting: ServerObservation, *, since: str | None
-) -> ServerObservation:
+def add_crash_evidence_from_binlogs(
+    reader: ServerQueries, sighting: ServerDurabilityReport, *, since: str | None
+) -> ServerDurabilityReport:
     """Return the server observation `sighting` with the name of the server's newest binlog file
     added, and with whether the server crashed or was shut down cleanly.
 
@@ -161,7 +163,7 @@ def add_binlog_evidence(
 
 def _classify_past_shutdowns(
     reader: ServerQueries, files: Sequence[Mapping[str, Any]], since: str
-) -> Shutdown | None:
+) -> ShutdownKind | None:
     """Determine from the last event of each closed binlog file whether the server has crashed since
     it wrote the file `since`. Return None if the files cannot be examined.
 

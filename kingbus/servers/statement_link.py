@@ -9,20 +9,20 @@ from typing import Final
 
 import trio
 
-from kingbus.mysql.answers import AnswerReader, decode_text_result_set, encode_query_command
+from kingbus.mysql.answers import ServerResponseReader, decode_text_result_set, encode_query_command
 from kingbus.mysql.constants import Command, ServerStatus
 from kingbus.mysql.errors import MySQLError, ProtocolError
-from kingbus.mysql.packet import encode_payload
+from kingbus.mysql.packet import frame_payload_as_packets
 from kingbus.mysql.resultset import ResultSet
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceUnreachableError
 
-BLOCK_BYTES: Final = 512 << 10
+SOURCE_READ_BYTES_MAX: Final = 512 << 10
 """The maximum number of bytes read from the source at once. This also limits how much of a
 forwarded query's result the relay holds in memory.
 """
 _SOCKET_RECV_BYTES: Final = 64 << 10
-_SEND_SECONDS_MAX: Final = 3600.0
+_COMMAND_SEND_SECONDS_MAX: Final = 3600.0
 """The timeout for sending a client's forwarded command to the source. It is long because the source
 does not read its socket while it executes an earlier statement.
 """
@@ -48,7 +48,7 @@ class PassThroughConnection:
     def __init__(self, connection: SourceConnection, *, seconds: float) -> None:
         self._connection = connection
         self.thread_id, self.version = connection.thread_id_and_version
-        self._socket = connection.take_socket()
+        self._socket = connection.detach_nonblocking_socket()
         self._is_sending = False
         self._listens_since: float | None = None
         self.is_asking = False
@@ -65,7 +65,7 @@ class PassThroughConnection:
         set_short_keepalive(self._socket)
 
     @property
-    def silent_seconds(self) -> float:
+    def seconds_waiting_for_source(self) -> float:
         """For how many seconds the relay has been waiting for data from the source since the last
         command, or 0 if it is not waiting.
         """
@@ -80,12 +80,12 @@ class PassThroughConnection:
         """Wrap `command` in MySQL packets and send them to the source. Raises
         SourceUnreachableError.
         """
-        rest = memoryview(encode_payload(command, 0)[0])
+        rest = memoryview(frame_payload_as_packets(command, 0)[0])
         self._is_sending, self._sent_at = True, trio.current_time()
-        with trio.move_on_after(_SEND_SECONDS_MAX):
+        with trio.move_on_after(_COMMAND_SEND_SECONDS_MAX):
             while True:
                 try:
-                    rest = rest[self._socket.send(rest[:BLOCK_BYTES]) :]
+                    rest = rest[self._socket.send(rest[:SOURCE_READ_BYTES_MAX]) :]
                 except (BlockingIOError, ssl.SSLWantWriteError):
                     pass
                 except OSError as error:
@@ -96,20 +96,20 @@ class PassThroughConnection:
                 await trio.lowlevel.wait_writable(self._socket)
         raise self._connection_lost_error("the source has stopped accepting data")
 
-    async def receive(self) -> bytes:
-        """Wait for data from the source, and return up to about `BLOCK_BYTES`. There is no timeout,
-        so the caller must limit the wait.
+    async def receive_response_bytes(self) -> bytes:
+        """Wait for data from the source, and return up to about `SOURCE_READ_BYTES_MAX`. There is
+        no timeout, so the caller must limit the wait.
         """
         self._listens_since = trio.current_time()
         try:
             await trio.lowlevel.wait_readable(self._socket)
-            while not (block := self._read_available()):
+            while not (block := self._read_available_bytes()):
                 await trio.lowlevel.wait_readable(self._socket)
         finally:
             self._listens_since = None
         return block
 
-    def _read_available(self) -> bytes:
+    def _read_available_bytes(self) -> bytes:
         """Read the data that has arrived, without waiting.
 
         Each read is larger than a TLS record, so TLS buffers no data that polling the socket would
@@ -118,7 +118,7 @@ class PassThroughConnection:
         pieces: list[bytes] = []
         size, reason = 0, "the source has closed it"
         try:
-            while size < BLOCK_BYTES and (piece := self._socket.recv(_SOCKET_RECV_BYTES)):
+            while size < SOURCE_READ_BYTES_MAX and (piece := self._socket.recv(_SOCKET_RECV_BYTES)):
                 pieces.append(piece)
                 size += len(piece)
         except (BlockingIOError, ssl.SSLWantReadError):
@@ -153,11 +153,11 @@ class PassThroughConnection:
         """Read the source's response to the last command, and return the payloads of its packets.
         `data` is the part of the response that has already been received.
         """
-        reader, self.is_asking = AnswerReader(prepares=prepares), True
+        reader, self.is_asking = ServerResponseReader(prepares=prepares), True
         with trio.move_on_after(self.seconds):
             try:
                 while not reader.feed(data):
-                    data = await self.receive()
+                    data = await self.receive_response_bytes()
             except ProtocolError as error:
                 raise self._connection_lost_error(error.message) from error
             except MySQLError:
@@ -167,9 +167,9 @@ class PassThroughConnection:
             if reader.status is not None:
                 self.status = reader.status
             return reader.payloads
-        raise self.answer_timeout_error()
+        raise self.build_response_timeout_error()
 
-    def answer_timeout_error(self) -> SourceUnreachableError:
+    def build_response_timeout_error(self) -> SourceUnreachableError:
         """Build the error for an answer that has not arrived within `seconds`."""
         return SourceUnreachableError(f"{self.address}: no answer within {self.seconds:.0f} s")
 
@@ -181,5 +181,5 @@ class PassThroughConnection:
         """
         if is_idle and not self._is_sending:
             with suppress(OSError):
-                self._socket.send(encode_payload(bytes((Command.QUIT,)), 0)[0])
+                self._socket.send(frame_payload_as_packets(bytes((Command.QUIT,)), 0)[0])
         self._connection.close()

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from kingbus.servers import expiry
 from kingbus.servers.questions import SourceQueries
-from kingbus.servers.semi_sync import SemiSync
+from kingbus.servers.semi_sync import SemiSyncState
 
-_SURVEYED_VARIABLES: Final = (
+_SOURCE_CHECK_VARIABLES: Final = (
     *expiry.BINLOG_RETENTION_VARIABLES,
     "binlog_checksum",
     "binlog_format",
@@ -27,13 +27,13 @@ _BINLOG_FILTER_COLUMNS: Final = ("binlog_do_db", "binlog_ignore_db")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SourceSurvey:
+class SourceConfigurationReport:
     """The settings, replicas and binlog filters of a source, which `kingbus source check` examines
     before the source is configured.
     """
 
     variables: Mapping[str, str]
-    encryption: str
+    tls_version: str
     """The TLS version of the connection; "" without TLS."""
     replicas: Mapping[int, str] | None = field(default_factory=dict)
     """The addresses of the source's replicas by server id, or None if the user may not see them."""
@@ -42,27 +42,27 @@ class SourceSurvey:
     None if the user may not see them.
     """
     is_rds: bool = False
-    rds_retention: str | None = None
+    rds_binlog_retention_hours: str | None = None
     """RDS's `binlog retention hours`, as text; None if the user may not read it."""
-    semi_sync: SemiSync | None = None
+    semi_sync: SemiSyncState | None = None
 
 
-def read_source_survey(questions: SourceQueries) -> SourceSurvey:
+def read_source_configuration_report(questions: SourceQueries) -> SourceConfigurationReport:
     """Read the settings, replicas and filters of a source for an operator's check. This call
     blocks.
     """
-    variables = questions.variables(_SURVEYED_VARIABLES)
+    variables = questions.variables(_SOURCE_CHECK_VARIABLES)
     encryption = questions.rows("SHOW SESSION STATUS LIKE 'Ssl_version'")
     replicas = questions.run_first_accepted_statement("SHOW REPLICAS", "SHOW SLAVE HOSTS")
     written = questions.run_first_accepted_statement("SHOW BINARY LOG STATUS", "SHOW MASTER STATUS")
     retention = questions.query_rds_retention_hours()
-    return SourceSurvey(
+    return SourceConfigurationReport(
         variables=variables,
-        encryption=str(encryption[0][1]) if encryption else "",
+        tls_version=str(encryption[0][1]) if encryption else "",
         replicas=None if replicas is None else _replica_addresses_by_id(replicas),
         filters=None if written is None else binlog_filters(written),
         is_rds=retention is not None or expiry.is_rds(variables),
-        rds_retention=retention,
+        rds_binlog_retention_hours=retention,
         semi_sync=questions.semi_sync(),
     )
 

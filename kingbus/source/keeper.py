@@ -10,20 +10,20 @@ from collections.abc import Callable
 import trio
 
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.servers.semi_sync import SemiSync, unsafe_commits_problem
+from kingbus.servers.semi_sync import SemiSyncState, find_unacknowledged_commits_problem
 from kingbus.servers.server_info import SourceInfo
-from kingbus.source.choice.records import SourceRecords
+from kingbus.source.choice.records import SourceSelectionStore
 from kingbus.source.monitor import safety
-from kingbus.source.monitor.safety import CommitSafety
+from kingbus.source.monitor.safety import FailoverCommitSafety
 from kingbus.source.status import (
-    SessionSnapshot,
+    ReplicationSessionSnapshot,
     assess_semi_sync_guarantee,
     compute_relay_lag_seconds,
 )
 from kingbus.state.instances import record_source_writable
 
 
-class SafetyRecorder:
+class CommitSafetyRecorder:
     """During one replication session, records in the Raft log whether all commits confirmed by the
     source are safe in the relay, and whether the source has logged an INCIDENT event.
 
@@ -32,10 +32,10 @@ class SafetyRecorder:
 
     def __init__(
         self,
-        records: SourceRecords,
+        records: SourceSelectionStore,
         config: SourceConfig,
         *,
-        facts: Callable[[], SessionSnapshot],
+        facts: Callable[[], ReplicationSessionSnapshot],
         clock: Callable[[], float],
         is_on: bool,
     ) -> None:
@@ -52,12 +52,12 @@ class SafetyRecorder:
     async def record_latest_poll(self) -> None:
         """After a poll of the source, update the Raft log's record of whether confirmed commits are
         safe and of the last INCIDENT event. Raises the same errors as
-        `SourceRecords.store_source_choice`.
+        `SourceSelectionStore.store_source_choice`.
         """
         session = self._facts()
-        if session.dump is None or not self._records.can_record_promotions:
+        if session.dump_progress is None or not self._records.can_record_promotions:
             return
-        incident = session.dump.incident
+        incident = session.dump_progress.incident
 
         def change(choice: SourceChoice) -> None:
             if incident != self._incident:
@@ -66,15 +66,19 @@ class SafetyRecorder:
                 record_source_writable(choice)
                 _set_commit_safety(
                     choice,
-                    self._assess_commit_safety(CommitSafety.from_source_choice(choice), session),
+                    self._assess_commit_safety(
+                        FailoverCommitSafety.from_source_choice(choice), session
+                    ),
                 )
 
         await self._records.update_source_choice(change)
         self._incident = incident
 
-    def _assess_commit_safety(self, before: CommitSafety, session: SessionSnapshot) -> CommitSafety:
+    def _assess_commit_safety(
+        self, before: FailoverCommitSafety, session: ReplicationSessionSnapshot
+    ) -> FailoverCommitSafety:
         if not self._config.semi_sync:
-            return safety.assess_safety_when_async(
+            return safety.assess_async_commit_safety(
                 before, seconds_behind=compute_relay_lag_seconds(session, self._clock())
             )
         holds, broken = assess_semi_sync_guarantee(session)
@@ -83,7 +87,11 @@ class SafetyRecorder:
             self._holds_since = None
         elif self._holds_since is None:
             self._holds_since = now
-        quiet = None if session.dump is None else session.dump.seconds_since_idle_heartbeat
+        quiet = (
+            None
+            if session.dump_progress is None
+            else session.dump_progress.seconds_since_idle_heartbeat
+        )
         since = self._holds_since
         was_quiet = quiet is not None and since is not None and now - quiet > since
         # If the source's count of acknowledged commits rose between the last two polls, the relay
@@ -92,13 +100,13 @@ class SafetyRecorder:
         states = [pulse.semi_sync for pulse in session.recent_source_polls[-2:] if pulse.semi_sync]
         counts = [each.acknowledged for each in states if each.clients <= each.required_ack_count]
         was_acknowledged = len(counts) > 1 and counts[1] > counts[0]
-        return safety.assess_safety_with_semi_sync(
+        return safety.assess_semi_sync_commit_safety(
             before, holds=holds, breach=broken, has_caught_up=was_quiet or was_acknowledged
         )
 
 
 async def record_semi_sync_off_at_start(
-    records: SourceRecords, config: SourceConfig, info: SourceInfo
+    records: SourceSelectionStore, config: SourceConfig, info: SourceInfo
 ) -> None:
     """When replication starts from a writable source that should have semi-sync on but does not,
     record in the Raft log that a failover could lose commits.
@@ -109,24 +117,26 @@ async def record_semi_sync_off_at_start(
     is_on = info.has_semi_sync and info.semi_sync
     if not config.semi_sync or is_on or info.read_only or not records.can_record_promotions:
         return
-    off = SemiSync(word="", settings={}) if info.has_semi_sync else None
-    broken = unsafe_commits_problem(info.address, off, others=0)
-    found = safety.assess_safety_with_semi_sync(
-        CommitSafety(), holds=False, breach=broken, has_caught_up=False
+    off = SemiSyncState(word="", settings={}) if info.has_semi_sync else None
+    broken = find_unacknowledged_commits_problem(info.address, off, others=0)
+    found = safety.assess_semi_sync_commit_safety(
+        FailoverCommitSafety(), holds=False, breach=broken, has_caught_up=False
     )
     await records.update_source_choice(lambda choice: _set_commit_safety(choice, found))
 
 
-async def record_safety_after_error(records: SourceRecords) -> None:
+async def record_commit_loss_risk_after_error(records: SourceSelectionStore) -> None:
     """After replication from a running source has stopped with an error, record in the Raft log
     that the source may now confirm commits that the relay lacks, unless semi-sync blocks those
     commits.
     """
     if records.can_record_promotions:
         await records.update_source_choice(
-            lambda choice: _set_commit_safety(choice, safety.assess_safety_after_error(choice))
+            lambda choice: _set_commit_safety(
+                choice, safety.assess_commit_safety_after_error(choice)
+            )
         )
 
 
-def _set_commit_safety(choice: SourceChoice, found: CommitSafety) -> None:
+def _set_commit_safety(choice: SourceChoice, found: FailoverCommitSafety) -> None:
     choice.is_safe, choice.unsafe = found.is_safe, found.unsafe

@@ -34,17 +34,21 @@ from typing import Final
 import trio
 
 from kingbus import log, metrics
-from kingbus.backoff import Backoff
-from kingbus.beat import next_aligned_time
-from kingbus.binlog.errors import ChecksumMismatchError, ReplacedAtSourceError, SourceError
-from kingbus.binlog.ingest import BATCH_BYTES
+from kingbus.backoff import ExponentialBackoff
+from kingbus.beat import next_aligned_wakeup_time
+from kingbus.binlog.errors import ChecksumMismatchError, DuplicateReplicaIdError, SourceStreamError
+from kingbus.binlog.ingest import EVENT_BATCH_TARGET_BYTES
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.problems import DISK_RESERVE_FULL_TEXT, LOGIN_REFUSAL_CODES, Problem
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.proposals import Node
-from kingbus.security.secrets import ClusterSecret
-from kingbus.servers.connection import HEARTBEAT_SECONDS, SourceConnection
+from kingbus.problems import (
+    DISK_RESERVE_FULL_TEXT,
+    SOURCE_LOGIN_REFUSED_PROBLEM_CODES,
+    HealthProblem,
+)
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.relay.proposals import ProposingRaftNode
+from kingbus.security.secrets import ClusterKeyring
+from kingbus.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS, SourceConnection
 from kingbus.servers.errors import (
     ReplicationImpossibleError,
     SourceRefusedError,
@@ -53,37 +57,37 @@ from kingbus.servers.errors import (
 from kingbus.servers.server_info import SourceInfo
 from kingbus.source.choice.candidates import SourceCandidateChecker
 from kingbus.source.choice.codes import SourceDecisionCode
-from kingbus.source.choice.history import HistoryDiffersError, divergence_to_problem
+from kingbus.source.choice.history import SourceHistoryDivergedError, divergence_to_problem
 from kingbus.source.choice.inquiry import (
     RelayIdentityProvider,
     ServerExamination,
     SourceConnector,
     SourceExaminer,
 )
-from kingbus.source.choice.records import SourceRecords
-from kingbus.source.keeper import record_safety_after_error
+from kingbus.source.choice.records import SourceSelectionStore
+from kingbus.source.keeper import record_commit_loss_risk_after_error
 from kingbus.source.monitor.group_role import SwitchGroupMemberError
 from kingbus.source.monitor.lapses import AsyncCommitTracker
 from kingbus.source.monitor.monitor import (
     PollIntervals,
-    SessionState,
+    ReplicationConnectionState,
     SourceMonitor,
     build_divergence_problem,
 )
-from kingbus.source.monitor.watch import SemiSyncInstalledError
-from kingbus.source.sessions import ReplicationSessionRunner, RetryPlan, ServerNotUsableError
-from kingbus.source.spare import PING_TIMEOUT_SECONDS, SpareConnections
+from kingbus.source.monitor.watch import SemiSyncPluginAddedError
+from kingbus.source.sessions import DumpRetryPlan, ReplicationSessionRunner, ServerNotUsableError
+from kingbus.source.spare import PING_TIMEOUT_SECONDS, SpareSourceConnectionPool
 from kingbus.source.status import (
     ReceiverStatus,
+    ReceiverStatusInputs,
     ReplicationAttemptResult,
-    StatusContext,
     derive_receiver_status,
     last_idle_heartbeat_time,
     seconds_behind,
 )
-from kingbus.source.stream.pump import ReserveFullError
-from kingbus.state.command import COMMAND_VERSION
-from kingbus.texts import add_channel_option
+from kingbus.source.stream.pump import ReservedDiskSpaceFullError
+from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX
+from kingbus.texts import add_channel_option_to_commands
 
 _log = log.get_logger("receiver")
 
@@ -127,21 +131,21 @@ class BinlogReceiver:
     def __init__(
         self,
         *,
-        node: Node,
-        relay: ChannelLog,
+        node: ProposingRaftNode,
+        relay: ChannelBinlogReader,
         identity: RelayIdentityProvider,
-        secret: Callable[[], ClusterSecret | None],
+        secret: Callable[[], ClusterKeyring | None],
         is_full: Callable[[], bool] = lambda: False,
         changed: Callable[[], trio.Event] = trio.Event,
         attached: Callable[[], Collection[str]] = tuple,
         attached_now: Callable[[], Awaitable[Collection[str]]] | None = None,
-        lowest_version: Callable[[], int] = lambda: COMMAND_VERSION,
+        lowest_version: Callable[[], int] = lambda: COMMAND_FORMAT_VERSION_MAX,
         random: Random,
         clock: Callable[[], float] = time.time,
         timings: ReceiverTimings = ReceiverTimings(),
         connect: SourceConnector = SourceConnection.open,
         batch_interval: float = 0.0,
-        batch_bytes: int = BATCH_BYTES,
+        batch_bytes: int = EVENT_BATCH_TARGET_BYTES,
         channel_name: str = "",
     ) -> None:
         """Create the task that replicates one channel's binary log from the source, with its helper
@@ -158,7 +162,7 @@ class BinlogReceiver:
         """
         self._node = node
         self._relay = relay
-        self.records = SourceRecords(node=node, relay=relay, lowest_version=lowest_version)
+        self.records = SourceSelectionStore(node=node, relay=relay, lowest_version=lowest_version)
         self.inquiry = SourceExaminer(
             relay=relay,
             records=self.records,
@@ -169,7 +173,7 @@ class BinlogReceiver:
             connect=connect,
         )
         self._metrics = metrics.ReceiverMetrics(channel_name)
-        self.spare = SpareConnections(
+        self.spare = SpareSourceConnectionPool(
             relay=relay, records=self.records, inquiry=self.inquiry, counts=self._metrics
         )
         self.candidates = SourceCandidateChecker(
@@ -201,7 +205,7 @@ class BinlogReceiver:
             spare=self.spare,
             is_full=is_full,
             lowest_version=lowest_version,
-            going_on=self._mark_running,
+            going_on=self._mark_replication_running,
             clock=clock,
             full_wait_seconds=timings.disk_full_wait_seconds,
             batch_bytes=batch_bytes,
@@ -237,12 +241,12 @@ class BinlogReceiver:
         node that is not the Raft leader.
         """
         config = self._relay.state.source_config
-        around = StatusContext(
+        around = ReceiverStatusInputs(
             now=self._clock(),
-            silent_seconds_max=self._timings.source_silence_seconds,
+            source_silence_seconds_max=self._timings.source_silence_seconds,
             channel=self._channel_name,
             choice=self.records.choice(config) if config is not None and config.addresses else None,
-            wants_semi_sync=config is not None and config.semi_sync,
+            is_semi_sync_configured=config is not None and config.semi_sync,
             problems=tuple(self._monitor.problems()),
             server_rejection_reasons=tuple(self._monitor.list_server_rejection_reasons()),
         )
@@ -254,28 +258,29 @@ class BinlogReceiver:
         """
         return self._monitor.get_address_monitor(address).other
 
-    def get_session_state(self) -> SessionState:
+    def get_session_state(self) -> ReplicationConnectionState:
         """Return the state of the replication connection to the source, such as how long it has
         been silent and how many connection attempts have failed.
         """
         session, is_running = self._sessions.get_session_snapshot(), self._outcome.is_running
-        dump = session.dump
+        dump = session.dump_progress
         quiet = dump.seconds_since_idle_heartbeat if dump is not None and is_running else None
         # Do not count silence while a source that has answered is still searching its binlog files
         # for the start position.
         is_searching = not self._has_run and (dump is not None or self.inquiry.comparing > 0)
-        return SessionState(
+        return ReplicationConnectionState(
             is_running=is_running,
-            has_recent_idle_heartbeat=quiet is not None and quiet < 2 * HEARTBEAT_SECONDS,
-            silent_seconds=0.0 if is_searching else session.silent_seconds,
+            has_recent_idle_heartbeat=quiet is not None
+            and quiet < 2 * SOURCE_HEARTBEAT_PERIOD_SECONDS,
+            source_silence_seconds=0.0 if is_searching else session.source_silence_seconds,
             failures=self._failures,
             unanswered_attempts=self._unanswered,
             read_only=session.read_only,
             is_server_rejected=self._outcome.decision_code
             not in {None, SourceDecisionCode.UNREACHABLE, SourceDecisionCode.SOURCE},
-            has_error=self._outcome.status == "error" and not self._unanswered,
-            is_refused=self._outcome.status == "error"
-            and self._outcome.problem_code in LOGIN_REFUSAL_CODES,
+            has_fatal_error=self._outcome.status == "error" and not self._unanswered,
+            is_login_or_privilege_refused=self._outcome.status == "error"
+            and self._outcome.problem_code in SOURCE_LOGIN_REFUSED_PROBLEM_CODES,
         )
 
     def seconds_source_ran_unseen(self) -> float:
@@ -287,11 +292,11 @@ class BinlogReceiver:
         received_at = now - (self._clock() - (files[-1].last_received if files else 0))
         heard_at, down_since = max(self._heard_at, received_at), self.inquiry.down_since
         if self._outcome.is_running:
-            return self._sessions.silent_seconds
+            return self._sessions.source_silence_seconds
         return (down_since if down_since is not None and down_since > heard_at else now) - heard_at
 
     @property
-    def source_binlog_size(self) -> int:
+    def source_max_binlog_size(self) -> int:
         """The last known max_binlog_size of the source in bytes; 0 if unknown."""
         return self.inquiry.binlog_size
 
@@ -321,7 +326,7 @@ class BinlogReceiver:
         config = self._relay.state.source_config
         return config is None or self.records.choice(config).server_uuid in {"", server_uuid}
 
-    def _set_status(self, status: str, error: str = "", stop: Problem | None = None) -> None:
+    def _set_status(self, status: str, error: str = "", stop: HealthProblem | None = None) -> None:
         source = self._relay.state.source
         if status in {"connecting", "stopped"} and source is not None:
             # If the source is recorded to have lost or replaced transactions, keep showing that
@@ -330,8 +335,11 @@ class BinlogReceiver:
             differs = self.records.differing().get(source.source_uuid)
             if differs is not None and self._is_current_source(source.source_uuid):
                 status = "error" if status == "connecting" else status
-                error, stop = HistoryDiffersError(differs).explain(), divergence_to_problem(differs)
-        error = add_channel_option(error, self._channel_name)
+                error, stop = (
+                    SourceHistoryDivergedError(differs).explain(),
+                    divergence_to_problem(differs),
+                )
+        error = add_channel_option_to_commands(error, self._channel_name)
         if (status, error) != (self._outcome.status, self._outcome.error):
             if error:
                 _log.warning(status, reason=error, source=self._sessions.address, **self._named)
@@ -400,7 +408,7 @@ class BinlogReceiver:
         async with trio.open_nursery() as self._sessions.handoff.nursery:
             while True:
                 term = await self._node.leadership.wait_ready()
-                self.records.drop_unlogged_source_choice()
+                self.records.forget_memory_only_source_choice()
                 self._sessions.lapses = AsyncCommitTracker()
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._run_while_leader)
@@ -408,7 +416,7 @@ class BinlogReceiver:
                     nursery.cancel_scope.cancel()
                 self._set_status("stopped")
 
-    async def wait_for_handoff(self) -> None:
+    async def wait_for_semi_sync_handoff(self) -> None:
         """After this node has lost Raft leadership, wait until its old semi-sync connection to the
         source is closed. That connection is kept open briefly while the new leader connects.
         """
@@ -419,7 +427,7 @@ class BinlogReceiver:
             config = self._relay.state.source_config
             if config is None or not config.started or self._holds:
                 self._set_status("stopped")
-                await self._wait_for_change(config)
+                await self._wait_for_config_or_suspend_change(config)
                 continue
             self._halted = trio.Event()
             try:
@@ -427,13 +435,13 @@ class BinlogReceiver:
                     nursery.start_soon(self._replicate_from_chosen_sources, config)
                     nursery.start_soon(self._monitor.run, config)
                     nursery.start_soon(self._watch_for_missing_heartbeats)
-                    await self._wait_for_change(config)
+                    await self._wait_for_config_or_suspend_change(config)
                     nursery.cancel_scope.cancel()
             finally:
                 self._record_decision_code(None)
                 self._halted.set()
 
-    async def _wait_for_change(self, config: SourceConfig | None) -> None:
+    async def _wait_for_config_or_suspend_change(self, config: SourceConfig | None) -> None:
         """Wait until a source configuration is stored, even an equal one, or until replication is
         suspended or resumed by `suspend_replication`.
         """
@@ -445,7 +453,7 @@ class BinlogReceiver:
                     return
                 config, self._expected = present, None
             changed = self._changed()
-            with trio.move_on_at(next_aligned_time(POLL_SECONDS)) as self._looking:
+            with trio.move_on_at(next_aligned_wakeup_time(POLL_SECONDS)) as self._looking:
                 await changed.wait()
 
     async def _watch_for_missing_heartbeats(self) -> None:
@@ -453,20 +461,20 @@ class BinlogReceiver:
         that the relay does not appear up to date. Reconnect if only the binlog connection is dead.
         """
         while True:
-            left = self._timings.source_silence_seconds - self._sessions.silent_seconds
+            left = self._timings.source_silence_seconds - self._sessions.source_silence_seconds
             await trio.sleep(max(left, POLL_SECONDS / 5))
             if self._outcome.is_running:
-                self._heard_at = trio.current_time() - self._sessions.silent_seconds
+                self._heard_at = trio.current_time() - self._sessions.source_silence_seconds
             if (
                 self._outcome.is_running
-                and self._sessions.silent_seconds >= self._timings.source_silence_seconds
+                and self._sessions.source_silence_seconds >= self._timings.source_silence_seconds
             ):
                 self._record_decision_code(SourceDecisionCode.UNREACHABLE)
                 self._set_status("connecting")
-                self._monitor.wake()
-                await self._replace_lost_dump()
+                self._monitor.trigger_immediate_polls()
+                await self._reconnect_if_dump_silent()
 
-    async def _replace_lost_dump(self) -> None:
+    async def _reconnect_if_dump_silent(self) -> None:
         """Reconnect if the binlog dump has gone silent although the source answers on another
         connection. That happens when a firewall has silently dropped the dump's TCP connection.
         """
@@ -492,7 +500,7 @@ class BinlogReceiver:
         servers selects a different source.
         """
         self._sessions.following.reset_retry_state()
-        self.records.forget_differences()
+        self.records.forget_memory_only_divergences()
         while True:
             with trio.CancelScope() as self._pulling:
                 await self._run_sessions_with_retries(config)
@@ -503,45 +511,49 @@ class BinlogReceiver:
         status and wait for a delay that depends on the kind of error.
         """
         timings = self._timings
-        backoff = Backoff(timings.retry_delay_min_seconds, timings.retry_delay_max_seconds)
-        fatal_backoff = Backoff(
+        backoff = ExponentialBackoff(
+            timings.retry_delay_min_seconds, timings.retry_delay_max_seconds
+        )
+        fatal_backoff = ExponentialBackoff(
             timings.error_retry_delay_seconds, timings.fatal_retry_delay_max_seconds
         )
-        self._sessions.retry = RetryPlan()
+        self._sessions.retry = DumpRetryPlan()
         self._failures = self._unanswered = 0
         self._record_decision_code(None)
         self._set_status("connecting")
         while True:
             started, proposed = trio.current_time(), self._sessions.proposed
-            error = await self._run_one_session(config)
+            error = await self._replicate_until_error(config)
             if self._sessions.proposed > proposed or (
                 self._has_run and trio.current_time() - started > timings.stable_session_seconds
             ):
                 backoff.reset()
                 fatal_backoff.reset()
-            if isinstance(error, SwitchGroupMemberError | SemiSyncInstalledError):
+            if isinstance(error, SwitchGroupMemberError | SemiSyncPluginAddedError):
                 _log.info("connecting again", reason=str(error), **self._named)
                 self._monitor.discard_all_poll_results()
                 continue
-            if isinstance(error, ReserveFullError):
+            if isinstance(error, ReservedDiskSpaceFullError):
                 self._outcome = replace(self._outcome, problem_code="reserve-full")
                 self._set_status("error", DISK_RESERVE_FULL_TEXT)
-                await self._record_safety_after_error()
+                await self._record_loss_risk_after_error()
                 await trio.sleep(timings.disk_full_retry_seconds)
                 continue
             if (
-                isinstance(error, SourceError)
+                isinstance(error, SourceStreamError)
                 and not error.fatal
-                and await self._can_retry_at_once(error)
+                and await self._adapt_dump_request_to_error(error)
             ):
                 continue
             decision = error.decision if isinstance(error, ServerNotUsableError) else None
             self._record_failed_attempt(error)
-            if isinstance(error, SourceError) and error.fatal:
+            if isinstance(error, SourceStreamError) and error.fatal:
                 self._set_status(
-                    "error", error.explain(), self._find_divergence_problem(config, error)
+                    "error",
+                    error.explain(),
+                    self._find_divergence_problem(config, error),
                 )
-                await self._record_safety_after_error()
+                await self._record_loss_risk_after_error()
                 await trio.sleep(fatal_backoff.next_delay())
                 continue
             # Keep retrying a server that lacks transactions, because it may still get them without
@@ -555,9 +567,13 @@ class BinlogReceiver:
             )
             needs_operator = stops or is_behind or any(self._monitor.problems())
             status = "error" if needs_operator else "connecting"
-            self._set_status(status, error.explain(), self._find_divergence_problem(config, error))
+            self._set_status(
+                status,
+                error.explain(),
+                self._find_divergence_problem(config, error),
+            )
             if stops and not is_behind:
-                await self._record_safety_after_error()
+                await self._record_loss_risk_after_error()
                 await trio.sleep(timings.error_retry_delay_seconds)
                 continue
             if config.semi_sync and self._unanswered:
@@ -569,19 +585,19 @@ class BinlogReceiver:
             with trio.CancelScope() as self._pausing:
                 await trio.sleep(backoff.next_delay() * self._random.uniform(0.75, 1.25))
 
-    async def _record_safety_after_error(self) -> None:
+    async def _record_loss_risk_after_error(self) -> None:
         # Ignore a failure to record in the Raft log that the source's commits are unprotected,
         # because the next failed connection attempt records it again.
         with contextlib.suppress(KingbusError):
-            await record_safety_after_error(self.records)
+            await record_commit_loss_risk_after_error(self.records)
 
-    async def _run_one_session(self, config: SourceConfig) -> KingbusError:
+    async def _replicate_until_error(self, config: SourceConfig) -> KingbusError:
         """Connect to the source and replicate until an error occurs, and return that error instead
         of raising it.
         """
         self._has_run = False
         if self._is_full():
-            return ReserveFullError(DISK_RESERVE_FULL_TEXT)
+            return ReservedDiskSpaceFullError(DISK_RESERVE_FULL_TEXT)
         # If the status is still `running` from the previous connection to the source, change it to
         # `connecting`.
         if self._outcome.is_running:
@@ -589,7 +605,7 @@ class BinlogReceiver:
         try:
             await self._sessions.run(config)
         except KingbusError as error:
-            differs = error.differs if isinstance(error, HistoryDiffersError) else None
+            differs = error.differs if isinstance(error, SourceHistoryDivergedError) else None
             if isinstance(error, ServerNotUsableError):
                 differs = error.decision.differs
             if differs is not None:
@@ -602,12 +618,14 @@ class BinlogReceiver:
             "a replication session always ends with an error, but this one returned normally"
         )
 
-    def _find_divergence_problem(self, config: SourceConfig, error: KingbusError) -> Problem | None:
+    def _find_divergence_problem(
+        self, config: SourceConfig, error: KingbusError
+    ) -> HealthProblem | None:
         """If `error` means that the source's transactions have diverged from the relay's, return
         the problem to show in `kingbus status`, and otherwise None. Transactions that the source
         has purged are reported separately, as `source-purged`.
         """
-        if isinstance(error, HistoryDiffersError):
+        if isinstance(error, SourceHistoryDivergedError):
             return divergence_to_problem(error.differs)
         if (
             isinstance(error, ServerNotUsableError)
@@ -634,23 +652,26 @@ class BinlogReceiver:
         )
         is_of_source = isinstance(
             error,
-            ServerNotUsableError | SourceError | SourceRefusedError | ReplicationImpossibleError,
+            ServerNotUsableError
+            | SourceStreamError
+            | SourceRefusedError
+            | ReplicationImpossibleError,
         )
         if not self._has_run and (is_unanswered or is_of_source):
             self._failures += 1
             self._unanswered = self._unanswered + 1 if is_unanswered else 0
-        self._monitor.wake()
+        self._monitor.trigger_immediate_polls()
 
-    async def _can_retry_at_once(self, error: SourceError) -> bool:
+    async def _adapt_dump_request_to_error(self, error: SourceStreamError) -> bool:
         """Handle an error in the source's binlog stream. Return True if the next connection can
         avoid the error, for example by requesting the dump by GTID set, so that no retry delay is
         needed.
         """
-        if self._sessions.retry.adapt_to_error(error):
+        if self._sessions.retry.adapt_dump_request_to_error(error):
             return True
         if isinstance(error, ChecksumMismatchError):
             self._metrics.checksum_mismatches.inc()
-        if isinstance(error, ReplacedAtSourceError):
+        if isinstance(error, DuplicateReplicaIdError):
             # The source ended this binlog dump because another replica connected with the same
             # identity, which may be a new leader. Confirm leadership with a Raft majority before
             # reconnecting; losing it cancels this task.
@@ -658,7 +679,7 @@ class BinlogReceiver:
                 await self._node.read_index()
         return False
 
-    def _mark_running(self) -> None:
+    def _mark_replication_running(self) -> None:
         """Set the replication status to `running` and reset the failure counters. This is called
         whenever binlog events arrive from the source.
         """
@@ -669,7 +690,7 @@ class BinlogReceiver:
             self._sessions.retry.record_dump_accepted()
             self._monitor.clear_login_refusals()
             self._set_status("running")
-            self._monitor.wake()
+            self._monitor.trigger_immediate_polls()
 
     async def query_server_info(self, config: SourceConfig, password: str) -> SourceInfo:
         """Log in at the selected source with `config` and `password`, and return its identity,

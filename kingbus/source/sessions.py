@@ -20,44 +20,48 @@ import trio
 from kingbus import log, metrics
 from kingbus.binlog.errors import (
     AnonymousTransactionError,
-    BrokenFileError,
-    DifferentFileError,
+    BinlogFileNameReusedError,
+    BinlogFileNotOnSourceError,
+    DamagedSourceBinlogError,
     DumpStartsMidFileError,
     FirstEventsReceivedError,
-    SourceError,
-    SourceLostTailError,
+    SourceLostStoredEventsError,
+    SourceStreamError,
     TruncatedTransactionError,
-    UnknownFileError,
     UnusableFileTailError,
 )
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceConfig
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.proposals import Node, propose_and_apply
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.relay.proposals import ProposingRaftNode, propose_and_wait_until_applied
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceBusyError
-from kingbus.servers.group import ReplicationGroup, add_group_to_variables, stored_replication_group
+from kingbus.servers.group import (
+    ReplicationGroup,
+    add_group_members_to_variables,
+    get_stored_group_variables,
+)
 from kingbus.servers.server_info import (
+    FILE_POSITION_MODE,
     GTID_MODE,
-    POSITION_MODE,
     SourceInfo,
-    SourcePoll,
+    SourcePollResult,
     SourceSettings,
     source_setting_warnings,
 )
 from kingbus.servers.session_plan import (
     choose_start_binlog_file,
-    make_missing_file_fatal,
+    make_missing_binlog_error_fatal,
     plan_replication_session,
 )
 from kingbus.servers.wire.commands import (
     build_dump_command,
+    build_dump_from_file_start,
     clamp_resume_point_to_4gib,
-    dump_from_file_start_command,
     mariadb_start_gtid_position,
-    resume_point_for_file_start,
+    resume_point_for_header_only_dump,
     to_gtid_resume_point,
 )
 from kingbus.source.choice.decision import (
@@ -65,28 +69,28 @@ from kingbus.source.choice.decision import (
     SourceDecisionContext,
     decide_source_action,
 )
-from kingbus.source.choice.history import DivergenceKind, HistoryDiffersError, differing
+from kingbus.source.choice.history import DivergenceKind, SourceHistoryDivergedError, differing
 from kingbus.source.choice.inquiry import (
     RelayIdentityProvider,
     ServerExamination,
     SourceExaminer,
     SourceLoginParameters,
 )
-from kingbus.source.choice.mode_change import settings_for_new_session
-from kingbus.source.choice.records import SourceRecords
-from kingbus.source.keeper import SafetyRecorder, record_semi_sync_off_at_start
-from kingbus.source.monitor.address import AddressMonitor
+from kingbus.source.choice.mode_change import build_settings_for_new_session
+from kingbus.source.choice.records import SourceSelectionStore
+from kingbus.source.keeper import CommitSafetyRecorder, record_semi_sync_off_at_start
+from kingbus.source.monitor.address import ServerAddressPollState
 from kingbus.source.monitor.group_role import GroupRoleFollower, build_group_role_variable
 from kingbus.source.monitor.lapses import AsyncCommitTracker
 from kingbus.source.monitor.monitor import SourceMonitor
 from kingbus.source.monitor.safety import should_keep_semi_sync_settings
 from kingbus.source.monitor.watch import SourceSettingsWatcher, run_with_background_task
-from kingbus.source.spare import SpareConnections
-from kingbus.source.status import AcknowledgedPosition, DumpProgress, SessionSnapshot
+from kingbus.source.spare import SpareSourceConnectionPool
+from kingbus.source.status import DumpProgress, ReplicationSessionSnapshot, SemiSyncAckPosition
 from kingbus.source.stream.dated_stream import TimestampedIngestStream
-from kingbus.source.stream.pipeline import SessionOverError
+from kingbus.source.stream.pipeline import ReplicationSessionEndedError
 from kingbus.source.stream.pump import BinlogDumpReader
-from kingbus.source.stream.semi_sync_exit import SemiSyncHandoff
+from kingbus.source.stream.semi_sync_exit import SemiSyncConnectionCloser
 from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.choice import (
     REASON_FAILOVER,
@@ -94,12 +98,12 @@ from kingbus.state.choice import (
     copy_with_next_revision,
     select_gtids_written_by,
 )
-from kingbus.state.command import downgrade_session, version_needed
+from kingbus.state.command import downgrade_session_to_version_1, version_needed
 from kingbus.state.records import MIN_VERSION_FOR_RECEIVE_TIMES
 
 _log = log.get_logger("receiver")
 
-REGISTER_SECONDS_MAX: Final = 0.5
+REGISTER_REPLICA_SECONDS_MAX: Final = 0.5
 """The timeout for COM_REGISTER_SLAVE, which can hang behind a commit that waits for semi-sync. The
 timeout applies only if a spare, already logged-in connection is available for the retry.
 """
@@ -116,12 +120,12 @@ class ServerNotUsableError(KingbusError):
 
 
 @dataclass(slots=True)
-class RetryPlan:
+class DumpRetryPlan:
     """Records how the next connection to the source must request the binlog dump, in order to avoid
     the error that ended the previous connection.
     """
 
-    new_epoch: bool = False
+    starts_new_binlog_series: bool = False
     """Whether to begin a new series of binlog files (an epoch), because the source has a different
     file under a name that the relay already stores.
     """
@@ -143,14 +147,14 @@ class RetryPlan:
     `headerless_file_name`, because the previous dump began in the middle of that file.
     """
 
-    def adapt_to_error(self, error: SourceError) -> bool:
+    def adapt_dump_request_to_error(self, error: SourceStreamError) -> bool:
         """Change how the next binlog dump is requested, so that it avoids the stream error `error`.
         Return True if the change is expected to help, so that the relay can reconnect without a
         delay.
         """
-        if isinstance(error, DifferentFileError):
+        if isinstance(error, BinlogFileNameReusedError):
             _log.warning("a new epoch begins", reason=str(error))
-            self.new_epoch = True
+            self.starts_new_binlog_series = True
             return True
         if isinstance(error, UnusableFileTailError):
             _log.warning(
@@ -159,7 +163,7 @@ class RetryPlan:
             )
             self.resume_by_gtid_set = True
             return True
-        if isinstance(error, UnknownFileError):
+        if isinstance(error, BinlogFileNotOnSourceError):
             _log.warning(
                 "the source lacks the relay's last binlog file, so resuming by GTID set",
                 reason=str(error),
@@ -191,13 +195,13 @@ class ReplicationSessionRunner:
     def __init__(
         self,
         *,
-        node: Node,
-        relay: ChannelLog,
+        node: ProposingRaftNode,
+        relay: ChannelBinlogReader,
         identity: RelayIdentityProvider,
         inquiry: SourceExaminer,
-        records: SourceRecords,
+        records: SourceSelectionStore,
         monitor: SourceMonitor,
-        spare: SpareConnections,
+        spare: SpareSourceConnectionPool,
         is_full: Callable[[], bool],
         lowest_version: Callable[[], int],
         going_on: Callable[[], None],
@@ -230,20 +234,20 @@ class ReplicationSessionRunner:
         self._batch_interval = batch_interval
         self._metrics = counts
         self._named = named
-        self.retry = RetryPlan()
+        self.retry = DumpRetryPlan()
         self.following = GroupRoleFollower(relay=relay, inquiry=inquiry, records=records)
-        self.handoff = SemiSyncHandoff()
+        self.handoff = SemiSyncConnectionCloser()
         self.lapses = AsyncCommitTracker()
         self.proposed = 0
         """The total number of Raft log entries proposed by all finished replication connections. An
         increase shows that the last connection made progress.
         """
-        self._facts = SessionSnapshot()
+        self._facts = ReplicationSessionSnapshot()
         """The values of the current replication session that rarely change, such as the source's
         address. The method `get_session_snapshot` adds the latest polls and the binlog dump's
         progress.
         """
-        self._server: AddressMonitor | None = None
+        self._server: ServerAddressPollState | None = None
         """The object that holds the login and poll results for the source address of the latest
         replication connection.
         """
@@ -260,7 +264,7 @@ class ReplicationSessionRunner:
         return self._facts.address
 
     @property
-    def silent_seconds(self) -> float:
+    def source_silence_seconds(self) -> float:
         """The seconds for which the source has not answered a login, or has sent nothing in a
         binlog dump.
         """
@@ -284,7 +288,7 @@ class ReplicationSessionRunner:
         """
         return None if self._pump is None else self._pump.stream.trailing_skipped_range
 
-    def get_session_snapshot(self) -> SessionSnapshot:
+    def get_session_snapshot(self) -> ReplicationSessionSnapshot:
         """Return a snapshot of the current replication session, including its latest polls and the
         progress of its dump.
         """
@@ -294,7 +298,7 @@ class ReplicationSessionRunner:
             server is not None
             and server.pulses
             and state.source
-            and state.source.mode != POSITION_MODE
+            and state.source.mode != FILE_POSITION_MODE
         ):
             logging = select_gtids_written_by(state.source.source_uuid, server.pulses[-1].logging)
             unsent = logging.subtract(state.executed)
@@ -306,8 +310,8 @@ class ReplicationSessionRunner:
             recent_source_polls=() if server is None else server.pulses,
             login_lockout_problem=None if server is None else server.lockout,
             read_only=server is not None and server.read_only,
-            silent_seconds=self.silent_seconds,
-            dump=None if self._pump is None else _snapshot_dump_progress(self._pump),
+            source_silence_seconds=self.source_silence_seconds,
+            dump_progress=None if self._pump is None else _snapshot_dump_progress(self._pump),
         )
 
     async def run(self, config: SourceConfig) -> None:
@@ -322,7 +326,7 @@ class ReplicationSessionRunner:
         def context() -> SourceDecisionContext:
             # Report the source as doubtful at best, because the relay is not connected to it now.
             # This allows a switch if a different server answers at the source's address.
-            now = self._monitor.health(config)
+            now = self._monitor.assess_source_health(config)
             return SourceDecisionContext(
                 health="doubtful" if now == "working" else now,
                 resumes_in_last_file=self._will_resend_last_transaction(),
@@ -339,7 +343,7 @@ class ReplicationSessionRunner:
         finally:
             self._asked_at = None
         if connection is None:
-            raise ServerNotUsableError(examined.decision)
+            raise ServerNotUsableError(examined.source_decision)
         info = examined.report.info
         assert info is not None
         self._server = server = self._monitor.get_address_monitor(address)
@@ -359,10 +363,10 @@ class ReplicationSessionRunner:
                 _log.warning(
                     "the source does not support semi-sync; continuing without it", source=address
                 )
-            first_file = "" if config.mode == POSITION_MODE else None
+            first_file = "" if config.mode == FILE_POSITION_MODE else None
             if self._relay.state.is_empty:
                 first_file = await choose_start_binlog_file(config, connection)
-            session = await self._begin_session(config, info)
+            session = await self._record_session_start_in_raft(config, info)
             await record_semi_sync_off_at_start(self._records, config, info)
             self._recheck_source_decision(login, examined, context())
             # On MariaDB, kill the binlog dump that the previous leader may have left open. That is
@@ -377,7 +381,7 @@ class ReplicationSessionRunner:
             if self._pump is not None:
                 self.proposed += self._pump.proposed
                 self._pump = None
-            server.session_ended()
+            server.clear_replication_session_state()
             self._metrics.open_transaction_bytes.set(0)
             self._metrics.semi_sync_active.set(0)
 
@@ -398,9 +402,13 @@ class ReplicationSessionRunner:
         that the source sends it again and the two copies can be compared.
         """
         state = self._relay.state
-        if state.accepted_gap or self.retry.new_epoch or self.retry.resume_by_gtid_set:
+        if (
+            state.accepted_gap
+            or self.retry.starts_new_binlog_series
+            or self.retry.resume_by_gtid_set
+        ):
             return False
-        return state.resume_point().last_transaction is not None
+        return state.get_replication_resume_position().last_transaction is not None
 
     async def _register_and_record_source(
         self, config: SourceConfig, connection: SourceConnection, examined: ServerExamination
@@ -417,15 +425,17 @@ class ReplicationSessionRunner:
         # connection is used in just that situation, so skip the registration on it;
         # `SourceSettingsWatcher` registers later.
         if not connection.is_spare:
-            with trio.move_on_after(REGISTER_SECONDS_MAX if self._spare.is_ready else math.inf):
+            with trio.move_on_after(
+                REGISTER_REPLICA_SECONDS_MAX if self._spare.is_ready else math.inf
+            ):
                 await connection.register(server_id=server_id, host=host, port=port)
             if connection.registered is None:
                 raise SourceBusyError(f"{info.address}: no answer to the relay's registration")
         await self._records.record_server_as_source(
-            examined.relay_source_state, examined.report, examined.decision
+            examined.relay_source_state, examined.report, examined.source_decision
         )
         self._inquiry.binlog_size = info.max_binlog_size
-        if examined.decision.action == "change":
+        if examined.source_decision.action == "change":
             _log.warning(
                 "the source's address now leads to a different server, which becomes the source",
                 source=info.address,
@@ -465,7 +475,7 @@ class ReplicationSessionRunner:
         if not decision.allows_replication:
             raise ServerNotUsableError(decision)
 
-    async def _begin_session(self, config: SourceConfig, info: SourceInfo) -> int:
+    async def _record_session_start_in_raft(self, config: SourceConfig, info: SourceInfo) -> int:
         """Write a Raft log entry that announces a new replication connection to the source, and
         return the connection's session number once this node has applied the entry.
         """
@@ -480,9 +490,9 @@ class ReplicationSessionRunner:
             )
         known = self._relay.state.source
         plan = plan_replication_session(
-            self._relay.state, config, info, new_epoch=self.retry.new_epoch
+            self._relay.state, config, info, new_epoch=self.retry.starts_new_binlog_series
         )
-        kept = settings_for_new_session(
+        kept = build_settings_for_new_session(
             self._relay.state, config, lowest_version=self._lowest_version()
         )
         # If an operator has just selected this server as the source, discard the stored information
@@ -507,24 +517,26 @@ class ReplicationSessionRunner:
             flavor=info.flavor,
             start_set=plan.start_set.encode(),
             source_address=info.address,
-            variables=add_group_to_variables(
+            variables=add_group_members_to_variables(
                 {**info.variables, **kept, **chosen},
                 info.group,
-                {} if replaces_group else stored_replication_group(config, known),
+                {} if replaces_group else get_stored_group_variables(config, known),
                 found_by=config.addresses[0],
             ),
             mode=config.mode or GTID_MODE,
             gtid_mode=info.gtid_mode.upper(),
         )
         if self._lowest_version() < version_needed(Command(receiver_session=proposed)):
-            downgrade_session(proposed)
-        session = await propose_and_apply(self._node, Command(receiver_session=proposed))
+            downgrade_session_to_version_1(proposed)
+        session = await propose_and_wait_until_applied(
+            self._node, Command(receiver_session=proposed)
+        )
         state = self._relay.state
         if state.session != session:
-            raise SessionOverError(
+            raise ReplicationSessionEndedError(
                 "the Raft log refused to start a new replication session with the source"
             )
-        self.retry.new_epoch = False
+        self.retry.starts_new_binlog_series = False
         self._records.mark_source_choice_used()
         return session
 
@@ -536,7 +548,7 @@ class ReplicationSessionRunner:
         session: int,
         first_file: str | None,
     ) -> None:
-        point = self._relay.state.resume_point()
+        point = self._relay.state.get_replication_resume_position()
         assert point.session == session
         assert self._server is not None
         if self.retry.resume_by_gtid_set:
@@ -544,7 +556,10 @@ class ReplicationSessionRunner:
         point = clamp_resume_point_to_4gib(point, info.version, info.flavor)
         head_only, self.retry.needs_file_header = self.retry.needs_file_header, False
         if head_only:
-            point, first_file = resume_point_for_file_start(point), self.retry.headerless_file_name
+            point, first_file = (
+                resume_point_for_header_only_dump(point),
+                self.retry.headerless_file_name,
+            )
         stream = TimestampedIngestStream(
             point,
             clock=self._clock,
@@ -557,14 +572,14 @@ class ReplicationSessionRunner:
         )
         server_id, server_uuid = self._identity_at_source(config)
         if head_only:
-            command, body = dump_from_file_start_command(
+            command, body = build_dump_from_file_start(
                 self.retry.headerless_file_name, server_id=server_id
             )
         else:
             had = mariadb_start_gtid_position(point) if info.flavor == MARIADB else None
             # Send no GTID position when starting at a named file, because MariaDB would then ignore
             # the file name and skip empty files.
-            if had is not None and (first_file is None or config.mode == POSITION_MODE):
+            if had is not None and (first_file is None or config.mode == FILE_POSITION_MODE):
                 await connection.set_gtid_start_position(had)
             command, body = build_dump_command(
                 point, server_id=server_id, flavor=info.flavor, first_file=first_file
@@ -596,7 +611,7 @@ class ReplicationSessionRunner:
         )
         self._record_semi_sync_state(is_on=info.semi_sync)
         acknowledger = self._pump.acknowledger
-        keeper = SafetyRecorder(
+        keeper = CommitSafetyRecorder(
             self._records,
             config,
             facts=self.get_session_snapshot,
@@ -604,7 +619,7 @@ class ReplicationSessionRunner:
             is_on=info.semi_sync,
         )
         watch = SourceSettingsWatcher(
-            partial(self._open_second_connection, config, info),
+            partial(self._open_polling_connection, config, info),
             monitor=self._server,
             node=self._node,
             relay=self._relay,
@@ -612,7 +627,7 @@ class ReplicationSessionRunner:
             info=info,
             lowest_version=self._lowest_version,
             changed=self._record_source_settings,
-            pulsed=partial(self._handle_poll, config, info, keeper),
+            pulsed=partial(self._process_semi_sync_poll, config, info, keeper),
             asked=lambda: 0 if acknowledger is None else acknowledger.ack_request_count,
             follow=lambda group: self._switch_group_member_if_needed(config, group),
             identity=(server_id, server_uuid),
@@ -621,14 +636,14 @@ class ReplicationSessionRunner:
         )
         try:
             await run_with_background_task(self._pump.run, watch.run)
-        except SourceLostTailError as error:
+        except SourceLostStoredEventsError as error:
             if not point.gtid_mode or not point.by_position:
                 raise
             # The source's binlog file is shorter than the relay's copy, although the GTID sets
             # match. Treat it as a different file, so that the next session compares the
             # transactions' content.
-            raise DifferentFileError(str(error)) from error
-        except (BrokenFileError, TruncatedTransactionError) as error:
+            raise BinlogFileNameReusedError(str(error)) from error
+        except (DamagedSourceBinlogError, TruncatedTransactionError) as error:
             reached = self._relay.state.visible
             # The source's binlog file is damaged, probably by a crash. A dump by file position
             # would fail at the same point again, so resume by GTID set if GTIDs are in use.
@@ -638,20 +653,20 @@ class ReplicationSessionRunner:
             self.retry.unreadable_binlog_position = reached
             raise UnusableFileTailError(str(error)) from error
         except AnonymousTransactionError as error:
-            if self._relay.state.is_empty or config.mode == POSITION_MODE:
+            if self._relay.state.is_empty or config.mode == FILE_POSITION_MODE:
                 raise
             # The source has written a transaction without a GTID, which the relay cannot store.
             # Record that as a divergence now, because no trace of it remains once the source purges
             # the binlog file.
-            raise HistoryDiffersError(
+            raise SourceHistoryDivergedError(
                 differing(info, DivergenceKind.WITHOUT_GTIDS, GtidSet())
             ) from error
-        except SourceError as error:
+        except SourceStreamError as error:
             if point.gtid_mode:
                 raise
-            raise make_missing_file_fatal(error) from error
+            raise make_missing_binlog_error_fatal(error) from error
 
-    async def _open_second_connection(
+    async def _open_polling_connection(
         self, config: SourceConfig, info: SourceInfo
     ) -> SourceConnection:
         """Open a second connection, for polling, to the same server from which the relay is
@@ -663,8 +678,12 @@ class ReplicationSessionRunner:
             )
         )[0]
 
-    async def _handle_poll(
-        self, config: SourceConfig, info: SourceInfo, keeper: SafetyRecorder, pulse: SourcePoll
+    async def _process_semi_sync_poll(
+        self,
+        config: SourceConfig,
+        info: SourceInfo,
+        keeper: CommitSafetyRecorder,
+        pulse: SourcePollResult,
     ) -> None:
         """Process one poll of the source's semi-sync state: count the commits made without an
         acknowledgement, and record in the Raft log whether a failover could lose commits.
@@ -696,7 +715,7 @@ class ReplicationSessionRunner:
         such member is usable.
         """
         before = self.following.problem
-        await self.following.check(config, group)
+        await self.following.switch_member_if_role_differs(config, group)
         if self.following.problem and not before:
             _log.warning(self.following.problem, source=self.address, **self._named)
 
@@ -722,7 +741,7 @@ class ReplicationSessionRunner:
 def _snapshot_dump_progress(pump: BinlogDumpReader) -> DumpProgress:
     acknowledger, acknowledged = pump.acknowledger, None
     if acknowledger is not None:
-        acknowledged = AcknowledgedPosition(
+        acknowledged = SemiSyncAckPosition(
             source_waits_for_acks=acknowledger.source_waits_for_acks,
             file=acknowledger.file_name,
             position=acknowledger.position,

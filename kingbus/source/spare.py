@@ -17,12 +17,12 @@ from typing import Final
 import trio
 
 from kingbus import log, metrics
-from kingbus.beat import next_aligned_time
-from kingbus.broadcast import Broadcast
+from kingbus.beat import next_aligned_wakeup_time
+from kingbus.broadcast import BroadcastNotification
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.problems import TAKEOVER_UNREADY_CODE, Problem
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.problems import NO_STANDBY_CONNECTION_PROBLEM_CODE, HealthProblem
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import (
     ReplicationImpossibleError,
@@ -30,11 +30,11 @@ from kingbus.servers.errors import (
     SourceRefusedError,
     SourceUnreachableError,
 )
-from kingbus.servers.server_info import SpareAccount
+from kingbus.servers.server_info import StandbyConnectionAccount
 from kingbus.source.choice.inquiry import SourceExaminer, SourceLoginParameters
-from kingbus.source.choice.records import SourceRecords
+from kingbus.source.choice.records import SourceSelectionStore
 from kingbus.source.monitor.login_check import LoginRetryState
-from kingbus.source.monitor.restarts import RestartDetector, ServerProcess
+from kingbus.source.monitor.restarts import ServerProcessIdentity, SourceRestartDetector
 
 _log = log.get_logger("receiver")
 
@@ -46,15 +46,15 @@ CONNECTIONS_NEEDED_BY_LEADER: Final = 3
 """The number of connections that the Raft leader needs at the source: one for the binlog stream,
 one for polling the source's settings, and one for periodic test logins.
 """
-PING_INTERVAL_SECONDS: Final = 1.0
+SPARE_PING_INTERVAL_SECONDS: Final = 1.0
 PING_TIMEOUT_SECONDS: Final = 3.0
 """An idle spare connection to the source that has not answered its health check for this long
 counts as unusable, and is replaced if possible.
 """
 RECONNECT_PAUSE_SECONDS: Final = 1.0
 REFUSED_LOGIN_PAUSE_SECONDS: Final = 60.0
-RECENT_DISCONNECT_SECONDS: Final = 10.0
-SHORTAGE_REPORT_DELAY_SECONDS: Final = 10.0
+RECENT_DISCONNECT_WINDOW_SECONDS: Final = 10.0
+SPARE_SHORTAGE_WARNING_DELAY_SECONDS: Final = 10.0
 """How long a node may lack its spare connections to the source before that is reported.
 
 A shorter lack is normal after a start, or a change of leader or source.
@@ -81,22 +81,22 @@ def count_allowed_spare_connections(connections_max: int, voters: int) -> int:
 class _SpareConnection:
     connection: SourceConnection
     ping_cancel_scope: trio.CancelScope
-    account: SpareAccount
-    process: ServerProcess
+    account_details: StandbyConnectionAccount
+    process: ServerProcessIdentity
     ping_sent_at: float | None = None
     """The time at which the pending health-check query was sent on this idle connection, or None if
     no query is pending.
     """
 
     @property
-    def is_silent(self) -> bool:
+    def has_ping_timed_out(self) -> bool:
         return (
             self.ping_sent_at is not None
             and trio.current_time() - self.ping_sent_at > PING_TIMEOUT_SECONDS
         )
 
 
-class SpareConnections:
+class SpareSourceConnectionPool:
     """Keeps this node's idle, logged-in connections to a semi-sync source, so that the node can
     take over replication even if the source accepts no new logins. Every node must call `run`.
     """
@@ -104,23 +104,23 @@ class SpareConnections:
     def __init__(
         self,
         *,
-        relay: ChannelLog,
-        records: SourceRecords,
+        relay: ChannelBinlogReader,
+        records: SourceSelectionStore,
         inquiry: SourceExaminer,
         counts: metrics.ReceiverMetrics,
     ) -> None:
         self._relay = relay
         self._records = records
         self._inquiry = inquiry
-        self._restarts = RestartDetector(relay=relay, records=records, inquiry=inquiry)
+        self._restarts = SourceRestartDetector(relay=relay, records=records, inquiry=inquiry)
         self._gauge = counts.spare_connections
         self._held: list[_SpareConnection] = []
         self._kept_for: tuple[object, ...] | None = None
-        self._changed = Broadcast()
-        self._ping_wanted = Broadcast()
+        self._changed = BroadcastNotification()
+        self._ping_wanted = BroadcastNotification()
         self._answered_at = self._lost_at = -math.inf
         self._is_read_only = False
-        self.process: ServerProcess | None = None
+        self.process: ServerProcessIdentity | None = None
         """The identity and start time of the source server that last answered a health check on a
         spare connection.
         """
@@ -137,21 +137,24 @@ class SpareConnections:
     @property
     def responsive_connection_count(self) -> int:
         """The number of spare connections that have answered recently."""
-        return sum(not each.is_silent for each in self._held)
+        return sum(not each.has_ping_timed_out for each in self._held)
 
     @property
-    def can_be_blocked(self) -> bool:
+    def can_be_blocked_by_pending_grant(self) -> bool:
         """Whether a GRANT or DROP USER that waits for semi-sync could block queries on the spare
         connections. That is so if the MySQL account gets its replication privilege through a role.
         """
         return bool(self._find_role_dependent_account())
 
     @property
-    def were_closed_by_source(self) -> bool:
+    def were_recently_closed_by_source(self) -> bool:
         """Whether all of this node's idle connections to the source were lost within the last
-        `RECENT_DISCONNECT_SECONDS`. Commits that merely wait for semi-sync never cause that.
+        `RECENT_DISCONNECT_WINDOW_SECONDS`. Commits that merely wait for semi-sync never cause that.
         """
-        return not self._held and trio.current_time() < self._lost_at + RECENT_DISCONNECT_SECONDS
+        return (
+            not self._held
+            and trio.current_time() < self._lost_at + RECENT_DISCONNECT_WINDOW_SECONDS
+        )
 
     def _has_connections_to_source(self) -> bool:
         return bool(self._held) and self._kept_for == self._connection_settings_key()
@@ -161,11 +164,11 @@ class SpareConnections:
         there is no spare connection. The caller must limit the wait.
         """
         asked_at = trio.current_time()
-        self._ping_wanted.notify()
+        self._ping_wanted.notify_all_waiters()
         while self._has_connections_to_source():
             if self._answered_at > asked_at:
                 return self._is_read_only
-            await self._changed.wait()
+            await self._changed.wait_for_notification()
         return None
 
     async def take_spare_connection(self) -> SourceConnection | None:
@@ -178,16 +181,16 @@ class SpareConnections:
             if idle := next((each for each in self._held if each.ping_sent_at is None), None):
                 self._remove_spare_connection(idle)
                 return idle.connection
-            await self._changed.wait()
+            await self._changed.wait_for_notification()
         return None
 
     def _remove_spare_connection(self, held: _SpareConnection) -> None:
         self._held.remove(held)
         self._gauge.set(len(self._held))
         held.ping_cancel_scope.cancel()
-        self._changed.notify()
+        self._changed.notify_all_waiters()
 
-    def problems(self, channel: str) -> Iterator[Problem]:
+    def problems(self, channel: str) -> Iterator[HealthProblem]:
         """Yield a health problem if this node, on becoming the Raft leader, might be unable to
         connect to the source while commits there wait for semi-sync, for example because it lacks
         spare connections.
@@ -198,7 +201,7 @@ class SpareConnections:
         source = f"the source of channel {channel}" if channel else "the source"
         if (
             self.responsive_connection_count < SPARE_CONNECTIONS_PER_VOTER
-            and trio.current_time() - self._complete_at > SHORTAGE_REPORT_DELAY_SECONDS
+            and trio.current_time() - self._complete_at > SPARE_SHORTAGE_WARNING_DELAY_SECONDS
         ):
             reason = f"it lacks spare connections ({failure or 'no answer'})"
             action = (
@@ -212,11 +215,16 @@ class SpareConnections:
         else:
             return
         text = f"it could not take over while commits wait at {source}: {reason}"
-        yield Problem(code=TAKEOVER_UNREADY_CODE, text=text, action=action)
+        yield HealthProblem(code=NO_STANDBY_CONNECTION_PROBLEM_CODE, text=text, action=action)
 
     def _find_role_dependent_account(self) -> str:
         return next(
-            (each.account.name for each in self._held if each.account.needs_role_to_replicate), ""
+            (
+                each.account_details.name
+                for each in self._held
+                if each.account_details.needs_role_to_replicate
+            ),
+            "",
         )
 
     def _connection_settings_key(self) -> tuple[object, ...] | None:
@@ -264,7 +272,7 @@ class SpareConnections:
                         or not has_caught_up()
                     ):
                         self._complete_at, self._failure = trio.current_time(), None
-                    with trio.move_on_at(next_aligned_time(PING_INTERVAL_SECONDS)):
+                    with trio.move_on_at(next_aligned_wakeup_time(SPARE_PING_INTERVAL_SECONDS)):
                         await changed().wait()
                 nursery.cancel_scope.cancel()
 
@@ -276,7 +284,7 @@ class SpareConnections:
         """
         while (config := self._relay.state.source_config) is not None:
             check = LoginRetryState(
-                retry_seconds=REFUSED_LOGIN_PAUSE_SECONDS, next_privilege_check_time=math.inf
+                retry_pause_seconds=REFUSED_LOGIN_PAUSE_SECONDS, next_privilege_check_time=math.inf
             )
             renew_at = trio.current_time()
             while config is self._relay.state.source_config:
@@ -285,17 +293,19 @@ class SpareConnections:
                 is_due = (
                     is_renewed or self.responsive_connection_count < SPARE_CONNECTIONS_PER_VOTER
                 )
-                if not is_due or now < check.retry_at or not has_caught_up():
-                    await trio.sleep_until(next_aligned_time(RECONNECT_PAUSE_SECONDS / 2))
+                if not is_due or now < check.next_retry_time or not has_caught_up():
+                    await trio.sleep_until(next_aligned_wakeup_time(RECONNECT_PAUSE_SECONDS / 2))
                 elif held := await self._try_opening_spare_connection(config, check, voters() or 1):
-                    if held.account.needs_role_to_replicate:
-                        renew_at = now + SHORTAGE_REPORT_DELAY_SECONDS
+                    if held.account_details.needs_role_to_replicate:
+                        renew_at = now + SPARE_SHORTAGE_WARNING_DELAY_SECONDS
                     self._held.append(held)
                     self._gauge.set(len(self._held))
                     nursery.start_soon(self._keep_connection_alive, held)
                     if len(self._held) > SPARE_CONNECTIONS_PER_VOTER:
-                        max(self._held, key=lambda each: each.is_silent).ping_cancel_scope.cancel()
-                        await self._changed.wait()
+                        max(
+                            self._held, key=lambda each: each.has_ping_timed_out
+                        ).ping_cancel_scope.cancel()
+                        await self._changed.wait_for_notification()
 
     async def _try_opening_spare_connection(
         self, config: SourceConfig, check: LoginRetryState, voters: int
@@ -313,8 +323,8 @@ class SpareConnections:
                 check.record_refused_login(error, now)
             else:
                 is_passing = isinstance(error, SourceUnreachableError)
-                check.retry_at = now + (
-                    RECONNECT_PAUSE_SECONDS if is_passing else SHORTAGE_REPORT_DELAY_SECONDS
+                check.next_retry_time = now + (
+                    RECONNECT_PAUSE_SECONDS if is_passing else SPARE_SHORTAGE_WARNING_DELAY_SECONDS
                 )
             return None
         check.record_successful_login(trio.current_time(), with_privilege=False)
@@ -323,7 +333,7 @@ class SpareConnections:
     async def _open_spare_connection(self, config: SourceConfig, voters: int) -> _SpareConnection:
         choice = self._records.choice(config)
         login = SourceLoginParameters(config=config, address=choice.address)
-        await self._inquiry.check_privilege(login)
+        await self._inquiry.check_replication_privilege(login)
         connection, info = await self._inquiry.connect_and_query_info(login)
         try:
             if info.server_uuid.lower() != choice.server_uuid:
@@ -332,13 +342,14 @@ class SpareConnections:
                 )
             process = await self._restarts.identify_server_process(login, connection)
             account = await connection.prepare_as_spare()
-            allowed = count_allowed_spare_connections(account.connections_max, voters)
+            allowed = count_allowed_spare_connections(account.max_user_connections, voters)
             if (
                 allowed < SPARE_CONNECTIONS_PER_VOTER
                 and self.responsive_connection_count >= allowed
             ):
                 raise ReplicationImpossibleError(
-                    f"user {config.user!r} may have only {account.connections_max} connections",
+                    f"user {config.user!r} may have only "
+                    f"{account.max_user_connections} connections",
                     hint=f"at the source: ALTER USER {account.name} WITH MAX_USER_CONNECTIONS "
                     f"{CONNECTIONS_NEEDED_BY_LEADER + (SPARE_CONNECTIONS_PER_VOTER + 1) * voters}",
                 )
@@ -358,12 +369,12 @@ class SpareConnections:
             with held.ping_cancel_scope:
                 while held in self._held:
                     held.ping_sent_at = trio.current_time()
-                    self._is_read_only = await held.connection.ping()
+                    self._is_read_only = await held.connection.ping_and_check_read_only()
                     self.process = held.process
                     held.ping_sent_at, self._answered_at = None, trio.current_time()
-                    self._changed.notify()
-                    with trio.move_on_at(next_aligned_time(PING_INTERVAL_SECONDS)):
-                        await self._ping_wanted.wait()
+                    self._changed.notify_all_waiters()
+                    with trio.move_on_at(next_aligned_wakeup_time(SPARE_PING_INTERVAL_SECONDS)):
+                        await self._ping_wanted.wait_for_notification()
         except KingbusError:
             self._lost_at = trio.current_time()
         finally:

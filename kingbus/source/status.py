@@ -9,26 +9,29 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceChoice
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 from kingbus.servers.semi_sync import (
     SAFE_TIMEOUT_SECONDS_MIN,
-    SemiSync,
-    unsafe_commits_problem,
-    weak_settings_problem,
+    SemiSyncState,
+    find_unacknowledged_commits_problem,
+    find_unsafe_settings_problem,
 )
-from kingbus.servers.server_info import SourcePoll
+from kingbus.servers.server_info import SourcePollResult
 from kingbus.source.choice.codes import SourceDecisionCode
-from kingbus.source.monitor.lapses import UnacknowledgedCommits, missing_replicas_problem
-from kingbus.source.monitor.safety import are_commits_held_back
+from kingbus.source.monitor.lapses import (
+    UnacknowledgedCommitIncrease,
+    find_too_few_ack_replicas_problem,
+)
+from kingbus.source.monitor.safety import does_problem_block_commits
 from kingbus.source.monitor.stalls import (
-    are_commits_stuck,
+    are_commits_stuck_on_semi_sync,
     detect_lost_acknowledgements,
     diagnose_waiting_commits,
 )
-from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF, get_unfinished_promotion
-from kingbus.texts import add_channel_option, quote_shell_word
+from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CANCELLING, get_unfinished_promotion
+from kingbus.texts import add_channel_option_to_commands, quote_shell_word
 
-RECENT_HEARTBEAT_SECONDS: Final = 2.0
+HEARTBEAT_FRESHNESS_SECONDS: Final = 2.0
 """For how long after a replication heartbeat the relay assumes that it has everything from the
 source. An idle source sends a heartbeat every second.
 """
@@ -70,9 +73,9 @@ class ReceiverStatus:
     decision_code: str = ""
     hint: str = ""
     choice: SourceChoice | None = None
-    problems: tuple[Problem, ...] = ()
+    problems: tuple[HealthProblem, ...] = ()
     commits_are_safe: bool | None = None
-    unacknowledged_commits: UnacknowledgedCommits | None = None
+    unacknowledged_commits: UnacknowledgedCommitIncrease | None = None
     """The latest commits that the source confirmed without a semi-sync acknowledgement, as seen by
     the current leader, or None if there were none.
     """
@@ -93,7 +96,7 @@ class ReplicationAttemptResult:
     """The specific problem code of the error, as listed in `health.table`, or "" if the error has
     none.
     """
-    divergence_problem: Problem | None = None
+    divergence_problem: HealthProblem | None = None
     """The problem to report if replication stopped because the source's transactions have diverged
     from the relay's, and otherwise None.
     """
@@ -104,7 +107,7 @@ class ReplicationAttemptResult:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AcknowledgedPosition:
+class SemiSyncAckPosition:
     """The binlog file and position of the relay's last semi-sync acknowledgement, and whether the
     source's commits wait for such acknowledgements.
     """
@@ -126,7 +129,7 @@ class DumpProgress:
     """
     is_behind: bool = False
     last_event_time: float = 0
-    acknowledged_position: AcknowledgedPosition | None = None
+    acknowledged_position: SemiSyncAckPosition | None = None
     """The last acknowledged position, or None without semi-sync."""
     incident: str = ""
     """The binlog position of the last INCIDENT event (a change that the source could not log)
@@ -135,7 +138,7 @@ class DumpProgress:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SessionSnapshot:
+class ReplicationSessionSnapshot:
     """A snapshot of the relay's current replication connection to the source. While the relay is
     disconnected, it keeps the last connection's address and settings.
     """
@@ -160,45 +163,47 @@ class SessionSnapshot:
     """Why the relay could not switch to a member of the source's replication group with the wanted
     role (primary or secondary), or "".
     """
-    unacknowledged_commits: UnacknowledgedCommits | None = None
-    login_lockout_problem: Problem | None = None
+    unacknowledged_commits: UnacknowledgedCommitIncrease | None = None
+    login_lockout_problem: HealthProblem | None = None
     """The warning to report if the relay's MySQL account could not log in once the source has
     reached `max_connections`, or None.
     """
-    recent_source_polls: tuple[SourcePoll, ...] = ()
+    recent_source_polls: tuple[SourcePollResult, ...] = ()
     """The last few polls of the source's semi-sync and read-only state, the newest last."""
     unsent: GtidSet = field(default_factory=GtidSet)
     """The transactions that the source was writing to its binary log at the last poll, and that the
     relay lacks.
     """
     read_only: bool = False
-    silent_seconds: float = 0.0
+    source_silence_seconds: float = 0.0
     """The seconds for which the source has not answered a login, or has sent nothing in a binlog
     dump.
     """
-    dump: DumpProgress | None = None
+    dump_progress: DumpProgress | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StatusContext:
+class ReceiverStatusInputs:
     """The inputs for the replication status that do not belong to the current session: the time,
     the configured source, and the problems found by polling the database servers.
     """
 
     now: float
-    silent_seconds_max: float
+    source_silence_seconds_max: float
     """The seconds without any data after which the source is reported as not answering."""
     channel: str = ""
     choice: SourceChoice | None = None
-    wants_semi_sync: bool = False
-    problems: Sequence[Problem] = ()
+    is_semi_sync_configured: bool = False
+    problems: Sequence[HealthProblem] = ()
     """The problems that polling has found at the source and the other known database servers."""
     server_rejection_reasons: Sequence[str] = ()
     """Why the relay does not pull from each of the other servers that answer."""
 
 
 def derive_receiver_status(
-    outcome: ReplicationAttemptResult, session: SessionSnapshot, around: StatusContext
+    outcome: ReplicationAttemptResult,
+    session: ReplicationSessionSnapshot,
+    around: ReceiverStatusInputs,
 ) -> ReceiverStatus:
     """Build the replication status for `kingbus source status` from the result of the last
     connection attempt (`outcome`), the current connection (`session`), and the configuration and
@@ -208,32 +213,41 @@ def derive_receiver_status(
     if is_running and choice is not None and choice.address != session.address:
         return ReceiverStatus(status="connecting", address=choice.address, choice=choice)
     is_safe = broken = weak = lockout = None
-    if around.wants_semi_sync:
+    if around.is_semi_sync_configured:
         is_safe, broken = assess_semi_sync_guarantee(session) if is_running else (False, None)
-        weak, lockout = _weak_settings_problem(session), _find_login_lockout_problem(session)
+        weak, lockout = (
+            _find_unsafe_semi_sync_problem(session),
+            _find_login_lockout_problem(session),
+        )
     elif is_running:
-        broken = missing_replicas_problem(session.address, session.recent_source_polls)
+        broken = find_too_few_ack_replicas_problem(session.address, session.recent_source_polls)
     stalled = (
         _find_waiting_commits_problem(session, around)
-        if is_running and not are_commits_held_back(broken)
+        if is_running and not does_problem_block_commits(broken)
         else None
     )
-    error = _error_text(outcome, session, around) or _format_running_warnings(outcome, session)
-    acknowledged = session.dump.acknowledged_position if session.dump is not None else None
+    error = _explain_missing_binlog_events(outcome, session, around) or _format_running_warnings(
+        outcome, session
+    )
+    acknowledged = (
+        session.dump_progress.acknowledged_position if session.dump_progress is not None else None
+    )
     quiet = last_idle_heartbeat_time(outcome, session, around.now)
     return ReceiverStatus(
         status=outcome.status,
         error=error,
-        error_code=_error_code(outcome, session) if error else "",
+        error_code=_derive_status_error_code(outcome, session) if error else "",
         address="" if choice is None else choice.address,
         decision_code="" if outcome.decision_code is None else outcome.decision_code.value,
-        hint=add_channel_option(outcome.hint, channel) if outcome.status == "error" else "",
+        hint=add_channel_option_to_commands(outcome.hint, channel)
+        if outcome.status == "error"
+        else "",
         choice=choice,
         problems=tuple(
             replace(
                 problem,
-                action=add_channel_option(problem.action, channel),
-                advice=add_channel_option(problem.advice, channel),
+                action=add_channel_option_to_commands(problem.action, channel),
+                advice=add_channel_option_to_commands(problem.advice, channel),
             )
             for problem in (
                 stalled,
@@ -242,7 +256,7 @@ def derive_receiver_status(
                 broken,
                 weak,
                 lockout,
-                *_recorded_problems(choice),
+                *_iter_raft_recorded_problems(choice),
             )
             if problem is not None
         ),
@@ -261,19 +275,19 @@ def derive_receiver_status(
 
 
 def last_idle_heartbeat_time(
-    outcome: ReplicationAttemptResult, session: SessionSnapshot, now: float
+    outcome: ReplicationAttemptResult, session: ReplicationSessionSnapshot, now: float
 ) -> float | None:
     """Return the time at which the source last signalled that it had nothing more to send, or None
     if unknown.
     """
-    dump = session.dump
+    dump = session.dump_progress
     if not outcome.is_running or dump is None or dump.seconds_since_idle_heartbeat is None:
         return None
     return now - dump.seconds_since_idle_heartbeat
 
 
 def seconds_behind(
-    outcome: ReplicationAttemptResult, session: SessionSnapshot, now: float
+    outcome: ReplicationAttemptResult, session: ReplicationSessionSnapshot, now: float
 ) -> int | None:
     """Return the relay's replication lag behind the source in seconds, or None if replication is
     not running.
@@ -281,11 +295,11 @@ def seconds_behind(
     return compute_relay_lag_seconds(session, now) if outcome.is_running else None
 
 
-def compute_relay_lag_seconds(session: SessionSnapshot, now: float) -> int | None:
+def compute_relay_lag_seconds(session: ReplicationSessionSnapshot, now: float) -> int | None:
     """Return the relay's replication lag behind the source in seconds, or None if the source has
     not been asked for its binlog yet.
     """
-    dump = session.dump
+    dump = session.dump_progress
     if dump is None:
         return None
     if not dump.is_behind or not dump.last_event_time:
@@ -298,7 +312,9 @@ def compute_relay_lag_seconds(session: SessionSnapshot, now: float) -> int | Non
     return max(0, math.floor(age))
 
 
-def _error_code(outcome: ReplicationAttemptResult, session: SessionSnapshot) -> str:
+def _derive_status_error_code(
+    outcome: ReplicationAttemptResult, session: ReplicationSessionSnapshot
+) -> str:
     if outcome.is_running:
         return "source-role" if session.group_role_problem else "source-setting"
     if outcome.status == "connecting":
@@ -309,7 +325,9 @@ def _error_code(outcome: ReplicationAttemptResult, session: SessionSnapshot) -> 
     return outcome.problem_code or ("source-unreachable" if is_unreachable else "source-error")
 
 
-def _format_running_warnings(outcome: ReplicationAttemptResult, session: SessionSnapshot) -> str:
+def _format_running_warnings(
+    outcome: ReplicationAttemptResult, session: ReplicationSessionSnapshot
+) -> str:
     """Return the warnings to show while replication is running, such as `log_replica_updates=OFF`
     at the source, joined by semicolons. Return "" if replication is not running.
     """
@@ -317,8 +335,10 @@ def _format_running_warnings(outcome: ReplicationAttemptResult, session: Session
     return "; ".join(filter(None, found)) if outcome.is_running else ""
 
 
-def _error_text(
-    outcome: ReplicationAttemptResult, session: SessionSnapshot, around: StatusContext
+def _explain_missing_binlog_events(
+    outcome: ReplicationAttemptResult,
+    session: ReplicationSessionSnapshot,
+    around: ReceiverStatusInputs,
 ) -> str:
     """Return the status text that explains why no binlog events arrive from the source. A silent
     source is reported after a few seconds, although its connection only times out after a minute.
@@ -329,37 +349,41 @@ def _error_text(
         SourceDecisionCode.CUT_OFF,
     }:
         return text
-    if not text and session.silent_seconds >= around.silent_seconds_max:
-        text = f"{session.address}: no answer for {session.silent_seconds:.0f} s"
+    if not text and session.source_silence_seconds >= around.source_silence_seconds_max:
+        text = f"{session.address}: no answer for {session.source_silence_seconds:.0f} s"
     return "; ".join([text, *around.server_rejection_reasons]) if text else ""
 
 
-def _has_recent_idle_heartbeat(session: SessionSnapshot) -> bool:
-    """Return whether the source has sent a heartbeat within `RECENT_HEARTBEAT_SECONDS` while all
+def _has_recent_idle_heartbeat(session: ReplicationSessionSnapshot) -> bool:
+    """Return whether the source has sent a heartbeat within `HEARTBEAT_FRESHNESS_SECONDS` while all
     its events were stored, which shows that the relay is caught up.
     """
-    quiet = None if session.dump is None else session.dump.seconds_since_idle_heartbeat
-    return quiet is not None and quiet < RECENT_HEARTBEAT_SECONDS
+    quiet = (
+        None
+        if session.dump_progress is None
+        else session.dump_progress.seconds_since_idle_heartbeat
+    )
+    return quiet is not None and quiet < HEARTBEAT_FRESHNESS_SECONDS
 
 
 def _find_waiting_commits_problem(
-    session: SessionSnapshot, around: StatusContext
-) -> Problem | None:
+    session: ReplicationSessionSnapshot, around: ReceiverStatusInputs
+) -> HealthProblem | None:
     unsent = session.unsent if _has_recent_idle_heartbeat(session) else GtidSet()
     return diagnose_waiting_commits(
         session.address,
         session.recent_source_polls,
-        acknowledges=around.wants_semi_sync,
+        acknowledges=around.is_semi_sync_configured,
         unsent=unsent,
     )
 
 
-def _recorded_problems(choice: SourceChoice | None) -> Iterator[Problem]:
+def _iter_raft_recorded_problems(choice: SourceChoice | None) -> Iterator[HealthProblem]:
     """Yield the problems recorded in the Raft log: an INCIDENT event from the source, and an
     unfinished promotion. They are reported whether or not replication is running.
     """
     if choice is not None and choice.incident:
-        yield Problem(
+        yield HealthProblem(
             code="incident",
             subject=choice.address,
             text=f"the source made changes that it could not log, before {choice.incident}: "
@@ -370,19 +394,19 @@ def _recorded_problems(choice: SourceChoice | None) -> Iterator[Problem]:
             f"kingbus source failover --to {quote_shell_word(promotion.candidate)} --promote USER"
         )
         call_off = "kingbus source call-off --as USER"
-        action = call_off if promotion.state == PROMOTION_CALLING_OFF else finish
+        action = call_off if promotion.state == PROMOTION_CANCELLING else finish
         other = (
             f". Or keep the old source: `{call_off}`" if promotion.state == PROMOTION_BEGUN else ""
         )
         whose = "a guard's" if promotion.by_guard else "the"
         stage = {
             PROMOTION_BEGUN: "the relay still replicates from the old source",
-            PROMOTION_CALLING_OFF: "the promotion is being called off",
+            PROMOTION_CANCELLING: "the promotion is being called off",
         }.get(
             promotion.state,
             "the relay already replicates from that server, but the server may still be read-only",
         )
-        yield Problem(
+        yield HealthProblem(
             code="promotion-open",
             subject=promotion.candidate,
             text=f"{whose} promotion of {promotion.candidate} has not ended: {stage}",
@@ -392,11 +416,13 @@ def _recorded_problems(choice: SourceChoice | None) -> Iterator[Problem]:
         )
 
 
-def assess_semi_sync_guarantee(session: SessionSnapshot) -> tuple[bool | None, Problem | None]:
+def assess_semi_sync_guarantee(
+    session: ReplicationSessionSnapshot,
+) -> tuple[bool | None, HealthProblem | None]:
     """Return whether semi-sync currently guarantees that every commit completed by the source is
     stored in the relay (None if unknown), and the health problem that breaks the guarantee, if any.
     """
-    dump, pulses, address = session.dump, session.recent_source_polls[-2:], session.address
+    dump, pulses, address = session.dump_progress, session.recent_source_polls[-2:], session.address
     if dump is None or dump.acknowledged_position is None:
         return False, None
     if session.read_only:
@@ -407,23 +433,25 @@ def assess_semi_sync_guarantee(session: SessionSnapshot) -> tuple[bool | None, P
         if dump.acknowledged_position.source_waits_for_acks:
             return None, None
         word = session.semi_sync_source_or_master
-        switched_off = SemiSync(word=word, settings={}) if word else None
-        return False, unsafe_commits_problem(address, switched_off, others=0)
+        switched_off = SemiSyncState(word=word, settings={}) if word else None
+        return False, find_unacknowledged_commits_problem(address, switched_off, others=0)
     # Use the lower count of semi-sync replicas from the last two polls. After a Raft leader change,
     # the old leader's connection briefly counts as an extra replica.
     clients = min(pulse.semi_sync.clients if pulse.semi_sync else 0 for pulse in pulses)
     others = clients - 1 if len(pulses) > 1 else 0
-    broken = unsafe_commits_problem(address, pulses[-1].semi_sync, others=others)
+    broken = find_unacknowledged_commits_problem(address, pulses[-1].semi_sync, others=others)
     if _has_recent_idle_heartbeat(session) and dump.acknowledged_position.position:
         broken = detect_lost_acknowledgements(address, session.recent_source_polls) or broken
     # Report semi-sync protection as unknown if commits are stuck, because an acknowledgement may
     # have been lost, or if only one poll exists and it shows other semi-sync replicas.
-    if broken is None and ((len(pulses) == 1 and clients > 1) or are_commits_stuck(pulses)):
+    if broken is None and (
+        (len(pulses) == 1 and clients > 1) or are_commits_stuck_on_semi_sync(pulses)
+    ):
         return None, None
     return broken is None and dump.acknowledged_position.source_waits_for_acks, broken
 
 
-def _find_login_lockout_problem(session: SessionSnapshot) -> Problem | None:
+def _find_login_lockout_problem(session: ReplicationSessionSnapshot) -> HealthProblem | None:
     """Return the warning that the relay could not log in if commits waiting for semi-sync used up
     the source's `max_connections`.
 
@@ -440,12 +468,12 @@ def _find_login_lockout_problem(session: SessionSnapshot) -> Problem | None:
     )
 
 
-def _weak_settings_problem(session: SessionSnapshot) -> Problem | None:
+def _find_unsafe_semi_sync_problem(session: ReplicationSessionSnapshot) -> HealthProblem | None:
     """Return a health problem if the source's last polled semi-sync settings, such as a short
     timeout, could lose commits in a later failure. Otherwise return None.
     """
     if not session.recent_source_polls or session.read_only:
         return None
-    return weak_settings_problem(
+    return find_unsafe_settings_problem(
         session.address, session.recent_source_polls[-1].semi_sync, is_in_group=session.is_in_group
     )

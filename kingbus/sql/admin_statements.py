@@ -10,19 +10,23 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Final, Literal, TypeVar
 
-from kingbus.accounts.hosts import HOST_CHARS_MAX, HostError, parse_account_host
+from kingbus.accounts.hosts import (
+    ACCOUNT_HOST_CHARS_MAX,
+    InvalidAccountHostError,
+    parse_account_host,
+)
 from kingbus.accounts.users import rights_from_privileges
 from kingbus.mysql.errors import (
     MySQLError,
+    account_host_too_long_error,
     duplicate_option_error,
     empty_require_option_error,
-    host_too_long,
     invalid_account_host_error,
     not_supported_error,
     relay_has_no_tables_error,
-    user_name_too_long,
+    user_name_too_long_error,
 )
-from kingbus.mysql.resultset import Value
+from kingbus.mysql.resultset import CellValue
 from kingbus.security.requirement import REQUIRE_NONE, AccountTlsRequirement
 from kingbus.sql.tokens import TokenKind, TokenReader, parse_integer_token
 from kingbus.state.accounts import ANY_HOST
@@ -34,12 +38,12 @@ _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ChangeSource:
+class ChangeSourceStatement:
     """A parsed CHANGE REPLICATION SOURCE TO. The options keep their order, and MASTER_* names are
     converted to SOURCE_*.
     """
 
-    options: tuple[tuple[str, Value], ...] = field(repr=False)
+    options: tuple[tuple[str, CellValue], ...] = field(repr=False)
     channel: str = ""
 
 
@@ -75,7 +79,7 @@ class AccountSpecification:
         return f"'{self.user}'@'{self.host}'"
 
 
-UserAction = Literal["create", "password", "drop", "grant", "revoke"]
+UserStatementKind = Literal["create", "password", "drop", "grant", "revoke"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,7 +92,7 @@ class UserStatement:
     be changed, or 0 for all channels. `lenient` is set by IF EXISTS and IF NOT EXISTS.
     """
 
-    action: UserAction
+    action: UserStatementKind
     users: tuple[AccountSpecification, ...]
     rights: frozenset[str] = frozenset()
     lenient: bool = False
@@ -97,13 +101,13 @@ class UserStatement:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Flush:
+class FlushStatement:
     """A parsed FLUSH statement, which has no effect on a relay."""
 
     flush_targets: str
 
 
-AdminStatement = ChangeSource | ReplicaControlStatement | UserStatement | Flush
+AdminStatement = ChangeSourceStatement | ReplicaControlStatement | UserStatement | FlushStatement
 
 _REPLICA_KEYWORDS: Final = ("REPLICA", "SLAVE")
 
@@ -177,20 +181,20 @@ PRIVILEGES: Final = frozenset(
 # The following functions parse CHANGE REPLICATION SOURCE, START, STOP and RESET REPLICA, and FLUSH.
 
 
-def parse_change_source(reader: TokenReader) -> ChangeSource:
+def parse_change_source(reader: TokenReader) -> ChangeSourceStatement:
     """Parse the rest of CHANGE REPLICATION SOURCE or CHANGE MASTER, after the keyword CHANGE."""
     if reader.accept_word_sequence("REPLICATION", "FILTER"):
         raise not_supported_error("CHANGE REPLICATION FILTER: a relay filters nothing")
     if not reader.accept_word("MASTER"):
-        reader.expect_words("REPLICATION", "SOURCE")
-    reader.expect_word("TO")
+        reader.expect_keyword_sequence("REPLICATION", "SOURCE")
+    reader.expect_any_keyword("TO")
     options = [_parse_source_option(reader)]
     while reader.accept_operator(","):
         options.append(_parse_source_option(reader))
-    return ChangeSource(options=tuple(options), channel=parse_channel(reader))
+    return ChangeSourceStatement(options=tuple(options), channel=parse_channel(reader))
 
 
-def _parse_source_option(reader: TokenReader) -> tuple[str, Value]:
+def _parse_source_option(reader: TokenReader) -> tuple[str, CellValue]:
     token = reader.next_token
     name = token.text.upper().replace("MASTER", "SOURCE")
     if token.kind is not TokenKind.WORD or name not in CHANGE_SOURCE_OPTION_NAMES:
@@ -223,20 +227,20 @@ def parse_channel(reader: TokenReader) -> str:
     """Parse an optional FOR CHANNEL 'name', and return the name or ""."""
     if not reader.accept_word("FOR"):
         return ""
-    reader.expect_word("CHANNEL")
+    reader.expect_any_keyword("CHANNEL")
     return reader.expect_string_literal()
 
 
-def parse_start_stop(
+def parse_start_or_stop_replica(
     reader: TokenReader, action: Literal["START", "STOP"]
 ) -> ReplicaControlStatement:
     """Parse the rest of START REPLICA or STOP REPLICA, after the first keyword."""
-    reader.expect_word(*_REPLICA_KEYWORDS)
+    reader.expect_any_keyword(*_REPLICA_KEYWORDS)
     threads = _parse_thread_types(reader)
     if threads == {"SQL_THREAD"}:
         raise not_supported_error(f"{action} REPLICA SQL_THREAD: a relay applies nothing")
     for word in ("UNTIL", "USER", "PASSWORD", "DEFAULT_AUTH", "PLUGIN_DIR"):
-        if reader.next_token.is_word(word):
+        if reader.next_token.is_any_keyword(word):
             raise not_supported_error(f"{action} REPLICA {word}")
     return ReplicaControlStatement(action=action, channel=parse_channel(reader))
 
@@ -256,9 +260,9 @@ def _parse_thread_types(reader: TokenReader) -> set[str]:
     return found
 
 
-def parse_reset(reader: TokenReader) -> ReplicaControlStatement:
+def parse_reset_replica(reader: TokenReader) -> ReplicaControlStatement:
     """Parse the rest of RESET REPLICA, after the keyword RESET."""
-    reader.expect_word(*_REPLICA_KEYWORDS)
+    reader.expect_any_keyword(*_REPLICA_KEYWORDS)
     everything = bool(reader.accept_word("ALL"))
     return ReplicaControlStatement(
         action="RESET", is_reset_all=everything, channel=parse_channel(reader)
@@ -269,26 +273,26 @@ _IGNORED_FLUSH_TARGETS: Final = ("LOGS", "PRIVILEGES", "STATUS", "HOSTS")
 _FLUSH_LOG_KINDS: Final = ("BINARY", "ENGINE", "ERROR", "GENERAL", "RELAY", "SLOW")
 
 
-def parse_flush(reader: TokenReader) -> Flush:
+def parse_flush(reader: TokenReader) -> FlushStatement:
     """Parse the rest of a FLUSH statement, after the keyword FLUSH."""
     reader.accept_word("LOCAL", "NO_WRITE_TO_BINLOG")
     found = [_parse_flush_target(reader)]
     while reader.accept_operator(","):
         found.append(_parse_flush_target(reader))
-    return Flush(flush_targets=", ".join(found))
+    return FlushStatement(flush_targets=", ".join(found))
 
 
 def _parse_flush_target(reader: TokenReader) -> str:
     kind = reader.accept_word(*_FLUSH_LOG_KINDS)
     if kind:
-        reader.expect_word("LOGS")
+        reader.expect_any_keyword("LOGS")
         return f"{kind} LOGS"
     what = reader.accept_word(*_IGNORED_FLUSH_TARGETS)
     if what:
         return what
-    if reader.next_token.is_word("TABLES", "TABLE"):
+    if reader.next_token.is_any_keyword("TABLES", "TABLE"):
         raise relay_has_no_tables_error("FLUSH TABLES")
-    if reader.next_token.is_word("OPTIMIZER_COSTS", "USER_RESOURCES"):
+    if reader.next_token.is_any_keyword("OPTIMIZER_COSTS", "USER_RESOURCES"):
         raise not_supported_error(f"FLUSH {reader.next_token.text.upper()}")
     raise reader.syntax_error_at_next_token()
 
@@ -301,7 +305,7 @@ def parse_create_user(reader: TokenReader) -> UserStatement:
     lenient = bool(reader.accept_word_sequence("IF", "NOT", "EXISTS"))
     users = _parse_comma_list(reader, _parse_account_and_password)
     require = _parse_require_clause(reader)
-    _reject_other_user_options(reader)
+    _reject_unsupported_user_options(reader)
     return UserStatement(action="create", users=users, lenient=lenient, require=require)
 
 
@@ -310,7 +314,7 @@ def parse_alter_user(reader: TokenReader) -> UserStatement:
     lenient = bool(reader.accept_word_sequence("IF", "EXISTS"))
     users = _parse_comma_list(reader, _parse_altered_account)
     require = _parse_require_clause(reader)
-    _reject_other_user_options(reader)
+    _reject_unsupported_user_options(reader)
     if require is None and any(user.password is None and not user.discard for user in users):
         raise not_supported_error("ALTER USER with neither IDENTIFIED nor REQUIRE")
     return UserStatement(action="password", users=users, lenient=lenient, require=require)
@@ -335,15 +339,15 @@ def parse_set_password(reader: TokenReader) -> UserStatement:
     account = _parse_retain_clause(
         reader, replace(account, password=reader.expect_string_literal())
     )
-    _reject_other_user_options(reader)
+    _reject_unsupported_user_options(reader)
     return UserStatement(action="password", users=(account,))
 
 
 def parse_grant(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with GRANT."""
     rights = rights_from_privileges(_parse_privilege_list(reader))
-    _expect_global_level(reader)
-    reader.expect_word("TO")
+    _expect_global_privilege_level(reader)
+    reader.expect_any_keyword("TO")
     users = _parse_comma_list(reader, parse_account)
     if reader.accept_word("WITH"):
         raise not_supported_error(
@@ -364,10 +368,10 @@ def parse_revoke(reader: TokenReader) -> UserStatement:
     if reader.accept_operator(","):
         # A comma can only follow ALL here. "ALL PRIVILEGES, GRANT OPTION" is an older form of "ALL
         # ON *.*".
-        reader.expect_words("GRANT", "OPTION")
+        reader.expect_keyword_sequence("GRANT", "OPTION")
     else:
-        _expect_global_level(reader)
-    reader.expect_word("FROM")
+        _expect_global_privilege_level(reader)
+    reader.expect_any_keyword("FROM")
     return UserStatement(
         action="revoke", users=_parse_comma_list(reader, parse_account), rights=rights
     )
@@ -399,16 +403,16 @@ def parse_account(reader: TokenReader) -> AccountSpecification:
     if "\0" in name:
         raise not_supported_error("a user account with a NUL character in its name")
     if len(name) > USER_NAME_CHARS_MAX:
-        raise user_name_too_long(name)
+        raise user_name_too_long_error(name)
     # The tokenizer reads the @'host' part of an account as a user variable.
     if reader.next_token.kind is not TokenKind.USER_VARIABLE:
         return AccountSpecification(user=name)
     host = reader.consume_token().text
-    if len(host) > HOST_CHARS_MAX:
-        raise host_too_long(host)
+    if len(host) > ACCOUNT_HOST_CHARS_MAX:
+        raise account_host_too_long_error(host)
     try:
         return AccountSpecification(user=name, host=parse_account_host(host).text)
-    except HostError as error:
+    except InvalidAccountHostError as error:
         raise invalid_account_host_error(str(error)) from None
 
 
@@ -422,11 +426,11 @@ def _parse_account_and_password(reader: TokenReader) -> AccountSpecification:
         if plugin not in {"caching_sha2_password", "mysql_native_password"}:
             raise _unknown_plugin_error(plugin)
         native = plugin == "mysql_native_password"
-        if reader.next_token.is_word("AS"):
+        if reader.next_token.is_any_keyword("AS"):
             raise not_supported_error(
                 "IDENTIFIED ... AS with a hash: a relay needs the password itself"
             )
-    reader.expect_word("BY")
+    reader.expect_any_keyword("BY")
     if reader.accept_word("RANDOM"):
         raise not_supported_error("IDENTIFIED BY RANDOM PASSWORD")
     if reader.accept_word("PASSWORD"):
@@ -444,7 +448,7 @@ def _parse_altered_account(reader: TokenReader) -> AccountSpecification:
     if account.password is not None:
         return _parse_retain_clause(reader, account)
     if reader.accept_word("DISCARD"):
-        reader.expect_words("OLD", "PASSWORD")
+        reader.expect_keyword_sequence("OLD", "PASSWORD")
         return replace(account, discard=True)
     return account
 
@@ -454,7 +458,7 @@ def _parse_retain_clause(
 ) -> AccountSpecification:
     if not reader.accept_word("RETAIN"):
         return account
-    reader.expect_words("CURRENT", "PASSWORD")
+    reader.expect_keyword_sequence("CURRENT", "PASSWORD")
     return replace(account, retain=True)
 
 
@@ -492,7 +496,7 @@ def _parse_require_clause(reader: TokenReader) -> AccountTlsRequirement | None:
     if reader.accept_word("X509"):
         return AccountTlsRequirement(kind="X509")
     said: dict[str, str] = {}
-    option = reader.expect_word(*_CERTIFICATE_OPTIONS)
+    option = reader.expect_any_keyword(*_CERTIFICATE_OPTIONS)
     while option:
         if option in said:
             raise duplicate_option_error(option)
@@ -511,9 +515,9 @@ def _parse_require_clause(reader: TokenReader) -> AccountTlsRequirement | None:
 _CERTIFICATE_OPTIONS: Final = ("SUBJECT", "ISSUER", "CIPHER")
 
 
-def _reject_other_user_options(reader: TokenReader) -> None:
+def _reject_unsupported_user_options(reader: TokenReader) -> None:
     for word in _UNSUPPORTED_USER_OPTIONS:
-        if reader.next_token.is_word(word):
+        if reader.next_token.is_any_keyword(word):
             raise not_supported_error(f"a user with {word}")
 
 
@@ -535,7 +539,7 @@ def _parse_privilege_name(reader: TokenReader) -> str:
     if name == "ALL":
         reader.accept_word("PRIVILEGES")
         return name
-    if reader.next_token.kind is TokenKind.WORD and not reader.next_token.is_word(
+    if reader.next_token.kind is TokenKind.WORD and not reader.next_token.is_any_keyword(
         "ON", "TO", "FROM"
     ):
         name = f"{name} {reader.consume_token().text.upper()}"
@@ -546,13 +550,13 @@ def _parse_privilege_name(reader: TokenReader) -> str:
     return name
 
 
-def _expect_global_level(reader: TokenReader) -> None:
+def _expect_global_privilege_level(reader: TokenReader) -> None:
     """Parse ON *.*, and raise error 1235 for any other target, or for a grant of roles, which has
     no ON.
     """
-    if reader.next_token.is_word("TO", "FROM"):
+    if reader.next_token.is_any_keyword("TO", "FROM"):
         raise not_supported_error("roles")
-    reader.expect_word("ON")
+    reader.expect_any_keyword("ON")
     if not reader.accept_operator("*"):
         raise not_supported_error("privileges on a database or table: a relay accepts only ON *.*")
     if not reader.accept_operator("."):

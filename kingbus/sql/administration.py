@@ -10,20 +10,26 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
-from kingbus.accounts.users import ADMIN, OPERATE, ServerUser, has_any_right, long_password_warning
+from kingbus.accounts.users import (
+    ADMIN,
+    OPERATE,
+    RelayUserAccount,
+    has_any_right,
+    long_password_warning,
+)
 from kingbus.inputs.user_names import PASSWORD_IN_NAME_MESSAGE, name_contains_password
 from kingbus.mysql.errors import (
-    no_such_channel,
+    invalid_source_option_error,
+    no_such_channel_error,
     not_supported_error,
-    privilege_required,
-    user_operation_failed,
-    wrong_source_option,
+    privilege_required_error,
+    user_operation_failed_error,
 )
-from kingbus.mysql.resultset import Value
+from kingbus.mysql.resultset import CellValue
 from kingbus.sql.admin_statements import (
     AdminStatement,
-    ChangeSource,
-    Flush,
+    ChangeSourceStatement,
+    FlushStatement,
     ReplicaControlStatement,
     UserStatement,
 )
@@ -43,7 +49,7 @@ SqlWarningNote = tuple[int, str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SourceChange:
+class SourceSettingsChange:
     """The source connection settings given in a CHANGE REPLICATION SOURCE statement. A field that
     is None keeps its stored value.
     """
@@ -71,7 +77,7 @@ class ClusterAdministration(Protocol):
         """
         ...
 
-    async def change_source(self, change: SourceChange, *, is_admin: bool) -> None:
+    async def change_source(self, change: SourceSettingsChange, *, is_admin: bool) -> None:
         """Store the source's address and credentials without starting replication. Raises MySQL
         error 3021 while replication runs.
 
@@ -128,7 +134,7 @@ class ClusterAdministration(Protocol):
         """
         ...
 
-    def users(self) -> Sequence[ServerUser]:
+    def users(self) -> Sequence[RelayUserAccount]:
         """Return all users that may log in at this node."""
         ...
 
@@ -168,16 +174,16 @@ async def execute_admin_statement(
     WARNINGS, or raises MySQLError.
     """
     match statement:
-        case Flush():
+        case FlushStatement():
             require(OPERATE, by, "RELOAD")
             # A relay cannot rotate its binlog files, because they mirror the source's files.
             return [(1105, f"FLUSH {statement.flush_targets} has no effect on a relay")]
-        case ChangeSource() | ReplicaControlStatement():
+        case ChangeSourceStatement() | ReplicaControlStatement():
             require(OPERATE, by, "SUPER or REPLICATION_SLAVE_ADMIN")
             if statement.channel:
                 found = administration.for_channel(statement.channel.lower())
                 if found is None:
-                    raise no_such_channel(statement.channel)
+                    raise no_such_channel_error(statement.channel)
                 administration = found
             if isinstance(statement, ReplicaControlStatement):
                 return await _start_stop_or_reset_replica(statement, administration)
@@ -195,7 +201,9 @@ async def execute_admin_statement(
     if statement.action == "create" and any(
         name_contains_password(each.user or "", each.password) for each in statement.users
     ):
-        raise user_operation_failed("CREATE USER", f"an account, which {PASSWORD_IN_NAME_MESSAGE}")
+        raise user_operation_failed_error(
+            "CREATE USER", f"an account, which {PASSWORD_IN_NAME_MESSAGE}"
+        )
     users = tuple(
         replace(each, user=by.user, host=by.account_host) if each.user is None else each
         for each in statement.users
@@ -203,9 +211,9 @@ async def execute_admin_statement(
     order = replace(statement, users=users, within=by.restricted_to_channel_id)
     left_out = await administration.change_users(order)
     return [
-        *(_skipped_user_note(order, key) for key in left_out),
-        *_remaining_right_notes(order, administration.users()),
-        *_long_password_notes(order),
+        *(_build_user_unchanged_note(order, key) for key in left_out),
+        *_notes_on_rights_left_by_revoke(order, administration.users()),
+        *_warn_of_too_long_passwords(order),
     ]
 
 
@@ -221,7 +229,7 @@ def _changes_only_own_password(order: UserStatement, by: ExecutingUser) -> bool:
     )
 
 
-def _skipped_user_note(order: UserStatement, key: str) -> SqlWarningNote:
+def _build_user_unchanged_note(order: UserStatement, key: str) -> SqlWarningNote:
     """Build the note that a user was left unchanged, with MySQL's code and text where MySQL has
     such a note.
     """
@@ -236,8 +244,8 @@ def _skipped_user_note(order: UserStatement, key: str) -> SqlWarningNote:
             return 3162, f"Authorization ID {account} does not exist."
 
 
-def _remaining_right_notes(
-    order: UserStatement, users: Iterable[ServerUser]
+def _notes_on_rights_left_by_revoke(
+    order: UserStatement, users: Iterable[RelayUserAccount]
 ) -> Iterator[SqlWarningNote]:
     """After a REVOKE, yield a note for SHOW WARNINGS for each account that still has the revoked
     permission through SUPER or BINLOG_ADMIN.
@@ -258,7 +266,7 @@ def _remaining_right_notes(
             )
 
 
-def _long_password_notes(order: UserStatement) -> Iterator[SqlWarningNote]:
+def _warn_of_too_long_passwords(order: UserStatement) -> Iterator[SqlWarningNote]:
     """Yield a note for each new password that is too long for a replica to use."""
     for each in order.users:
         if warning := long_password_warning(each.user or "", each.password or ""):
@@ -267,7 +275,7 @@ def _long_password_notes(order: UserStatement) -> Iterator[SqlWarningNote]:
 
 def require(right: str, by: ExecutingUser, privilege: str) -> None:
     if not has_any_right(by.rights, right):
-        raise privilege_required(privilege)
+        raise privilege_required_error(privilege)
 
 
 def changes_own_password(statement: AdminStatement, by: ExecutingUser) -> bool:
@@ -287,10 +295,10 @@ async def _start_stop_or_reset_replica(
     match statement.action:
         case "START":
             if not await administration.start_receiver():
-                return [(3083, _already_in_state_text(statement, "running"))]
+                return [(3083, _already_running_or_stopped_text(statement, "running"))]
         case "STOP":
             if not await administration.stop_receiver():
-                return [(3084, _already_in_state_text(statement, "stopped"))]
+                return [(3084, _already_running_or_stopped_text(statement, "stopped"))]
         case "RESET":
             if not statement.is_reset_all:
                 raise not_supported_error(
@@ -300,7 +308,7 @@ async def _start_stop_or_reset_replica(
     return []
 
 
-def _already_in_state_text(statement: ReplicaControlStatement, how: str) -> str:
+def _already_running_or_stopped_text(statement: ReplicaControlStatement, how: str) -> str:
     return f"Replication thread(s) for channel '{statement.channel}' are already {how}."
 
 
@@ -317,7 +325,7 @@ _IGNORED_OPTION_REASONS: Final = {
 that SHOW WARNINGS gives. Replicas commonly set them, and they do not affect the data received.
 """
 
-_ALLOWED_OPTION_VALUES: Final[Mapping[str, tuple[Value, ...]]] = {
+_FIXED_SOURCE_OPTION_VALUES: Final[Mapping[str, tuple[CellValue, ...]]] = {
     "ASSIGN_GTIDS_TO_ANONYMOUS_TRANSACTIONS": ("OFF",),
     "GTID_ONLY": (0, 1),
     "IGNORE_SERVER_IDS": ("",),
@@ -337,14 +345,14 @@ accepts, such as `SOURCE_DELAY=0`.
 
 
 def build_source_change(
-    options: Sequence[tuple[str, Value]],
-) -> tuple[SourceChange, list[SqlWarningNote]]:
-    """Convert the options of CHANGE REPLICATION SOURCE into a `SourceChange`, with a note for each
-    option that has no effect.
+    options: Sequence[tuple[str, CellValue]],
+) -> tuple[SourceSettingsChange, list[SqlWarningNote]]:
+    """Convert the options of CHANGE REPLICATION SOURCE into a `SourceSettingsChange`, with a note
+    for each option that has no effect.
 
     Raises error 1210 for an invalid value, and error 1235 for an unsupported value.
     """
-    changes: dict[str, Value] = {}
+    changes: dict[str, CellValue] = {}
     notes: list[SqlWarningNote] = []
     for option, value in options:
         known = _SOURCE_OPTION_PARSERS.get(option)
@@ -354,42 +362,42 @@ def build_source_change(
         elif option in _IGNORED_OPTION_REASONS:
             notes.append((1105, f"{option} has no effect: {_IGNORED_OPTION_REASONS[option]}"))
         else:
-            allowed = _ALLOWED_OPTION_VALUES.get(option, ())
+            allowed = _FIXED_SOURCE_OPTION_VALUES.get(option, ())
             said = value.upper() if isinstance(value, str) else value
             if said not in allowed:
                 raise not_supported_error(f"this value of {option} in CHANGE REPLICATION SOURCE")
-    change = SourceChange(**changes)  # type: ignore[arg-type]
+    change = SourceSettingsChange(**changes)  # type: ignore[arg-type]
     if name_contains_password(change.user or "", change.password):
-        raise wrong_source_option("SOURCE_USER", f"it {PASSWORD_IN_NAME_MESSAGE}")
+        raise invalid_source_option_error("SOURCE_USER", f"it {PASSWORD_IN_NAME_MESSAGE}")
     return change, notes
 
 
-def _parse_string_option(option: str, value: Value) -> str:
+def _parse_string_option(option: str, value: CellValue) -> str:
     if not isinstance(value, str):
-        raise wrong_source_option(option, "it takes a string")
+        raise invalid_source_option_error(option, "it takes a string")
     return value
 
 
-def _parse_host_option(option: str, value: Value) -> str:
+def _parse_host_option(option: str, value: CellValue) -> str:
     host = _parse_string_option(option, value)
     if not host or len(host) > HOST_CHARS_MAX or any(sign in host for sign in " \t\r\n/@"):
-        raise wrong_source_option(option, "the value must be a host name or an IP address")
+        raise invalid_source_option_error(option, "the value must be a host name or an IP address")
     return host
 
 
-def _parse_port_option(option: str, value: Value) -> int:
+def _parse_port_option(option: str, value: CellValue) -> int:
     if not isinstance(value, int) or not 0 < value <= PORT_MAX:
-        raise wrong_source_option(option, f"it takes a number from 1 to {PORT_MAX}")
+        raise invalid_source_option_error(option, f"it takes a number from 1 to {PORT_MAX}")
     return value
 
 
-def _parse_boolean_option(option: str, value: Value) -> bool:
+def _parse_boolean_option(option: str, value: CellValue) -> bool:
     if not isinstance(value, int) or value not in {0, 1}:
-        raise wrong_source_option(option, "it takes 0 or 1")
+        raise invalid_source_option_error(option, "it takes 0 or 1")
     return bool(value)
 
 
-_SOURCE_OPTION_PARSERS: Final[Mapping[str, tuple[str, Callable[[str, Value], Value]]]] = {
+_SOURCE_OPTION_PARSERS: Final[Mapping[str, tuple[str, Callable[[str, CellValue], CellValue]]]] = {
     "SOURCE_HOST": ("host", _parse_host_option),
     "SOURCE_PASSWORD": ("password", _parse_string_option),
     "SOURCE_PORT": ("port", _parse_port_option),
@@ -401,5 +409,7 @@ _SOURCE_OPTION_PARSERS: Final[Mapping[str, tuple[str, Callable[[str, Value], Val
     "SOURCE_USER": ("user", _parse_string_option),
 }
 
-ACCEPTED_SOURCE_OPTIONS: Final = frozenset({*_SOURCE_OPTION_PARSERS, *_IGNORED_OPTION_REASONS})
+FREELY_SETTABLE_SOURCE_OPTIONS: Final = frozenset(
+    {*_SOURCE_OPTION_PARSERS, *_IGNORED_OPTION_REASONS}
+)
 """The options of CHANGE REPLICATION SOURCE that are not restricted to fixed values."""

@@ -12,30 +12,30 @@ import numpy as np
 from kingbus.binlog import charsets
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType, event_type_name
+from kingbus.binlog.event_types import MYSQL_ROW_EVENT_TYPES, EventType, event_type_name
 from kingbus.binlog.events import (
     TABLE_ID_BYTES,
     FormatDescription,
-    Gtid,
-    QueryHead,
-    Rotate,
+    GtidEvent,
+    QueryEventContext,
+    RotateEvent,
     decode_previous_gtids,
-    query_text,
+    read_query_text,
     table_id,
 )
 from kingbus.binlog.gtid import format_gtid
-from kingbus.binlog.header import FIRST_EVENT_POSITION, HEADER_BYTES, EventHeader
+from kingbus.binlog.header import EVENT_HEADER_BYTES, FIRST_EVENT_POSITION, EventHeader
 from kingbus.binlog.mariadb import FLAG_STANDALONE, MariaDBGtid, decode_gtid_list
 from kingbus.binlog.table_map import (
     read_schema_and_table,
 )
 from kingbus.mysql.constants import PACKET_PAYLOAD_MAX
-from kingbus.mysql.errors import show_binlog_events_failed
+from kingbus.mysql.errors import show_binlog_events_error
 from kingbus.mysql.versions import parse_server_version
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_batch import PACKET_HEADER_BYTES, ServedBatch
+from kingbus.relay.served_batch import PACKET_HEADER_BYTES, DecodedEventBatch
 from kingbus.relay.served_rows import ReadableBinlog
-from kingbus.relay.walk import FileWalk
+from kingbus.relay.walk import BinlogFileBatchIterator
 from kingbus.sql.queries import BinlogEventRow
 
 INFO_COLUMN_CHARS_MAX = 1024
@@ -101,17 +101,17 @@ async def read_binlog_events(
         return None
     position = max(position, FIRST_EVENT_POSITION)
     page = _EventRowCollector(row, offset=offset, limit=limit)
-    if await _collect_events_from(log, row, position, page):
+    if await _collect_events_from_position(log, row, position, page):
         return page.rows
-    moved = await _adjusted_start_position(log, row, position)
-    if moved != position and await _collect_events_from(log, row, moved, page):
+    moved = await _mysql_listing_start_position(log, row, position)
+    if moved != position and await _collect_events_from_position(log, row, moved, page):
         return page.rows
-    raise show_binlog_events_failed(
+    raise show_binlog_events_error(
         f"Error reading Log_event at position {position}: no event begins there"
     )
 
 
-async def _collect_events_from(
+async def _collect_events_from_position(
     log: ReadableBinlog, row: FileRow, position: int, page: "_EventRowCollector"
 ) -> bool:
     """Fill `page` with the events from `position` on. Return False if the position is neither the
@@ -128,8 +128,8 @@ async def _collect_events_from(
         first = await log.find_row(row, position)
         if first is None:
             return True
-    rows = FileWalk(log, row, first=first.first)
-    while (found := await rows.next_row()) is not None:
+    rows = BinlogFileBatchIterator(log, row, first=first.first)
+    while (found := await rows.next_batch_metadata()) is not None:
         if page.add_events_from_batch(
             await rows.read_batch(found), found.batch_row.packets, position
         ):
@@ -141,7 +141,7 @@ async def _collect_events_from(
     return True
 
 
-async def _adjusted_start_position(log: ReadableBinlog, row: FileRow, position: int) -> int:
+async def _mysql_listing_start_position(log: ReadableBinlog, row: FileRow, position: int) -> int:
     """Return the position at which MySQL would start listing when asked for `position`.
 
     MySQL always reads the file's header events and one more event first, so a position inside those
@@ -149,14 +149,14 @@ async def _adjusted_start_position(log: ReadableBinlog, row: FileRow, position: 
     """
     if row.cut_position:
         return position
-    rows = FileWalk(log, row)
-    while (found := await rows.next_row()) is not None:
+    rows = BinlogFileBatchIterator(log, row)
+    while (found := await rows.next_batch_metadata()) is not None:
         batch = await rows.read_batch(found)
         for packet in range(found.batch_row.packets):
             type_ = batch.event_type(packet)
             if type_ < 0:
                 continue
-            begin = batch.position_of(packet)
+            begin = batch.get_event_binlog_position(packet)
             if begin >= position:
                 return begin
             if type_ not in _FILE_HEADER_EVENTS:
@@ -164,9 +164,9 @@ async def _adjusted_start_position(log: ReadableBinlog, row: FileRow, position: 
     return position
 
 
-def _decode_event_header(batch: ServedBatch, packet: int) -> EventHeader:
-    begin = int(batch.offsets[packet]) + PACKET_HEADER_BYTES + 1
-    return EventHeader.decode(batch.packets[begin : begin + HEADER_BYTES])
+def _decode_event_header(batch: DecodedEventBatch, packet: int) -> EventHeader:
+    begin = int(batch.packet_offsets[packet]) + PACKET_HEADER_BYTES + 1
+    return EventHeader.decode(batch.packets[begin : begin + EVENT_HEADER_BYTES])
 
 
 class _EventRowCollector:
@@ -177,12 +177,12 @@ class _EventRowCollector:
         self.found = False
         self._file = file
         self._crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-        shows_all = _shows_all_flags(file.start.server_version)
+        shows_all = _shows_all_rows_event_flags(file.start.server_version)
         self._row_flags = _ROWS_EVENT_FLAG_NAMES if shows_all else _STMT_END_FLAG_NAME
         self._offset = offset
         self._limit = limit
 
-    def add_events_from_batch(self, batch: ServedBatch, packets: int, position: int) -> bool:
+    def add_events_from_batch(self, batch: DecodedEventBatch, packets: int, position: int) -> bool:
         """Add a result row for each binlog event in `batch` from the file position `position` on,
         reading only the first `packets` protocol packets. Return True once the statement's LIMIT is
         reached.
@@ -193,17 +193,17 @@ class _EventRowCollector:
             if at is None or at >= packets:
                 return False
             self.found, start = True, at
-        events = start + np.flatnonzero(batch.begins_event[start:packets])
+        events = start + np.flatnonzero(batch.event_start_mask[start:packets])
         shown = events[self._offset :][: self._limit - len(self.rows)]
         self._offset = max(self._offset - len(events), 0)
         self.rows += [self._build_event_row(batch, packet) for packet in shown.tolist()]
         return len(self.rows) >= self._limit
 
-    def _build_event_row(self, batch: ServedBatch, packet: int) -> BinlogEventRow:
-        begin = int(batch.offsets[packet]) + PACKET_HEADER_BYTES + 1
-        event = batch.packets[begin : int(batch.offsets[packet + 1])]
+    def _build_event_row(self, batch: DecodedEventBatch, packet: int) -> BinlogEventRow:
+        begin = int(batch.packet_offsets[packet]) + PACKET_HEADER_BYTES + 1
+        event = batch.packets[begin : int(batch.packet_offsets[packet + 1])]
         header = _decode_event_header(batch, packet)
-        position = batch.position_of(packet)
+        position = batch.get_event_binlog_position(packet)
         info = ""
         if len(event) + 1 < PACKET_PAYLOAD_MAX:
             # An event that cannot be decoded is shown without a description.
@@ -212,21 +212,21 @@ class _EventRowCollector:
         return BinlogEventRow(
             file=self._file.served_name,
             position=position,
-            event_type=_type_name(header.type),
+            event_type=_event_type_display_name(header.type),
             server_id=header.server_id,
             end_position=position + header.size,
             info=info[:INFO_COLUMN_CHARS_MAX],
         )
 
 
-def _shows_all_flags(version: str) -> bool:
+def _shows_all_rows_event_flags(version: str) -> bool:
     """Return whether this server version shows all flags of a rows event. MySQL 9 and later do;
     other servers show only STMT_END_F.
     """
     return parse_server_version(version).is_mysql_at_least(9)
 
 
-def _type_name(number: int) -> str:
+def _event_type_display_name(number: int) -> str:
     return _EVENT_TYPE_DISPLAY_NAMES.get(number) or event_type_name(number).capitalize()
 
 
@@ -239,12 +239,12 @@ def _format_info_column(
         case EventType.PREVIOUS_GTIDS:
             return str(decode_previous_gtids(event, crc_bytes=crc_bytes))
         case EventType.ROTATE:
-            rotate = Rotate.decode(event, crc_bytes=crc_bytes)
+            rotate = RotateEvent.decode(event, crc_bytes=crc_bytes)
             return f"{rotate.file_name};pos={rotate.position}"
         case EventType.ANONYMOUS_GTID:
             return "SET @@SESSION.GTID_NEXT= 'ANONYMOUS'"
         case EventType.GTID | EventType.GTID_TAGGED:
-            gtid = Gtid.decode(event, crc_bytes=crc_bytes)
+            gtid = GtidEvent.decode(event, crc_bytes=crc_bytes)
             text = format_gtid(gtid.uuid, gtid.tag, gtid.number)
             return f"SET @@SESSION.GTID_NEXT= '{text}'"
         case EventType.GTID_MARIADB:
@@ -254,9 +254,11 @@ def _format_info_column(
         case EventType.GTID_LIST:
             return f"[{decode_gtid_list(event, crc_bytes=crc_bytes)}]"
         case EventType.BINLOG_CHECKPOINT:
-            return bytes(event[HEADER_BYTES + 4 : len(event) - crc_bytes]).decode()
+            return bytes(event[EVENT_HEADER_BYTES + 4 : len(event) - crc_bytes]).decode()
         case EventType.ANNOTATE_ROWS:
-            return bytes(event[HEADER_BYTES : len(event) - crc_bytes]).decode(errors="replace")
+            return bytes(event[EVENT_HEADER_BYTES : len(event) - crc_bytes]).decode(
+                errors="replace"
+            )
         case EventType.QUERY:
             return _describe_query_event(event, crc_bytes)
         case EventType.TABLE_MAP:
@@ -264,33 +266,37 @@ def _format_info_column(
         case EventType.ROWS_QUERY:
             # Ignore the length byte before the text, because it is wrong for statements longer than
             # 255 bytes.
-            statement = bytes(event[HEADER_BYTES + 1 : len(event) - crc_bytes])
+            statement = bytes(event[EVENT_HEADER_BYTES + 1 : len(event) - crc_bytes])
             return f"# {statement.decode('utf-8', errors='replace')}"
-        case _ if type_ in ROW_EVENT_TYPES:
-            flags = event[HEADER_BYTES + TABLE_ID_BYTES]
+        case _ if type_ in MYSQL_ROW_EVENT_TYPES:
+            flags = event[EVENT_HEADER_BYTES + TABLE_ID_BYTES]
             shown = [name for bit, name in row_flags.items() if flags & bit]
             return " ".join(
                 [f"table_id: {table_id(event)}", *(["flags:", *shown] if shown else [])]
             )
         case EventType.INTVAR:
-            name = _INTVAR_TYPE_NAMES.get(event[HEADER_BYTES], "")
-            return f"{name}={int.from_bytes(event[HEADER_BYTES + 1 : HEADER_BYTES + 9], 'little')}"
+            name = _INTVAR_TYPE_NAMES.get(event[EVENT_HEADER_BYTES], "")
+            value = event[EVENT_HEADER_BYTES + 1 : EVENT_HEADER_BYTES + 9]
+            return f"{name}={int.from_bytes(value, 'little')}"
         case EventType.RAND:
-            one = int.from_bytes(event[HEADER_BYTES : HEADER_BYTES + 8], "little")
-            two = int.from_bytes(event[HEADER_BYTES + 8 : HEADER_BYTES + 16], "little")
+            one = int.from_bytes(event[EVENT_HEADER_BYTES : EVENT_HEADER_BYTES + 8], "little")
+            two = int.from_bytes(event[EVENT_HEADER_BYTES + 8 : EVENT_HEADER_BYTES + 16], "little")
             return f"rand_seed1={one},rand_seed2={two}"
         case EventType.XID:
-            xid = int.from_bytes(event[HEADER_BYTES : HEADER_BYTES + 8], "little")
+            xid = int.from_bytes(event[EVENT_HEADER_BYTES : EVENT_HEADER_BYTES + 8], "little")
             return f"COMMIT /* xid={xid} */"
         case _:
             return ""
 
 
 def _describe_query_event(event: memoryview, crc_bytes: int) -> str:
-    head = QueryHead.decode(event, crc_bytes=crc_bytes)
-    statement = query_text(event, crc_bytes=crc_bytes)
+    head = QueryEventContext.decode(event, crc_bytes=crc_bytes)
+    statement = read_query_text(event, crc_bytes=crc_bytes)
     text = charsets.decode_for_display(statement, head.collation)
-    if head.schema and not EventHeader.decode(event[:HEADER_BYTES]).flags & _SUPPRESS_USE_FLAG:
+    if (
+        head.schema
+        and not EventHeader.decode(event[:EVENT_HEADER_BYTES]).flags & _SUPPRESS_USE_FLAG
+    ):
         schema = head.schema.decode("utf-8", errors="replace").replace("`", "``")
         text = f"use `{schema}`; {text}"
     return text if head.ddl_xid is None else f"{text} /* xid={head.ddl_xid} */"

@@ -9,9 +9,9 @@ from typing import Final
 
 import trio
 
-from kingbus.mysql.errors import result_too_large, work_limit_exceeded_error
+from kingbus.mysql.errors import evaluation_step_limit_error, function_result_too_large_error
 
-STATEMENT_STEPS_MAX: Final = 500_000
+STATEMENT_WORK_UNITS_MAX: Final = 500_000
 """The work limit for one SQL statement on the relay, in units (steps) of about a microsecond of CPU
 time.
 
@@ -19,12 +19,12 @@ time.
 client libraries use a thousandth.
 """
 
-STEPS_PER_YIELD: Final = 4_000
+WORK_UNITS_PER_YIELD: Final = 4_000
 """A long SQL statement yields to the event loop after this many units of work (steps of about a
 microsecond), so that other tasks can run.
 """
 
-GENERATED_CHARS_MAX: Final = 16 << 20
+STATEMENT_GENERATED_CHARS_MAX: Final = 16 << 20
 """The limit for all text that one statement produces, including its result. It equals
 `@@max_allowed_packet`.
 """
@@ -35,7 +35,7 @@ such statements cannot starve replication.
 """
 
 
-class StatementBudget:
+class StatementResourceBudget:
     """Counts the CPU work and the generated text of one SQL statement, and raises a MySQL error
     when either exceeds its limit.
     """
@@ -45,16 +45,16 @@ class StatementBudget:
     def __init__(self) -> None:
         self._spent = 0
         self._made = 0
-        self._turn_at = STEPS_PER_YIELD
+        self._turn_at = WORK_UNITS_PER_YIELD
 
-    def charge_steps(self, steps: int, of: str) -> None:
+    def charge_work_units(self, steps: int, of: str) -> None:
         """Add `steps` units of work (about a microsecond each) to the SQL statement's total, before
         the work is done. Over the limit, raise MySQL error 3170, whose message names the operation
         `of`.
         """
         self._spent += steps
-        if self._spent > STATEMENT_STEPS_MAX:
-            raise work_limit_exceeded_error(of, STATEMENT_STEPS_MAX)
+        if self._spent > STATEMENT_WORK_UNITS_MAX:
+            raise evaluation_step_limit_error(of, STATEMENT_WORK_UNITS_MAX)
 
     def charge_generated_text(self, characters: int, of: str) -> None:
         """Count a newly created string of this many `characters` against the SQL statement's limit
@@ -62,8 +62,8 @@ class StatementBudget:
         """
         self._made += characters
         self._spent += characters >> 8
-        if self._made > GENERATED_CHARS_MAX:
-            raise result_too_large(of, GENERATED_CHARS_MAX)
+        if self._made > STATEMENT_GENERATED_CHARS_MAX:
+            raise function_result_too_large_error(of, STATEMENT_GENERATED_CHARS_MAX)
 
     @property
     def should_yield(self) -> bool:
@@ -76,4 +76,4 @@ class StatementBudget:
         """Yield to the event loop, so that other tasks can run."""
         async with _long_statement_lock:
             await trio.lowlevel.checkpoint()
-        self._turn_at = self._spent + STEPS_PER_YIELD
+        self._turn_at = self._spent + WORK_UNITS_PER_YIELD

@@ -9,15 +9,15 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Final
 
-from kingbus.mysql.errors import value_out_of_range_error, work_limit_exceeded_error
-from kingbus.mysql.resultset import Value
+from kingbus.mysql.errors import evaluation_step_limit_error, value_out_of_range_error
+from kingbus.mysql.resultset import CellValue
 
 LIKE_PATTERN_CHARS_MAX: Final = 4096
 """The maximum length of a LIKE pattern, which is far longer than any variable name or a pattern for
 one.
 """
 
-_NUMBER_CHARS_MAX: Final = 256
+_PARSED_NUMBER_CHARS_MAX: Final = 256
 """Only this many characters of a text are parsed as a number, so that long texts cost no more."""
 
 _LEADING_NUMBER_PATTERN: Final = re.compile(
@@ -31,16 +31,16 @@ _DIV_PRECISION_INCREMENT: Final = 4
 """
 
 
-def is_sql_true(value: Value) -> bool:
+def is_sql_true(value: CellValue) -> bool:
     """Return whether SQL treats a value as true. NULL, 0 and non-numeric strings are false."""
     return bool(convert_to_number(value)) if value is not None else False
 
 
-def convert_to_number(value: Value) -> int | Decimal:
+def convert_to_number(value: CellValue) -> int | Decimal:
     """Convert a value to a number. A string gives the number that it starts with, or 0."""
     if isinstance(value, (int, Decimal)):
         return value
-    match = _LEADING_NUMBER_PATTERN.match(value or "", 0, _NUMBER_CHARS_MAX)
+    match = _LEADING_NUMBER_PATTERN.match(value or "", 0, _PARSED_NUMBER_CHARS_MAX)
     if match is None:
         return 0
     text = match[1]
@@ -60,7 +60,7 @@ class LikePattern:
     def __init__(self, pattern: str) -> None:
         """Compile a pattern. Raises error 3170 if it is longer than `LIKE_PATTERN_CHARS_MAX`."""
         if len(pattern) > LIKE_PATTERN_CHARS_MAX:
-            raise work_limit_exceeded_error(
+            raise evaluation_step_limit_error(
                 "characters in a pattern of LIKE", LIKE_PATTERN_CHARS_MAX
             )
         letters: dict[str, int] = {}
@@ -95,14 +95,14 @@ class LikePattern:
             places = (places & letters.get(letter.lower(), anything)) << 1 | places & runs
         return places
 
-    def is_full_match(self, places: int) -> bool:
+    def has_reached_pattern_end(self, places: int) -> bool:
         """Return whether the bit mask from `advance_match` includes the end of the pattern, which
         means that the text matches.
         """
         return bool(places & self._end)
 
 
-def _three_way_compare(left: Value, right: Value) -> int:
+def _three_way_compare(left: CellValue, right: CellValue) -> int:
     """Compare two values that are not NULL, and return -1, 0 or 1."""
     if isinstance(left, str) and isinstance(right, str):
         first, second = left.lower(), right.lower()
@@ -111,7 +111,7 @@ def _three_way_compare(left: Value, right: Value) -> int:
     return (low > high) - (low < high)
 
 
-def _equals_any(value: Value, others: Sequence[Value]) -> bool:
+def _equals_any(value: CellValue, others: Sequence[CellValue]) -> bool:
     """Return whether `value` equals any of `others`. The value may be a long string, so it is
     converted to lower case only once.
     """
@@ -125,7 +125,7 @@ def _equals_any(value: Value, others: Sequence[Value]) -> bool:
     )
 
 
-def apply_sql_operator(operator: str, values: list[Value]) -> Value:
+def apply_sql_operator(operator: str, values: list[CellValue]) -> CellValue:
     """Apply a comparison, logical or arithmetic operator to its operands. None stands for NULL."""
     match operator:
         case "or":
@@ -183,7 +183,7 @@ _ARITHMETIC_OPERATORS: Final = frozenset(
 )
 
 
-def compute_arithmetic(operator: str, left: Value, right: Value) -> Value:
+def compute_arithmetic(operator: str, left: CellValue, right: CellValue) -> CellValue:
     """Apply an arithmetic or bit operator to two values that are not NULL. Raises error 1690 on
     integer overflow.
     """
@@ -208,14 +208,16 @@ def _apply_arithmetic(
         case "*":
             return one * other
         case "/" | "%" | "div":
-            return _divide(operator, one, other) if other else None
+            return _apply_division_operator(operator, one, other) if other else None
         case _:
             return _apply_bit_operator(
                 operator, int(one) % _INTEGER_OVERFLOW_LIMIT, int(other) % _INTEGER_OVERFLOW_LIMIT
             )
 
 
-def _divide(operator: str, one: int | Decimal, other: int | Decimal) -> int | Decimal:
+def _apply_division_operator(
+    operator: str, one: int | Decimal, other: int | Decimal
+) -> int | Decimal:
     if operator == "/":
         digits = _DIV_PRECISION_INCREMENT - min(0, int(Decimal(one).as_tuple().exponent))
         return (Decimal(one) / Decimal(other)).quantize(Decimal(1).scaleb(-digits))

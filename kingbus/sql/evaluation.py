@@ -1,8 +1,8 @@
 """Evaluates SQL expressions for a client's session, and determines the types of their result
 columns.
 
-All work counts against the statement's work limit (`StatementBudget`). The results follow what real
-MySQL servers were observed to return.
+All work counts against the statement's work limit (`StatementResourceBudget`). The results follow
+what real MySQL servers were observed to return.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -13,33 +13,33 @@ from typing import Final
 from kingbus.mysql.constants import ColumnFlag, ColumnType
 from kingbus.mysql.errors import (
     MySQLError,
+    function_result_too_large_error,
     not_supported_error,
-    result_too_large,
-    unknown_column,
-    wrong_parameter_count,
+    unknown_column_error,
+    wrong_parameter_count_error,
 )
-from kingbus.mysql.resultset import Column, Value
-from kingbus.sql.budget import StatementBudget
+from kingbus.mysql.resultset import CellValue, Column
+from kingbus.sql.budget import StatementResourceBudget
 from kingbus.sql.conditions import LikePattern, apply_sql_operator, convert_to_number
-from kingbus.sql.functions import add_interval, call_sql_function, look_up_sql_function
+from kingbus.sql.functions import add_interval_to_datetime, call_sql_function, look_up_sql_function
 from kingbus.sql.gtid_functions import binlog_gtid_pos, gtid_subset, gtid_subtract
-from kingbus.sql.session import Connections, Session
+from kingbus.sql.session import ClientConnections, Session
 from kingbus.sql.syntax_tree import (
     BareIdentifier,
-    Call,
-    Case,
+    CaseExpression,
     Expression,
+    FunctionCall,
     Literal,
-    Operation,
-    Select,
-    Star,
+    OperatorExpression,
+    SelectStatement,
+    SelectWildcard,
     Subquery,
     SystemVariable,
     UserVariable,
 )
 from kingbus.sql.tokens import STATEMENT_CHARS_MAX
 
-ARGUMENT_CHARS_MAX: Final = STATEMENT_CHARS_MAX
+FUNCTION_ARGUMENTS_CHARS_MAX: Final = STATEMENT_CHARS_MAX
 """The limit for the total length of the arguments of one SQL function call, equal to the limit for
 a whole statement. Without it, variables and nested calls could produce far more text.
 """
@@ -53,7 +53,7 @@ _LIKE_CHARS_PER_YIELD: Final = 4096
 work limit is checked and other tasks may run.
 """
 
-Row = Sequence[Value]
+Row = Sequence[CellValue]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,8 +67,8 @@ class EvaluationScope:
     """
 
     session: Session
-    connections: Connections
-    budget: StatementBudget
+    connections: ClientConnections
+    budget: StatementResourceBudget
     clause: str = "field list"
     columns: Sequence[Column] = ()
     column_indexes_by_name: Mapping[str, int] = field(default_factory=dict)
@@ -78,8 +78,10 @@ class EvaluationScope:
     """The indexes of the columns whose names keep the table's spelling in the result, instead of
     the query's spelling.
     """
-    outer: "EvaluationScope | None" = None
-    run_subquery: "Callable[[Select, EvaluationScope], Awaitable[Sequence[Row]]] | None" = None
+    outer_scope: "EvaluationScope | None" = None
+    run_subquery: (
+        "Callable[[SelectStatement, EvaluationScope], Awaitable[Sequence[Row]]] | None"
+    ) = None
     """The function that executes a subquery; None where subqueries are not supported."""
 
     def find_column_index(self, word: BareIdentifier) -> int | None:
@@ -96,25 +98,25 @@ class EvaluationScope:
         place = self.find_column_index(word)
         if place is not None:
             return self.columns[place]
-        if self.outer is None:
-            raise unknown_column(word.text, self.clause)
-        return self.outer.resolve_column(word)
+        if self.outer_scope is None:
+            raise unknown_column_error(word.text, self.clause)
+        return self.outer_scope.resolve_column(word)
 
-    def value(self, word: BareIdentifier) -> Value:
+    def value(self, word: BareIdentifier) -> CellValue:
         """Return a column's value in the current row of this scope or an outer scope. Raises error
         1054 if the column is unknown.
         """
         place = self.find_column_index(word)
         if place is not None:
             return None if self.row is None else self.row[place]
-        if self.outer is None:
-            raise unknown_column(word.text, self.clause)
-        return self.outer.value(word)
+        if self.outer_scope is None:
+            raise unknown_column_error(word.text, self.clause)
+        return self.outer_scope.value(word)
 
 
-async def evaluate(expression: Expression, scope: EvaluationScope) -> Value:
+async def evaluate_expression(expression: Expression, scope: EvaluationScope) -> CellValue:
     """Evaluate an expression and return its value. Raises MySQLError."""
-    scope.budget.charge_steps(1, "expressions")
+    scope.budget.charge_work_units(1, "expressions")
     if scope.budget.should_yield:
         await scope.budget.turn()
     match expression:
@@ -126,11 +128,11 @@ async def evaluate(expression: Expression, scope: EvaluationScope) -> Value:
             return scope.session.user_variables.get(name)
         case SystemVariable(scope=which, name=name):
             return scope.session.system_variables.get_for_select(name, which)
-        case Call():
+        case FunctionCall():
             return await _evaluate_function_call(expression, scope)
-        case Operation():
+        case OperatorExpression():
             return await _evaluate_operation(expression, scope)
-        case Case():
+        case CaseExpression():
             return await _evaluate_case(expression, scope)
         case Subquery():
             rows = await _run_subquery(expression, scope)
@@ -139,23 +141,23 @@ async def evaluate(expression: Expression, scope: EvaluationScope) -> Value:
             if len(rows) > 1:
                 raise MySQLError(1242, "21000", "Subquery returns more than 1 row")
             return rows[0][0] if rows else None
-        case Star():
+        case SelectWildcard():
             raise not_supported_error("* inside an expression")
 
 
-async def evaluate_all(
+async def evaluate_expression_list(
     expressions: Sequence[Expression], scope: EvaluationScope, limit: int, *, of: str
-) -> list[Value]:
+) -> list[CellValue]:
     """Evaluate a list of expressions. Raises error 1301 if the values have more than `limit`
     characters in total.
     """
-    values: list[Value] = []
+    values: list[CellValue] = []
     characters = 0
     for expression in expressions:
-        value = await evaluate(expression, scope)
+        value = await evaluate_expression(expression, scope)
         characters += len(value) if isinstance(value, str) else 0
         if characters > limit:
-            raise result_too_large(of, limit)
+            raise function_result_too_large_error(of, limit)
         values.append(value)
     return values
 
@@ -166,21 +168,26 @@ async def _run_subquery(subquery: Subquery, scope: EvaluationScope) -> Sequence[
     return await scope.run_subquery(subquery.select, scope)
 
 
-async def _evaluate_operation(operation: Operation, scope: EvaluationScope) -> Value:
+async def _evaluate_operation(operation: OperatorExpression, scope: EvaluationScope) -> CellValue:
     operator, operands = operation.operator, operation.operands
     match operator, operands:
         case "in", (first, Subquery() as subquery):
             rows = await _run_subquery(subquery, scope)
-            values = [await evaluate(first, scope), *(row[0] for row in rows)]
-            return await _compare_within_budget("in", values, scope)
-        case (("+" | "-"), (moment, Operation("interval", (number, Literal(value=unit))))):
-            value, count = await evaluate(moment, scope), await evaluate(number, scope)
+            values = [await evaluate_expression(first, scope), *(row[0] for row in rows)]
+            return await _apply_operator_within_budget("in", values, scope)
+        case (("+" | "-"), (moment, OperatorExpression("interval", (number, Literal(value=unit))))):
+            value, count = (
+                await evaluate_expression(moment, scope),
+                await evaluate_expression(number, scope),
+            )
             if count is not None and operator == "-":
                 count = -convert_to_number(count)
-            return add_interval(value, count, str(unit))
+            return add_interval_to_datetime(value, count, str(unit))
         case "interval", _:
             raise not_supported_error("INTERVAL here")
-    values = await evaluate_all(operands, scope, ARGUMENT_CHARS_MAX, of=operator)
+    values = await evaluate_expression_list(
+        operands, scope, FUNCTION_ARGUMENTS_CHARS_MAX, of=operator
+    )
     if operator == "like":
         text, pattern = values
         return (
@@ -188,55 +195,61 @@ async def _evaluate_operation(operation: Operation, scope: EvaluationScope) -> V
             if text is None or pattern is None
             else await evaluate_like(str(text), pattern, scope)
         )
-    return await _compare_within_budget(operator, values, scope)
+    return await _apply_operator_within_budget(operator, values, scope)
 
 
-async def _compare_within_budget(
-    operator: str, values: list[Value], scope: EvaluationScope
-) -> Value:
+async def _apply_operator_within_budget(
+    operator: str, values: list[CellValue], scope: EvaluationScope
+) -> CellValue:
     """Apply an SQL operator to `values`, and count the length of string operands against the
     statement's work limit, because a comparison reads them completely.
     """
     characters = sum(len(value) for value in values if isinstance(value, str))
-    scope.budget.charge_steps(1 + (characters >> 6), operator.upper())
+    scope.budget.charge_work_units(1 + (characters >> 6), operator.upper())
     if scope.budget.should_yield:
         await scope.budget.turn()
     return apply_sql_operator(operator, values)
 
 
-async def evaluate_like(text: str, pattern: Value, scope: EvaluationScope) -> int:
+async def evaluate_like(text: str, pattern: CellValue, scope: EvaluationScope) -> int:
     """Evaluate `text LIKE pattern` as 1 or 0. A long text is matched in parts, between which other
     tasks can run.
     """
     length = len(str(pattern))
     found = LikePattern(str(pattern))
     places, steps_each = 1, 1 + length // 1024
-    scope.budget.charge_steps(length // 8, "LIKE")
+    scope.budget.charge_work_units(length // 8, "LIKE")
     for start in range(0, len(text), _LIKE_CHARS_PER_YIELD):
         piece = text[start : start + _LIKE_CHARS_PER_YIELD]
-        scope.budget.charge_steps(len(piece) * steps_each // 4, "LIKE")
+        scope.budget.charge_work_units(len(piece) * steps_each // 4, "LIKE")
         if scope.budget.should_yield:
             await scope.budget.turn()
         places = found.advance_match(piece, places)
-    return int(found.is_full_match(places))
+    return int(found.has_reached_pattern_end(places))
 
 
-async def _evaluate_case(case: Case, scope: EvaluationScope) -> Value:
-    subject = None if case.compared_value is None else await evaluate(case.compared_value, scope)
-    for when, then in case.branches:
-        value = await evaluate(when, scope)
+async def _evaluate_case(case: CaseExpression, scope: EvaluationScope) -> CellValue:
+    subject = (
+        None
+        if case.compared_value is None
+        else await evaluate_expression(case.compared_value, scope)
+    )
+    for when, then in case.when_then_pairs:
+        value = await evaluate_expression(when, scope)
         operator, values = (
             ("istrue", [value]) if case.compared_value is None else ("=", [subject, value])
         )
-        if await _compare_within_budget(operator, values, scope):
-            return await evaluate(then, scope)
-    return await evaluate(case.otherwise, scope)
+        if await _apply_operator_within_budget(operator, values, scope):
+            return await evaluate_expression(then, scope)
+    return await evaluate_expression(case.else_value, scope)
 
 
 # The code below evaluates calls of SQL functions, including the GTID functions and aggregates such
 # as COUNT.
 
-_GTID_FUNCTIONS: Final[dict[str, Callable[[Value, Value, EvaluationScope], Awaitable[Value]]]] = {
+_GTID_FUNCTIONS: Final[
+    dict[str, Callable[[CellValue, CellValue, EvaluationScope], Awaitable[CellValue]]]
+] = {
     "binlog_gtid_pos": lambda one, other, scope: binlog_gtid_pos(
         one, other, scope.session.properties
     ),
@@ -244,60 +257,68 @@ _GTID_FUNCTIONS: Final[dict[str, Callable[[Value, Value, EvaluationScope], Await
     "gtid_subtract": lambda one, other, scope: gtid_subtract(one, other, scope.budget),
 }
 _AGGREGATE_FUNCTION_NAMES: Final = frozenset({"count", "max", "min", "sum", "avg", "group_concat"})
-_GROUP_CONCAT_CHARS: Final = 1024
+_GROUP_CONCAT_CHARS_MAX: Final = 1024
 """The maximum length of a GROUP_CONCAT result, which is MySQL's default for
 `@@group_concat_max_len`.
 """
 
 
-async def _evaluate_function_call(call: Call, scope: EvaluationScope) -> Value:
+async def _evaluate_function_call(call: FunctionCall, scope: EvaluationScope) -> CellValue:
     name, arguments = call.name, call.arguments
     if name in _AGGREGATE_FUNCTION_NAMES:
         return await _evaluate_aggregate(call, scope)
     if slow := _GTID_FUNCTIONS.get(name):
         if len(arguments) != 2:
-            raise wrong_parameter_count(name)
-        values = await evaluate_all(arguments, scope, ARGUMENT_CHARS_MAX, of=name)
+            raise wrong_parameter_count_error(name)
+        values = await evaluate_expression_list(
+            arguments, scope, FUNCTION_ARGUMENTS_CHARS_MAX, of=name
+        )
         if None in values:
             return None
-        return _charge_result(await slow(values[0], values[1], scope), name, scope)
+        return _charge_result_text_to_budget(await slow(values[0], values[1], scope), name, scope)
     if name in {"date_add", "date_sub"} and len(arguments) == 2:
         operator = "+" if name == "date_add" else "-"
-        return await evaluate(Operation(operator, arguments), scope)
+        return await evaluate_expression(OperatorExpression(operator, arguments), scope)
     function = look_up_sql_function(name, arguments)
-    values = await evaluate_all(arguments, scope, ARGUMENT_CHARS_MAX, of=name)
+    values = await evaluate_expression_list(arguments, scope, FUNCTION_ARGUMENTS_CHARS_MAX, of=name)
     characters = sum(len(value) for value in values if isinstance(value, str))
-    scope.budget.charge_steps(characters >> 6, name.upper())
-    return _charge_result(call_sql_function(name, function, scope.session, values), name, scope)
+    scope.budget.charge_work_units(characters >> 6, name.upper())
+    return _charge_result_text_to_budget(
+        call_sql_function(name, function, scope.session, values), name, scope
+    )
 
 
-def _charge_result(value: Value, by: str, scope: EvaluationScope) -> Value:
+def _charge_result_text_to_budget(value: CellValue, by: str, scope: EvaluationScope) -> CellValue:
     if isinstance(value, str):
         scope.budget.charge_generated_text(len(value), by)
     return value
 
 
-def has_aggregate(expression: Expression | None) -> bool:
+def has_aggregate_function(expression: Expression | None) -> bool:
     """Return whether the expression contains an aggregate function such as COUNT or MAX."""
     match expression:
-        case Call(name=name, arguments=inside):
-            return name in _AGGREGATE_FUNCTION_NAMES or any(map(has_aggregate, inside))
-        case Operation(operands=inside):
-            return any(map(has_aggregate, inside))
-        case Case():
-            return any(map(has_aggregate, _case_expressions(expression)))
+        case FunctionCall(name=name, arguments=inside):
+            return name in _AGGREGATE_FUNCTION_NAMES or any(map(has_aggregate_function, inside))
+        case OperatorExpression(operands=inside):
+            return any(map(has_aggregate_function, inside))
+        case CaseExpression():
+            return any(map(has_aggregate_function, _list_case_subexpressions(expression)))
         case _:
             return False
 
 
-def _case_expressions(case: Case) -> list[Expression]:
+def _list_case_subexpressions(case: CaseExpression) -> list[Expression]:
     subject = [] if case.compared_value is None else [case.compared_value]
-    return [*subject, *(each for branch in case.branches for each in branch), case.otherwise]
+    return [
+        *subject,
+        *(each for branch in case.when_then_pairs for each in branch),
+        case.else_value,
+    ]
 
 
-async def _evaluate_aggregate(call: Call, scope: EvaluationScope) -> Value:
+async def _evaluate_aggregate(call: FunctionCall, scope: EvaluationScope) -> CellValue:
     if len(call.arguments) != 1:
-        raise wrong_parameter_count(call.name)
+        raise wrong_parameter_count_error(call.name)
     if scope.rows is None:
         if scope.columns:
             raise MySQLError(1111, "HY000", "Invalid use of group function")
@@ -305,14 +326,14 @@ async def _evaluate_aggregate(call: Call, scope: EvaluationScope) -> Value:
         scope = replace(scope, rows=[()])
     assert scope.rows is not None
     (argument,) = call.arguments
-    if isinstance(argument, Star):
+    if isinstance(argument, SelectWildcard):
         return len(scope.rows)
-    values: list[Value] = []
+    values: list[CellValue] = []
     for row in scope.rows:
-        value = await evaluate(argument, replace(scope, row=row, rows=None))
-        if value is not None and not (call.distinct and value in values):
+        value = await evaluate_expression(argument, replace(scope, row=row, rows=None))
+        if value is not None and not (call.is_distinct and value in values):
             values.append(value)
-            scope.budget.charge_steps(len(values) // 32 if call.distinct else 0, "DISTINCT")
+            scope.budget.charge_work_units(len(values) // 32 if call.is_distinct else 0, "DISTINCT")
     if call.name == "count":
         return len(values)
     if not values:
@@ -321,7 +342,7 @@ async def _evaluate_aggregate(call: Call, scope: EvaluationScope) -> Value:
         case "max" | "min":
             best = values[0]
             for value in values[1:]:
-                if await _compare_within_budget(
+                if await _apply_operator_within_budget(
                     ">" if call.name == "max" else "<", [value, best], scope
                 ):
                     best = value
@@ -333,12 +354,12 @@ async def _evaluate_aggregate(call: Call, scope: EvaluationScope) -> Value:
             return total if name == "sum" else apply_sql_operator("/", [total, len(values)])
 
 
-def _group_concat(values: Sequence[Value]) -> str:
+def _group_concat(values: Sequence[CellValue]) -> str:
     """Join values for GROUP_CONCAT, stopping at the length limit, because all values together may
     be far longer.
     """
     parts: list[str] = []
-    left = _GROUP_CONCAT_CHARS
+    left = _GROUP_CONCAT_CHARS_MAX
     for value in values:
         parts.append(str(value)[:left])
         left -= len(parts[-1]) + 1
@@ -351,12 +372,12 @@ def _group_concat(values: Sequence[Value]) -> str:
 
 
 def describe_result_column(
-    expression: Expression, label: str, value: Value, scope: EvaluationScope
+    expression: Expression, label: str, value: CellValue, scope: EvaluationScope
 ) -> Column:
     """Describe the result column of an expression, with the type that real servers report. Raises
     error 1054 for an unknown column.
     """
-    _check_column_references(expression, scope)
+    _require_columns_exist(expression, scope)
     match expression, value:
         case BareIdentifier(text=text), _:
             column = scope.resolve_column(expression)
@@ -388,61 +409,63 @@ def describe_result_column(
 _INTEGER_RESULT_FUNCTIONS: Final = frozenset({"count", "gtid_subset"})
 
 
-def _infer_column_type(expression: Expression, value: Value, scope: EvaluationScope) -> ColumnType:
+def _infer_column_type(
+    expression: Expression, value: CellValue, scope: EvaluationScope
+) -> ColumnType:
     """Determine the column type of an expression, even if its value is NULL or there is no row."""
     match expression, value:
         case BareIdentifier(), _:
             return scope.resolve_column(expression).type
-        case Call(name=("max" | "min" | "nullif"), arguments=(first, *_)), _:
+        case FunctionCall(name=("max" | "min" | "nullif"), arguments=(first, *_)), _:
             return _infer_column_type(first, value, scope)
         case Literal(value=constant), _:
             return ColumnType.NULL if constant is None else _type_of_value(constant)
-        case Call(name=("coalesce" | "ifnull"), arguments=arguments), _:
+        case FunctionCall(name=("coalesce" | "ifnull"), arguments=arguments), _:
             kinds = {_infer_column_type(each, value, scope) for each in arguments} - {
                 ColumnType.NULL
             }
             if kinds == {ColumnType.LONG, ColumnType.LONGLONG}:
                 return ColumnType.LONGLONG
             return kinds.pop() if len(kinds) == 1 else _type_of_value(value)
-        case Call(name=("sum" | "avg")), _:
+        case FunctionCall(name=("sum" | "avg")), _:
             return ColumnType.NEWDECIMAL
-        case Call(name=name), _ if name in _INTEGER_RESULT_FUNCTIONS:
+        case FunctionCall(name=name), _ if name in _INTEGER_RESULT_FUNCTIONS:
             return ColumnType.LONGLONG
-        case Call(name=name, arguments=arguments), _ if (
+        case FunctionCall(name=name, arguments=arguments), _ if (
             name not in _GTID_FUNCTIONS and name not in {"date_add", "date_sub", "group_concat"}
         ):
             found = look_up_sql_function(name, arguments).type
             if found is not None:
                 return found
-        case Operation(operator=("+" | "-" | "*" | "/" | "%")), str():
+        case OperatorExpression(operator=("+" | "-" | "*" | "/" | "%")), str():
             return ColumnType.VAR_STRING
-        case Operation(operator="/"), _:
+        case OperatorExpression(operator="/"), _:
             return ColumnType.NEWDECIMAL
-        case Operation(), None:
+        case OperatorExpression(), None:
             return ColumnType.LONGLONG
     return _type_of_value(value)
 
 
-def _type_of_value(value: Value) -> ColumnType:
+def _type_of_value(value: CellValue) -> ColumnType:
     if isinstance(value, Decimal):
         return ColumnType.NEWDECIMAL
     return ColumnType.LONGLONG if isinstance(value, int) else ColumnType.VAR_STRING
 
 
-def _check_column_references(expression: Expression, scope: EvaluationScope) -> None:
+def _require_columns_exist(expression: Expression, scope: EvaluationScope) -> None:
     """Check that the expression's columns exist, even if there is no row."""
     match expression:
         case BareIdentifier():
             scope.resolve_column(expression)
-        case Call(arguments=inside) | Operation(operands=inside):
+        case FunctionCall(arguments=inside) | OperatorExpression(operands=inside):
             for each in inside:
-                _check_column_references(each, scope)
-        case Case():
-            for each in _case_expressions(expression):
-                _check_column_references(each, scope)
+                _require_columns_exist(each, scope)
+        case CaseExpression():
+            for each in _list_case_subexpressions(expression):
+                _require_columns_exist(each, scope)
 
 
 def check_columns_exist(expression: Expression | None, scope: EvaluationScope) -> None:
     """Raise error 1054 if the expression refers to an unknown column."""
     if expression is not None:
-        _check_column_references(expression, scope)
+        _require_columns_exist(expression, scope)

@@ -9,17 +9,17 @@ from abc import ABC, abstractmethod
 from decimal import Decimal
 from typing import Final
 
-from kingbus.mysql.errors import not_supported_error, work_limit_exceeded_error
-from kingbus.mysql.resultset import Value
+from kingbus.mysql.errors import evaluation_step_limit_error, not_supported_error
+from kingbus.mysql.resultset import CellValue
 from kingbus.sql.syntax_tree import (
     BareIdentifier,
-    Call,
-    Case,
+    CaseExpression,
     Expression,
+    FunctionCall,
     Literal,
-    Operation,
-    Select,
-    Star,
+    OperatorExpression,
+    SelectStatement,
+    SelectWildcard,
     Subquery,
     SystemVariable,
     UserVariable,
@@ -92,7 +92,7 @@ operators.
 
 _LOGICAL_OPERATORS: Final = {"OR": "or", "||": "or", "XOR": "xor", "AND": "and", "&&": "and"}
 
-_NO_ARGUMENT_WORDS: Final = frozenset(
+_FUNCTIONS_WITHOUT_PARENTHESES: Final = frozenset(
     {
         "CURRENT_USER",
         "CURRENT_TIMESTAMP",
@@ -138,12 +138,12 @@ CLAUSE_KEYWORDS: Final = frozenset(
 )
 """The reserved words of a query's clauses. They can be used as names only if they are quoted."""
 
-_NON_VALUE_WORDS: Final = CLAUSE_KEYWORDS - {"ON", "LEFT", "RIGHT"}
+_KEYWORDS_NOT_STARTING_A_VALUE: Final = CLAUSE_KEYWORDS - {"ON", "LEFT", "RIGHT"}
 """The reserved words that cannot begin a value. ON is allowed as a value in SET, and LEFT and RIGHT
 are also functions.
 """
 
-_UNSUPPORTED_CALLS: Final = frozenset(
+_UNSUPPORTED_SPECIAL_FUNCTIONS: Final = frozenset(
     {"MATCH", "ROW", "JSON_TABLE", "JSON_VALUE", "LATERAL", "VALUES"}
 )
 """Functions and constructs with a special syntax. They are unsupported, because no client uses them
@@ -155,22 +155,22 @@ _FUNCTIONS_WITH_UNIT_ARGUMENT: Final = frozenset({"extract", "timestampdiff", "t
 column name.
 """
 
-_LITERAL_TYPE_WORDS: Final = frozenset({"DATE", "TIME", "TIMESTAMP", "BINARY"})
+_TYPED_LITERAL_KEYWORDS: Final = frozenset({"DATE", "TIME", "TIMESTAMP", "BINARY"})
 """The SQL keywords that may precede a string literal to give its type, as in `DATE
 '2026-12-23'`.
 """
 
 
-def _parse_number_literal(text: str) -> Value:
+def _parse_number_literal(text: str) -> CellValue:
     """Convert a numeric literal to an int or a Decimal. Other forms of numbers stay strings."""
     return Decimal(text) if _DECIMAL_LITERAL_PATTERN.fullmatch(text) else parse_integer_token(text)
 
 
-class ExpressionReader(TokenReader, ABC):
+class SqlExpressionParser(TokenReader, ABC):
     """Parses expressions; raises error 1064 for syntax errors."""
 
     @abstractmethod
-    def parse_subquery(self) -> Select:
+    def parse_subquery(self) -> SelectStatement:
         """Parse a subquery. The next token must be SELECT."""
 
     def parse_expression(self, rank: int = 1) -> Expression:
@@ -184,7 +184,7 @@ class ExpressionReader(TokenReader, ABC):
         """Enter one more level of nesting. Raises error 3170 beyond `NESTING_DEPTH_MAX` levels."""
         self.depth += 1
         if self.depth > NESTING_DEPTH_MAX:
-            raise work_limit_exceeded_error("levels of nested expressions", NESTING_DEPTH_MAX)
+            raise evaluation_step_limit_error("levels of nested expressions", NESTING_DEPTH_MAX)
 
     def _parse_binary_expression(self, rank: int) -> Expression:
         left = self._parse_unary_expression()
@@ -200,15 +200,15 @@ class ExpressionReader(TokenReader, ABC):
                     raise not_supported_error(":= inside an expression")
                 return left
             if logical := _LOGICAL_OPERATORS.get(operator):
-                left = self._parse_logical_chain(logical, found, left)
+                left = self._parse_and_or_xor_chain(logical, found, left)
                 continue
             links += 1
             if links > CHAINED_OPERATORS_MAX:
-                raise work_limit_exceeded_error("operators in a row", CHAINED_OPERATORS_MAX)
+                raise evaluation_step_limit_error("operators in a row", CHAINED_OPERATORS_MAX)
             self.consume_token()
             left = self._parse_binary_operation(operator, found, left)
 
-    def _parse_logical_chain(self, operator: str, rank: int, first: Expression) -> Expression:
+    def _parse_and_or_xor_chain(self, operator: str, rank: int, first: Expression) -> Expression:
         """Parse a chain of AND, OR or XOR into one operation with all operands, because a tree of
         pairs would be as deep as the chain is long.
         """
@@ -219,27 +219,29 @@ class ExpressionReader(TokenReader, ABC):
         ):
             self.consume_token()
             operands.append(self._parse_binary_expression(rank + 1))
-        return Operation(operator, tuple(operands))
+        return OperatorExpression(operator, tuple(operands))
 
     def _parse_binary_operation(self, operator: str, rank: int, left: Expression) -> Expression:
         """Parse the rest of a binary operation, after its left operand and its operator."""
         negated = operator == "NOT"
         if negated:
-            operator = self.expect_word("IN", "LIKE", "BETWEEN", "REGEXP", "RLIKE")
+            operator = self.expect_any_keyword("IN", "LIKE", "BETWEEN", "REGEXP", "RLIKE")
         found: Expression
         match operator:
             case "IN":
-                found = Operation("in", (left, *self._parse_argument_list()))
+                found = OperatorExpression("in", (left, *self._parse_argument_list()))
             case "LIKE":
-                found = Operation("like", (left, self._parse_binary_expression(rank + 1)))
+                found = OperatorExpression("like", (left, self._parse_binary_expression(rank + 1)))
                 if self.accept_word("ESCAPE") and self.expect_string_literal() != "\\":
                     raise not_supported_error(
                         "LIKE with an ESCAPE character other than the backslash"
                     )
             case "BETWEEN":
                 low = self._parse_binary_expression(rank + 1)
-                self.expect_word("AND")
-                found = Operation("between", (left, low, self._parse_binary_expression(rank + 1)))
+                self.expect_any_keyword("AND")
+                found = OperatorExpression(
+                    "between", (left, low, self._parse_binary_expression(rank + 1))
+                )
             case "IS":
                 negated = bool(self.accept_word("NOT"))
                 found = self._parse_is_predicate(left)
@@ -249,20 +251,20 @@ class ExpressionReader(TokenReader, ABC):
             case "REGEXP" | "RLIKE" | "SOUNDS" | "MEMBER":
                 raise not_supported_error(operator)
             case _:
-                if self.next_token.is_word("ANY", "ALL", "SOME"):
+                if self.next_token.is_any_keyword("ANY", "ALL", "SOME"):
                     raise not_supported_error(self.next_token.text.upper())
                 name = {"MOD": "%", "!=": "<>"}.get(operator, operator.lower())
-                return Operation(name, (left, self._parse_binary_expression(rank + 1)))
-        return Operation("not", (found,)) if negated else found
+                return OperatorExpression(name, (left, self._parse_binary_expression(rank + 1)))
+        return OperatorExpression("not", (found,)) if negated else found
 
     def _parse_is_predicate(self, left: Expression) -> Expression:
-        match self.expect_word("NULL", "TRUE", "FALSE", "UNKNOWN"):
+        match self.expect_any_keyword("NULL", "TRUE", "FALSE", "UNKNOWN"):
             case "NULL" | "UNKNOWN":
-                return Operation("<=>", (left, Literal(None)))
+                return OperatorExpression("<=>", (left, Literal(None)))
             case "TRUE":
-                return Operation("istrue", (left,))
+                return OperatorExpression("istrue", (left,))
             case _:
-                return Operation("isfalse", (left,))
+                return OperatorExpression("isfalse", (left,))
 
     def _parse_unary_expression(self) -> Expression:
         negated = is_not = False
@@ -270,11 +272,11 @@ class ExpressionReader(TokenReader, ABC):
             negated, is_not = not negated, True
         if is_not:
             found = self.parse_expression(_NOT_OPERAND_PRECEDENCE)
-            return Operation("not", (found,)) if negated else found
+            return OperatorExpression("not", (found,)) if negated else found
         while self.accept_operator("!"):
             negated, is_not = not negated, True
         found = self._parse_primary_expression()
-        return Operation("not", (found,)) if negated else found
+        return OperatorExpression("not", (found,)) if negated else found
 
     def _parse_primary_expression(self) -> Expression:
         token = self.next_token
@@ -297,7 +299,7 @@ class ExpressionReader(TokenReader, ABC):
 
     def _parse_signed_or_parenthesized(self) -> Expression:
         if self.accept_operator("("):
-            if self.next_token.is_word("SELECT"):
+            if self.next_token.is_any_keyword("SELECT"):
                 found: Expression = Subquery(self.parse_subquery())
             else:
                 found = self.parse_expression()
@@ -317,7 +319,7 @@ class ExpressionReader(TokenReader, ABC):
         if isinstance(value, Literal) and value.value is not None:
             number = value.value
             return Literal(f"-{number}" if isinstance(number, str) else -number)
-        return Operation("-", (Literal(0), value))
+        return OperatorExpression("-", (Literal(0), value))
 
     def _parse_keyword_or_name(self) -> Expression:
         token = self.consume_token()
@@ -325,7 +327,7 @@ class ExpressionReader(TokenReader, ABC):
         if self.next_token.kind is TokenKind.OPERATOR and self.next_token.text == "(":
             return self._parse_function_call(word)
         if self.next_token.kind is TokenKind.STRING and (
-            word.startswith("_") or word in _LITERAL_TYPE_WORDS
+            word.startswith("_") or word in _TYPED_LITERAL_KEYWORDS
         ):
             return Literal(self.expect_identifier_or_string())
         match word:
@@ -339,16 +341,16 @@ class ExpressionReader(TokenReader, ABC):
                 return self._parse_case_expression()
             case "INTERVAL":
                 number = self.parse_expression(SUM_OPERAND_PRECEDENCE)
-                return Operation(
+                return OperatorExpression(
                     "interval", (number, Literal(self.expect_identifier_or_string().upper()))
                 )
             case "BINARY":
                 return self.parse_expression(_COLLATE_PRECEDENCE)
-            case _ if word in _NON_VALUE_WORDS:
+            case _ if word in _KEYWORDS_NOT_STARTING_A_VALUE:
                 self.index -= 1
                 raise self.syntax_error_at_next_token()
-            case _ if word in _NO_ARGUMENT_WORDS:
-                return Call(word.lower(), ())
+            case _ if word in _FUNCTIONS_WITHOUT_PARENTHESES:
+                return FunctionCall(word.lower(), ())
             case _:
                 return self._parse_column_reference(token.text)
 
@@ -357,25 +359,25 @@ class ExpressionReader(TokenReader, ABC):
         names = [first]
         while self.accept_operator("."):
             if self.accept_operator("*"):
-                return Star(names[-1])
+                return SelectWildcard(names[-1])
             names.append(self.expect_identifier_or_string())
         return BareIdentifier(names[-1], names[-2] if len(names) > 1 else "")
 
-    def _parse_case_expression(self) -> Case:
-        subject = None if self.next_token.is_word("WHEN") else self.parse_expression()
+    def _parse_case_expression(self) -> CaseExpression:
+        subject = None if self.next_token.is_any_keyword("WHEN") else self.parse_expression()
         branches = []
         while self.accept_word("WHEN"):
             when = self.parse_expression()
-            self.expect_word("THEN")
+            self.expect_any_keyword("THEN")
             branches.append((when, self.parse_expression()))
         if not branches:
             raise self.syntax_error_at_next_token()
         otherwise = self.parse_expression() if self.accept_word("ELSE") else Literal(None)
-        self.expect_word("END")
-        return Case(subject, tuple(branches), otherwise)
+        self.expect_any_keyword("END")
+        return CaseExpression(subject, tuple(branches), otherwise)
 
     def _parse_function_call(self, word: str) -> Expression:
-        if word in _UNSUPPORTED_CALLS:
+        if word in _UNSUPPORTED_SPECIAL_FUNCTIONS:
             raise not_supported_error(word)
         if word == "EXISTS":
             self.expect_operator("(")
@@ -384,9 +386,9 @@ class ExpressionReader(TokenReader, ABC):
             return found
         name = word.lower()
         start = self.index + 1
-        distinct = self.tokens[start].is_word("DISTINCT")
+        distinct = self.tokens[start].is_any_keyword("DISTINCT")
         arguments = self._parse_argument_list()
-        if self.next_token.is_word("OVER"):
+        if self.next_token.is_any_keyword("OVER"):
             raise not_supported_error("OVER")
         if (
             name in _FUNCTIONS_WITH_UNIT_ARGUMENT
@@ -394,13 +396,13 @@ class ExpressionReader(TokenReader, ABC):
             and isinstance(arguments[0], BareIdentifier)
         ):
             arguments = (Literal(arguments[0].text.upper()), *arguments[1:])
-        return Call(name, arguments, distinct)
+        return FunctionCall(name, arguments, distinct)
 
     def _parse_argument_list(self) -> tuple[Expression, ...]:
         self.expect_operator("(")
         if self.accept_operator(")"):
             return ()
-        if self.next_token.is_word("SELECT"):
+        if self.next_token.is_any_keyword("SELECT"):
             query = Subquery(self.parse_subquery())
             self.expect_operator(")")
             return (query,)
@@ -412,14 +414,14 @@ class ExpressionReader(TokenReader, ABC):
             arguments.append(self._parse_argument())
         if self.accept_word("AS", "USING"):
             arguments.append(Literal(self._parse_cast_type()))
-        elif self.next_token.is_word("ORDER", "SEPARATOR"):
+        elif self.next_token.is_any_keyword("ORDER", "SEPARATOR"):
             raise not_supported_error(f"{self.next_token.text.upper()} in a function")
         self.expect_operator(")")
         return tuple(arguments)
 
     def _parse_argument(self) -> Expression:
         if self.accept_operator("*"):
-            return Star()
+            return SelectWildcard()
         return self.parse_expression()
 
     def _parse_cast_type(self) -> str:

@@ -15,19 +15,19 @@ from typing import Final
 
 from kingbus.mysql.constants import ColumnType
 from kingbus.mysql.errors import (
+    evaluation_step_limit_error,
     not_supported_error,
     time_precision_error,
-    unknown_function,
+    unknown_function_error,
     value_out_of_range_error,
-    work_limit_exceeded_error,
-    wrong_parameter_count,
+    wrong_parameter_count_error,
 )
-from kingbus.mysql.resultset import Value
+from kingbus.mysql.resultset import CellValue
 from kingbus.sql.conditions import apply_sql_operator, convert_to_number, is_sql_true
 from kingbus.sql.session import Session
 
-_FRACTION_DIGITS_MAX: Final = 6
-_ARGUMENTS_MAX: Final = 64
+_FRACTIONAL_SECOND_DIGITS_MAX: Final = 6
+_FUNCTION_ARGUMENTS_MAX: Final = 64
 _SUBSTRING_INDEX_CHARS_MAX: Final = 1 << 16
 _TIME_VALUE_PATTERN: Final = re.compile(r"(-?)(\d{1,3}):(\d\d):(\d\d)(\.\d{1,6})?")
 _TIME_ZONE_OFFSET_PATTERN: Final = re.compile(r"([+-])(\d\d?):(\d\d)")
@@ -51,7 +51,7 @@ class SqlFunction:
 
     min_arguments: int
     max_arguments: int
-    call: Callable[[Session, list[Value]], Value]
+    call: Callable[[Session, list[CellValue]], CellValue]
     type: ColumnType | None = None
     returns_null_for_null_input: bool = True
     """Whether the result is NULL if any argument is NULL."""
@@ -60,22 +60,24 @@ class SqlFunction:
 # The code below implements SQL's date and time functions, such as NOW and TIMEDIFF.
 
 
-def _format_statement_time(session: Session, arguments: list[Value], form: str) -> str:
+def _format_statement_time(session: Session, arguments: list[CellValue], form: str) -> str:
     now = session.statement_time
     digits = arguments[0] if arguments else 0
-    if not isinstance(digits, int) or not 0 <= digits <= _FRACTION_DIGITS_MAX:
+    if not isinstance(digits, int) or not 0 <= digits <= _FRACTIONAL_SECOND_DIGITS_MAX:
         raise time_precision_error(str(digits))
     text = time.strftime(form, time.gmtime(now))
-    fraction = f"{int(now % 1 * 10**_FRACTION_DIGITS_MAX):0{_FRACTION_DIGITS_MAX}d}"
+    fraction = (
+        f"{int(now % 1 * 10**_FRACTIONAL_SECOND_DIGITS_MAX):0{_FRACTIONAL_SECOND_DIGITS_MAX}d}"
+    )
     return f"{text}.{fraction[:digits]}" if digits else text
 
 
-def utc_now(session: Session, arguments: list[Value]) -> Value:
+def sql_now_in_utc(session: Session, arguments: list[CellValue]) -> CellValue:
     """Implement NOW() and its synonyms: return the statement's start time in UTC."""
     return _format_statement_time(session, arguments, "%Y-%m-%d %H:%M:%S")
 
 
-def _parse_datetime(value: Value) -> datetime | None:
+def _parse_datetime(value: CellValue) -> datetime | None:
     try:
         found = datetime.fromisoformat(str(value))
         return found.replace(tzinfo=UTC) if found.tzinfo is None else found.astimezone(UTC)
@@ -83,7 +85,7 @@ def _parse_datetime(value: Value) -> datetime | None:
         return None
 
 
-def _parse_duration(value: Value) -> timedelta | None:
+def _parse_duration(value: CellValue) -> timedelta | None:
     match = _TIME_VALUE_PATTERN.fullmatch(str(value))
     if match is None:
         return None
@@ -104,7 +106,7 @@ def _format_datetime(moment: datetime) -> str:
     return moment.replace(tzinfo=None).isoformat(" ")
 
 
-def _sql_timediff(_session: Session, arguments: list[Value]) -> Value:
+def _sql_timediff(_session: Session, arguments: list[CellValue]) -> CellValue:
     one, other = map(_parse_datetime, arguments)
     if one is not None and other is not None:
         return _format_duration(one - other)
@@ -114,28 +116,28 @@ def _sql_timediff(_session: Session, arguments: list[Value]) -> Value:
     return _format_duration(spans[0] - spans[1])
 
 
-def _time_to_sec(_session: Session, arguments: list[Value]) -> Value:
+def _sql_time_to_sec(_session: Session, arguments: list[CellValue]) -> CellValue:
     span, moment = _parse_duration(arguments[0]), _parse_datetime(arguments[0])
     if moment is not None:
         span = timedelta(hours=moment.hour, minutes=moment.minute, seconds=moment.second)
     return None if span is None else int(span.total_seconds())
 
 
-def _unix_timestamp(session: Session, arguments: list[Value]) -> Value:
+def _sql_unix_timestamp(session: Session, arguments: list[CellValue]) -> CellValue:
     if not arguments:
         return int(session.statement_time)
     moment = _parse_datetime(arguments[0])
     return 0 if moment is None else max(0, int(moment.timestamp()))
 
 
-def _from_unixtime(_session: Session, arguments: list[Value]) -> Value:
+def _sql_from_unixtime(_session: Session, arguments: list[CellValue]) -> CellValue:
     seconds = int(convert_to_number(arguments[0]))
     if not 0 <= seconds < 1 << 35:
         return None
     return _format_datetime(datetime.fromtimestamp(seconds, UTC))
 
 
-def _convert_tz(_session: Session, arguments: list[Value]) -> Value:
+def _sql_convert_tz(_session: Session, arguments: list[CellValue]) -> CellValue:
     """Implement CONVERT_TZ for numeric offsets. Named time zones give NULL, as on a server without
     time zone tables.
     """
@@ -157,7 +159,7 @@ def _convert_tz(_session: Session, arguments: list[Value]) -> Value:
         return None
 
 
-def _sql_timestampdiff(_session: Session, arguments: list[Value]) -> Value:
+def _sql_timestampdiff(_session: Session, arguments: list[CellValue]) -> CellValue:
     unit, start, end = (
         str(arguments[0]),
         _parse_datetime(arguments[1]),
@@ -171,7 +173,7 @@ def _sql_timestampdiff(_session: Session, arguments: list[Value]) -> Value:
     return whole if end >= start else -whole
 
 
-def add_interval(value: Value, number: Value, unit: str) -> Value:
+def add_interval_to_datetime(value: CellValue, number: CellValue, unit: str) -> CellValue:
     """Add an interval of `number` units to a date and time. Return None (NULL) for an invalid time
     or on overflow.
     """
@@ -192,23 +194,23 @@ def add_interval(value: Value, number: Value, unit: str) -> Value:
 
 
 def _wrap_string_function(
-    function: Callable[[str], Value],
-) -> Callable[[Session, list[Value]], Value]:
+    function: Callable[[str], CellValue],
+) -> Callable[[Session, list[CellValue]], CellValue]:
     return lambda _session, arguments: function(str(arguments[0]))
 
 
-def _first_non_null_value(_session: Session, arguments: list[Value]) -> Value:
+def _first_non_null_value(_session: Session, arguments: list[CellValue]) -> CellValue:
     return next((value for value in arguments if value is not None), None)
 
 
-def _concat_ws(_session: Session, arguments: list[Value]) -> Value:
+def _sql_concat_ws(_session: Session, arguments: list[CellValue]) -> CellValue:
     separator, *parts = arguments
     if separator is None:
         return None
     return str(separator).join(str(part) for part in parts if part is not None)
 
 
-def _substring(_session: Session, arguments: list[Value]) -> Value:
+def _sql_substring(_session: Session, arguments: list[CellValue]) -> CellValue:
     text, start = str(arguments[0]), int(convert_to_number(arguments[1]))
     begin = start - 1 if start > 0 else len(text) + start
     if not start or begin < 0:
@@ -217,14 +219,16 @@ def _substring(_session: Session, arguments: list[Value]) -> Value:
     return text[begin : begin + max(0, length)]
 
 
-def _substring_index(_session: Session, arguments: list[Value]) -> Value:
+def _sql_substring_index(_session: Session, arguments: list[CellValue]) -> CellValue:
     text, separator, count = (
         str(arguments[0]),
         str(arguments[1]),
         int(convert_to_number(arguments[2])),
     )
     if len(text) > _SUBSTRING_INDEX_CHARS_MAX:
-        raise work_limit_exceeded_error("characters in SUBSTRING_INDEX", _SUBSTRING_INDEX_CHARS_MAX)
+        raise evaluation_step_limit_error(
+            "characters in SUBSTRING_INDEX", _SUBSTRING_INDEX_CHARS_MAX
+        )
     if not separator or not count:
         return ""
     count = max(-len(text) - 1, min(len(text) + 1, count))
@@ -233,7 +237,7 @@ def _substring_index(_session: Session, arguments: list[Value]) -> Value:
     return separator.join(text.rsplit(separator, -count)[count:])
 
 
-def _replace(_session: Session, arguments: list[Value]) -> Value:
+def _sql_replace(_session: Session, arguments: list[CellValue]) -> CellValue:
     text, old, new = map(str, arguments)
     if old and len(text) + text.count(old) * len(new) > len(text) * 4 + 4096:
         raise not_supported_error(
@@ -246,7 +250,7 @@ def _quote_string_literal(value: str) -> str:
     return "'" + value.replace("\\", "\\\\").replace("'", "\\'").replace("\0", "\\0") + "'"
 
 
-def _sql_round(_session: Session, arguments: list[Value]) -> Value:
+def _sql_round(_session: Session, arguments: list[CellValue]) -> CellValue:
     digits = int(convert_to_number(arguments[1])) if len(arguments) > 1 else 0
     number = convert_to_number(arguments[0])
     if isinstance(number, int) and digits >= 0:
@@ -256,7 +260,7 @@ def _sql_round(_session: Session, arguments: list[Value]) -> Value:
     return Decimal(number).quantize(Decimal(1).scaleb(-digits), ROUND_HALF_UP)
 
 
-def _sql_cast(_session: Session, arguments: list[Value]) -> Value:
+def _sql_cast(_session: Session, arguments: list[CellValue]) -> CellValue:
     value, kind = arguments
     if value is None:
         return None
@@ -274,8 +278,8 @@ def _sql_cast(_session: Session, arguments: list[Value]) -> Value:
             raise not_supported_error(f"CAST to {other}")
 
 
-def _make_greatest_or_least(operator: str) -> Callable[[Session, list[Value]], Value]:
-    def found(_session: Session, arguments: list[Value]) -> Value:
+def _make_greatest_or_least(operator: str) -> Callable[[Session, list[CellValue]], CellValue]:
+    def found(_session: Session, arguments: list[CellValue]) -> CellValue:
         best, *others = arguments
         for value in others:
             if apply_sql_operator(operator, [value, best]):
@@ -289,20 +293,20 @@ def _make_greatest_or_least(operator: str) -> Callable[[Session, list[Value]], V
 # and then lists all supported functions.
 
 
-def _session_user_and_host(session: Session, _arguments: list[Value]) -> Value:
+def _session_user_and_host(session: Session, _arguments: list[CellValue]) -> CellValue:
     return f"{session.user}@{session.host}"
 
 
-def _current_database_name(session: Session, _arguments: list[Value]) -> Value:
+def _current_database_name(session: Session, _arguments: list[CellValue]) -> CellValue:
     return session.database or None
 
 
-def _nullif(_session: Session, arguments: list[Value]) -> Value:
+def _sql_nullif(_session: Session, arguments: list[CellValue]) -> CellValue:
     return None if apply_sql_operator("=", arguments) else arguments[0]
 
 
 _NOW_FUNCTION = SqlFunction(
-    min_arguments=0, max_arguments=1, call=utc_now, type=ColumnType.DATETIME
+    min_arguments=0, max_arguments=1, call=sql_now_in_utc, type=ColumnType.DATETIME
 )
 _USER_FUNCTION = SqlFunction(min_arguments=0, max_arguments=0, call=_session_user_and_host)
 _DATABASE_FUNCTION = SqlFunction(min_arguments=0, max_arguments=0, call=_current_database_name)
@@ -315,7 +319,7 @@ _UPPER_FUNCTION = SqlFunction(
 _CHAR_LENGTH_FUNCTION = SqlFunction(
     min_arguments=1, max_arguments=1, call=_wrap_string_function(len)
 )
-_SUBSTRING_FUNCTION = SqlFunction(min_arguments=2, max_arguments=3, call=_substring)
+_SUBSTRING_FUNCTION = SqlFunction(min_arguments=2, max_arguments=3, call=_sql_substring)
 _CURDATE_FUNCTION = SqlFunction(
     min_arguments=0,
     max_arguments=0,
@@ -330,11 +334,11 @@ _CURTIME_FUNCTION = SqlFunction(
 )
 
 
-def _abs(_session: Session, arguments: list[Value]) -> Value:
+def _sql_abs(_session: Session, arguments: list[CellValue]) -> CellValue:
     return max(convert_to_number(arguments[0]), -convert_to_number(arguments[0]))
 
 
-def _floor(number: int | Decimal) -> int:
+def _round_down_to_integer(number: int | Decimal) -> int:
     """Round a number down, for SQL's FLOOR and CEIL. Unlike `math.floor`, Decimal's `//` raises an
     error for a number with too many digits instead of building a huge integer.
     """
@@ -343,30 +347,30 @@ def _floor(number: int | Decimal) -> int:
 
 
 SQL_FUNCTIONS_BY_NAME: Final[dict[str, SqlFunction]] = {
-    "abs": SqlFunction(min_arguments=1, max_arguments=1, call=_abs),
+    "abs": SqlFunction(min_arguments=1, max_arguments=1, call=_sql_abs),
     "cast": SqlFunction(min_arguments=2, max_arguments=2, call=_sql_cast),
     "ceil": SqlFunction(
         min_arguments=1,
         max_arguments=1,
-        call=lambda _, given: -_floor(-convert_to_number(given[0])),
+        call=lambda _, given: -_round_down_to_integer(-convert_to_number(given[0])),
     ),
     "char_length": _CHAR_LENGTH_FUNCTION,
     "character_length": _CHAR_LENGTH_FUNCTION,
     "coalesce": SqlFunction(
         min_arguments=1,
-        max_arguments=_ARGUMENTS_MAX,
+        max_arguments=_FUNCTION_ARGUMENTS_MAX,
         call=_first_non_null_value,
         returns_null_for_null_input=False,
     ),
     "concat": SqlFunction(
         min_arguments=1,
-        max_arguments=_ARGUMENTS_MAX,
+        max_arguments=_FUNCTION_ARGUMENTS_MAX,
         call=lambda _, given: "".join(map(str, given)),
     ),
     "concat_ws": SqlFunction(
         min_arguments=2,
-        max_arguments=_ARGUMENTS_MAX,
-        call=_concat_ws,
+        max_arguments=_FUNCTION_ARGUMENTS_MAX,
+        call=_sql_concat_ws,
         returns_null_for_null_input=False,
     ),
     "connection_id": SqlFunction(
@@ -374,7 +378,7 @@ SQL_FUNCTIONS_BY_NAME: Final[dict[str, SqlFunction]] = {
     ),
     "convert": SqlFunction(min_arguments=2, max_arguments=2, call=_sql_cast),
     "convert_tz": SqlFunction(
-        min_arguments=3, max_arguments=3, call=_convert_tz, type=ColumnType.DATETIME
+        min_arguments=3, max_arguments=3, call=_sql_convert_tz, type=ColumnType.DATETIME
     ),
     "curdate": _CURDATE_FUNCTION,
     "current_date": _CURDATE_FUNCTION,
@@ -389,14 +393,16 @@ SQL_FUNCTIONS_BY_NAME: Final[dict[str, SqlFunction]] = {
     "curtime": _CURTIME_FUNCTION,
     "database": _DATABASE_FUNCTION,
     "floor": SqlFunction(
-        min_arguments=1, max_arguments=1, call=lambda _, given: _floor(convert_to_number(given[0]))
+        min_arguments=1,
+        max_arguments=1,
+        call=lambda _, given: _round_down_to_integer(convert_to_number(given[0])),
     ),
     "found_rows": SqlFunction(min_arguments=0, max_arguments=0, call=lambda _session, _: 0),
     "from_unixtime": SqlFunction(
-        min_arguments=1, max_arguments=1, call=_from_unixtime, type=ColumnType.DATETIME
+        min_arguments=1, max_arguments=1, call=_sql_from_unixtime, type=ColumnType.DATETIME
     ),
     "greatest": SqlFunction(
-        min_arguments=2, max_arguments=_ARGUMENTS_MAX, call=_make_greatest_or_least(">")
+        min_arguments=2, max_arguments=_FUNCTION_ARGUMENTS_MAX, call=_make_greatest_or_least(">")
     ),
     "if": SqlFunction(
         min_arguments=3,
@@ -424,7 +430,7 @@ SQL_FUNCTIONS_BY_NAME: Final[dict[str, SqlFunction]] = {
     "last_insert_id": SqlFunction(min_arguments=0, max_arguments=0, call=lambda _session, _: 0),
     "lcase": _LOWER_FUNCTION,
     "least": SqlFunction(
-        min_arguments=2, max_arguments=_ARGUMENTS_MAX, call=_make_greatest_or_least("<")
+        min_arguments=2, max_arguments=_FUNCTION_ARGUMENTS_MAX, call=_make_greatest_or_least("<")
     ),
     "left": SqlFunction(
         min_arguments=2,
@@ -453,12 +459,12 @@ SQL_FUNCTIONS_BY_NAME: Final[dict[str, SqlFunction]] = {
     ),
     "now": _NOW_FUNCTION,
     "nullif": SqlFunction(
-        min_arguments=2, max_arguments=2, call=_nullif, returns_null_for_null_input=False
+        min_arguments=2, max_arguments=2, call=_sql_nullif, returns_null_for_null_input=False
     ),
     "quote": SqlFunction(
         min_arguments=1, max_arguments=1, call=_wrap_string_function(_quote_string_literal)
     ),
-    "replace": SqlFunction(min_arguments=3, max_arguments=3, call=_replace),
+    "replace": SqlFunction(min_arguments=3, max_arguments=3, call=_sql_replace),
     "right": SqlFunction(
         min_arguments=2,
         max_arguments=2,
@@ -477,10 +483,10 @@ SQL_FUNCTIONS_BY_NAME: Final[dict[str, SqlFunction]] = {
     "session_user": _USER_FUNCTION,
     "substr": _SUBSTRING_FUNCTION,
     "substring": _SUBSTRING_FUNCTION,
-    "substring_index": SqlFunction(min_arguments=3, max_arguments=3, call=_substring_index),
+    "substring_index": SqlFunction(min_arguments=3, max_arguments=3, call=_sql_substring_index),
     "sysdate": _NOW_FUNCTION,
     "system_user": _USER_FUNCTION,
-    "time_to_sec": SqlFunction(min_arguments=1, max_arguments=1, call=_time_to_sec),
+    "time_to_sec": SqlFunction(min_arguments=1, max_arguments=1, call=_sql_time_to_sec),
     "timediff": SqlFunction(
         min_arguments=2, max_arguments=2, call=_sql_timediff, type=ColumnType.TIME
     ),
@@ -489,7 +495,7 @@ SQL_FUNCTIONS_BY_NAME: Final[dict[str, SqlFunction]] = {
         min_arguments=1, max_arguments=1, call=_wrap_string_function(lambda text: text.strip(" "))
     ),
     "ucase": _UPPER_FUNCTION,
-    "unix_timestamp": SqlFunction(min_arguments=0, max_arguments=1, call=_unix_timestamp),
+    "unix_timestamp": SqlFunction(min_arguments=0, max_arguments=1, call=_sql_unix_timestamp),
     "upper": _UPPER_FUNCTION,
     "user": _USER_FUNCTION,
     "utc_date": _CURDATE_FUNCTION,
@@ -532,16 +538,16 @@ def look_up_sql_function(name: str, arguments: Sequence[object]) -> SqlFunction:
         raise (
             not_supported_error(f"{name.upper()}()")
             if f" {name} " in _UNSUPPORTED_FUNCTIONS
-            else unknown_function(name)
+            else unknown_function_error(name)
         )
     if not found.min_arguments <= len(arguments) <= found.max_arguments:
-        raise wrong_parameter_count(name)
+        raise wrong_parameter_count_error(name)
     return found
 
 
 def call_sql_function(
-    name: str, function: SqlFunction, session: Session, arguments: list[Value]
-) -> Value:
+    name: str, function: SqlFunction, session: Session, arguments: list[CellValue]
+) -> CellValue:
     """Call an SQL function with evaluated arguments. Raises error 1690 if the result is out of
     range.
     """

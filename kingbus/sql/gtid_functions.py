@@ -14,11 +14,15 @@ from uuid import UUID
 import numpy as np
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.mariadb_gtid import MARIADB, is_mariadb_key
-from kingbus.mysql.commands import GTID_SERVERS_MAX
-from kingbus.mysql.errors import malformed_gtid_set, unknown_function, work_limit_exceeded_error
-from kingbus.mysql.resultset import Value
-from kingbus.sql.budget import StatementBudget
+from kingbus.binlog.mariadb_gtid import MARIADB, is_mariadb_domain_server_key
+from kingbus.mysql.commands import DUMP_GTID_SET_UUIDS_MAX
+from kingbus.mysql.errors import (
+    evaluation_step_limit_error,
+    malformed_gtid_set_error,
+    unknown_function_error,
+)
+from kingbus.mysql.resultset import CellValue
+from kingbus.sql.budget import StatementResourceBudget
 from kingbus.sql.conditions import convert_to_number
 from kingbus.sql.session import ServerProperties
 
@@ -31,8 +35,8 @@ _INTERVALS_PER_YIELD: Final = 4096
 """The number of GTID intervals that are formatted without yielding."""
 
 _GTID_TAG_PATTERN: Final = re.compile(r"(?:^|:)\s*([A-Za-z_]\w*)\s*(?=:)", re.ASCII)
-_TAGGED_ENCODING_MARKER: Final = 1
-_INTERVAL_BYTES: Final = 16
+_TAGGED_GTID_FORMAT_MARKER: Final = 1
+_ENCODED_GTID_INTERVAL_BYTES: Final = 16
 
 
 def split_gtid_set_text(text: str) -> Iterator[str]:
@@ -46,20 +50,20 @@ def split_gtid_set_text(text: str) -> Iterator[str]:
             yield ",".join(short)
             short, length = [], 0
         if len(part) > PIECE_CHARS:
-            yield from _split_intervals(part.strip())
+            yield from _split_single_uuid_gtid_text(part.strip())
         else:
             short.append(part)
             length += len(part) + 1
     yield ",".join(short)
 
 
-def _split_intervals(group: str) -> Iterator[str]:
+def _split_single_uuid_gtid_text(group: str) -> Iterator[str]:
     """Split a long GTID text of one server, `uuid:1-5:7-9:...`, into shorter valid GTID sets. Each
     result repeats the UUID and the GTID tag that is in effect.
     """
     uuid, _, numbers = group.partition(":")
     if len(uuid.strip()) not in {32, 36}:
-        raise work_limit_exceeded_error("intervals of a GTID set", PIECE_CHARS)
+        raise evaluation_step_limit_error("intervals of a GTID set", PIECE_CHARS)
     at, tag = 0, ""
     while at < len(numbers):
         end = numbers.find(":", at + PIECE_CHARS)
@@ -77,7 +81,7 @@ def _split_intervals(group: str) -> Iterator[str]:
         at = end + 1
 
 
-def _has_only_ascending_numbers(piece: str) -> bool:
+def _is_ascending_single_uuid_text(piece: str) -> bool:
     """Return whether the text has only ascending numbers of one server UUID, a form that parses
     much faster.
     """
@@ -88,7 +92,7 @@ def _has_only_ascending_numbers(piece: str) -> bool:
     return bool((found[1:] >= found[:-1]).all())
 
 
-async def parse_gtid_set_in_budget(value: Value, budget: StatementBudget) -> GtidSet:
+async def parse_gtid_set_in_budget(value: CellValue, budget: StatementResourceBudget) -> GtidSet:
     """Parse a GTID set, counting the work against the SQL statement's limit and yielding to other
     tasks if the set is long. Raises MySQL error 1772 if the set is malformed, and 3170 if it is too
     large.
@@ -96,44 +100,46 @@ async def parse_gtid_set_in_budget(value: Value, budget: StatementBudget) -> Gti
     text = str(value)
     try:
         if len(text) <= PIECE_CHARS:
-            budget.charge_steps(len(text) // 8 + 1, "GTID sets")
+            budget.charge_work_units(len(text) // 8 + 1, "GTID sets")
             return GtidSet.parse(text)
         count, encoded = 0, []
         for piece in split_gtid_set_text(text):
-            budget.charge_steps(
-                len(piece) // (16 if _has_only_ascending_numbers(piece) else 1), "GTID sets"
+            budget.charge_work_units(
+                len(piece) // (16 if _is_ascending_single_uuid_text(piece) else 1), "GTID sets"
             )
             if budget.should_yield:
                 await budget.turn()
-            groups, body = _encode_tagged_groups(GtidSet.parse(piece))
+            groups, body = _encode_tagged_gtid_set_body(GtidSet.parse(piece))
             count += groups
-            if count > GTID_SERVERS_MAX + len(text) // PIECE_CHARS:
-                raise work_limit_exceeded_error("server uuids of a GTID set", GTID_SERVERS_MAX)
+            if count > DUMP_GTID_SET_UUIDS_MAX + len(text) // PIECE_CHARS:
+                raise evaluation_step_limit_error(
+                    "server uuids of a GTID set", DUMP_GTID_SET_UUIDS_MAX
+                )
             encoded.append(body)
-        head = _TAGGED_ENCODING_MARKER << 56 | count << 8 | _TAGGED_ENCODING_MARKER
+        head = _TAGGED_GTID_FORMAT_MARKER << 56 | count << 8 | _TAGGED_GTID_FORMAT_MARKER
         return GtidSet.decode(head.to_bytes(8, "little") + b"".join(encoded))
     except MalformedGtidSetError:
-        raise malformed_gtid_set(text) from None
+        raise malformed_gtid_set_error(text) from None
 
 
-def _encode_tagged_groups(found: GtidSet) -> tuple[int, bytes]:
+def _encode_tagged_gtid_set_body(found: GtidSet) -> tuple[int, bytes]:
     """Return the number of (UUID, tag) pairs in a GTID set, and the set in MySQL's binary format
     for tagged GTIDs without the 8-byte header, so that several results can be concatenated.
     """
     encoded = found.encode()
     head = int.from_bytes(encoded[:8], "little")
-    if head >> 56 == _TAGGED_ENCODING_MARKER:
+    if head >> 56 == _TAGGED_GTID_FORMAT_MARKER:
         return (head >> 8) & 0xFFFF_FFFF_FFFF, encoded[8:]
     at, body = 8, bytearray()
     for _ in range(head):
         intervals = int.from_bytes(encoded[at + 16 : at + 24], "little")
-        end = at + 24 + _INTERVAL_BYTES * intervals
+        end = at + 24 + _ENCODED_GTID_INTERVAL_BYTES * intervals
         body += encoded[at : at + 16] + b"\0" + encoded[at + 16 : end]
         at = end
     return head, bytes(body)
 
 
-async def gtid_subset(first: Value, second: Value, budget: StatementBudget) -> int:
+async def gtid_subset(first: CellValue, second: CellValue, budget: StatementResourceBudget) -> int:
     """Implement GTID_SUBSET: return 1 if the first set is a subset of the second, and otherwise
     0.
     """
@@ -141,23 +147,27 @@ async def gtid_subset(first: Value, second: Value, budget: StatementBudget) -> i
         await parse_gtid_set_in_budget(first, budget),
         await parse_gtid_set_in_budget(second, budget),
     )
-    budget.charge_steps((len(str(first)) + len(str(second))) // 256, "GTID sets")
+    budget.charge_work_units((len(str(first)) + len(str(second))) // 256, "GTID sets")
     return int(sets[1].contains(sets[0]))
 
 
-async def gtid_subtract(first: Value, second: Value, budget: StatementBudget) -> str:
+async def gtid_subtract(
+    first: CellValue, second: CellValue, budget: StatementResourceBudget
+) -> str:
     """Implement GTID_SUBTRACT: return the GTIDs of the first set that are not in the second."""
     sets = (
         await parse_gtid_set_in_budget(first, budget),
         await parse_gtid_set_in_budget(second, budget),
     )
-    budget.charge_steps((len(str(first)) + len(str(second))) // 64, "GTID sets")
+    budget.charge_work_units((len(str(first)) + len(str(second))) // 64, "GTID sets")
     if budget.should_yield:
         await budget.turn()
-    return await format_gtid_set_in_budget(sets[0].subtract(sets[1]), budget)
+    return await format_gtid_set_on_one_line(sets[0].subtract(sets[1]), budget)
 
 
-async def binlog_gtid_pos(file: Value, position: Value, properties: ServerProperties) -> str:
+async def binlog_gtid_pos(
+    file: CellValue, position: CellValue, properties: ServerProperties
+) -> str:
     """Implement BINLOG_GTID_POS: return the GTID position at a file offset.
 
     Raises error 1305 if that position is unknown, after which a replica continues without GTIDs.
@@ -167,19 +177,19 @@ async def binlog_gtid_pos(file: Value, position: Value, properties: ServerProper
     if properties.flavor == MARIADB and isinstance(number, int) and number >= 0:
         found = await properties.binlog_gtid_pos(str(file), number)
     if found is None:
-        raise unknown_function("binlog_gtid_pos")
+        raise unknown_function_error("binlog_gtid_pos")
     return found
 
 
-async def format_gtid_set_in_budget(found: GtidSet, budget: StatementBudget) -> str:
+async def format_gtid_set_on_one_line(found: GtidSet, budget: StatementResourceBudget) -> str:
     """Format a GTID set as MySQL does, but on one line."""
-    if any(map(is_mariadb_key, found.uuids())):
+    if any(map(is_mariadb_domain_server_key, found.uuids())):
         return str(found)  # Format a MariaDB GTID set in one step, because such sets are short.
     parts: list[str] = []
     last = b"", ""
     runs = found.runs()
     while some := list(islice(runs, _INTERVALS_PER_YIELD)):
-        budget.charge_steps(len(some), "GTID sets")
+        budget.charge_work_units(len(some), "GTID sets")
         if budget.should_yield:
             await budget.turn()
         for uuid, tag, start, end in some:

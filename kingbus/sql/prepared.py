@@ -8,12 +8,12 @@ from typing import Final
 
 from kingbus.mysql.errors import (
     not_supported_error,
-    too_many_statements,
+    too_many_prepared_statements_error,
     unknown_prepared_stmt_error,
 )
 from kingbus.mysql.memory import Share, text_memory_size
 from kingbus.sql.statements import parse_sql_statement
-from kingbus.sql.syntax_tree import Select
+from kingbus.sql.syntax_tree import SelectStatement
 from kingbus.sql.tables import require_only_system_tables
 from kingbus.sql.tokens import TokenKind, tokenize_sql
 
@@ -40,7 +40,7 @@ class PreparedStatements:
         self._last_id = 0
         self._share = Share()
 
-    def prepare(self, sql: str) -> int:
+    def prepare_statement(self, sql: str) -> int:
         """Check and store a statement, and return its new id.
 
         Raises error 1461 if there are too many statements, error 1235 if the statement has
@@ -51,13 +51,13 @@ class PreparedStatements:
         ):
             raise not_supported_error("a prepared statement with parameters")
         statement = parse_sql_statement(sql)
-        if isinstance(statement, Select):
+        if isinstance(statement, SelectStatement):
             require_only_system_tables(statement)
         # Count the statement's size in memory rather than its length, because a character can take
         # four bytes.
         characters = self._share.held + text_memory_size(sql)
         if len(self._texts) >= PREPARED_STATEMENTS_MAX or characters > PREPARED_TOTAL_CHARS_MAX:
-            raise too_many_statements(PREPARED_STATEMENTS_MAX)
+            raise too_many_prepared_statements_error(PREPARED_STATEMENTS_MAX)
         self._last_id = self._last_id % 0xFFFFFFFF + 1
         self._share.set_reserved_bytes(characters)
         self._texts[self._last_id] = sql

@@ -13,25 +13,25 @@ from kingbus.accounts.users import ADMIN, OPERATE
 from kingbus.inputs.units import parse_time
 from kingbus.mysql.errors import (
     MySQLError,
-    incorrect_datetime,
+    incorrect_datetime_error,
     not_supported_error,
     wrong_variable_value_error,
 )
-from kingbus.mysql.resultset import ResultSet, Value
+from kingbus.mysql.resultset import CellValue, ResultSet
 from kingbus.sql.administration import SqlWarningNote, changes_own_password, execute_admin_statement
 from kingbus.sql.audit_text import (
     describe_change_for_audit,
     describe_refusal_for_audit,
     has_for_channel_clause,
 )
-from kingbus.sql.budget import StatementBudget
-from kingbus.sql.evaluation import EvaluationScope, evaluate, evaluate_all
+from kingbus.sql.budget import StatementResourceBudget
+from kingbus.sql.evaluation import EvaluationScope, evaluate_expression, evaluate_expression_list
 from kingbus.sql.failover_tools import variables_to_report_off
-from kingbus.sql.functions import SQL_FUNCTIONS_BY_NAME, utc_now
-from kingbus.sql.select_results import ROW_CHARS_MAX, execute_select
+from kingbus.sql.functions import SQL_FUNCTIONS_BY_NAME, sql_now_in_utc
+from kingbus.sql.select_results import RESULT_ROW_CHARS_MAX, execute_select
 from kingbus.sql.session import (
     BinlogEventRow,
-    Connections,
+    ClientConnections,
     ProcessRow,
     RegisteredReplica,
     ServerProperties,
@@ -39,25 +39,25 @@ from kingbus.sql.session import (
 )
 from kingbus.sql.show_results import show, show_warnings_result
 from kingbus.sql.statements import (
-    Assignment,
     DoStatement,
-    Kill,
+    KillStatement,
     NoOpStatement,
-    PurgeLogs,
+    PurgeBinaryLogsStatement,
     SetStatement,
     ShowStatement,
     Statement,
     TransactionControlStatement,
     UnsupportedAdminStatement,
-    Use,
+    UseStatement,
+    VariableAssignment,
     parse_sql_statement,
 )
-from kingbus.sql.syntax_tree import BareIdentifier, Call, Select
+from kingbus.sql.syntax_tree import BareIdentifier, FunctionCall, SelectStatement
 from kingbus.sql.user_variables import TooManyVariablesError
 
 __all__ = [
     "BinlogEventRow",
-    "Connections",
+    "ClientConnections",
     "ProcessRow",
     "RegisteredReplica",
     "ServerProperties",
@@ -65,7 +65,7 @@ __all__ = [
     "execute_sql_statement",
 ]
 
-_LONG_STATEMENT_CHARS = 4096
+_YIELD_AFTER_PARSE_CHARS_MIN = 4096
 """After parsing a statement with more characters than this, the connection yields to other
 tasks.
 """
@@ -74,7 +74,7 @@ _UTC_TIME_ZONE_NAMES = {"SYSTEM", "UTC", "+00:00", "-00:00"}
 
 
 async def execute_sql_statement(
-    sql: str, *, session: Session, connections: Connections
+    sql: str, *, session: Session, connections: ClientConnections
 ) -> ResultSet | None:
     """Execute one statement and return its result set, or None for an OK reply.
 
@@ -87,13 +87,17 @@ async def execute_sql_statement(
         session.warning_notes, session.error = (), None
         session.statement_time = session.clock()
         session.system_variables.switched_off = variables_to_report_off(sql)
-        scope = EvaluationScope(session=session, connections=connections, budget=StatementBudget())
-        if len(sql) > _LONG_STATEMENT_CHARS:
+        scope = EvaluationScope(
+            session=session, connections=connections, budget=StatementResourceBudget()
+        )
+        if len(sql) > _YIELD_AFTER_PARSE_CHARS_MIN:
             # Let other tasks run now, because parsing a long statement has already taken a while.
             await scope.budget.turn()
         change = describe_change_for_audit(statement)
         return await (
-            _execute_audited(change, statement, scope) if change else _execute(statement, scope)
+            _execute_and_write_audit_log(change, statement, scope)
+            if change
+            else _execute_parsed_statement(statement, scope)
         )
     except MySQLError as error:
         # Keep only the code and message. The exception's traceback would keep the statement in
@@ -102,7 +106,7 @@ async def execute_sql_statement(
         raise
 
 
-async def _execute_audited(
+async def _execute_and_write_audit_log(
     change: str, statement: Statement, scope: EvaluationScope
 ) -> ResultSet | None:
     """Execute a statement that changes the cluster, and add it to the audit log before replying,
@@ -118,7 +122,7 @@ async def _execute_audited(
     try:
         await administration.wait_for_latest_users()
         scope.session.revalidate_login()
-        result = await _execute(statement, scope)
+        result = await _execute_parsed_statement(statement, scope)
     except MySQLError as error:
         await note(refusal=describe_refusal_for_audit(statement, error))
         raise
@@ -126,10 +130,12 @@ async def _execute_audited(
     return result
 
 
-async def _execute(statement: Statement, scope: EvaluationScope) -> ResultSet | None:
+async def _execute_parsed_statement(
+    statement: Statement, scope: EvaluationScope
+) -> ResultSet | None:
     session = scope.session
     match statement:
-        case Select():
+        case SelectStatement():
             return await execute_select(statement, scope)
         case SetStatement(assignments=assignments):
             for assignment in assignments:
@@ -138,44 +144,46 @@ async def _execute(statement: Statement, scope: EvaluationScope) -> ResultSet | 
         case ShowStatement():
             return await show(statement, scope)
         case DoStatement(expressions=expressions):
-            await evaluate_all(expressions, scope, ROW_CHARS_MAX, of="do")
+            await evaluate_expression_list(expressions, scope, RESULT_ROW_CHARS_MAX, of="do")
             return None
-        case Kill(thread_id=thread_id, query_only=query_only):
+        case KillStatement(thread_id=thread_id, query_only=query_only):
             scope.connections.kill(thread_id, by=session, query_only=query_only)
             return None
-        case Use(database=database):
+        case UseStatement(database=database):
             session.use_database(database)
             return None
         case NoOpStatement():
             return None
-        case TransactionControlStatement(is_open=is_open):
+        case TransactionControlStatement(leaves_transaction_open=is_open):
             session.in_transaction = is_open
             return None
-        case PurgeLogs() as purge:
+        case PurgeBinaryLogsStatement() as purge:
             session.require_any_right(OPERATE, privilege="SUPER or BINLOG_ADMIN")
             session.warning_notes = await _execute_purge_logs(purge, scope)
             return None
-        case UnsupportedAdminStatement(name=name, privilege=privilege):
+        case UnsupportedAdminStatement(name=name, required_privilege=privilege):
             session.require_any_right(ADMIN, privilege=privilege)
             raise not_supported_error(name)
         case administered:
             session.warning_notes = await execute_admin_statement(
                 administered, by=session, administration=session.properties.administration
             )
-            session.changed_password = changes_own_password(administered, session)
+            session.has_changed_own_password = changes_own_password(administered, session)
             return None
 
 
-async def _execute_purge_logs(purge: PurgeLogs, scope: EvaluationScope) -> Sequence[SqlWarningNote]:
+async def _execute_purge_logs(
+    purge: PurgeBinaryLogsStatement, scope: EvaluationScope
+) -> Sequence[SqlWarningNote]:
     session = scope.session
     if purge.before_time is None:
         # Remove any directory from the file name, because MySQL also accepts the path as its index
         # file lists it.
         return await session.properties.purge_binlogs(to=purge.to.rpartition("/")[2])
-    value = await evaluate(purge.before_time, scope)
+    value = await evaluate_expression(purge.before_time, scope)
     is_ours = (
-        isinstance(purge.before_time, Call)
-        and SQL_FUNCTIONS_BY_NAME[purge.before_time.name].call is utc_now
+        isinstance(purge.before_time, FunctionCall)
+        and SQL_FUNCTIONS_BY_NAME[purge.before_time.name].call is sql_now_in_utc
     )
     zone = session.system_variables.get("time_zone")
     if not is_ours and str(zone).upper() not in _UTC_TIME_ZONE_NAMES:
@@ -185,36 +193,38 @@ async def _execute_purge_logs(purge: PurgeLogs, scope: EvaluationScope) -> Seque
     try:
         before = parse_time(str(value))
     except ValueError:
-        raise incorrect_datetime("NULL" if value is None else str(value)) from None
+        raise incorrect_datetime_error("NULL" if value is None else str(value)) from None
     return await session.properties.purge_binlogs(before=max(0.0, before - purge.interval_seconds))
 
 
 # The code below executes SET statements, which assign user variables and session variables.
 
 
-async def _execute_assignment(assignment: Assignment, scope: EvaluationScope) -> None:
+async def _execute_assignment(assignment: VariableAssignment, scope: EvaluationScope) -> None:
     name, expression, session = assignment.name, assignment.value, scope.session
     variables = session.system_variables
     if assignment.scope == "user":
-        value = await evaluate(expression, scope)
+        value = await evaluate_expression(expression, scope)
         try:
             session.user_variables.set(name, value)
         except TooManyVariablesError as error:
             raise wrong_variable_value_error(name, "") from error
     elif assignment.scope == "names":
-        value = await evaluate(expression, scope)
+        value = await evaluate_expression(expression, scope)
         for part in ("client", "connection", "results"):
             variables.set(f"character_set_{part}", value, scope="session")
     elif isinstance(expression, BareIdentifier):
         if expression.text.upper() == "DEFAULT":
-            variables.set_default(name)
+            variables.reset_variable_to_default(name)
         else:
-            _set_variable(session, assignment, expression.text)
+            _set_system_variable(session, assignment, expression.text)
     else:
-        _set_variable(session, assignment, await evaluate(expression, scope))
+        _set_system_variable(session, assignment, await evaluate_expression(expression, scope))
 
 
-def _set_variable(session: Session, assignment: Assignment, value: Value) -> None:
+def _set_system_variable(
+    session: Session, assignment: VariableAssignment, value: CellValue
+) -> None:
     session.system_variables.set(
         assignment.name, value, scope=assignment.scope, is_admin=ADMIN in session.rights
     )

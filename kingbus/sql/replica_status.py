@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from kingbus.mysql.constants import ColumnType
-from kingbus.mysql.resultset import Column, ResultSet, Value
+from kingbus.mysql.resultset import CellValue, Column, ResultSet
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,7 +80,7 @@ def show_replica_status_result(
     )
     columns = [
         Column(
-            name=legacy_column_name(name) if old_words else name,
+            name=master_slave_column_name(name) if old_words else name,
             type=_choose_column_type(name, value),
         )
         for name, value in row.items()
@@ -88,20 +88,20 @@ def show_replica_status_result(
     return ResultSet(columns=columns, rows=[list(each.values()) for each in rows])
 
 
-def _choose_column_type(name: str, value: Value) -> ColumnType:
+def _choose_column_type(name: str, value: CellValue) -> ColumnType:
     if name in _BIGINT_COLUMNS:
         return ColumnType.LONGLONG
     is_number = isinstance(value, int) or name in _NULLABLE_COLUMNS
     return ColumnType.LONG if is_number else ColumnType.VAR_STRING
 
 
-def legacy_column_name(name: str) -> str:
+def master_slave_column_name(name: str) -> str:
     return _IRREGULAR_OLD_COLUMN_NAMES.get(name) or name.replace("Source", "Master").replace(
         "Replica_", "Slave_"
     )
 
 
-def _build_status_row(shown: ReplicaStatusValues) -> dict[str, Value]:
+def _build_status_row(shown: ReplicaStatusValues) -> dict[str, CellValue]:
     state, running = _IO_THREAD_STATE_TEXTS.get(shown.state, ("", "No"))
     return {
         "Replica_IO_State": state,
@@ -162,7 +162,7 @@ def _build_status_row(shown: ReplicaStatusValues) -> dict[str, Value]:
     }
 
 
-def _build_tls_columns(shown: ReplicaStatusValues) -> dict[str, Value]:
+def _build_tls_columns(shown: ReplicaStatusValues) -> dict[str, CellValue]:
     return {
         "Source_SSL_Allowed": "No" if shown.tls_mode == "disabled" else "Yes",
         "Source_SSL_CA_File": shown.tls_ca,

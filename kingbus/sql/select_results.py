@@ -12,30 +12,30 @@ from typing import Final
 
 from kingbus.mysql.constants import ColumnFlag, ColumnType
 from kingbus.mysql.errors import MySQLError, relay_has_no_tables_error
-from kingbus.mysql.resultset import Column, ResultSet, Value
+from kingbus.mysql.resultset import CellValue, Column, ResultSet
 from kingbus.sql.conditions import is_sql_true
 from kingbus.sql.evaluation import (
     EvaluationScope,
     Row,
     check_columns_exist,
     describe_result_column,
-    evaluate,
-    evaluate_all,
-    has_aggregate,
+    evaluate_expression,
+    evaluate_expression_list,
+    has_aggregate_function,
 )
-from kingbus.sql.session import DATABASES
+from kingbus.sql.session import SELECTABLE_DATABASES
 from kingbus.sql.syntax_tree import (
     BareIdentifier,
     Expression,
     Literal,
-    Operation,
-    Select,
-    Star,
-    Table,
+    OperatorExpression,
+    SelectStatement,
+    SelectWildcard,
+    TableReference,
 )
 from kingbus.sql.tables import generate_system_table
 
-ROW_CHARS_MAX: Final = 8 << 20
+RESULT_ROW_CHARS_MAX: Final = 8 << 20
 """The maximum number of characters in one result row, which is enough for several GTID sets of
 100,000 intervals.
 """
@@ -45,17 +45,17 @@ _COLUMNS_PER_YIELD: Final = 256
 some milliseconds.
 """
 
-_BUDGET_STEPS_PER_ROW: Final = 30
+_WORK_UNITS_PER_JOINED_ROW: Final = 30
 """The cost of each joined row, counted against the statement's work limit. The cost also accounts
 for the row's memory.
 """
 
-_BUDGET_STEPS_PER_QUERY: Final = 50
+_WORK_UNITS_PER_SELECT: Final = 50
 """The fixed cost of each SELECT, counted against the statement's work limit. Each part of a UNION
 and each run of a subquery costs this much too.
 """
 
-_BUDGET_STEPS_PER_TABLE: Final = 500
+_WORK_UNITS_PER_SYSTEM_TABLE: Final = 500
 """The fixed cost of generating a system table, counted against the statement's work limit in
 addition to the cost of its rows.
 """
@@ -65,7 +65,7 @@ _NUMERIC_COLUMN_TYPES: Final = frozenset(
 )
 
 SelectListItems = Sequence[tuple[Expression, str]]
-_RowsWithScopes = list[tuple[list[Value], EvaluationScope]]
+_RowsWithScopes = list[tuple[list[CellValue], EvaluationScope]]
 """A list of result rows, each with the scope (source row or group) in which its values were
 evaluated.
 """
@@ -79,16 +79,21 @@ class _FromClauseResult:
 
     scope: EvaluationScope
     rows: Sequence[Row]
-    aliases: tuple[str, ...]
+    table_aliases: tuple[str, ...]
 
 
-async def execute_select(query: Select, scope: EvaluationScope) -> ResultSet:
+async def execute_select(query: SelectStatement, scope: EvaluationScope) -> ResultSet:
     """Execute a SELECT and return its result set. Raises MySQLError."""
-    scope = replace(scope, run_subquery=_subquery_rows)
-    await _charge_budget_and_yield(scope, _BUDGET_STEPS_PER_QUERY, "queries")
-    if not query.tables and not query.union and not query.order_by and query.where is None:
+    scope = replace(scope, run_subquery=_execute_subquery)
+    await _charge_budget_and_yield(scope, _WORK_UNITS_PER_SELECT, "queries")
+    if (
+        not query.tables
+        and not query.union_queries
+        and not query.order_by
+        and query.where_condition is None
+    ):
         return await _select_without_tables(query, scope)
-    if not query.union:
+    if not query.union_queries:
         columns, rows = await _run_query_block(query, scope)
         return ResultSet(columns=_widen_column_types(columns, rows), rows=rows)
     columns, rows = await _run_query_block(replace(query, order_by=(), limit=None, offset=0), scope)
@@ -99,12 +104,12 @@ async def execute_select(query: Select, scope: EvaluationScope) -> ResultSet:
 
 
 async def _charge_budget_and_yield(scope: EvaluationScope, steps: int, of: str) -> None:
-    scope.budget.charge_steps(steps, of)
+    scope.budget.charge_work_units(steps, of)
     if scope.budget.should_yield:
         await scope.budget.turn()
 
 
-def _fold_case(value: Value, scope: EvaluationScope, of: str) -> Value:
+def _lowercase_within_budget(value: CellValue, scope: EvaluationScope, of: str) -> CellValue:
     """Return a string in lower case, so that GROUP BY and ORDER BY ignore case, and count the copy
     against the statement's text limit. Values of other types are returned unchanged.
     """
@@ -132,14 +137,14 @@ def _widen_column_types(columns: Sequence[Column], rows: Sequence[Row]) -> Seque
     return found
 
 
-async def _select_without_tables(query: Select, scope: EvaluationScope) -> ResultSet:
+async def _select_without_tables(query: SelectStatement, scope: EvaluationScope) -> ResultSet:
     """Answer a SELECT without tables, which has at most one row. Most clients send only such
     queries.
     """
     expressions = [expression for expression, _ in query.items]
-    if any(isinstance(each, Star) for each in expressions):
+    if any(isinstance(each, SelectWildcard) for each in expressions):
         raise MySQLError(1096, "HY000", "No tables used")
-    values = await evaluate_all(expressions, scope, ROW_CHARS_MAX, of="select")
+    values = await evaluate_expression_list(expressions, scope, RESULT_ROW_CHARS_MAX, of="select")
     if len(expressions) > _COLUMNS_PER_YIELD:
         await scope.budget.turn()
     columns = [
@@ -147,24 +152,26 @@ async def _select_without_tables(query: Select, scope: EvaluationScope) -> Resul
         for (expression, label), value in zip(query.items, values, strict=True)
     ]
     is_there = query.limit != 0 and not query.offset
-    if is_there and query.having is not None:
-        is_there = is_sql_true(await evaluate(query.having, scope))
+    if is_there and query.having_condition is not None:
+        is_there = is_sql_true(await evaluate_expression(query.having_condition, scope))
     return ResultSet(
         columns=_widen_column_types(columns, [values]), rows=[values] if is_there else []
     )
 
 
-async def _subquery_rows(query: Select, scope: EvaluationScope) -> Sequence[Row]:
+async def _execute_subquery(query: SelectStatement, scope: EvaluationScope) -> Sequence[Row]:
     """Execute a subquery, which may refer to columns of the outer query, and return its rows."""
-    inner = replace(scope, outer=scope, columns=(), column_indexes_by_name={}, row=None, rows=None)
+    inner = replace(
+        scope, outer_scope=scope, columns=(), column_indexes_by_name={}, row=None, rows=None
+    )
     return (await execute_select(query, inner)).rows
 
 
 async def _apply_unions(
-    query: Select, columns: Sequence[Column], rows: Sequence[Row], scope: EvaluationScope
+    query: SelectStatement, columns: Sequence[Column], rows: Sequence[Row], scope: EvaluationScope
 ) -> tuple[Sequence[Column], Sequence[Row]]:
     rows = list(rows)
-    for other, keeps_equal in query.union:
+    for other, keeps_equal in query.union_queries:
         found = await execute_select(other, scope)
         if len(found.columns) != len(columns):
             raise MySQLError(
@@ -172,7 +179,7 @@ async def _apply_unions(
                 "21000",
                 "The used SELECT statements have a different number of columns",
             )
-        columns = list(map(_union_column, columns, found.columns))
+        columns = list(map(_merge_union_column_types, columns, found.columns))
         rows += found.rows
         if not keeps_equal:
             await _charge_budget_and_yield(scope, len(rows) // 4, "UNION")
@@ -180,7 +187,7 @@ async def _apply_unions(
     return columns, rows
 
 
-def _union_column(one: Column, other: Column) -> Column:
+def _merge_union_column_types(one: Column, other: Column) -> Column:
     """Return the result column for two columns of a UNION. Its type is a string unless the two
     types are compatible.
     """
@@ -194,7 +201,7 @@ def _union_column(one: Column, other: Column) -> Column:
 
 
 async def _evaluate_from_clause(
-    tables: Sequence[Table], scope: EvaluationScope
+    tables: Sequence[TableReference], scope: EvaluationScope
 ) -> _FromClauseResult:
     columns: list[Column] = []
     names: dict[str, int] = {}
@@ -211,7 +218,7 @@ async def _evaluate_from_clause(
             )
             found, more, keeps_names = made.columns, made.rows, made.keeps_column_name_spelling
         await _charge_budget_and_yield(
-            scope, _BUDGET_STEPS_PER_TABLE + len(more) + len(names) // 8, "tables"
+            scope, _WORK_UNITS_PER_SYSTEM_TABLE + len(more) + len(names) // 8, "tables"
         )
         alias = (table.alias or table.name).lower()
         before = dict(names)
@@ -239,7 +246,7 @@ async def _evaluate_from_clause(
 
 
 async def _join_rows(
-    table: Table,
+    table: TableReference,
     left: Sequence[Row],
     right: Sequence[Row],
     width: int,
@@ -247,28 +254,30 @@ async def _join_rows(
     scope: EvaluationScope,
     before: dict[str, int],
 ) -> Sequence[Row]:
-    condition = table.on
-    if table.using:
+    condition = table.on_condition
+    if table.using_columns:
         pairs = [
-            Operation(
+            OperatorExpression(
                 "=", (_resolve_using_column(before, name, scope), BareIdentifier(name, alias))
             )
-            for name in table.using
+            for name in table.using_columns
         ]
-        condition = Operation("and", tuple(pairs))
+        condition = OperatorExpression("and", tuple(pairs))
     check_columns_exist(condition, scope)
     rows: list[Row] = []
     for first in left:
         matched = False
         for second in right:
             row = (*first, *second)
-            scope.budget.charge_steps(_BUDGET_STEPS_PER_ROW + len(row), "joined rows")
+            scope.budget.charge_work_units(_WORK_UNITS_PER_JOINED_ROW + len(row), "joined rows")
             if scope.budget.should_yield:
                 await scope.budget.turn()
-            if condition is None or is_sql_true(await evaluate(condition, replace(scope, row=row))):
+            if condition is None or is_sql_true(
+                await evaluate_expression(condition, replace(scope, row=row))
+            ):
                 rows.append(row)
                 matched = True
-        if not matched and table.join == "left":
+        if not matched and table.join_type == "left":
             rows.append((*first, *[None] * width))
     return rows
 
@@ -288,17 +297,21 @@ def _resolve_using_column(names: dict[str, int], name: str, scope: EvaluationSco
 
 
 async def _run_query_block(
-    query: Select, scope: EvaluationScope
+    query: SelectStatement, scope: EvaluationScope
 ) -> tuple[Sequence[Column], Sequence[Row]]:
-    _refuse_column_lookup(query)
+    _refuse_source_column_type_query(query)
     source = await _evaluate_from_clause(query.tables, scope)
-    items = _expand_stars(query.items, source)
+    items = _expand_select_wildcards(query.items, source)
     where = replace(source.scope, clause="where clause")
-    check_columns_exist(query.where, where)
+    check_columns_exist(query.where_condition, where)
     rows = source.rows
-    if query.where is not None:
+    if query.where_condition is not None:
         rows = [
-            row for row in rows if is_sql_true(await evaluate(query.where, replace(where, row=row)))
+            row
+            for row in rows
+            if is_sql_true(
+                await evaluate_expression(query.where_condition, replace(where, row=row))
+            )
         ]
     scopes = await _build_result_row_scopes(query, items, rows, source.scope)
     # Evaluate the select list for each row or group. The `await` lets other tasks run during a
@@ -309,14 +322,14 @@ async def _run_query_block(
         describe_result_column(expression, label, value, source.scope)
         for (expression, label), value in zip(items, examples, strict=True)
     ]
-    kept = await _apply_having(query.having, columns, made)
-    if query.distinct:
+    kept = await _apply_having(query.having_condition, columns, made)
+    if query.is_distinct:
         seen = {tuple(values): None for values, _ in kept}
         kept = [(list(values), source.scope) for values in seen]
     return columns, _apply_limit(query, await _apply_order_by(query, columns, kept))
 
 
-def _refuse_column_lookup(query: Select) -> None:
+def _refuse_source_column_type_query(query: SelectStatement) -> None:
     """Raise error 1235 for a query that asks information_schema for the column types of one of the
     source's tables.
 
@@ -325,45 +338,48 @@ def _refuse_column_lookup(query: Select) -> None:
     """
     types = {"column_type", "data_type"}
     if not any(table.name.lower() == "columns" for table in query.tables) or not any(
-        isinstance(item, Star) or (isinstance(item, BareIdentifier) and item.text.lower() in types)
+        isinstance(item, SelectWildcard)
+        or (isinstance(item, BareIdentifier) and item.text.lower() in types)
         for item, _ in query.items
     ):
         return
-    parts: Sequence[Expression] = () if query.where is None else (query.where,)
-    match query.where:
-        case Operation(operator="and", operands=operands):
+    parts: Sequence[Expression] = () if query.where_condition is None else (query.where_condition,)
+    match query.where_condition:
+        case OperatorExpression(operator="and", operands=operands):
             parts = operands
     asked: dict[str, str] = {}
     for part in parts:
         match part:
-            case Operation(
+            case OperatorExpression(
                 operator="=", operands=(BareIdentifier(text=name), Literal(value=str(value)))
             ):
                 asked[name.lower()] = value
     schema, table = asked.get("table_schema", ""), asked.get("table_name", "")
-    if schema and table and schema.lower() not in DATABASES:
+    if schema and table and schema.lower() not in SELECTABLE_DATABASES:
         raise relay_has_no_tables_error(f"columns of {schema}.{table}")
 
 
-async def _evaluate_select_list(items: SelectListItems, scope: EvaluationScope) -> list[Value]:
-    values = await evaluate_all([item for item, _ in items], scope, ROW_CHARS_MAX, of="select")
+async def _evaluate_select_list(items: SelectListItems, scope: EvaluationScope) -> list[CellValue]:
+    values = await evaluate_expression_list(
+        [item for item, _ in items], scope, RESULT_ROW_CHARS_MAX, of="select"
+    )
     scope.budget.charge_generated_text(
         sum(len(each) for each in values if isinstance(each, str)), "select"
     )
     return values
 
 
-def _expand_stars(items: SelectListItems, source: _FromClauseResult) -> SelectListItems:
+def _expand_select_wildcards(items: SelectListItems, source: _FromClauseResult) -> SelectListItems:
     """Expand each * in the select list into the columns that it stands for."""
     found: list[tuple[Expression, str]] = []
     for expression, label in items:
-        if not isinstance(expression, Star):
+        if not isinstance(expression, SelectWildcard):
             found.append((expression, label))
             continue
         qualifier = expression.table.lower()
         some = [
             (BareIdentifier(column.name, alias), column.name)
-            for column, alias in zip(source.scope.columns, source.aliases, strict=True)
+            for column, alias in zip(source.scope.columns, source.table_aliases, strict=True)
             if qualifier in {"", alias}
         ]
         if not some:
@@ -373,25 +389,25 @@ def _expand_stars(items: SelectListItems, source: _FromClauseResult) -> SelectLi
 
 
 async def _build_result_row_scopes(
-    query: Select, items: SelectListItems, rows: Sequence[Row], scope: EvaluationScope
+    query: SelectStatement, items: SelectListItems, rows: Sequence[Row], scope: EvaluationScope
 ) -> Iterable[EvaluationScope]:
     """Return one evaluation scope for each result row: one per source row, or one per group if the
     query aggregates.
     """
     expressions = [item for item, _ in items] + [each for each, _ in query.order_by]
     if not query.group_by:
-        if not any(map(has_aggregate, [*expressions, query.having])):
+        if not any(map(has_aggregate_function, [*expressions, query.having_condition])):
             return (replace(scope, row=row) for row in rows)
         return [replace(scope, row=rows[0] if rows else None, rows=rows)]
     labels = {label.lower(): expression for expression, label in items}
     keys = [_resolve_group_key(each, items, labels, scope) for each in query.group_by]
     for key in keys:
         check_columns_exist(key, replace(scope, clause="group statement"))
-    groups: dict[tuple[Value, ...], list[Row]] = {}
+    groups: dict[tuple[CellValue, ...], list[Row]] = {}
     for row in rows:
         at = replace(scope, row=row)
-        key_values = [await evaluate(key, at) for key in keys]
-        folded = tuple(_fold_case(each, scope, "group by") for each in key_values)
+        key_values = [await evaluate_expression(key, at) for key in keys]
+        folded = tuple(_lowercase_within_budget(each, scope, "group by") for each in key_values)
         groups.setdefault(folded, []).append(row)
     return (replace(scope, row=group[0], rows=group) for group in groups.values())
 
@@ -414,13 +430,13 @@ def _resolve_group_key(
 
 
 def _add_select_aliases(
-    columns: Sequence[Column], values: Sequence[Value], scope: EvaluationScope
+    columns: Sequence[Column], values: Sequence[CellValue], scope: EvaluationScope
 ) -> EvaluationScope:
     """Extend a scope with the items of the select list, so that HAVING and ORDER BY can refer to
     their aliases.
     """
     width = len(scope.columns)
-    scope.budget.charge_steps(
+    scope.budget.charge_work_units(
         (len(scope.column_indexes_by_name) + len(scope.rows or ())) // 8, "columns"
     )
     names = dict(scope.column_indexes_by_name)
@@ -437,7 +453,7 @@ def _add_select_aliases(
     )
 
 
-def _apply_limit(query: Select, made: _RowsWithScopes) -> Sequence[Row]:
+def _apply_limit(query: SelectStatement, made: _RowsWithScopes) -> Sequence[Row]:
     end = None if query.limit is None else query.offset + query.limit
     return [values for values, _ in made][query.offset : end]
 
@@ -445,20 +461,20 @@ def _apply_limit(query: Select, made: _RowsWithScopes) -> Sequence[Row]:
 async def _apply_having(
     condition: Expression | None,
     columns: Sequence[Column],
-    made: Iterable[tuple[list[Value], EvaluationScope]],
+    made: Iterable[tuple[list[CellValue], EvaluationScope]],
 ) -> _RowsWithScopes:
     if condition is None:
         return list(made)
     kept: _RowsWithScopes = []
     for values, scope in made:
         at = replace(_add_select_aliases(columns, values, scope), clause="having clause")
-        if is_sql_true(await evaluate(condition, at)):
+        if is_sql_true(await evaluate_expression(condition, at)):
             kept.append((values, scope))
     return kept
 
 
 async def _apply_order_by(
-    query: Select, columns: Sequence[Column], made: _RowsWithScopes
+    query: SelectStatement, columns: Sequence[Column], made: _RowsWithScopes
 ) -> _RowsWithScopes:
     for expression, descending in reversed(query.order_by):
         keys: list[tuple[int, int | Decimal, str]] = []
@@ -469,14 +485,14 @@ async def _apply_order_by(
                 value = values[expression.value - 1]
             else:
                 at = replace(_add_select_aliases(columns, values, scope), clause="order clause")
-                value = await evaluate(expression, at)
-            keys.append(_sort_key(_fold_case(value, scope, "order by")))
+                value = await evaluate_expression(expression, at)
+            keys.append(_null_first_sort_key(_lowercase_within_budget(value, scope, "order by")))
         places = sorted(range(len(made)), key=keys.__getitem__, reverse=descending)
         made = [made[place] for place in places]
     return made
 
 
-def _sort_key(value: Value) -> tuple[int, int | Decimal, str]:
+def _null_first_sort_key(value: CellValue) -> tuple[int, int | Decimal, str]:
     """Return a sort key that orders NULL first, numbers by value and strings alphabetically."""
     if value is None:
         return 0, 0, ""

@@ -8,8 +8,15 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.mysql.errors import not_supported_error
-from kingbus.sql.expressions import CLAUSE_KEYWORDS, ExpressionReader
-from kingbus.sql.syntax_tree import BareIdentifier, Expression, Literal, Select, Star, Table
+from kingbus.sql.expressions import CLAUSE_KEYWORDS, SqlExpressionParser
+from kingbus.sql.syntax_tree import (
+    BareIdentifier,
+    Expression,
+    Literal,
+    SelectStatement,
+    SelectWildcard,
+    TableReference,
+)
 from kingbus.sql.tokens import TokenKind
 
 _SELECT_MODIFIER_KEYWORDS: Final = (
@@ -26,71 +33,73 @@ _SELECT_MODIFIER_KEYWORDS: Final = (
 )
 
 
-class SelectReader(ExpressionReader):
+class SelectStatementParser(SqlExpressionParser):
     """The parser for SELECT statements and subqueries."""
 
-    def parse_subquery(self) -> Select:
+    def parse_subquery(self) -> SelectStatement:
         """Parse a subquery. The next token must be SELECT."""
-        self.expect_word("SELECT")
+        self.expect_any_keyword("SELECT")
         self.enter_nesting_level()
         found = self.parse_select()
         self.depth -= 1
         return found
 
-    def parse_select(self) -> Select:
+    def parse_select(self) -> SelectStatement:
         """Parse the rest of a query after the keyword SELECT, including any UNION, ORDER BY and
         LIMIT.
         """
         found = self._parse_query_block()
-        union: list[tuple[Select, bool]] = []
+        union: list[tuple[SelectStatement, bool]] = []
         while self.accept_word("UNION"):
             keeps_equal = self.accept_word("ALL", "DISTINCT") == "ALL"
             closing = bool(self.accept_operator("("))
-            self.expect_word("SELECT")
+            self.expect_any_keyword("SELECT")
             union.append((self._parse_query_block(), keeps_equal))
             if closing:
                 self.expect_operator(")")
-        if self.next_token.is_word("EXCEPT", "INTERSECT", "INTO", "WINDOW", "PROCEDURE"):
+        if self.next_token.is_any_keyword("EXCEPT", "INTERSECT", "INTO", "WINDOW", "PROCEDURE"):
             raise not_supported_error(f"SELECT ... {self.next_token.text.upper()}")
         order = self._parse_order_by()
         offset, limit = self.parse_limit_clause()
         if self.accept_word("FOR"):
-            self.expect_word("UPDATE", "SHARE")
+            self.expect_any_keyword("UPDATE", "SHARE")
             self.accept_word("NOWAIT")
         elif self.accept_word("LOCK"):
             for word in ("IN", "SHARE", "MODE"):
-                self.expect_word(word)
-        if self.next_token.is_word("INTO"):
+                self.expect_any_keyword(word)
+        if self.next_token.is_any_keyword("INTO"):
             raise not_supported_error("SELECT ... INTO")
-        return replace(found, order_by=order, offset=offset, limit=limit, union=tuple(union))
+        return replace(
+            found, order_by=order, offset=offset, limit=limit, union_queries=tuple(union)
+        )
 
-    def _parse_query_block(self) -> Select:
+    def _parse_query_block(self) -> SelectStatement:
         """Parse one query block, from the select list up to and including HAVING."""
         distinct = False
-        while self.next_token.is_word("DISTINCT", *_SELECT_MODIFIER_KEYWORDS):
+        while self.next_token.is_any_keyword("DISTINCT", *_SELECT_MODIFIER_KEYWORDS):
             distinct = self.consume_token().text.upper().startswith("DISTINCT") or distinct
         items = [self.parse_select_item()]
         while self.accept_operator(","):
             items.append(self.parse_select_item())
-        if self.next_token.is_word("INTO"):
+        if self.next_token.is_any_keyword("INTO"):
             raise not_supported_error("SELECT ... INTO")
-        tables: tuple[Table, ...] = ()
+        tables: tuple[TableReference, ...] = ()
         if self.accept_word("FROM") and not self.accept_word("DUAL"):
             tables = self._parse_from_clause()
         where = self.parse_expression() if self.accept_word("WHERE") else None
         group: tuple[Expression, ...] = ()
         if self.accept_word("GROUP"):
-            self.expect_word("BY")
+            self.expect_any_keyword("BY")
             group = tuple(expression for expression, _ in self._parse_sort_list())
-            if self.next_token.is_word("WITH"):
+            if self.next_token.is_any_keyword("WITH"):
                 raise not_supported_error("GROUP BY ... WITH ROLLUP")
-        return Select(
+        return SelectStatement(
             items=tuple(items),
-            distinct=distinct,
+            is_distinct=distinct,
             tables=tables,
-            where=where,
+            where_condition=where,
             group_by=group,
-            having=self.parse_expression() if self.accept_word("HAVING") else None,
+            having_condition=self.parse_expression() if self.accept_word("HAVING") else None,
         )
 
     def parse_select_item(self) -> tuple[Expression, str]:
@@ -98,7 +107,7 @@ class SelectReader(ExpressionReader):
         column.
         """
         if self.accept_operator("*"):
-            return Star(), ""
+            return SelectWildcard(), ""
         start = self.next_token.start
         expression = self.parse_expression()
         label = self.sql[start : self.tokens[self.index - 1].end]
@@ -135,7 +144,7 @@ class SelectReader(ExpressionReader):
     def _parse_order_by(self) -> tuple[tuple[Expression, bool], ...]:
         if not self.accept_word("ORDER"):
             return ()
-        self.expect_word("BY")
+        self.expect_any_keyword("BY")
         return self._parse_sort_list()
 
     def _parse_sort_list(self) -> tuple[tuple[Expression, bool], ...]:
@@ -146,7 +155,7 @@ class SelectReader(ExpressionReader):
             if not self.accept_operator(","):
                 return tuple(found)
 
-    def _parse_from_clause(self) -> tuple[Table, ...]:
+    def _parse_from_clause(self) -> tuple[TableReference, ...]:
         found = [self._parse_table_reference()]
         while True:
             if self.accept_operator(","):
@@ -155,7 +164,7 @@ class SelectReader(ExpressionReader):
             left = self.accept_word("LEFT")
             if left:
                 self.accept_word("OUTER")
-            elif self.next_token.is_word("RIGHT", "NATURAL"):
+            elif self.next_token.is_any_keyword("RIGHT", "NATURAL"):
                 raise not_supported_error(f"{self.next_token.text.upper()} JOIN")
             else:
                 self.accept_word("INNER", "CROSS")
@@ -163,11 +172,11 @@ class SelectReader(ExpressionReader):
                 if left:
                     raise self.syntax_error_at_next_token()
                 return tuple(found)
-            table = replace(self._parse_table_reference(), join="left" if left else "inner")
+            table = replace(self._parse_table_reference(), join_type="left" if left else "inner")
             if self.accept_word("ON"):
-                table = replace(table, on=self.parse_expression())
+                table = replace(table, on_condition=self.parse_expression())
             elif self.accept_word("USING"):
-                table = replace(table, using=self._parse_using_columns())
+                table = replace(table, using_columns=self._parse_using_columns())
             found.append(table)
 
     def _parse_using_columns(self) -> tuple[str, ...]:
@@ -178,18 +187,18 @@ class SelectReader(ExpressionReader):
         self.expect_operator(")")
         return tuple(names)
 
-    def _parse_table_reference(self) -> Table:
+    def _parse_table_reference(self) -> TableReference:
         if self.accept_operator("("):
-            if not self.next_token.is_word("SELECT"):
+            if not self.next_token.is_any_keyword("SELECT"):
                 raise not_supported_error("tables in parentheses")
-            found = Table(query=self.parse_subquery())
+            found = TableReference(query=self.parse_subquery())
             self.expect_operator(")")
         else:
             name, database = self._parse_table_name(), ""
             if self.accept_operator("."):
                 name, database = self._parse_table_name(), name
-            found = Table(name=name, database=database)
-        if self.next_token.is_word("USE", "IGNORE", "FORCE", "PARTITION"):
+            found = TableReference(name=name, database=database)
+        if self.next_token.is_any_keyword("USE", "IGNORE", "FORCE", "PARTITION"):
             raise not_supported_error(f"{self.next_token.text.upper()} of a table")
         if self.accept_word("AS") or (
             self.next_token.kind in {TokenKind.WORD, TokenKind.QUOTED}

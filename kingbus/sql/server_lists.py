@@ -7,7 +7,7 @@ collations that clients use.
 from typing import Final
 
 from kingbus.mysql.constants import ColumnFlag, ColumnType
-from kingbus.mysql.resultset import Column, ResultSet, Value
+from kingbus.mysql.resultset import CellValue, Column, ResultSet
 
 INFORMATION_SCHEMA: Final = "information_schema"
 
@@ -121,7 +121,7 @@ def show_plugins_result(*, semi_sync: bool, license_name: str) -> ResultSet:
         _make_text_column("Library", nullable=True),
         _make_text_column("License", 320, nullable=True),
     ]
-    rows: list[list[Value]] = [
+    rows: list[list[CellValue]] = [
         [name, "ACTIVE", "AUTHENTICATION", None, license_name] for name in _AUTH_PLUGIN_NAMES
     ]
     if semi_sync:

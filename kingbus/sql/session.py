@@ -1,8 +1,8 @@
 """Defines the objects from which the relay answers a client's SQL statements.
 
 `Session` is the state of one client connection. `ServerProperties` (binlog files, GTID sets, server
-ids) and `Connections` (the open connections) are protocols, so that this package does not depend on
-their implementations.
+ids) and `ClientConnections` (the open connections) are protocols, so that this package does not
+depend on their implementations.
 """
 
 import time
@@ -13,20 +13,20 @@ from typing import Protocol
 from kingbus.accounts.users import REPLICATION, has_any_right
 from kingbus.mysql.constants import ServerStatus
 from kingbus.mysql.errors import (
-    access_denied_to_database,
-    privilege_required,
+    database_access_denied_error,
+    privilege_required_error,
     relay_has_no_tables_error,
 )
-from kingbus.relay.log_end import LogEnd
+from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.security.requirement import REQUIRE_NONE, AccountTlsRequirement
 from kingbus.sql.administration import ClusterAdministration, SqlWarningNote
 from kingbus.sql.replica_status import ReplicaStatusValues
 from kingbus.sql.source_list import ReplicaFailoverNode
-from kingbus.sql.system_variables import SystemVariables, VariableProperties
+from kingbus.sql.system_variables import SystemVariables, SystemVariableValueProvider
 from kingbus.sql.user_variables import UserVariables
 from kingbus.state.accounts import ANY_HOST
 
-DATABASES = ("information_schema", "mysql", "performance_schema", "sys")
+SELECTABLE_DATABASES = ("information_schema", "mysql", "performance_schema", "sys")
 """The databases that a client of the relay may select with USE. SHOW DATABASES lists only
 information_schema, and none of these databases holds user data.
 """
@@ -68,7 +68,7 @@ class RegisteredReplica:
     uuid: str
 
 
-class ServerProperties(VariableProperties, Protocol):
+class ServerProperties(SystemVariableValueProvider, Protocol):
     """The facts about the relay that a client's SQL statements can query, such as binlog files,
     GTID sets and server ids.
 
@@ -147,7 +147,7 @@ class ServerProperties(VariableProperties, Protocol):
         """
         ...
 
-    def as_of_recovery_end(self, end: LogEnd) -> "ServerProperties":
+    def as_of_recovery_end(self, end: BinlogStopPosition) -> "ServerProperties":
         """Return a view of the relay whose binlog stops after the transaction at `end`, for a
         server that is doing a point-in-time recovery.
         """
@@ -179,7 +179,7 @@ class ServerProperties(VariableProperties, Protocol):
         ...
 
 
-class Connections(Protocol):
+class ClientConnections(Protocol):
     """The open MySQL client connections of this kingbus node, as needed for SHOW PROCESSLIST, SHOW
     STATUS and KILL.
     """
@@ -252,13 +252,13 @@ class Session:
     """Whether the client may be a replicating MySQL or MariaDB server, as opposed to a tool or a
     driver.
     """
-    may_be_connector: bool = False
+    may_be_cdc_connector: bool = False
     """Whether the client may be a change data capture (CDC) connector such as Debezium. This is
     assumed of every client except an interactive SQL prompt.
     """
     replica: str = ""
     """An identifier of the connected replica that is the same for all connections which the replica
-    opens for one replication channel; see `programs.replica_identifier`.
+    opens for one replication channel; see `programs.replica_channel_fingerprint`.
     """
     has_queried_node_list: bool = False
     """Whether the client has queried the list of cluster nodes, as a replica with
@@ -276,7 +276,7 @@ class Session:
     user_variables: UserVariables = field(default_factory=UserVariables)
     warning_notes: Sequence[SqlWarningNote] = ()
     error: SqlWarningNote | None = None
-    changed_password: bool = False
+    has_changed_own_password: bool = False
     """Whether the user has just changed their own password in this session. The session then counts
     as logged in with the new password.
     """
@@ -313,18 +313,18 @@ class Session:
         """Select a database. An unknown database raises error 1044, as if access to it were
         denied.
         """
-        if database and database.lower() not in DATABASES:
-            raise access_denied_to_database(self.user, self.host, database)
+        if database and database.lower() not in SELECTABLE_DATABASES:
+            raise database_access_denied_error(self.user, self.host, database)
         self.database = database
 
-    def refuse_listing_for_connector(self, what: str) -> None:
+    def refuse_schema_listing_for_cdc(self, what: str) -> None:
         """Raise MySQL error 1235 instead of listing databases or tables, if the client may be a
         change data capture (CDC) connector.
 
         A relay has no tables. A connector would take the empty list for a complete initial
         snapshot, and go on to read the binary log.
         """
-        if self.may_be_connector and REPLICATION in self.rights:
+        if self.may_be_cdc_connector and REPLICATION in self.rights:
             raise relay_has_no_tables_error(what)
 
     def is_own_account(self, user: str | None, host: str) -> bool:
@@ -338,4 +338,4 @@ class Session:
         Otherwise raise MySQL error 1227 (access denied), whose text names `privilege` as missing.
         """
         if not has_any_right(self.rights, *rights):
-            raise privilege_required(privilege)
+            raise privilege_required_error(privilege)

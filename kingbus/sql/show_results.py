@@ -7,24 +7,33 @@ from typing import Final
 from kingbus.accounts.users import OPERATE, REPLICATION, RIGHT_MONITOR
 from kingbus.mysql.constants import ColumnFlag, ColumnType
 from kingbus.mysql.errors import (
-    no_database_selected,
-    no_such_channel,
-    show_binlog_events_failed,
+    no_database_selected_error,
+    no_such_channel_error,
+    show_binlog_events_error,
     table_filter_denied_error,
-    unknown_database,
+    unknown_database_error,
 )
-from kingbus.mysql.resultset import Column, ResultSet, Value
+from kingbus.mysql.resultset import CellValue, Column, ResultSet
 from kingbus.sql import server_lists
 from kingbus.sql.conditions import is_sql_true
-from kingbus.sql.evaluation import EvaluationScope, check_columns_exist, evaluate, evaluate_like
+from kingbus.sql.evaluation import (
+    EvaluationScope,
+    check_columns_exist,
+    evaluate_expression,
+    evaluate_like,
+)
 from kingbus.sql.replica_status import show_replica_status_result
-from kingbus.sql.session import DATABASES, Connections, ServerProperties, Session
+from kingbus.sql.session import SELECTABLE_DATABASES, ClientConnections, ServerProperties, Session
 from kingbus.sql.statements import ShowStatement
-from kingbus.sql.table_columns import EMPTY_SHOW_COLUMNS, parse_column_specs
-from kingbus.sql.tables import process_rows, status_rows, variable_rows
+from kingbus.sql.table_columns import COLUMNS_OF_EMPTY_SHOW_RESULTS, parse_column_specs
+from kingbus.sql.tables import (
+    build_processlist_rows,
+    build_status_variable_rows,
+    build_system_variable_rows,
+)
 from kingbus.sql.user_table import show_create_user_result, show_grants_result
 
-BINLOG_EVENTS_MAX: Final = 10_000
+SHOW_BINLOG_EVENTS_ROWS_MAX: Final = 10_000
 """The maximum number of rows in one SHOW BINLOG EVENTS, which is about a megabyte. Clients get
 further rows with LIMIT.
 """
@@ -37,12 +46,12 @@ async def show(show: ShowStatement, scope: EvaluationScope) -> ResultSet:
     session, connections = scope.session, scope.connections
     match show.show_kind:
         case "variables":
-            rows = variable_rows(session, show.scope)
+            rows = build_system_variable_rows(session, show.scope)
             return await _apply_like_or_where(
                 show, _make_text_columns("Variable_name", "Value"), rows, scope
             )
         case "status":
-            rows = status_rows(session, connections)
+            rows = build_status_variable_rows(session, connections)
             return await _apply_like_or_where(
                 show, _make_text_columns("Variable_name", "Value"), rows, scope
             )
@@ -50,19 +59,19 @@ async def show(show: ShowStatement, scope: EvaluationScope) -> ResultSet:
             # Refuse SHOW DATABASES to change data capture (CDC) connectors. Refusing only SHOW
             # TABLES is not enough, because connectors silently skip a database whose tables cannot
             # be listed.
-            session.refuse_listing_for_connector("SHOW DATABASES")
+            session.refuse_schema_listing_for_cdc("SHOW DATABASES")
             name = server_lists.column_name_with_pattern("Database", show.pattern)
             return await _apply_like_or_where(
-                show, _make_text_columns(name), [[DATABASES[0]]], scope
+                show, _make_text_columns(name), [[SELECTABLE_DATABASES[0]]], scope
             )
         case "collation" | "character set" | "engines" | "plugins" | "tables" | "full tables":
-            found = _show_server_list(show, session)
+            found = _show_server_capability_list(show, session)
             return await _apply_like_or_where(show, found.columns, found.rows, scope)
-        case what if what in EMPTY_SHOW_COLUMNS:
+        case what if what in COLUMNS_OF_EMPTY_SHOW_RESULTS:
             if show.database is not None or what not in _SHOWS_NEEDING_NO_DATABASE:
                 _resolve_show_database(show, session)
             return await _apply_like_or_where(
-                show, parse_column_specs(EMPTY_SHOW_COLUMNS[what]), [], scope
+                show, parse_column_specs(COLUMNS_OF_EMPTY_SHOW_RESULTS[what]), [], scope
             )
         case "grants":
             return show_grants_result(session, show.user, show.host)
@@ -81,7 +90,7 @@ async def show(show: ShowStatement, scope: EvaluationScope) -> ResultSet:
             session.require_any_right(
                 REPLICATION, RIGHT_MONITOR, privilege="SUPER, REPLICATION CLIENT"
             )
-            return await _show_replication(show, session.properties, connections)
+            return await _execute_replication_show(show, session.properties, connections)
 
 
 _SHOWS_NEEDING_NO_DATABASE: Final = frozenset({"function status", "procedure status", "privileges"})
@@ -93,15 +102,15 @@ def _resolve_show_database(show: ShowStatement, session: Session) -> str:
     """
     database = session.database if show.database is None else show.database
     if not database:
-        raise no_database_selected()
-    if database.lower() not in DATABASES:
-        session.refuse_listing_for_connector(f"tables of {database}")
-        raise unknown_database(database)
+        raise no_database_selected_error()
+    if database.lower() not in SELECTABLE_DATABASES:
+        session.refuse_schema_listing_for_cdc(f"tables of {database}")
+        raise unknown_database_error(database)
     return database
 
 
-async def _show_replication(
-    show: ShowStatement, properties: ServerProperties, connections: Connections
+async def _execute_replication_show(
+    show: ShowStatement, properties: ServerProperties, connections: ClientConnections
 ) -> ResultSet:
     match show.show_kind:
         case "binary log status":
@@ -115,7 +124,7 @@ async def _show_replication(
             if show.channel:
                 meant = channels.get(show.channel.lower())
                 if meant is None:
-                    raise no_such_channel(show.channel)
+                    raise no_such_channel_error(show.channel)
                 channels = {show.channel: meant}
             receivers = [await each.receiver() for each in channels.values()]
             return show_replica_status_result(receivers, old_words=show.uses_master_slave_terms)
@@ -123,7 +132,7 @@ async def _show_replication(
             raise AssertionError(what)
 
 
-def _show_server_list(show: ShowStatement, session: Session) -> ResultSet:
+def _show_server_capability_list(show: ShowStatement, session: Session) -> ResultSet:
     match show.show_kind:
         case "collation":
             return server_lists.show_collation_result()
@@ -148,7 +157,7 @@ def _make_text_columns(*names: str) -> list[Column]:
     return [Column(name=name) for name in names]
 
 
-def _make_verbatim_columns(*names: str) -> list[Column]:
+def _make_unconverted_text_columns(*names: str) -> list[Column]:
     return [Column(name=name, skips_charset_conversion=True) for name in names]
 
 
@@ -163,17 +172,19 @@ def _make_int_column(name: str) -> Column:
 async def _apply_like_or_where(
     show: ShowStatement,
     columns: Sequence[Column],
-    rows: Sequence[Sequence[Value]],
+    rows: Sequence[Sequence[CellValue]],
     scope: EvaluationScope,
 ) -> ResultSet:
     if show.pattern is not None:
         rows = [row for row in rows if await evaluate_like(str(row[0]), show.pattern, scope)]
-    elif show.where is not None:
+    elif show.where_condition is not None:
         names = {column.name.lower(): place for place, column in enumerate(columns)}
         scope = replace(scope, clause="where clause", columns=columns, column_indexes_by_name=names)
-        check_columns_exist(show.where, scope)
+        check_columns_exist(show.where_condition, scope)
         rows = [
-            row for row in rows if is_sql_true(await evaluate(show.where, replace(scope, row=row)))
+            row
+            for row in rows
+            if is_sql_true(await evaluate_expression(show.where_condition, replace(scope, row=row)))
         ]
     return ResultSet(columns=columns, rows=rows)
 
@@ -188,7 +199,7 @@ def show_warnings_result(show: ShowStatement, session: Session) -> ResultSet:
         *_make_text_columns("Message"),
     ]
     last = None if show.limit is None else show.offset + show.limit
-    rows: list[list[Value]] = []
+    rows: list[list[CellValue]] = []
     if show.show_kind == "warnings":
         rows = [["Note", code, text] for code, text in session.warning_notes]
     if session.error is not None:
@@ -196,7 +207,7 @@ def show_warnings_result(show: ShowStatement, session: Session) -> ResultSet:
     return ResultSet(columns=columns, rows=rows[show.offset : last])
 
 
-def _show_processlist(session: Session, connections: Connections, *, full: bool) -> ResultSet:
+def _show_processlist(session: Session, connections: ClientConnections, *, full: bool) -> ResultSet:
     columns = [
         _make_bigint_column("Id"),
         *_make_text_columns("User", "Host", "db", "Command"),
@@ -204,7 +215,7 @@ def _show_processlist(session: Session, connections: Connections, *, full: bool)
         *_make_text_columns("State"),
         Column(name="Info", type=ColumnType.LONG_BLOB) if full else Column(name="Info"),
     ]
-    rows = process_rows(session, connections)
+    rows = build_processlist_rows(session, connections)
     if not full:
         rows = [[*row[:-1], None if row[-1] is None else str(row[-1])[:100]] for row in rows]
     return ResultSet(columns=columns, rows=rows)
@@ -212,20 +223,22 @@ def _show_processlist(session: Session, connections: Connections, *, full: bool)
 
 def _show_binary_log_status(properties: ServerProperties) -> ResultSet:
     columns = [
-        *_make_verbatim_columns("File"),
+        *_make_unconverted_text_columns("File"),
         _make_bigint_column("Position"),
-        *_make_verbatim_columns("Binlog_Do_DB", "Binlog_Ignore_DB", "Executed_Gtid_Set"),
+        *_make_unconverted_text_columns("Binlog_Do_DB", "Binlog_Ignore_DB", "Executed_Gtid_Set"),
     ]
     end = properties.visible_position()
-    rows: list[list[Value]] = [] if end is None else [[*end, "", "", properties.gtid_executed()]]
+    rows: list[list[CellValue]] = (
+        [] if end is None else [[*end, "", "", properties.gtid_executed()]]
+    )
     return ResultSet(columns=columns, rows=rows)
 
 
 def _show_binary_logs(properties: ServerProperties) -> ResultSet:
     columns = [
-        *_make_verbatim_columns("Log_name"),
+        *_make_unconverted_text_columns("Log_name"),
         _make_bigint_column("File_size"),
-        *_make_verbatim_columns("Encrypted"),
+        *_make_unconverted_text_columns("Encrypted"),
     ]
     return ResultSet(
         columns=columns, rows=[[name, size, "No"] for name, size in properties.binlog_files()]
@@ -233,19 +246,23 @@ def _show_binary_logs(properties: ServerProperties) -> ResultSet:
 
 
 async def _show_binlog_events(show: ShowStatement, properties: ServerProperties) -> ResultSet:
-    limit = BINLOG_EVENTS_MAX if show.limit is None else min(show.limit, BINLOG_EVENTS_MAX)
+    limit = (
+        SHOW_BINLOG_EVENTS_ROWS_MAX
+        if show.limit is None
+        else min(show.limit, SHOW_BINLOG_EVENTS_ROWS_MAX)
+    )
     events = await properties.binlog_events(show.file, show.position, show.offset, limit)
     if events is None:
-        raise show_binlog_events_failed("Could not find target log")
+        raise show_binlog_events_error("Could not find target log")
     columns = [
-        *_make_verbatim_columns("Log_name"),
+        *_make_unconverted_text_columns("Log_name"),
         _make_bigint_column("Pos"),
-        *_make_verbatim_columns("Event_type"),
+        *_make_unconverted_text_columns("Event_type"),
         _make_int_column("Server_id"),
         _make_bigint_column("End_log_pos"),
-        *_make_verbatim_columns("Info"),
+        *_make_unconverted_text_columns("Info"),
     ]
-    rows: list[list[Value]] = [
+    rows: list[list[CellValue]] = [
         [row.file, row.position, row.event_type, row.server_id, row.end_position, row.info]
         for row in events
     ]
@@ -253,7 +270,7 @@ async def _show_binlog_events(show: ShowStatement, properties: ServerProperties)
 
 
 def _show_replicas(
-    show: ShowStatement, properties: ServerProperties, connections: Connections
+    show: ShowStatement, properties: ServerProperties, connections: ClientConnections
 ) -> ResultSet:
     source, replica = (
         ("Master_id", "Slave_UUID")
@@ -267,7 +284,7 @@ def _show_replicas(
         _make_int_column(source),
         *_make_text_columns(replica),
     ]
-    rows: list[list[Value]] = [
+    rows: list[list[CellValue]] = [
         [found.server_id, found.host, found.port, properties.server_id, found.uuid]
         for found in connections.registered_replicas()
     ]

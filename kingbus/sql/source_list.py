@@ -26,7 +26,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.mysql.resultset import Value
+from kingbus.mysql.resultset import CellValue
 
 GROUP_REPLICATION_CHANNEL: Final = "group_replication_applier"
 GROUP_REPLICATION_PLUGIN_NAME: Final = "group_replication"
@@ -71,7 +71,7 @@ class ReplicaFailoverNode:
 
 def build_group_member_rows(
     nodes: Sequence[ReplicaFailoverNode], server_uuid: str, version: str, *, chosen: str = ""
-) -> list[list[Value]]:
+) -> list[list[CellValue]]:
     """Present the kingbus nodes as rows of performance_schema.replication_group_members, from which
     an auto-failover replica picks its source.
 

@@ -12,21 +12,21 @@ from typing import Final
 
 from kingbus.mysql.errors import (
     MySQLError,
+    evaluation_step_limit_error,
     not_supported_error,
     relay_has_no_tables_error,
-    work_limit_exceeded_error,
 )
 from kingbus.sql import admin_statements
 from kingbus.sql.admin_statements import AdminStatement, UserStatement
 from kingbus.sql.expressions import SUM_OPERAND_PRECEDENCE
-from kingbus.sql.selects import SelectReader
-from kingbus.sql.syntax_tree import Expression, Literal, Select
+from kingbus.sql.selects import SelectStatementParser
+from kingbus.sql.syntax_tree import Expression, Literal, SelectStatement
 from kingbus.sql.tokens import TokenKind, syntax_error_near
 from kingbus.state.accounts import ANY_HOST
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Assignment:
+class VariableAssignment:
     """One assignment of SET; scope is "user", "session", "global" or "names"."""
 
     scope: str
@@ -38,13 +38,13 @@ class Assignment:
 class SetStatement:
     """A parsed SET statement, with its assignments in order."""
 
-    assignments: tuple[Assignment, ...]
+    assignments: tuple[VariableAssignment, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShowStatement:
     """A parsed SHOW statement. `show_kind` names its kind (see `_SHOW_KINDS_BY_KEYWORDS`), and
-    `pattern` or `where` filters its rows.
+    `pattern` or `where_condition` filters its rows.
 
     `user` and `host` are for SHOW GRANTS, where a `user` of None means the current user. `database`
     is for SHOW TABLES, where None means the current database.
@@ -53,7 +53,7 @@ class ShowStatement:
     show_kind: str
     scope: str = ""
     pattern: str | None = None
-    where: Expression | None = None
+    where_condition: Expression | None = None
     file: str = ""
     position: int = 4
     offset: int = 0
@@ -73,7 +73,7 @@ class DoStatement:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Kill:
+class KillStatement:
     """A parsed KILL [CONNECTION | QUERY] statement."""
 
     thread_id: int
@@ -81,7 +81,7 @@ class Kill:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Use:
+class UseStatement:
     """A parsed USE statement."""
 
     database: str
@@ -95,14 +95,14 @@ class NoOpStatement:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransactionControlStatement:
     """A parsed BEGIN, COMMIT or ROLLBACK. A relay has no real transactions, so the statement only
-    sets the "in transaction" status flag of the MySQL protocol to `is_open`.
+    sets the "in transaction" status flag of the MySQL protocol to `leaves_transaction_open`.
     """
 
-    is_open: bool
+    leaves_transaction_open: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PurgeLogs:
+class PurgeBinaryLogsStatement:
     """A parsed PURGE BINARY LOGS. `to` is the file name of the TO form. For the BEFORE form, the
     cut-off time is the value of `before_time` minus `interval_seconds`.
     """
@@ -119,19 +119,19 @@ class UnsupportedAdminStatement:
     """
 
     name: str
-    privilege: str
+    required_privilege: str
 
 
 Statement = (
-    Select
+    SelectStatement
     | SetStatement
     | ShowStatement
     | DoStatement
-    | Kill
-    | Use
+    | KillStatement
+    | UseStatement
     | NoOpStatement
     | TransactionControlStatement
-    | PurgeLogs
+    | PurgeBinaryLogsStatement
     | UnsupportedAdminStatement
     | AdminStatement
 )
@@ -139,12 +139,12 @@ Statement = (
 
 # The code below parses SQL text into the statement classes defined above.
 
-_INTERVAL_SECONDS = {"SECOND": 1, "MINUTE": 60, "HOUR": 3600, "DAY": 86400, "WEEK": 604800}
+_SECONDS_BY_INTERVAL_UNIT = {"SECOND": 1, "MINUTE": 60, "HOUR": 3600, "DAY": 86400, "WEEK": 604800}
 """The length in seconds of each supported unit of an SQL INTERVAL. Units of varying length, such as
 MONTH, are not supported.
 """
 
-_UNSUPPORTED_STATEMENTS = frozenset(
+_UNSUPPORTED_STATEMENT_KEYWORDS = frozenset(
     [
         "ALTER",
         "ANALYZE",
@@ -187,7 +187,7 @@ raise error 1235 (not supported) instead of 1064 (syntax error).
 """
 
 
-class _Parser(SelectReader):
+class _SqlStatementParser(SelectStatementParser):
     # Each method below parses one kind of SQL statement or clause from the token stream.
 
     def parse_statement(self) -> Statement:
@@ -203,14 +203,14 @@ class _Parser(SelectReader):
         if (
             token.kind is TokenKind.OPERATOR
             and token.text == "("
-            and self.next_token.is_word("SELECT")
+            and self.next_token.is_any_keyword("SELECT")
         ):
             raise not_supported_error("a query in parentheses")
         match first:
             case "SELECT":
                 return self.parse_select()
             case "SET" if self.accept_word("STATEMENT"):
-                return self._parse_set_statement_for()
+                return self._parse_mariadb_set_statement()
             case "SET":
                 return self._parse_set()
             case "SHOW":
@@ -223,7 +223,7 @@ class _Parser(SelectReader):
                 return self._parse_use()
             case "BEGIN" | "COMMIT" | "ROLLBACK" | "SAVEPOINT" | "RELEASE":
                 return self._parse_transaction_control(first)
-            case "START" if self.next_token.is_word("TRANSACTION"):
+            case "START" if self.next_token.is_any_keyword("TRANSACTION"):
                 return self._parse_transaction_control(first)
             case "LOCK" | "BACKUP" | "CLONE" | "TABLE" | "HANDLER" | "DESC" | "DESCRIBE":
                 raise relay_has_no_tables_error(first)
@@ -232,34 +232,34 @@ class _Parser(SelectReader):
             case "PURGE":
                 return self._parse_purge_logs()
             case "START" | "STOP" | "RESET" | "CHANGE" | "FLUSH":
-                return self._parse_control_statement(first)
+                return self._parse_server_control_statement(first)
             case "CREATE" | "ALTER" | "DROP" if self.accept_word("USER"):
                 return self._parse_user_statement(first)
             case "GRANT":
                 return admin_statements.parse_grant(self)
             case "REVOKE":
                 return admin_statements.parse_revoke(self)
-            case _ if first in _UNSUPPORTED_STATEMENTS:
+            case _ if first in _UNSUPPORTED_STATEMENT_KEYWORDS:
                 raise not_supported_error(first)
             case _:
                 raise syntax_error_near(self.sql, token.start)
 
-    def _parse_control_statement(self, first: str) -> Statement:
+    def _parse_server_control_statement(self, first: str) -> Statement:
         match first:
             case "CHANGE":
                 return admin_statements.parse_change_source(self)
             case "FLUSH":
                 return admin_statements.parse_flush(self)
-            case _ if self.next_token.is_word("GROUP_REPLICATION"):
+            case _ if self.next_token.is_any_keyword("GROUP_REPLICATION"):
                 return self._skip_unsupported_statement(first, "GROUP_REPLICATION_ADMIN")
             case "START" | "STOP":
-                return admin_statements.parse_start_stop(
+                return admin_statements.parse_start_or_stop_replica(
                     self, "START" if first == "START" else "STOP"
                 )
-            case _ if self.next_token.is_word("MASTER", "BINARY", "QUERY", "PERSIST"):
+            case _ if self.next_token.is_any_keyword("MASTER", "BINARY", "QUERY", "PERSIST"):
                 return self._skip_unsupported_statement(first, "RELOAD")
             case _:
-                return admin_statements.parse_reset(self)
+                return admin_statements.parse_reset_replica(self)
 
     def _parse_user_statement(self, first: str) -> Statement:
         match first:
@@ -270,7 +270,7 @@ class _Parser(SelectReader):
             case _:
                 return admin_statements.parse_drop_user(self)
 
-    def _parse_set_statement_for(self) -> Statement:
+    def _parse_mariadb_set_statement(self) -> Statement:
         """Parse MariaDB's `SET STATEMENT max_statement_time=30 FOR SELECT 1`, and return the inner
         statement.
 
@@ -282,7 +282,7 @@ class _Parser(SelectReader):
             self._parse_assignment()
         if not self.accept_word("FOR"):
             raise self.syntax_error_at_next_token()
-        if self.next_token.is_word("SET"):
+        if self.next_token.is_any_keyword("SET"):
             raise not_supported_error("SET in SET STATEMENT")
         return self._parse_statement_body()
 
@@ -294,7 +294,7 @@ class _Parser(SelectReader):
             assignments += self._parse_assignment()
         return SetStatement(assignments=tuple(assignments))
 
-    def _parse_assignment(self) -> list[Assignment]:
+    def _parse_assignment(self) -> list[VariableAssignment]:
         if (
             self.accept_word("NAMES")
             or self.accept_word_sequence("CHARACTER", "SET")
@@ -305,9 +305,9 @@ class _Parser(SelectReader):
             )
             if self.accept_word("COLLATE"):
                 self.expect_identifier_or_string()
-            return [Assignment(scope="names", name="", value=value)]
+            return [VariableAssignment(scope="names", name="", value=value)]
         for word in ("ROLE", "RESOURCE"):
-            if self.next_token.is_word(word):
+            if self.next_token.is_any_keyword(word):
                 raise not_supported_error(f"SET {word}")
         scope = self.accept_word("GLOBAL", "PERSIST", "PERSIST_ONLY", "SESSION", "LOCAL")
         if self.accept_word("TRANSACTION"):
@@ -329,11 +329,11 @@ class _Parser(SelectReader):
             raise self.syntax_error_at_next_token()
         name = token.text if kind == "user" else token.text.lower()
         if kind != "user" and name.startswith("character_set_") and self.accept_word("BINARY"):
-            return [Assignment(scope=kind, name=name, value=Literal("binary"))]
-        return [Assignment(scope=kind, name=name, value=self.parse_expression())]
+            return [VariableAssignment(scope=kind, name=name, value=Literal("binary"))]
+        return [VariableAssignment(scope=kind, name=name, value=self.parse_expression())]
 
     def _parse_show(self) -> ShowStatement:
-        old_words = self.next_token.is_word("MASTER", "SLAVE")
+        old_words = self.next_token.is_any_keyword("MASTER", "SLAVE")
         for words, what in _SHOW_KINDS_BY_KEYWORDS:
             if self.accept_word_sequence(*words):
                 return self._parse_show_arguments(what, old_words=old_words)
@@ -342,9 +342,9 @@ class _Parser(SelectReader):
         if what:
             show_scope = "global" if scope == "GLOBAL" else "session"
             return self._parse_like_or_where(what.lower(), scope=show_scope)
-        if not scope and self.next_token.is_word(*_TABLE_SPECIFIC_SHOW_KEYWORDS):
+        if not scope and self.next_token.is_any_keyword(*_TABLE_SPECIFIC_SHOW_KEYWORDS):
             raise relay_has_no_tables_error(f"SHOW {self.next_token.text.upper()}")
-        if not scope and self.next_token.is_word(*_UNSUPPORTED_SHOW_KEYWORDS):
+        if not scope and self.next_token.is_any_keyword(*_UNSUPPORTED_SHOW_KEYWORDS):
             raise not_supported_error(f"SHOW {self.next_token.text.upper()}")
         raise self.syntax_error_at_next_token()
 
@@ -392,14 +392,16 @@ class _Parser(SelectReader):
         if self.accept_word("LIKE"):
             return ShowStatement(show_kind=what, scope=scope, pattern=self.expect_string_literal())
         if self.accept_word("WHERE"):
-            return ShowStatement(show_kind=what, scope=scope, where=self.parse_expression())
+            return ShowStatement(
+                show_kind=what, scope=scope, where_condition=self.parse_expression()
+            )
         return ShowStatement(show_kind=what, scope=scope)
 
     def _parse_unlock(self) -> NoOpStatement:
         """Parse UNLOCK, which is accepted without effect because clients send it when they clean
         up.
         """
-        self.expect_word("TABLES", "TABLE", "INSTANCE", "BINLOG")
+        self.expect_any_keyword("TABLES", "TABLE", "INSTANCE", "BINLOG")
         return NoOpStatement()
 
     def _parse_do_statement(self) -> DoStatement:
@@ -408,19 +410,21 @@ class _Parser(SelectReader):
             expressions.append(self.parse_select_item()[0])
         return DoStatement(expressions=tuple(expressions))
 
-    def _parse_kill(self) -> Kill:
+    def _parse_kill(self) -> KillStatement:
         kind = self.accept_word("CONNECTION", "QUERY", "HARD", "SOFT")
-        return Kill(thread_id=self.expect_integer(), query_only=kind == "QUERY")
+        return KillStatement(thread_id=self.expect_integer(), query_only=kind == "QUERY")
 
-    def _parse_use(self) -> Use:
-        return Use(database=self.expect_identifier_or_string())
+    def _parse_use(self) -> UseStatement:
+        return UseStatement(database=self.expect_identifier_or_string())
 
     def _parse_transaction_control(self, first: str) -> NoOpStatement | TransactionControlStatement:
         rest = self._parse_transaction_options()
         if first in {"SAVEPOINT", "RELEASE"} or "TO" in rest:
             return NoOpStatement()
         is_chained = "CHAIN" in rest and "NO CHAIN" not in " ".join(rest)
-        return TransactionControlStatement(is_open=first in {"BEGIN", "START"} or is_chained)
+        return TransactionControlStatement(
+            leaves_transaction_open=first in {"BEGIN", "START"} or is_chained
+        )
 
     def _parse_transaction_options(self) -> list[str]:
         """Consume and return the words that follow BEGIN, COMMIT, ROLLBACK or a similar keyword,
@@ -430,7 +434,7 @@ class _Parser(SelectReader):
         while self.next_token.kind in {TokenKind.WORD, TokenKind.QUOTED} or self.accept_operator(
             ","
         ):
-            if self.next_token.is_word("CONSISTENT"):
+            if self.next_token.is_any_keyword("CONSISTENT"):
                 # Refuse WITH CONSISTENT SNAPSHOT. A backup or CDC client uses it to copy tables,
                 # and would wrongly conclude that the database is empty, because a relay has no
                 # tables.
@@ -439,30 +443,32 @@ class _Parser(SelectReader):
                 words.append(self.consume_token().text.upper())
         return words
 
-    def _parse_purge_logs(self) -> PurgeLogs:
-        self.expect_word("BINARY", "MASTER")
-        self.expect_word("LOGS")
+    def _parse_purge_logs(self) -> PurgeBinaryLogsStatement:
+        self.expect_any_keyword("BINARY", "MASTER")
+        self.expect_any_keyword("LOGS")
         if self.accept_word("TO"):
-            return PurgeLogs(to=self.expect_string_literal())
-        self.expect_word("BEFORE")
+            return PurgeBinaryLogsStatement(to=self.expect_string_literal())
+        self.expect_any_keyword("BEFORE")
         if self.accept_word("DATE_SUB", "SUBDATE"):
             self.expect_operator("(")
             before = self.parse_expression(SUM_OPERAND_PRECEDENCE)
             self.expect_operator(",")
             seconds = self._parse_interval_seconds()
             self.expect_operator(")")
-            return PurgeLogs(before_time=before, interval_seconds=seconds)
+            return PurgeBinaryLogsStatement(before_time=before, interval_seconds=seconds)
         before = self.parse_expression(SUM_OPERAND_PRECEDENCE)
-        return PurgeLogs(
+        return PurgeBinaryLogsStatement(
             before_time=before,
             interval_seconds=self._parse_interval_seconds() if self.accept_operator("-") else 0,
         )
 
     def _parse_interval_seconds(self) -> int:
         """Parse `INTERVAL n unit`, and return its length in seconds."""
-        self.expect_word("INTERVAL")
+        self.expect_any_keyword("INTERVAL")
         number = self.expect_integer()
-        return number * _INTERVAL_SECONDS[self.expect_word(*_INTERVAL_SECONDS)]
+        return (
+            number * _SECONDS_BY_INTERVAL_UNIT[self.expect_any_keyword(*_SECONDS_BY_INTERVAL_UNIT)]
+        )
 
     def _skip_unsupported_statement(self, first: str, privilege: str) -> UnsupportedAdminStatement:
         """Skip over an unsupported administrative statement. Only its first words are kept, because
@@ -473,7 +479,7 @@ class _Parser(SelectReader):
             name.append(self.consume_token().text.upper())
         while self.next_token.kind is not TokenKind.END:
             self.consume_token()
-        return UnsupportedAdminStatement(name=" ".join(name), privilege=privilege)
+        return UnsupportedAdminStatement(name=" ".join(name), required_privilege=privilege)
 
 
 _SHOW_KINDS_BY_KEYWORDS: Final[tuple[tuple[tuple[str, ...], str], ...]] = (
@@ -557,16 +563,16 @@ def parse_sql_statement(sql: str) -> Statement:
     Raises MySQLError 1064 (syntax error), 1065 (empty), 1235 (not supported) or 3170 (too long or
     too deeply nested).
     """
-    parser = _Parser(sql)
+    parser = _SqlStatementParser(sql)
     statement = parser.parse_statement()
     # Check the depth only for a long statement, because a syntax tree cannot have more levels than
     # tokens.
     if len(parser.tokens) > SYNTAX_TREE_DEPTH_MAX:
-        _check_syntax_tree_depth(statement)
+        _reject_too_deep_syntax_tree(statement)
     return statement
 
 
-def _check_syntax_tree_depth(statement: Statement) -> None:
+def _reject_too_deep_syntax_tree(statement: Statement) -> None:
     """Raise error 3170 if a statement's syntax tree is too deep. Even `1+1+1` adds one level per
     operator.
     """
@@ -574,7 +580,7 @@ def _check_syntax_tree_depth(statement: Statement) -> None:
     while left:
         part, level = left.pop()
         if level > SYNTAX_TREE_DEPTH_MAX:
-            raise work_limit_exceeded_error("levels of nested operators", SYNTAX_TREE_DEPTH_MAX)
+            raise evaluation_step_limit_error("levels of nested operators", SYNTAX_TREE_DEPTH_MAX)
         if isinstance(part, tuple):
             left += ((each, level) for each in part)
         elif is_dataclass(part):

@@ -6,9 +6,9 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Protocol
 
 from kingbus import metrics
-from kingbus.mysql.resultset import Value
+from kingbus.mysql.resultset import CellValue
 
-ACKNOWLEDGED_STATUS_PREFIX: Final = "kingbus_semi_sync_acknowledged_"
+SEMI_SYNC_ACK_VARIABLE_PREFIX: Final = "kingbus_semi_sync_acknowledged_"
 
 
 class ProcessListEntry(Protocol):
@@ -37,11 +37,11 @@ def _count_binlog_dumps(connections: ConnectionStats) -> int:
     return sum(each.command.startswith("Binlog Dump") for each in connections.processes())
 
 
-def _build_semi_sync_readers() -> dict[str, Callable[[ConnectionStats], Value]]:
+def _semi_sync_status_variable_getters() -> dict[str, Callable[[ConnectionStats], CellValue]]:
     """Build the table of semi-sync status variables, in both of MySQL's spellings. The relay never
     waits for a replica, so the counters of waiting sessions are 0.
     """
-    rows: dict[str, Callable[[ConnectionStats], Value]] = {}
+    rows: dict[str, Callable[[ConnectionStats], CellValue]] = {}
     for source, replica in (("source", "replica"), ("master", "slave")):
         rows |= {
             f"Rpl_semi_sync_{source}_clients": lambda connections: connections.semi_sync_clients(),
@@ -60,29 +60,29 @@ def _build_semi_sync_readers() -> dict[str, Callable[[ConnectionStats], Value]]:
     return rows
 
 
-STATUS_VARIABLE_READERS: Final[Mapping[str, Callable[[ConnectionStats], Value]]] = {
+STATUS_VARIABLE_GETTERS: Final[Mapping[str, Callable[[ConnectionStats], CellValue]]] = {
     # These status variables describe this relay node, not the source.
     "Binlog_dump_threads": _count_binlog_dumps,
     "Threads_connected": lambda connections: len(connections.processes()),
     "Threads_running": lambda connections: _count_binlog_dumps(connections) + 1,
     "Uptime": lambda connections: connections.uptime_seconds(),
-    **_build_semi_sync_readers(),
+    **_semi_sync_status_variable_getters(),
 }
 
 
-def status_values(
+def compute_status_variables(
     connections: ConnectionStats, *, tls: tuple[str, str] = ("", "")
-) -> dict[str, Value]:
+) -> dict[str, CellValue]:
     """Return the variables of SHOW STATUS, sorted by name. `tls` is the connection's TLS version
     and cipher.
 
     One extra variable per semi-sync replica is appended, with the binlog file and position that the
     replica acknowledged last.
     """
-    values = {name: read(connections) for name, read in STATUS_VARIABLE_READERS.items()}
+    values = {name: read(connections) for name, read in STATUS_VARIABLE_GETTERS.items()}
     values["Ssl_version"], values["Ssl_cipher"] = tls
     values = dict(sorted(values.items()))
     for replica, (file, position) in sorted(connections.acknowledged().items()):
-        name = f"{ACKNOWLEDGED_STATUS_PREFIX}{replica.replace(' ', '_')}"
+        name = f"{SEMI_SYNC_ACK_VARIABLE_PREFIX}{replica.replace(' ', '_')}"
         values[name] = f"{file}:{position}" if file else ""
     return values

@@ -5,7 +5,7 @@ module defines both.
 import typing
 from dataclasses import dataclass
 
-from kingbus.mysql.resultset import Value
+from kingbus.mysql.resultset import CellValue
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,7 +14,7 @@ class Literal:
     kept as strings.
     """
 
-    value: Value
+    value: CellValue
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ class BareIdentifier:
 
 
 @dataclass(frozen=True, slots=True)
-class Star:
+class SelectWildcard:
     """A * in a select list, which stands for all columns of `table`, or of all tables if `table` is
     empty.
     """
@@ -54,16 +54,16 @@ class Star:
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class FunctionCall:
     """A function call, with the function's name in lower case."""
 
     name: str
     arguments: "tuple[Expression, ...]"
-    distinct: bool = False
+    is_distinct: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class Operation:
+class OperatorExpression:
     """An operator applied to its operands.
 
     The operator is `or`, `xor` or `and` (with two or more operands), `not`, a comparison, `like`,
@@ -75,14 +75,14 @@ class Operation:
 
 
 @dataclass(frozen=True, slots=True)
-class Case:
+class CaseExpression:
     """A CASE expression: the optional value to compare, the (WHEN, THEN) pairs, and the ELSE
     value.
     """
 
     compared_value: "Expression | None"
-    branches: "tuple[tuple[Expression, Expression], ...]"
-    otherwise: "Expression"
+    when_then_pairs: "tuple[tuple[Expression, Expression], ...]"
+    else_value: "Expression"
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +91,7 @@ class Subquery:
     `exists` is set, an EXISTS test.
     """
 
-    select: "Select"
+    select: "SelectStatement"
     exists: bool = False
 
 
@@ -100,16 +100,16 @@ Expression = (
     | UserVariable
     | SystemVariable
     | BareIdentifier
-    | Star
-    | Call
-    | Operation
-    | Case
+    | SelectWildcard
+    | FunctionCall
+    | OperatorExpression
+    | CaseExpression
     | Subquery
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Table:
+class TableReference:
     """One table in a FROM clause. For a derived table, `query` is set, and the alias is the only
     name.
     """
@@ -117,27 +117,27 @@ class Table:
     name: str = ""
     database: str = ""
     alias: str = ""
-    query: "Select | None" = None
-    join: typing.Literal["inner", "left"] = "inner"
-    on: Expression | None = None
-    using: tuple[str, ...] = ()
+    query: "SelectStatement | None" = None
+    join_type: typing.Literal["inner", "left"] = "inner"
+    on_condition: Expression | None = None
+    using_columns: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Select:
+class SelectStatement:
     """A parsed SELECT. Each of the `items` is an expression with the name of its result column."""
 
     items: tuple[tuple[Expression, str], ...]
     limit: int | None = None
     offset: int = 0
-    distinct: bool = False
-    tables: tuple[Table, ...] = ()
-    where: Expression | None = None
+    is_distinct: bool = False
+    tables: tuple[TableReference, ...] = ()
+    where_condition: Expression | None = None
     group_by: tuple[Expression, ...] = ()
-    having: Expression | None = None
+    having_condition: Expression | None = None
     order_by: tuple[tuple[Expression, bool], ...] = ()
     """The ORDER BY expressions, each with a flag that is True for DESC."""
-    union: "tuple[tuple[Select, bool], ...]" = ()
+    union_queries: "tuple[tuple[SelectStatement, bool], ...]" = ()
     """The queries that follow UNION, each with a flag that is True for UNION ALL. ORDER BY and
     LIMIT then apply to the combined result.
     """

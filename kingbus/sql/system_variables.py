@@ -17,18 +17,18 @@ from kingbus.mysql import result_charsets
 from kingbus.mysql.errors import (
     MySQLError,
     not_supported_error,
-    privilege_required,
-    read_only_variable,
-    unknown_character_set,
-    unknown_variable,
+    privilege_required_error,
+    read_only_variable_error,
+    unknown_character_set_error,
+    unknown_system_variable_error,
     wrong_variable_value_error,
 )
-from kingbus.mysql.memory import Share, value_memory_size
-from kingbus.mysql.resultset import Value
+from kingbus.mysql.memory import Share, variable_value_memory_bytes
+from kingbus.mysql.resultset import CellValue
 from kingbus.mysql.versions import parse_server_version
 
 
-class VariableProperties(Protocol):
+class SystemVariableValueProvider(Protocol):
     """The facts about the relay from which system variables such as server_id, version and
     gtid_executed get their values.
     """
@@ -57,7 +57,7 @@ class VariableProperties(Protocol):
     def gtid_binlog_state(self) -> str: ...
     def gtid_executed(self) -> str: ...
     def gtid_purged(self) -> str: ...
-    def variable(self, name: str) -> Value: ...
+    def variable(self, name: str) -> CellValue: ...
 
 
 class VariableOrigin(Enum):
@@ -71,7 +71,7 @@ class VariableOrigin(Enum):
     SESSION = "the connection, which may set it without effect; initially MySQL's default"
 
 
-class ExistenceCondition(Enum):
+class VariableAvailability(Enum):
     """The condition under which the relay offers a system variable, such as the source being
     MariaDB. Otherwise, reading the variable raises error 1193.
     """
@@ -93,9 +93,9 @@ class SystemVariableDefinition:
     """
 
     origin: VariableOrigin
-    value: Value = None
-    read: Callable[[VariableProperties], Value] | None = None
-    existence_condition: ExistenceCondition = ExistenceCondition.NOTHING
+    value: CellValue = None
+    read: Callable[[SystemVariableValueProvider], CellValue] | None = None
+    existence_condition: VariableAvailability = VariableAvailability.NOTHING
     is_enum: bool = False
     """Whether the variable is an enumeration with more values than ON and OFF, so that SELECT
     returns it as a string.
@@ -109,43 +109,45 @@ class SystemVariableDefinition:
         return self.value in {"ON", "OFF"} and not self.is_enum
 
 
-def _relay_variable(read: Callable[[VariableProperties], Value]) -> SystemVariableDefinition:
+def _define_relay_computed_variable(
+    read: Callable[[SystemVariableValueProvider], CellValue],
+) -> SystemVariableDefinition:
     return SystemVariableDefinition(origin=VariableOrigin.RELAY, read=read)
 
 
-def _only_for_mysql(variable: SystemVariableDefinition) -> SystemVariableDefinition:
-    return replace(variable, existence_condition=ExistenceCondition.MYSQL)
+def _restrict_variable_to_mysql(variable: SystemVariableDefinition) -> SystemVariableDefinition:
+    return replace(variable, existence_condition=VariableAvailability.MYSQL)
 
 
-def _only_for_mariadb(variable: SystemVariableDefinition) -> SystemVariableDefinition:
-    return replace(variable, existence_condition=ExistenceCondition.MARIADB)
+def _restrict_variable_to_mariadb(variable: SystemVariableDefinition) -> SystemVariableDefinition:
+    return replace(variable, existence_condition=VariableAvailability.MARIADB)
 
 
-def _only_with_semi_sync(variable: SystemVariableDefinition) -> SystemVariableDefinition:
-    return replace(variable, existence_condition=ExistenceCondition.SEMI_SYNC)
+def _restrict_variable_to_semi_sync(variable: SystemVariableDefinition) -> SystemVariableDefinition:
+    return replace(variable, existence_condition=VariableAvailability.SEMI_SYNC)
 
 
-def _only_before_mysql_8_3(variable: SystemVariableDefinition) -> SystemVariableDefinition:
-    return replace(variable, existence_condition=ExistenceCondition.OLD_MYSQL)
+def _restrict_to_mysql_before_8_3(variable: SystemVariableDefinition) -> SystemVariableDefinition:
+    return replace(variable, existence_condition=VariableAvailability.OLD_MYSQL)
 
 
-def _only_for_auto_failover(variable: SystemVariableDefinition) -> SystemVariableDefinition:
-    return replace(variable, existence_condition=ExistenceCondition.SOURCE_LIST)
+def _restrict_to_auto_failover(variable: SystemVariableDefinition) -> SystemVariableDefinition:
+    return replace(variable, existence_condition=VariableAvailability.SOURCE_LIST)
 
 
-def _as_enum_variable(variable: SystemVariableDefinition) -> SystemVariableDefinition:
+def _mark_variable_as_enum(variable: SystemVariableDefinition) -> SystemVariableDefinition:
     return replace(variable, is_enum=True)
 
 
-def _variable_from_source(value: Value) -> SystemVariableDefinition:
+def _define_variable_read_from_source(value: CellValue) -> SystemVariableDefinition:
     return SystemVariableDefinition(origin=VariableOrigin.SOURCE, value=value)
 
 
-def _constant_variable(value: Value) -> SystemVariableDefinition:
+def _define_constant_variable(value: CellValue) -> SystemVariableDefinition:
     return SystemVariableDefinition(origin=VariableOrigin.FIXED, value=value)
 
 
-def _session(value: Value) -> SystemVariableDefinition:
+def _session(value: CellValue) -> SystemVariableDefinition:
     return SystemVariableDefinition(origin=VariableOrigin.SESSION, value=value)
 
 
@@ -154,115 +156,129 @@ SYSTEM_VARIABLE_DEFINITIONS: Final[Mapping[str, SystemVariableDefinition]] = {
     "auto_increment_offset": _session(1),
     "autocommit": _session("ON"),
     "big_tables": _session("OFF"),
-    "binlog_checksum": _relay_variable(lambda properties: properties.binlog_checksum),
-    "binlog_direct_non_transactional_updates": _variable_from_source("OFF"),
-    "binlog_encryption": _constant_variable("OFF"),
-    "binlog_expire_logs_seconds": _constant_variable(0),
-    "binlog_format": _variable_from_source("ROW"),
-    "binlog_order_commits": _variable_from_source("ON"),
-    "binlog_row_image": _variable_from_source("FULL"),
-    "binlog_row_metadata": _variable_from_source("MINIMAL"),
-    "binlog_row_value_options": _variable_from_source(""),
-    "binlog_rows_query_log_events": _variable_from_source("OFF"),
-    "binlog_transaction_compression": _variable_from_source("OFF"),
+    "binlog_checksum": _define_relay_computed_variable(
+        lambda properties: properties.binlog_checksum
+    ),
+    "binlog_direct_non_transactional_updates": _define_variable_read_from_source("OFF"),
+    "binlog_encryption": _define_constant_variable("OFF"),
+    "binlog_expire_logs_seconds": _define_constant_variable(0),
+    "binlog_format": _define_variable_read_from_source("ROW"),
+    "binlog_order_commits": _define_variable_read_from_source("ON"),
+    "binlog_row_image": _define_variable_read_from_source("FULL"),
+    "binlog_row_metadata": _define_variable_read_from_source("MINIMAL"),
+    "binlog_row_value_options": _define_variable_read_from_source(""),
+    "binlog_rows_query_log_events": _define_variable_read_from_source("OFF"),
+    "binlog_transaction_compression": _define_variable_read_from_source("OFF"),
     "character_set_client": _session("utf8mb4"),
     "character_set_connection": _session("utf8mb4"),
     "character_set_database": _session("utf8mb4"),
     "character_set_results": _session("utf8mb4"),
-    "character_set_server": _variable_from_source("utf8mb4"),
-    "character_set_system": _constant_variable("utf8mb3"),
+    "character_set_server": _define_variable_read_from_source("utf8mb4"),
+    "character_set_system": _define_constant_variable("utf8mb3"),
     "collation_connection": _session("utf8mb4_0900_ai_ci"),
     "collation_database": _session("utf8mb4_0900_ai_ci"),
-    "collation_server": _variable_from_source("utf8mb4_0900_ai_ci"),
+    "collation_server": _define_variable_read_from_source("utf8mb4_0900_ai_ci"),
     "completion_type": _session("NO_CHAIN"),
-    "default_storage_engine": _variable_from_source("InnoDB"),
-    "enforce_gtid_consistency": _only_for_mysql(
-        _relay_variable(lambda properties: "ON" if properties.gtid_mode == "ON" else "OFF")
+    "default_storage_engine": _define_variable_read_from_source("InnoDB"),
+    "enforce_gtid_consistency": _restrict_variable_to_mysql(
+        _define_relay_computed_variable(
+            lambda properties: "ON" if properties.gtid_mode == "ON" else "OFF"
+        )
     ),
-    "error_count": _constant_variable(0),
-    "event_scheduler": _as_enum_variable(_constant_variable("OFF")),
-    "expire_logs_days": _constant_variable(0),
-    "explicit_defaults_for_timestamp": _variable_from_source("ON"),
+    "error_count": _define_constant_variable(0),
+    "event_scheduler": _mark_variable_as_enum(_define_constant_variable("OFF")),
+    "expire_logs_days": _define_constant_variable(0),
+    "explicit_defaults_for_timestamp": _define_variable_read_from_source("ON"),
     "foreign_key_checks": _session("ON"),
-    "general_log": _constant_variable("OFF"),
+    "general_log": _define_constant_variable("OFF"),
     "group_concat_max_len": _session(1024),
-    "group_replication_group_name": _only_for_auto_failover(
-        _relay_variable(lambda properties: properties.group_name)
+    "group_replication_group_name": _restrict_to_auto_failover(
+        _define_relay_computed_variable(lambda properties: properties.group_name)
     ),
-    "gtid_binlog_pos": _only_for_mariadb(
-        _relay_variable(lambda properties: properties.gtid_binlog_pos())
+    "gtid_binlog_pos": _restrict_variable_to_mariadb(
+        _define_relay_computed_variable(lambda properties: properties.gtid_binlog_pos())
     ),
-    "gtid_binlog_state": _only_for_mariadb(
-        _relay_variable(lambda properties: properties.gtid_binlog_state())
+    "gtid_binlog_state": _restrict_variable_to_mariadb(
+        _define_relay_computed_variable(lambda properties: properties.gtid_binlog_state())
     ),
-    "gtid_current_pos": _only_for_mariadb(
-        _relay_variable(lambda properties: properties.gtid_binlog_pos())
+    "gtid_current_pos": _restrict_variable_to_mariadb(
+        _define_relay_computed_variable(lambda properties: properties.gtid_binlog_pos())
     ),
-    "gtid_domain_id": _only_for_mariadb(_constant_variable(0)),
-    "gtid_executed": _only_for_mysql(
-        _relay_variable(lambda properties: properties.gtid_executed())
+    "gtid_domain_id": _restrict_variable_to_mariadb(_define_constant_variable(0)),
+    "gtid_executed": _restrict_variable_to_mysql(
+        _define_relay_computed_variable(lambda properties: properties.gtid_executed())
     ),
-    "gtid_mode": _only_for_mysql(_relay_variable(lambda properties: properties.gtid_mode)),
+    "gtid_mode": _restrict_variable_to_mysql(
+        _define_relay_computed_variable(lambda properties: properties.gtid_mode)
+    ),
     "gtid_next": _session("AUTOMATIC"),
-    "gtid_owned": _constant_variable(""),
-    "gtid_purged": _only_for_mysql(_relay_variable(lambda properties: properties.gtid_purged())),
-    "gtid_slave_pos": _only_for_mariadb(
-        _relay_variable(lambda properties: properties.gtid_binlog_pos())
+    "gtid_owned": _define_constant_variable(""),
+    "gtid_purged": _restrict_variable_to_mysql(
+        _define_relay_computed_variable(lambda properties: properties.gtid_purged())
     ),
-    "gtid_strict_mode": _only_for_mariadb(_constant_variable("ON")),
-    "have_openssl": _constant_variable("YES"),
-    "have_ssl": _constant_variable("YES"),
-    "hostname": _relay_variable(lambda properties: properties.hostname),
+    "gtid_slave_pos": _restrict_variable_to_mariadb(
+        _define_relay_computed_variable(lambda properties: properties.gtid_binlog_pos())
+    ),
+    "gtid_strict_mode": _restrict_variable_to_mariadb(_define_constant_variable("ON")),
+    "have_openssl": _define_constant_variable("YES"),
+    "have_ssl": _define_constant_variable("YES"),
+    "hostname": _define_relay_computed_variable(lambda properties: properties.hostname),
     "identity": _session(0),
     "information_schema_stats_expiry": _session(86400),
-    "init_connect": _constant_variable(""),
+    "init_connect": _define_constant_variable(""),
     "innodb_lock_wait_timeout": _session(50),
-    "innodb_read_only": _constant_variable("ON"),
+    "innodb_read_only": _define_constant_variable("ON"),
     "interactive_timeout": _session(28800),
     "lc_messages": _session("en_US"),
     "lc_time_names": _session("en_US"),
-    "license": _constant_variable("Apache-2.0"),
+    "license": _define_constant_variable("Apache-2.0"),
     "lock_wait_timeout": _session(31536000),
-    "log_bin": _constant_variable("ON"),
-    "log_bin_basename": _constant_variable(""),
-    "log_bin_use_v1_row_events": _variable_from_source("OFF"),
-    "log_replica_updates": _constant_variable("ON"),
-    "log_slave_updates": _constant_variable("ON"),
-    "lower_case_file_system": _variable_from_source("OFF"),
-    "lower_case_table_names": _variable_from_source(0),
-    "master_info_repository": _only_before_mysql_8_3(_constant_variable("TABLE")),
+    "log_bin": _define_constant_variable("ON"),
+    "log_bin_basename": _define_constant_variable(""),
+    "log_bin_use_v1_row_events": _define_variable_read_from_source("OFF"),
+    "log_replica_updates": _define_constant_variable("ON"),
+    "log_slave_updates": _define_constant_variable("ON"),
+    "lower_case_file_system": _define_variable_read_from_source("OFF"),
+    "lower_case_table_names": _define_variable_read_from_source(0),
+    "master_info_repository": _restrict_to_mysql_before_8_3(_define_constant_variable("TABLE")),
     "max_allowed_packet": _session(16 << 20),
-    "max_binlog_size": _variable_from_source(1 << 30),
-    "max_connections": _constant_variable(0),
+    "max_binlog_size": _define_variable_read_from_source(1 << 30),
+    "max_connections": _define_constant_variable(0),
     "max_execution_time": _session(0),
     "net_buffer_length": _session(16384),
     "net_read_timeout": _session(30),
     "net_retry_count": _session(10),
     "net_write_timeout": _session(60),
-    "offline_mode": _constant_variable("OFF"),
+    "offline_mode": _define_constant_variable("OFF"),
     "optimizer_switch": _session(""),
-    "performance_schema": _constant_variable("OFF"),
-    "port": _relay_variable(lambda properties: properties.port),
-    "protocol_version": _constant_variable(10),
-    "query_cache_size": _constant_variable(0),
-    "query_cache_type": _as_enum_variable(_constant_variable("OFF")),
-    "read_only": _constant_variable("ON"),
-    "relay_log_info_repository": _only_before_mysql_8_3(_constant_variable("TABLE")),
-    "replica_net_timeout": _constant_variable(60),
-    "report_host": _relay_variable(lambda properties: properties.reached_at[0]),
-    "report_port": _relay_variable(lambda properties: properties.reached_at[1]),
-    "rpl_semi_sync_master_enabled": _only_with_semi_sync(_constant_variable("ON")),
-    "rpl_semi_sync_source_enabled": _only_with_semi_sync(_constant_variable("ON")),
-    "server_id": _relay_variable(lambda properties: properties.server_id),
-    "server_id_bits": _constant_variable(32),
-    "server_uuid": _only_for_mysql(_relay_variable(lambda properties: properties.server_uuid)),
-    "session_track_gtids": _as_enum_variable(_session("OFF")),
+    "performance_schema": _define_constant_variable("OFF"),
+    "port": _define_relay_computed_variable(lambda properties: properties.port),
+    "protocol_version": _define_constant_variable(10),
+    "query_cache_size": _define_constant_variable(0),
+    "query_cache_type": _mark_variable_as_enum(_define_constant_variable("OFF")),
+    "read_only": _define_constant_variable("ON"),
+    "relay_log_info_repository": _restrict_to_mysql_before_8_3(_define_constant_variable("TABLE")),
+    "replica_net_timeout": _define_constant_variable(60),
+    "report_host": _define_relay_computed_variable(lambda properties: properties.reached_at[0]),
+    "report_port": _define_relay_computed_variable(lambda properties: properties.reached_at[1]),
+    "rpl_semi_sync_master_enabled": _restrict_variable_to_semi_sync(
+        _define_constant_variable("ON")
+    ),
+    "rpl_semi_sync_source_enabled": _restrict_variable_to_semi_sync(
+        _define_constant_variable("ON")
+    ),
+    "server_id": _define_relay_computed_variable(lambda properties: properties.server_id),
+    "server_id_bits": _define_constant_variable(32),
+    "server_uuid": _restrict_variable_to_mysql(
+        _define_relay_computed_variable(lambda properties: properties.server_uuid)
+    ),
+    "session_track_gtids": _mark_variable_as_enum(_session("OFF")),
     "session_track_schema": _session("ON"),
     "session_track_state_change": _session("OFF"),
-    "skip_name_resolve": _constant_variable("ON"),
-    "slave_net_timeout": _constant_variable(60),
-    "slow_query_log": _constant_variable("OFF"),
-    "socket": _constant_variable(""),
+    "skip_name_resolve": _define_constant_variable("ON"),
+    "slave_net_timeout": _define_constant_variable(60),
+    "slow_query_log": _define_constant_variable("OFF"),
+    "socket": _define_constant_variable(""),
     "sql_auto_is_null": _session("OFF"),
     "sql_big_selects": _session("ON"),
     "sql_log_bin": _session("ON"),
@@ -275,9 +291,9 @@ SYSTEM_VARIABLE_DEFINITIONS: Final[Mapping[str, SystemVariableDefinition]] = {
     "sql_safe_updates": _session("OFF"),
     "sql_select_limit": _session((1 << 64) - 1),
     "sql_warnings": _session("OFF"),
-    "super_read_only": _constant_variable("ON"),
-    "sync_binlog": _constant_variable(1),
-    "system_time_zone": _constant_variable("UTC"),
+    "super_read_only": _define_constant_variable("ON"),
+    "sync_binlog": _define_constant_variable(1),
+    "system_time_zone": _define_constant_variable("UTC"),
     "time_zone": _session("SYSTEM"),
     "timestamp": _session(0),
     "transaction_isolation": _session("REPEATABLE-READ"),
@@ -285,15 +301,15 @@ SYSTEM_VARIABLE_DEFINITIONS: Final[Mapping[str, SystemVariableDefinition]] = {
     "tx_isolation": _session("REPEATABLE-READ"),
     "tx_read_only": _session("OFF"),
     "unique_checks": _session("ON"),
-    "version": _relay_variable(lambda properties: properties.version),
-    "version_comment": _constant_variable("kingbus, a relay of binary logs"),
-    "version_compile_machine": _constant_variable(""),
-    "version_compile_os": _constant_variable("Linux"),
+    "version": _define_relay_computed_variable(lambda properties: properties.version),
+    "version_comment": _define_constant_variable("kingbus, a relay of binary logs"),
+    "version_compile_machine": _define_constant_variable(""),
+    "version_compile_os": _define_constant_variable("Linux"),
     "wait_timeout": _session(28800),
-    "warning_count": _constant_variable(0),
+    "warning_count": _define_constant_variable(0),
 }
 
-SOURCE_VARIABLES: Final = tuple(
+VARIABLES_READ_FROM_SOURCE: Final = tuple(
     name
     for name, variable in SYSTEM_VARIABLE_DEFINITIONS.items()
     if variable.origin is VariableOrigin.SOURCE
@@ -324,7 +340,7 @@ class SystemVariables:
 
     def __init__(
         self,
-        properties: VariableProperties,
+        properties: SystemVariableValueProvider,
         *,
         offers_semi_sync: bool = False,
         offers_tls: bool = False,
@@ -334,34 +350,34 @@ class SystemVariables:
         self._offers_tls = offers_tls
         self._offers_semi_sync = offers_semi_sync
         self._has_source_list = has_source_list
-        self._session: dict[str, Value] = {}
+        self._session: dict[str, CellValue] = {}
         self._share = Share()
         self.switched_off: frozenset[str] = frozenset()
         """The names of boolean system variables that are reported as OFF during the current
         statement only, for the sake of third-party failover tools; see `failover_tools`.
         """
-        self.overridden: Mapping[str, Value] = {}
+        self.overridden: Mapping[str, CellValue] = {}
         """System variable values that replace the relay's own values during the current statement,
         when the relay answers a query on behalf of the source server.
         """
 
     def _variable_exists(self, variable: SystemVariableDefinition) -> bool:
         match variable.existence_condition:
-            case ExistenceCondition.OLD_MYSQL:
+            case VariableAvailability.OLD_MYSQL:
                 is_old = parse_server_version(self._properties.version).is_mysql_before(8, 3)
                 return is_old and self._properties.flavor == MYSQL
-            case ExistenceCondition.MYSQL:
+            case VariableAvailability.MYSQL:
                 return self._properties.flavor == MYSQL
-            case ExistenceCondition.MARIADB:
+            case VariableAvailability.MARIADB:
                 return self._properties.flavor == MARIADB
-            case ExistenceCondition.SEMI_SYNC:
+            case VariableAvailability.SEMI_SYNC:
                 return self._offers_semi_sync
-            case ExistenceCondition.SOURCE_LIST:
+            case VariableAvailability.SOURCE_LIST:
                 return self._has_source_list
-            case ExistenceCondition.NOTHING:
+            case VariableAvailability.NOTHING:
                 return True
 
-    def names(self) -> list[str]:
+    def list_variable_names(self) -> list[str]:
         """Return the sorted names of all variables that exist for this session."""
         return sorted(
             name
@@ -369,13 +385,13 @@ class SystemVariables:
             if self._variable_exists(variable)
         )
 
-    def get(self, name: str, scope: str = "") -> Value:
+    def get(self, name: str, scope: str = "") -> CellValue:
         """Return a variable's value as SHOW VARIABLES shows it. Raises error 1193 for an unknown
         name.
         """
         variable = SYSTEM_VARIABLE_DEFINITIONS.get(name)
         if variable is None or not self._variable_exists(variable):
-            raise unknown_variable(name)
+            raise unknown_system_variable_error(name)
         if name in self.switched_off:
             return "OFF"
         if name in self.overridden:
@@ -397,7 +413,7 @@ class SystemVariables:
             return variable.value if said is None else said
         return variable.value
 
-    def get_for_select(self, name: str, scope: str = "") -> Value:
+    def get_for_select(self, name: str, scope: str = "") -> CellValue:
         """Return a variable's value as SELECT shows it, with booleans as 1 and 0. Raises error 1193
         for an unknown name.
         """
@@ -412,7 +428,7 @@ class SystemVariables:
         name = str(self._session.get("character_set_results"))
         return result_charsets.CHARSET_BY_NAME.get(name, result_charsets.UTF8)
 
-    def set(self, name: str, value: Value, *, scope: str, is_admin: bool = False) -> None:
+    def set(self, name: str, value: CellValue, *, scope: str, is_admin: bool = False) -> None:
         """Set a variable of this session.
 
         Raises error 1193 for an unknown name, and 1238 for a read-only variable. SET GLOBAL raises
@@ -420,14 +436,14 @@ class SystemVariables:
         """
         variable = SYSTEM_VARIABLE_DEFINITIONS.get(name)
         if variable is None:
-            raise unknown_variable(name)
+            raise unknown_system_variable_error(name)
         if variable.origin is not VariableOrigin.SESSION:
-            raise read_only_variable(name)
+            raise read_only_variable_error(name)
         if scope == "global":
             raise (
                 not_supported_error(f"SET GLOBAL {name}")
                 if is_admin
-                else privilege_required("SUPER or SYSTEM_VARIABLES_ADMIN")
+                else privilege_required_error("SUPER or SYSTEM_VARIABLES_ADMIN")
             )
         if isinstance(value, str) and len(value) > 4096:
             raise wrong_variable_value_error(name, value)
@@ -436,17 +452,19 @@ class SystemVariables:
         elif name.startswith("character_set_"):
             value = _validate_character_set(name, value)
         self._share.set_reserved_bytes(
-            self._share.held - value_memory_size(self._session.get(name)) + value_memory_size(value)
+            self._share.held
+            - variable_value_memory_bytes(self._session.get(name))
+            + variable_value_memory_bytes(value)
         )
         self._session[name] = value
 
-    def set_default(self, name: str) -> None:
+    def reset_variable_to_default(self, name: str) -> None:
         """Reset a session variable, for SET name = DEFAULT. Raises the same errors as `set`."""
         variable = SYSTEM_VARIABLE_DEFINITIONS.get(name)
         if variable is None or variable.origin is not VariableOrigin.SESSION:
             self.set(name, None, scope="session")
         self._share.set_reserved_bytes(
-            self._share.held - value_memory_size(self._session.pop(name, None))
+            self._share.held - variable_value_memory_bytes(self._session.pop(name, None))
         )
 
     def clear(self) -> None:
@@ -455,7 +473,7 @@ class SystemVariables:
         self._share.set_reserved_bytes(0)
 
 
-def _validate_character_set(name: str, value: Value) -> Value:
+def _validate_character_set(name: str, value: CellValue) -> CellValue:
     """Validate the value assigned to a `character_set_*` variable, which is a character set name or
     a collation id, and return the character set's name. Raises MySQL error 1115 (unknown character
     set) or 1231 (invalid value).
@@ -467,8 +485,8 @@ def _validate_character_set(name: str, value: Value) -> Value:
     if isinstance(value, int):
         value = result_charsets.CHARSET_BY_COLLATION.get(value, result_charsets.UTF8).name
     text = str(value).lower()
-    if text not in result_charsets.KNOWN_CHARSET_NAMES:
-        raise unknown_character_set(str(value))
+    if text not in result_charsets.ACCEPTED_CHARSET_NAMES:
+        raise unknown_character_set_error(str(value))
     if (
         name == "character_set_client"
         and result_charsets.CHARSET_BY_NAME.get(text) in result_charsets.WIDE_CHARSETS
@@ -477,7 +495,7 @@ def _validate_character_set(name: str, value: Value) -> Value:
     return text
 
 
-def _parse_on_off_value(name: str, value: Value) -> Value:
+def _parse_on_off_value(name: str, value: CellValue) -> CellValue:
     match str(value).upper():
         case "1" | "ON" | "TRUE":
             return "ON"

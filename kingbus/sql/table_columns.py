@@ -172,7 +172,7 @@ PERFORMANCE_SCHEMA_COLUMN_SPECS: Final[dict[str, str]] = {
 strings for `parse_column_specs`.
 """
 
-EMPTY_SHOW_COLUMNS: Final[dict[str, str]] = {
+COLUMNS_OF_EMPTY_SHOW_RESULTS: Final[dict[str, str]] = {
     "table status": """
         Name:v256! Engine:v256 Version:i Row_format:e40 Rows:lu Avg_row_length:lu Data_length:lu
         Max_data_length:lu Index_length:lu Data_free:lu Auto_increment:lu Create_time:t!
@@ -205,7 +205,7 @@ EMPTY_SHOW_COLUMNS: Final[dict[str, str]] = {
 TRIGGERS.
 """
 
-TABLES_USING_QUERY_SPELLING: Final = frozenset(
+TABLES_KEEPING_QUERY_COLUMN_CASE: Final = frozenset(
     {
         "collations",
         "column_privileges",
@@ -237,7 +237,7 @@ _COLUMN_TYPES_BY_LETTER: Final = {
     "g": ColumnType.ENUM,
 }
 _COLUMN_SPEC_PATTERN: Final = re.compile(r"(\S+):([a-z])(\d*)(u?)(!?)")
-_LONG_TEXT_BYTES: Final = 262140
+_LONG_TEXT_COLUMN_BYTES: Final = 262140
 
 
 @lru_cache(maxsize=128)
@@ -249,7 +249,7 @@ def parse_column_specs(description: str) -> tuple[Column, ...]:
         Column(
             name=name.replace("~", " "),
             type=_COLUMN_TYPES_BY_LETTER[kind],
-            length=int(length or _LONG_TEXT_BYTES),
+            length=int(length or _LONG_TEXT_COLUMN_BYTES),
             flags=(ColumnFlag.UNSIGNED if unsigned else ColumnFlag(0))
             | (ColumnFlag.NOT_NULL if never_null else ColumnFlag(0)),
         )

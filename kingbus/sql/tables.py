@@ -9,29 +9,33 @@ from typing import Final
 from kingbus.accounts.users import RIGHT_PROCESS, has_any_right
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.errors import MySQLError, not_supported_error, relay_has_no_tables_error
-from kingbus.mysql.resultset import Column, Value
+from kingbus.mysql.resultset import CellValue, Column
 from kingbus.mysql.versions import parse_server_version
 from kingbus.sql import server_lists
 from kingbus.sql.server_lists import INFORMATION_SCHEMA
-from kingbus.sql.session import DATABASES, Connections, Session
+from kingbus.sql.session import SELECTABLE_DATABASES, ClientConnections, Session
 from kingbus.sql.source_list import GROUP_REPLICATION_PLUGIN_NAME, build_group_member_rows
-from kingbus.sql.status_values import status_values
-from kingbus.sql.syntax_tree import Select
+from kingbus.sql.status_values import compute_status_variables
+from kingbus.sql.syntax_tree import SelectStatement
 from kingbus.sql.table_columns import INFORMATION_SCHEMA_COLUMN_SPECS as INFORMATION_TABLES
 from kingbus.sql.table_columns import PERFORMANCE_SCHEMA_COLUMN_SPECS as PERFORMANCE_TABLES
-from kingbus.sql.table_columns import TABLES_USING_QUERY_SPELLING, parse_column_specs
-from kingbus.sql.user_table import USER_TABLE_COLUMN_SPEC, privilege_rows, user_rows
+from kingbus.sql.table_columns import TABLES_KEEPING_QUERY_COLUMN_CASE, parse_column_specs
+from kingbus.sql.user_table import (
+    USER_TABLE_COLUMN_SPEC,
+    build_mysql_user_table_rows,
+    build_user_privileges_rows,
+)
 
 PERFORMANCE_SCHEMA: Final = "performance_schema"
 MYSQL_SCHEMA: Final = "mysql"
 
 _PLUGIN_VERSION: Final = "1.0"
 
-Rows = Sequence[Sequence[Value]]
+Rows = Sequence[Sequence[CellValue]]
 
 
 @dataclass(frozen=True, slots=True)
-class GeneratedTable:
+class GeneratedSystemTable:
     """The columns and rows of a system table, generated for one query."""
 
     columns: Sequence[Column]
@@ -42,24 +46,27 @@ class GeneratedTable:
     """
 
 
-def format_value_for_show(value: Value) -> str:
+def format_value_for_show(value: CellValue) -> str:
     """Format a variable's value as SHOW does, with an empty string for NULL."""
     return "" if value is None else str(value)
 
 
-def variable_rows(session: Session, scope: str) -> Rows:
+def build_system_variable_rows(session: Session, scope: str) -> Rows:
     """Return a row with the name and value of each system variable."""
     variables = session.system_variables
-    return [[name, format_value_for_show(variables.get(name, scope))] for name in variables.names()]
+    return [
+        [name, format_value_for_show(variables.get(name, scope))]
+        for name in variables.list_variable_names()
+    ]
 
 
-def status_rows(session: Session, connections: Connections) -> Rows:
+def build_status_variable_rows(session: Session, connections: ClientConnections) -> Rows:
     """Return a row with the name and value of each status variable."""
-    values = status_values(connections, tls=session.tls)
+    values = compute_status_variables(connections, tls=session.tls)
     return [[name, format_value_for_show(value)] for name, value in values.items()]
 
 
-def process_rows(session: Session, connections: Connections) -> Rows:
+def build_processlist_rows(session: Session, connections: ClientConnections) -> Rows:
     """Return a process list row for each connection that the session's user may see."""
     everybody = has_any_right(session.rights, RIGHT_PROCESS)
     return [
@@ -78,14 +85,14 @@ def process_rows(session: Session, connections: Connections) -> Rows:
     ]
 
 
-def _generate_schemata_rows(session: Session, _connections: Connections) -> Rows:
+def _generate_schemata_rows(session: Session, _connections: ClientConnections) -> Rows:
     variables = session.system_variables
     character_set = variables.get("character_set_server")
     collation = variables.get("collation_server")
     return [["def", INFORMATION_SCHEMA, character_set, collation, None, "NO"]]
 
 
-def _generate_plugin_rows(session: Session, _connections: Connections) -> Rows:
+def _generate_plugin_rows(session: Session, _connections: ClientConnections) -> Rows:
     license_name = str(session.system_variables.get("license"))
     found = server_lists.show_plugins_result(
         semi_sync=session.offers_semi_sync, license_name=license_name
@@ -113,7 +120,7 @@ def _generate_plugin_rows(session: Session, _connections: Connections) -> Rows:
     ]
 
 
-def _generate_group_member_rows(session: Session, _connections: Connections) -> Rows:
+def _generate_group_member_rows(session: Session, _connections: ClientConnections) -> Rows:
     properties, nodes = session.properties, session.source_nodes()
     if not nodes:
         return ()
@@ -122,36 +129,42 @@ def _generate_group_member_rows(session: Session, _connections: Connections) -> 
     return build_group_member_rows(nodes, properties.server_uuid, properties.version, chosen=chosen)
 
 
-def _generate_collation_rows(_session: Session, _connections: Connections) -> Rows:
+def _generate_collation_rows(_session: Session, _connections: ClientConnections) -> Rows:
     return server_lists.show_collation_result().rows
 
 
-def _generate_character_set_rows(_session: Session, _connections: Connections) -> Rows:
+def _generate_character_set_rows(_session: Session, _connections: ClientConnections) -> Rows:
     rows = server_lists.character_sets().rows
     return [[name, collation, description, size] for name, description, collation, size in rows]
 
 
-def _collation_charset_rows(_session: Session, _connections: Connections) -> Rows:
+def _collation_charset_rows(_session: Session, _connections: ClientConnections) -> Rows:
     return [row[:2] for row in server_lists.show_collation_result().rows]
 
 
-_ROW_GENERATORS_BY_TABLE: Final[dict[tuple[str, str], Callable[[Session, Connections], Rows]]] = {
+_ROW_GENERATORS_BY_TABLE: Final[
+    dict[tuple[str, str], Callable[[Session, ClientConnections], Rows]]
+] = {
     (INFORMATION_SCHEMA, "schemata"): _generate_schemata_rows,
     (INFORMATION_SCHEMA, "plugins"): _generate_plugin_rows,
-    (INFORMATION_SCHEMA, "processlist"): process_rows,
+    (INFORMATION_SCHEMA, "processlist"): build_processlist_rows,
     (INFORMATION_SCHEMA, "collations"): _generate_collation_rows,
     (INFORMATION_SCHEMA, "character_sets"): _generate_character_set_rows,
     (INFORMATION_SCHEMA, "collation_character_set_applicability"): _collation_charset_rows,
-    (INFORMATION_SCHEMA, "user_privileges"): lambda session, _: privilege_rows(session),
-    (PERFORMANCE_SCHEMA, "global_variables"): lambda session, _: variable_rows(session, "global"),
+    (INFORMATION_SCHEMA, "user_privileges"): lambda session, _: build_user_privileges_rows(session),
+    (PERFORMANCE_SCHEMA, "global_variables"): lambda session, _: build_system_variable_rows(
+        session, "global"
+    ),
     (PERFORMANCE_SCHEMA, "replication_group_members"): _generate_group_member_rows,
-    (PERFORMANCE_SCHEMA, "session_variables"): lambda session, _: variable_rows(session, ""),
-    (PERFORMANCE_SCHEMA, "global_status"): status_rows,
-    (PERFORMANCE_SCHEMA, "session_status"): status_rows,
+    (PERFORMANCE_SCHEMA, "session_variables"): lambda session, _: build_system_variable_rows(
+        session, ""
+    ),
+    (PERFORMANCE_SCHEMA, "global_status"): build_status_variable_rows,
+    (PERFORMANCE_SCHEMA, "session_status"): build_status_variable_rows,
     (PERFORMANCE_SCHEMA, "processlist"): lambda session, connections: [
-        [*row, "PRIMARY"] for row in process_rows(session, connections)
+        [*row, "PRIMARY"] for row in build_processlist_rows(session, connections)
     ],
-    (MYSQL_SCHEMA, "user"): lambda session, _: user_rows(
+    (MYSQL_SCHEMA, "user"): lambda session, _: build_mysql_user_table_rows(
         session, parse_column_specs(USER_TABLE_COLUMN_SPEC)
     ),
 }
@@ -165,13 +178,13 @@ _COLUMN_SPECS_BY_SCHEMA: Final = {
     MYSQL_SCHEMA: {"user": USER_TABLE_COLUMN_SPEC},
 }
 
-_MOVED_TO_PERFORMANCE_SCHEMA: Final = frozenset(
+_TABLES_MOVED_TO_PERF_SCHEMA: Final = frozenset(
     {"global_variables", "session_variables", "global_status", "session_status"}
 )
 """Tables of performance_schema that MariaDB and MySQL 5 have in information_schema."""
 
 
-def require_only_system_tables(query: Select) -> None:
+def require_only_system_tables(query: SelectStatement) -> None:
     """Raise MySQL error 1235 (not supported) if a SELECT reads any table other than the system
     tables that the relay emulates. The session's current database is not taken into account.
     """
@@ -180,7 +193,7 @@ def require_only_system_tables(query: Select) -> None:
             require_only_system_tables(table.query)
         elif (
             table.database.lower() == INFORMATION_SCHEMA
-            and table.name.lower() in _MOVED_TO_PERFORMANCE_SCHEMA
+            and table.name.lower() in _TABLES_MOVED_TO_PERF_SCHEMA
         ):
             continue
         elif not any(
@@ -188,7 +201,7 @@ def require_only_system_tables(query: Select) -> None:
             for schema, names in _COLUMN_SPECS_BY_SCHEMA.items()
         ):
             raise relay_has_no_tables_error(f"SELECT from {table.name}")
-    for other, _ in query.union:
+    for other, _ in query.union_queries:
         require_only_system_tables(other)
 
 
@@ -199,8 +212,8 @@ def _uses_pre_8_system_tables(session: Session) -> bool:
 
 
 def generate_system_table(
-    database: str, name: str, session: Session, connections: Connections
-) -> GeneratedTable:
+    database: str, name: str, session: Session, connections: ClientConnections
+) -> GeneratedSystemTable:
     """Generate the system table with this name.
 
     An unknown table raises error 1235, because server versions and plugins differ in the tables
@@ -210,29 +223,29 @@ def generate_system_table(
     schema, table = (database or session.database).lower(), name.lower()
     if (
         schema == INFORMATION_SCHEMA
-        and table in _MOVED_TO_PERFORMANCE_SCHEMA
+        and table in _TABLES_MOVED_TO_PERF_SCHEMA
         and _uses_pre_8_system_tables(session)
     ):
         moved = generate_system_table(PERFORMANCE_SCHEMA, table, session, connections)
         named = [[str(variable).upper(), value] for variable, value in moved.rows]
-        return GeneratedTable(moved.columns, named)
+        return GeneratedSystemTable(moved.columns, named)
     description = _COLUMN_SPECS_BY_SCHEMA.get(schema, {}).get(table)
     if description is None:
         # Backup programs such as mysqldump read information_schema.files, so answer with an error
         # which explains that a relay has no tables to back up.
         if (schema, table) == (INFORMATION_SCHEMA, "files"):
             raise relay_has_no_tables_error(f"SELECT from {schema}.{table}")
-        if schema == INFORMATION_SCHEMA and table in _MOVED_TO_PERFORMANCE_SCHEMA:
+        if schema == INFORMATION_SCHEMA and table in _TABLES_MOVED_TO_PERF_SCHEMA:
             raise MySQLError(1109, "42S02", f"Unknown table '{name[:64]}' in information_schema")
-        if schema in DATABASES:
+        if schema in SELECTABLE_DATABASES:
             raise not_supported_error(f"SELECT from {schema}.{table}")
         raise relay_has_no_tables_error(f"SELECT from {name}")
     if schema == INFORMATION_SCHEMA and table in {"schemata", "tables"}:
-        session.refuse_listing_for_connector(f"SELECT from {schema}.{table}")
+        session.refuse_schema_listing_for_cdc(f"SELECT from {schema}.{table}")
     rows = _ROW_GENERATORS_BY_TABLE.get((schema, table))
-    return GeneratedTable(
+    return GeneratedSystemTable(
         parse_column_specs(description),
         () if rows is None else rows(session, connections),
         keeps_column_name_spelling=schema == INFORMATION_SCHEMA
-        and table not in TABLES_USING_QUERY_SPELLING,
+        and table not in TABLES_KEEPING_QUERY_COLUMN_CASE,
     )

@@ -10,25 +10,25 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
-from kingbus.mysql.errors import MySQLError, syntax_error, work_limit_exceeded_error
-from kingbus.mysql.resultset import Value
+from kingbus.mysql.errors import MySQLError, evaluation_step_limit_error, syntax_error
+from kingbus.mysql.resultset import CellValue
 
 STATEMENT_CHARS_MAX: Final = 4 << 20
 """The maximum length of an SQL statement in characters, enough for two GTID sets of 100,000
 intervals each. Parsing a longer statement would block the event loop.
 """
 
-TOKENS_MAX: Final = 4096
+STATEMENT_TOKENS_MAX: Final = 4096
 """The maximum number of tokens in one SQL statement. For comparison, the longest statement that
 MySQL Connector/J sends has about 200 tokens.
 """
 
-TOKENS_AND_SPACES_MAX: Final = 4 * TOKENS_MAX
+TOKENS_AND_SPACES_MAX: Final = 4 * STATEMENT_TOKENS_MAX
 """The maximum combined number of tokens, runs of white space and comments in one SQL statement,
 which bounds the tokenizer's work.
 """
 
-ESCAPES_MAX: Final = 16_384
+ESCAPES_PER_STRING_MAX: Final = 16_384
 """The maximum number of escapes in one string. Some drivers escape line ends, and a GTID set may
 have one line per server.
 """
@@ -61,7 +61,7 @@ class Token:
     end: int
     scope: str = ""
 
-    def is_word(self, *words: str) -> bool:
+    def is_any_keyword(self, *words: str) -> bool:
         """Return whether the token is one of these upper-case keywords. A quoted name never
         matches.
         """
@@ -91,7 +91,7 @@ _ESCAPED_CHARACTERS = {"0": "\0", "n": "\n", "r": "\r", "t": "\t", "b": "\b", "Z
 _ESCAPE_PATTERN_BY_QUOTE = {quote: re.compile(rf"\\(.)|{quote * 2}", re.DOTALL) for quote in "'\""}
 
 
-def _unescape(match: re.Match[str]) -> str:
+def _decode_escape_sequence(match: re.Match[str]) -> str:
     letter = match[1]
     if letter is None:  # A quote that is written twice stands for one quote.
         return match[0][0]
@@ -109,12 +109,12 @@ def unquote_string_literal(text: str) -> str:
     escapes = inner.count("\\") + inner.count(quote)
     if not escapes:
         return inner
-    if escapes > 2 * ESCAPES_MAX:
-        raise work_limit_exceeded_error("escapes in a string", ESCAPES_MAX)
-    return _ESCAPE_PATTERN_BY_QUOTE[quote].sub(_unescape, inner)
+    if escapes > 2 * ESCAPES_PER_STRING_MAX:
+        raise evaluation_step_limit_error("escapes in a string", ESCAPES_PER_STRING_MAX)
+    return _ESCAPE_PATTERN_BY_QUOTE[quote].sub(_decode_escape_sequence, inner)
 
 
-def _find_unescaped_string_end(sql: str, start: int) -> int:
+def _find_end_of_escape_free_string(sql: str, start: int) -> int:
     """Return the offset just past the quoted SQL string that begins at `start`. Returns 0 if no
     string begins there, or if the string contains escapes.
 
@@ -130,7 +130,7 @@ def _find_unescaped_string_end(sql: str, start: int) -> int:
     return end + 1
 
 
-def parse_integer_token(text: str) -> Value:
+def parse_integer_token(text: str) -> CellValue:
     """Convert a numeric token to an int. Return the text unchanged if it is not an integer, or is
     longer than MySQL's longest integer.
     """
@@ -144,15 +144,15 @@ def tokenize_sql(sql: str) -> list[Token]:
     and 3170 if the statement is too long.
     """
     if len(sql) > STATEMENT_CHARS_MAX:
-        raise work_limit_exceeded_error("characters in a statement", STATEMENT_CHARS_MAX)
+        raise evaluation_step_limit_error("characters in a statement", STATEMENT_CHARS_MAX)
     tokens: list[Token] = []
     position, in_version, pieces = 0, False, 0
     while position < len(sql):
         pieces += 1
-        if pieces > TOKENS_AND_SPACES_MAX or len(tokens) > TOKENS_MAX:
-            raise work_limit_exceeded_error("words in a statement", TOKENS_MAX)
+        if pieces > TOKENS_AND_SPACES_MAX or len(tokens) > STATEMENT_TOKENS_MAX:
+            raise evaluation_step_limit_error("words in a statement", STATEMENT_TOKENS_MAX)
         start = position
-        if end := _find_unescaped_string_end(sql, start):
+        if end := _find_end_of_escape_free_string(sql, start):
             tokens.append(Token(TokenKind.STRING, sql[start:end], start, end))
             position = end
             continue
@@ -235,7 +235,7 @@ class TokenReader:
         """Consume the next token if it is one of these keywords, and return it in upper case.
         Otherwise return "".
         """
-        if self.next_token.is_word(*words):
+        if self.next_token.is_any_keyword(*words):
             return self.consume_token().text.upper()
         return ""
 
@@ -244,7 +244,7 @@ class TokenReader:
         end = self.index + len(words)
         ahead = self.tokens[self.index : end]
         if len(ahead) == len(words) and all(
-            token.is_word(word) for token, word in zip(ahead, words, strict=True)
+            token.is_any_keyword(word) for token, word in zip(ahead, words, strict=True)
         ):
             self.index = end
             return True
@@ -258,17 +258,17 @@ class TokenReader:
             return self.consume_token().text
         return ""
 
-    def expect_word(self, *words: str) -> str:
+    def expect_any_keyword(self, *words: str) -> str:
         """Consume and return one of these keywords, or raise a syntax error."""
         found = self.accept_word(*words)
         if not found:
             raise self.syntax_error_at_next_token()
         return found
 
-    def expect_words(self, *words: str) -> None:
+    def expect_keyword_sequence(self, *words: str) -> None:
         """Consume this sequence of keywords, or raise a syntax error."""
         for word in words:
-            self.expect_word(word)
+            self.expect_any_keyword(word)
 
     def expect_operator(self, operator: str) -> None:
         """Consume this operator, or raise a syntax error."""

@@ -8,12 +8,16 @@ from typing import Final
 from kingbus.accounts.users import (
     ADMIN,
     DYNAMIC_PRIVILEGES,
-    ServerUser,
+    RelayUserAccount,
     has_any_right,
     privileges_from_rights,
 )
-from kingbus.mysql.errors import no_such_grant, select_denied_error, user_operation_failed
-from kingbus.mysql.resultset import Column, ResultSet, Value
+from kingbus.mysql.errors import (
+    no_such_grant_error,
+    select_denied_error,
+    user_operation_failed_error,
+)
+from kingbus.mysql.resultset import CellValue, Column, ResultSet
 from kingbus.sql.administration import require
 from kingbus.sql.session import Session
 
@@ -48,7 +52,7 @@ _DEFAULT_ACCOUNT_OPTIONS: Final = (
 )
 
 
-def visible_users(session: Session) -> Sequence[ServerUser]:
+def list_users_visible_to_session(session: Session) -> Sequence[RelayUserAccount]:
     """Return the relay's user accounts that the logged-in user may list. The list is empty unless
     the user is an administrator; an administrator of one replication channel sees only that
     channel's accounts.
@@ -59,18 +63,20 @@ def visible_users(session: Session) -> Sequence[ServerUser]:
     return [user for user in users if session.restricted_to_channel_id in {0, user.channel}]
 
 
-def user_rows(session: Session, columns: Sequence[Column]) -> list[list[Value]]:
+def build_mysql_user_table_rows(
+    session: Session, columns: Sequence[Column]
+) -> list[list[CellValue]]:
     """Return the rows of mysql.user. Raises error 1142 unless the session's user may administer
     users.
     """
     if not has_any_right(session.rights, ADMIN):
         raise select_denied_error(session.user, session.host, "user")
-    return [_build_user_row(user, columns) for user in visible_users(session)]
+    return [_build_user_row(user, columns) for user in list_users_visible_to_session(session)]
 
 
-def _build_user_row(user: ServerUser, columns: Sequence[Column]) -> list[Value]:
+def _build_user_row(user: RelayUserAccount, columns: Sequence[Column]) -> list[CellValue]:
     granted = privileges_from_rights(user.rights)
-    known: dict[str, Value] = {
+    known: dict[str, CellValue] = {
         "Host": user.host.text,
         "User": user.name,
         "ssl_type": user.require.kind,
@@ -90,16 +96,17 @@ def _build_user_row(user: ServerUser, columns: Sequence[Column]) -> list[Value]:
     return [known.get(column.name) for column in columns]
 
 
-def privilege_rows(session: Session) -> list[list[Value]]:
+def build_user_privileges_rows(session: Session) -> list[list[CellValue]]:
     """Return the rows of information_schema.user_privileges.
 
     A user who is not an administrator sees only their own privileges.
     """
     seen = [
-        (quoted_account(user.name, user.host.text), user.rights) for user in visible_users(session)
+        (format_quoted_account(user.name, user.host.text), user.rights)
+        for user in list_users_visible_to_session(session)
     ]
     own: list[tuple[str, Collection[str]]] = [
-        (quoted_account(session.user, session.account_host), session.rights)
+        (format_quoted_account(session.user, session.account_host), session.rights)
     ]
     return [
         [account, "def", name, "NO"]
@@ -108,7 +115,7 @@ def privilege_rows(session: Session) -> list[list[Value]]:
     ]
 
 
-def quoted_account(name: str, host: str) -> str:
+def format_quoted_account(name: str, host: str) -> str:
     """Format an account as 'name'@'host', as MySQL's messages do."""
     return f"'{name}'@'{host}'"
 
@@ -117,9 +124,13 @@ def _format_backquoted_account(name: str, host: str) -> str:
     return "@".join("`" + part.replace("`", "``") + "`" for part in (name, host))
 
 
-def _find_visible_user(session: Session, name: str, host: str) -> ServerUser | None:
+def _find_visible_user(session: Session, name: str, host: str) -> RelayUserAccount | None:
     return next(
-        (user for user in visible_users(session) if (user.name, user.host.text) == (name, host)),
+        (
+            user
+            for user in list_users_visible_to_session(session)
+            if (user.name, user.host.text) == (name, host)
+        ),
         None,
     )
 
@@ -135,7 +146,7 @@ def show_grants_result(session: Session, name: str | None, host: str) -> ResultS
         require(ADMIN, session, "CREATE USER")
         user = _find_visible_user(session, name, host)
         if user is None:
-            raise no_such_grant(name, host)
+            raise no_such_grant_error(name, host)
         rights = user.rights
     account, names = _format_backquoted_account(name, host), privileges_from_rights(rights)
     usual = ", ".join(each for each in names if each not in DYNAMIC_PRIVILEGES) or "USAGE"
@@ -155,7 +166,7 @@ def show_create_user_result(session: Session, name: str | None, host: str) -> Re
         require(ADMIN, session, "CREATE USER")
         user = _find_visible_user(session, name, host)
         if user is None:
-            raise user_operation_failed("SHOW CREATE USER", quoted_account(name, host))
+            raise user_operation_failed_error("SHOW CREATE USER", format_quoted_account(name, host))
         requirement = user.require
     statement = (
         f"CREATE USER {_format_backquoted_account(name, host)} "

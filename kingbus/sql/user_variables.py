@@ -8,12 +8,12 @@ older replicas set only the old name.
 
 from typing import Literal
 
-from kingbus.mysql.commands import GTID_SERVERS_MAX
-from kingbus.mysql.errors import TooManyServersError, illegal_user_variable
-from kingbus.mysql.memory import Share, text_memory_size, value_memory_size
-from kingbus.mysql.resultset import Value
+from kingbus.mysql.commands import DUMP_GTID_SET_UUIDS_MAX
+from kingbus.mysql.errors import TooManyGtidUuidsError, user_variable_name_too_long_error
+from kingbus.mysql.memory import Share, text_memory_size, variable_value_memory_bytes
+from kingbus.mysql.resultset import CellValue
 
-_NEW_NAMES_BY_OLD_NAME = {
+_VARIABLE_NAMES_BY_LEGACY_NAME = {
     "slave_uuid": "replica_uuid",
     "master_heartbeat_period": "source_heartbeat_period",
     "master_binlog_checksum": "source_binlog_checksum",
@@ -25,12 +25,12 @@ USER_VARIABLES_MAX = 256
 a few dozen.
 """
 
-NAME_CHARS_MAX = 64
+VARIABLE_NAME_CHARS_MAX = 64
 """MySQL's maximum length for the name of a user variable (@name). The tokenizer cannot enforce this
 limit, because it cannot tell a variable from the @host part of an account name.
 """
 
-VALUE_BYTES_MAX = 1 << 20
+VARIABLE_VALUE_BYTES_MAX = 1 << 20
 """The maximum size in bytes of one SQL user variable's value. The longest value that real clients
 set is a MariaDB GTID position.
 """
@@ -57,27 +57,27 @@ class UserVariables:
     __slots__ = ("_name_bytes", "_share", "_values")
 
     def __init__(self) -> None:
-        self._values: dict[str, Value] = {}
+        self._values: dict[str, CellValue] = {}
         self._name_bytes = 0
         self._share = Share()
 
-    def get(self, name: str) -> Value:
+    def get(self, name: str) -> CellValue:
         """Return a variable's value, or None if the variable was never set."""
         # A name this long cannot have been set, so return before lower-casing it. A query could
         # otherwise burn CPU time by reading a huge variable name once per row.
-        if len(name) > NAME_CHARS_MAX:
+        if len(name) > VARIABLE_NAME_CHARS_MAX:
             return None
         return self._values.get(_normalize_variable_name(name))
 
-    def set(self, name: str, value: Value) -> None:
+    def set(self, name: str, value: CellValue) -> None:
         """Set the SQL user variable @`name`. Raises MySQL error 3061 if the name is too long,
         TooManyVariablesError if the connection's variables become too many or too large, and
-        MemoryExceededError if the shared memory budget is used up.
+        ClientMemoryExceededError if the shared memory budget is used up.
         """
-        if len(name) > NAME_CHARS_MAX:
-            raise illegal_user_variable(name)
+        if len(name) > VARIABLE_NAME_CHARS_MAX:
+            raise user_variable_name_too_long_error(name)
         key = _normalize_variable_name(name)
-        if value_memory_size(value) > VALUE_BYTES_MAX:
+        if variable_value_memory_bytes(value) > VARIABLE_VALUE_BYTES_MAX:
             raise TooManyVariablesError(f"the value of @{name} is too long")
         if key not in self._values and len(self._values) >= USER_VARIABLES_MAX:
             raise TooManyVariablesError(
@@ -86,8 +86,8 @@ class UserVariables:
         size = (
             self._share.held
             - self._name_bytes
-            - value_memory_size(self._values.get(key))
-            + value_memory_size(value)
+            - variable_value_memory_bytes(self._values.get(key))
+            + variable_value_memory_bytes(value)
         )
         if size > VARIABLES_TOTAL_BYTES_MAX:
             raise TooManyVariablesError(
@@ -184,11 +184,11 @@ class UserVariables:
 
     def _read_gtid_position_variable(self, name: str) -> str | None:
         value = self.get(name)
-        if str(value).count(",") >= GTID_SERVERS_MAX:
-            raise TooManyServersError(GTID_SERVERS_MAX)
+        if str(value).count(",") >= DUMP_GTID_SET_UUIDS_MAX:
+            raise TooManyGtidUuidsError(DUMP_GTID_SET_UUIDS_MAX)
         return None if value is None else str(value)
 
 
 def _normalize_variable_name(name: str) -> str:
     lowered = name.lower()
-    return _NEW_NAMES_BY_OLD_NAME.get(lowered, lowered)
+    return _VARIABLE_NAMES_BY_LEGACY_NAME.get(lowered, lowered)

@@ -17,7 +17,7 @@ from kingbus.state.instances import list_instances
 from kingbus.state.promotion import get_unfinished_promotion
 from kingbus.texts import quote_shell_word
 
-APPROVED_ADDRESSES_MAX: Final = 256
+APPROVED_DATABASE_ADDRESSES_MAX: Final = 256
 """The maximum number of addresses at which an administrator has allowed guards (the automatic
 failover processes) to log in. Beyond it, the oldest addresses that belong to no recorded database
 server are dropped.
@@ -28,13 +28,15 @@ def format_approve_address_command(address: str) -> str:
     return f"kingbus instance set {quote_shell_word(address)} --approve"
 
 
-def approved_addresses(choice: SourceChoice, config: SourceConfig | None) -> list[str]:
+def list_approved_database_addresses(
+    choice: SourceChoice, config: SourceConfig | None
+) -> list[str]:
     """List the database addresses at which guards (the automatic failover processes) may log in,
     the oldest approval first.
     """
     if choice.HasField("approved"):
         return list(choice.approved.addresses)
-    return _list_recorded_addresses(choice, config)
+    return _list_recorded_database_addresses(choice, config)
 
 
 def update_approved_addresses(
@@ -52,19 +54,21 @@ def update_approved_addresses(
     address is implicitly approved; an explicit list is written only if the addresses change, or if
     `stores_list` is set.
     """
-    before = approved_addresses(choice, config)
+    before = list_approved_database_addresses(choice, config)
     after = [each for each in dict.fromkeys([*before, *add]) if each not in drop]
     if after == before and not stores_list:
         return
-    in_use = {*_list_recorded_addresses(choice, config), *add}
+    in_use = {*_list_recorded_database_addresses(choice, config), *add}
     surplus = [each for each in after if each not in in_use][
-        : max(0, len(after) - APPROVED_ADDRESSES_MAX)
+        : max(0, len(after) - APPROVED_DATABASE_ADDRESSES_MAX)
     ]
     choice.approved.SetInParent()
     choice.approved.addresses[:] = [each for each in after if each not in surplus]
 
 
-def _list_recorded_addresses(choice: SourceChoice, config: SourceConfig | None) -> list[str]:
+def _list_recorded_database_addresses(
+    choice: SourceChoice, config: SourceConfig | None
+) -> list[str]:
     found = [each.address for each in list_instances(choice, config)]
     found += [each.address for each in choice.retired]
     if (promotion := get_unfinished_promotion(choice)) is not None:

@@ -5,7 +5,7 @@ in the state that Raft replicates to every node.
 from typing import TYPE_CHECKING, Final
 
 from kingbus.pb.command_pb2 import AuditLines
-from kingbus.state.last_lines import LineSizeLimits, append_within_limits, has_oversized_line
+from kingbus.state.last_lines import LogSizeLimits, append_lines_dropping_oldest, has_oversized_line
 
 if TYPE_CHECKING:
     from kingbus.state.contents import RelayStateData
@@ -25,10 +25,10 @@ def append_audit_lines(state: "RelayStateData", added: AuditLines) -> str:
 
     Returns "" on success. If a line is too long, nothing is appended and the reason is returned.
     """
-    limits = LineSizeLimits(
+    limits = LogSizeLimits(
         lines_max=LINES_MAX, line_bytes_max=AUDIT_LINE_BYTES_MAX, bytes_max=BYTES_MAX
     )
     if has_oversized_line(added.lines, limits):
         return f"an audit line is longer than {AUDIT_LINE_BYTES_MAX} bytes"
-    state.audit = append_within_limits(state.audit, added.lines, state.index, limits)
+    state.audit = append_lines_dropping_oldest(state.audit, added.lines, state.index, limits)
     return ""

@@ -17,7 +17,7 @@ node's configuration requires clients to log in.
 """
 
 
-def cluster_authentication(
+def derive_cluster_authentication(
     members: Mapping[int, MemberAttributes], present: Container[int]
 ) -> Authentication:
     """Return whether clients must log in, and with which tokens, according to the settings that the
@@ -58,7 +58,7 @@ def build_auth_announcement(
     )
 
 
-def merge_stored_authentication(
+def carry_over_login_requirement(
     announced: MemberAttributes, stored: MemberAttributes | None
 ) -> None:
     """When a cluster member announces its attributes again, carry over the login requirement that

@@ -4,7 +4,11 @@ removes a backup from that list.
 
 from kingbus.binlog.gtid import MalformedGtidSetError
 from kingbus.pb.command_pb2 import BackupNote
-from kingbus.state.backups import BACKUP_NAME_PATTERN, Backup, describe_backup_limit
+from kingbus.state.backups import (
+    BACKUP_NAME_PATTERN,
+    RegisteredBackup,
+    describe_exceeded_backup_limit,
+)
 from kingbus.state.contents import RelayStateData
 
 
@@ -22,12 +26,12 @@ def apply_backup_registration(state: RelayStateData, note: BackupNote) -> str:
         del changed[note.name]
     else:
         try:
-            changed[note.name] = Backup.from_protobuf(note)
+            changed[note.name] = RegisteredBackup.from_protobuf(note)
         except MalformedGtidSetError as error:
             return f"a malformed GTID set: {error}"
         if not BACKUP_NAME_PATTERN.fullmatch(note.name):
             return "an invalid name"
-        if reason := describe_backup_limit(state.backups, note):
+        if reason := describe_exceeded_backup_limit(state.backups, note):
             return reason
     if state.files:
         changed_note = BackupNote(name=note.name)

@@ -22,7 +22,7 @@ The size is limited because these sets are written again whenever the replicated
 """
 
 
-class Backup(NamedTuple):
+class RegisteredBackup(NamedTuple):
     """A database backup that an operator has registered with kingbus: the GTIDs that the backup
     contains, and the Unix time of the registration.
     """
@@ -40,7 +40,7 @@ class Backup(NamedTuple):
     def to_protobuf(self, name: str) -> BackupNote:
         return BackupNote(name=name, gtids=self.gtids.encode(), time=self.time)
 
-    def contains(self, gtids: GtidSet) -> bool:
+    def contains_gtids(self, gtids: GtidSet) -> bool:
         """Return whether the backup contains all the transactions in `gtids`.
 
         A MariaDB backup names only the last GTID of each domain.
@@ -49,7 +49,9 @@ class Backup(NamedTuple):
         return position.contains(gtids) if position.last else self.gtids.contains(gtids)
 
 
-def describe_backup_limit(backups: Mapping[str, Backup], note: BackupNote) -> str:
+def describe_exceeded_backup_limit(
+    backups: Mapping[str, RegisteredBackup], note: BackupNote
+) -> str:
     """Check whether registering this backup would exceed the allowed number of backups or the total
     size of their GTID sets.
 

@@ -26,31 +26,31 @@ NUMPY_DECODE_THRESHOLD_ITEMS: Final = 64
 Uint32Values: TypeAlias = "tuple[int, ...] | NDArray[np.uint32]"
 # The upper bound for a packet offset within a batch of binlog events. The bound is far above the
 # size of any Raft log entry, and keeps 32-bit sums of offsets from overflowing.
-PACKETS_BYTES_MAX: Final = 1 << 30
+BATCH_PACKETS_BYTES_MAX: Final = 1 << 30
 
 
-def find_batch_error(
+def find_reason_to_ignore_batch(
     state: RelayStateData, meta: EventBatch, runs: Sequence[GtidRange], packet_bytes: int
 ) -> str:
     """Validate a batch of binlog events before it is applied. Returns the first reason to ignore
     the batch, or "" if it is valid.
     """
     return (
-        _find_session_error(state, meta)
+        _find_channel_or_session_mismatch(state, meta)
         or _find_packet_offset_error(meta, packet_bytes)
         or _find_binlog_order_error(state, meta)
-        or _find_transaction_error(state, meta)
-        or find_gtid_error(state, meta, runs)
+        or _find_transaction_boundary_error(state, meta)
+        or find_invalid_or_duplicate_gtid(state, meta, runs)
     )
 
 
-def find_source_skip_error(state: RelayStateData, skip: SourceSkip) -> str:
+def find_reason_to_ignore_source_skip(state: RelayStateData, skip: SourceSkip) -> str:
     """Validate a Raft log command which says that the source skipped a range of positions in its
     binlog file. Returns the first reason to ignore the command, or "" if the command is valid.
     """
-    if reason := _find_session_error(state, skip):
+    if reason := _find_channel_or_session_mismatch(state, skip):
         return reason
-    if not state.has_file_of_current_source or state.files[-1].name != skip.file_name:
+    if not state.is_newest_file_of_current_source or state.files[-1].name != skip.file_name:
         return (
             f"the source skipped events in {skip.file_name} (epoch {skip.epoch}), which is not "
             "the binlog file that the relay is receiving"
@@ -65,7 +65,7 @@ def find_source_skip_error(state: RelayStateData, skip: SourceSkip) -> str:
     return ""
 
 
-def _find_session_error(state: RelayStateData, meta: EventBatch | SourceSkip) -> str:
+def _find_channel_or_session_mismatch(state: RelayStateData, meta: EventBatch | SourceSkip) -> str:
     if meta.channel != state.channel:
         return (
             f"the binlog events are for replication channel {meta.channel}, which this relay does "
@@ -91,14 +91,14 @@ def _find_packet_offset_error(meta: EventBatch, packet_bytes: int) -> str:
         return "the event batch's list of packet offsets is empty or truncated"
     offsets = _decode_uint32_array(meta.packet_offsets)
     highest = int(max(offsets) if isinstance(offsets, tuple) else offsets.max())
-    if highest > PACKETS_BYTES_MAX or 0 < packet_bytes < highest + PACKET_HEADER_BYTES:
+    if highest > BATCH_PACKETS_BYTES_MAX or 0 < packet_bytes < highest + PACKET_HEADER_BYTES:
         return f"a packet offset lies beyond the {packet_bytes} bytes of the event batch"
-    if offsets[0] or not _is_increasing(offsets, PACKET_HEADER_BYTES - 1):
+    if offsets[0] or not _increases_by_more_than(offsets, PACKET_HEADER_BYTES - 1):
         return "the event batch's packet offsets do not ascend from 0"
     if len(meta.transaction_packets) % 4:
         return "the event batch's list of transaction starts is truncated"
     starts = _decode_uint32_array(meta.transaction_packets)
-    if len(starts) and (not _is_increasing(starts, 0) or starts[-1] >= len(offsets)):
+    if len(starts) and (not _increases_by_more_than(starts, 0) or starts[-1] >= len(offsets)):
         return "the event batch's transaction starts are out of order or refer to missing packets"
     if meta.visible_packets > len(offsets):
         return f"{meta.visible_packets} visible packets of {len(offsets)}"
@@ -126,7 +126,7 @@ def _decode_uint32_array(encoded: bytes) -> Uint32Values:
     )
 
 
-def _is_increasing(numbers: Uint32Values, more_than: int) -> bool:
+def _increases_by_more_than(numbers: Uint32Values, more_than: int) -> bool:
     """Return whether each number exceeds its predecessor by more than `more_than`."""
     if isinstance(numbers, tuple):
         return all(low + more_than < high for low, high in pairwise(numbers))
@@ -193,7 +193,7 @@ def _was_binlog_name_used(state: RelayStateData, name: str) -> bool:
     return epoch in {names.get(name), names.get(f"e{epoch}-{name}")}
 
 
-def _find_transaction_error(state: RelayStateData, meta: EventBatch) -> str:
+def _find_transaction_boundary_error(state: RelayStateData, meta: EventBatch) -> str:
     """Check that the transaction boundaries in a batch of binlog events agree with each other, and
     with any incomplete transaction from the previous batch. Returns a description of the error, or
     "".
@@ -232,7 +232,9 @@ def _find_transaction_error(state: RelayStateData, meta: EventBatch) -> str:
     return ""
 
 
-def find_gtid_error(state: RelayStateData, meta: EventBatch, runs: Sequence[GtidRange]) -> str:
+def find_invalid_or_duplicate_gtid(
+    state: RelayStateData, meta: EventBatch, runs: Sequence[GtidRange]
+) -> str:
     """Check that the GTIDs in a batch of binlog events are well-formed and new, so that no
     transaction is stored twice. Returns a description of the error, or "".
     """

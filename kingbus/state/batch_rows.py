@@ -18,7 +18,7 @@ anonymous transactions.
 """
 
 
-def build_batch_row(meta: EventBatch, file: int, packet_bytes: int) -> BatchRow:
+def build_batch_metadata_row(meta: EventBatch, file: int, packet_bytes: int) -> BatchRow:
     """Build the metadata that is stored in RocksDB for a batch of binlog events: positions, GTIDs
     and size. `file` is the sequence number (ordinal) of the batch's binlog file.
     """

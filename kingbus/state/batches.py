@@ -1,8 +1,8 @@
 """Applies batches of binlog events to the relay state.
 
 Each batch gets a metadata row in RocksDB, adds its GTIDs to the executed set, and advances the
-position up to which replicas may read. `apply_batch` returns the reason why an invalid batch is
-ignored, or "". The fast path in `steady_batches` must produce the same state.
+position up to which replicas may read. `apply_event_batch` returns the reason why an invalid batch
+is ignored, or "". The fast path in `steady_batches` must produce the same state.
 """
 
 from collections.abc import Iterable
@@ -13,18 +13,21 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_order import update_out_of_order_domains
 from kingbus.pb.command_pb2 import EventBatch, GtidRun, SourceSkip
 from kingbus.pb.record_pb2 import BatchRow, FileRow, OpenTransaction
-from kingbus.state.batch_checks import find_batch_error, find_source_skip_error
+from kingbus.state.batch_checks import (
+    find_reason_to_ignore_batch,
+    find_reason_to_ignore_source_skip,
+)
 from kingbus.state.batch_rows import (
     GtidRange,
     add_sendfile_fields,
-    build_batch_row,
+    build_batch_metadata_row,
     clear_sendfile_fields,
     gtid_set_from_ranges,
 )
 from kingbus.state.changes import CommandResult, ReadableBinlogEnd
 from kingbus.state.contents import RelayStateData, copy_protobuf_message
 from kingbus.state.purges import drop_oldest_binlog_files
-from kingbus.state.records import build_next_file_start
+from kingbus.state.records import snapshot_state_before_new_file
 
 UNREAD_BYTES_MIN: Final = 64 << 10
 """A batch of binlog events of at least this size gets extra metadata, so that it can be sent to a
@@ -33,25 +36,25 @@ small.
 """
 
 
-def apply_batch(
+def apply_event_batch(
     state: RelayStateData, changes: CommandResult, meta: EventBatch, packet_bytes: int
 ) -> str:
     runs = [(run.uuid, run.tag, run.first, run.last) for run in meta.gtid_runs]
-    reason = find_batch_error(state, meta, runs, packet_bytes)
+    reason = find_reason_to_ignore_batch(state, meta, runs, packet_bytes)
     if reason:
         return reason
     if meta.HasField("file_start"):
-        changes.start = build_next_file_start(state, changes.index - 1)
+        changes.start = snapshot_state_before_new_file(state, changes.index - 1)
     state.next_sequence += 1
     if meta.HasField("file_start"):
         _start_binlog_file(state, changes, meta)
     elif meta.gap_before:
-        _record_skipped_range(state, changes, meta.start_position)
-    row = build_batch_row(meta, state.files[-1].ordinal, packet_bytes)
+        _record_skipped_binlog_range(state, changes, meta.start_position)
+    row = build_batch_metadata_row(meta, state.files[-1].ordinal, packet_bytes)
     if packet_bytes >= UNREAD_BYTES_MIN and meta.HasField("first_sequence"):
         add_sendfile_fields(row, meta)
     changes.batch_row = row
-    _record_transactions(state, meta, runs, row)
+    _record_batch_transactions(state, meta, runs, row)
     file = state.files[-1]
     file.last_index = changes.index
     if meta.received_time:
@@ -63,22 +66,24 @@ def apply_batch(
     if meta.HasField("file_start"):
         # Save the relay state at once if binlog files were deleted. After a restart, the saved
         # state may lack newer files, but must never refer to a deleted file.
-        changes.checkpoint = bool(changes.deleted_files)
+        changes.checkpoint = bool(changes.deleted_file_ordinals)
         changes.should_save_state_soon = state.is_checkpoint_due
     return ""
 
 
-def apply_source_skip(state: RelayStateData, changes: CommandResult, skip: SourceSkip) -> str:
+def apply_skipped_binlog_range(
+    state: RelayStateData, changes: CommandResult, skip: SourceSkip
+) -> str:
     """Record that the source skipped a range of its binlog, and let replicas read up to the end of
     that range.
 
     This command is used when no event has arrived after the range yet. Returns "" on success, and
     otherwise the reason why nothing was changed.
     """
-    if reason := find_source_skip_error(state, skip):
+    if reason := find_reason_to_ignore_source_skip(state, skip):
         return reason
     state.next_sequence += 1
-    _record_skipped_range(state, changes, skip.end_position)
+    _record_skipped_binlog_range(state, changes, skip.end_position)
     return ""
 
 
@@ -119,7 +124,7 @@ def _start_binlog_file(state: RelayStateData, changes: CommandResult, meta: Even
     state.last_transaction = None
     state.mark = None
     if state.accepted_gap and not state.gap_keeps_files:
-        _drop_files_before_gap(state, changes)
+        _drop_files_before_gtid_gap(state, changes)
     state.accepted_gap, state.gap_keeps_files = GtidSet(), False
 
 
@@ -134,7 +139,7 @@ def compress_closed_file_gtids(state: RelayStateData) -> None:
         state.files[-2] = state.packed_sets.compress_row_gtid_sets(state.files[-2])
 
 
-def _drop_files_before_gap(state: RelayStateData, changes: CommandResult) -> None:
+def _drop_files_before_gtid_gap(state: RelayStateData, changes: CommandResult) -> None:
     """Drop all binlog files before a GTID gap that an operator has accepted, so that replicas are
     served only from the first file after the gap.
 
@@ -147,7 +152,7 @@ def _drop_files_before_gap(state: RelayStateData, changes: CommandResult) -> Non
     drop_oldest_binlog_files(state, changes, len(state.files) - 1)
 
 
-def _record_skipped_range(state: RelayStateData, changes: CommandResult, end: int) -> None:
+def _record_skipped_binlog_range(state: RelayStateData, changes: CommandResult, end: int) -> None:
     """Record that the source did not send the current binlog file's events up to position `end`,
     and let replicas read up to that position.
 
@@ -163,7 +168,7 @@ def _record_skipped_range(state: RelayStateData, changes: CommandResult, end: in
     changes.has_readable_end_moved = True
 
 
-def _record_transactions(
+def _record_batch_transactions(
     state: RelayStateData, meta: EventBatch, runs: list[GtidRange], row: BatchRow
 ) -> None:
     """Add the transactions that end in this batch of binlog events to the executed GTID set, and
@@ -192,10 +197,12 @@ def _record_transactions(
     if state.open_transaction is not None:
         state.open_transaction.end_position = meta.end_position
     elif still_open is not None:
-        state.open_transaction = _new_open_transaction(state, meta, row, still_open, ended_here)
+        state.open_transaction = _build_incomplete_transaction(
+            state, meta, row, still_open, ended_here
+        )
 
 
-def _new_open_transaction(
+def _build_incomplete_transaction(
     state: RelayStateData,
     meta: EventBatch,
     row: BatchRow,

@@ -15,7 +15,7 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession
 
-GTIDS_BY_POSITION_KEY: Final = "gtids_by_position"
+PRE_GTID_MODE_GTIDS_KEY: Final = "gtids_by_position"
 MIN_VERSION_FOR_GTID_MODE_CHANGE: Final = 9
 """The lowest format version of Raft log commands in which the relay can switch from replicating by
 binlog position to replicating by GTID. Older nodes would not remember which GTIDs were received
@@ -29,7 +29,7 @@ def gtids_by_position(source: ReceiverSession | None) -> GtidSet:
 
     The set is empty if the relay never changed its mode.
     """
-    return GtidSet.parse(settings_for_next_connection(source).get(GTIDS_BY_POSITION_KEY, ""))
+    return GtidSet.parse(settings_for_next_connection(source).get(PRE_GTID_MODE_GTIDS_KEY, ""))
 
 
 def settings_for_next_connection(source: ReceiverSession | None) -> dict[str, str]:
@@ -38,9 +38,9 @@ def settings_for_next_connection(source: ReceiverSession | None) -> dict[str, st
     The only such setting is the set of GTIDs that the relay received while it replicated by binlog
     position, before it switched to GTID auto-positioning.
     """
-    if source is None or GTIDS_BY_POSITION_KEY not in source.variables:
+    if source is None or PRE_GTID_MODE_GTIDS_KEY not in source.variables:
         return {}
-    return {GTIDS_BY_POSITION_KEY: source.variables[GTIDS_BY_POSITION_KEY]}
+    return {PRE_GTID_MODE_GTIDS_KEY: source.variables[PRE_GTID_MODE_GTIDS_KEY]}
 
 
 def all_transactions_have_gtids(source: ReceiverSession | None) -> bool:

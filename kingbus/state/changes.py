@@ -12,7 +12,7 @@ from kingbus.pb.command_pb2 import Channel
 from kingbus.pb.record_pb2 import BatchRow, FileRow
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 
-ALREADY_APPLIED: Final = "already applied"
+REASON_ALREADY_APPLIED: Final = "already applied"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,7 +54,7 @@ class CommandResult:
     file_rows: list[FileRow] = field(default_factory=list)
     deleted_batch_indexes: Sequence[int] = ()
     truncated_batch_row: tuple[int, BatchRow] | None = None
-    deleted_files: list[int] = field(default_factory=list)
+    deleted_file_ordinals: list[int] = field(default_factory=list)
     has_readable_end_moved: bool = False
     checkpoint: bool = False
     should_save_state_soon: bool = False

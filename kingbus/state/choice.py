@@ -12,7 +12,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.mariadb_gtid import is_mariadb_key, split_domain_server_key
+from kingbus.binlog.mariadb_gtid import is_mariadb_domain_server_key, split_domain_server_key
 from kingbus.pb.command_pb2 import (
     ReceiverSession,
     RestoredServer,
@@ -20,7 +20,11 @@ from kingbus.pb.command_pb2 import (
     SourceChoice,
     SourceConfig,
 )
-from kingbus.state.promotion import PROMOTION_DONE, PROMOTION_SWITCHED, update_for_new_source
+from kingbus.state.promotion import (
+    PROMOTION_DONE,
+    PROMOTION_SOURCE_SWITCHED,
+    update_promotion_for_new_source,
+)
 
 REASON_NAMED_BY_OPERATOR: Final = "named"
 """The reason recorded when a server became the replication source because an operator put its
@@ -77,7 +81,7 @@ def select_gtids_written_by(source_uuid: str, gtids: GtidSet) -> GtidSet:
             {
                 k
                 for k in gtids.uuids()
-                if is_mariadb_key(k) and split_domain_server_key(k)[1] == server_id
+                if is_mariadb_domain_server_key(k) and split_domain_server_key(k)[1] == server_id
             }
         )
     try:
@@ -154,9 +158,11 @@ def build_record_for_new_source(
     """
     retired = [each for each in choice.retired if each.server_uuid != server_uuid]
     promotion = (
-        update_for_new_source(choice.promotion, address) if choice.HasField("promotion") else None
+        update_promotion_for_new_source(choice.promotion, address)
+        if choice.HasField("promotion")
+        else None
     )
-    is_promoted = promotion is not None and promotion.state == PROMOTION_SWITCHED
+    is_promoted = promotion is not None and promotion.state == PROMOTION_SOURCE_SWITCHED
     is_lost = is_promoted and choice.promotion.is_cut_off
     if reason != REASON_EQUIVALENT_PEER and choice.server_uuid not in {"", server_uuid}:
         former = RetiredServer(
@@ -222,7 +228,7 @@ def get_gtids_skipped_by_recovery(choice: SourceChoice, server_uuid: str) -> Gti
     return decode_optional_gtid_set(next(found, b""))
 
 
-def record_restored_server(
+def record_gtids_skipped_in_restore(
     choice: SourceChoice, server_uuid: str, left_out: GtidSet
 ) -> SourceChoice:
     """Record which transactions were skipped when the server `server_uuid` was restored by a
@@ -255,7 +261,7 @@ def encode_optional_gtid_set(gtids: GtidSet) -> bytes:
     return gtids.encode() if gtids else b""
 
 
-def find_source_choice_error(present: SourceChoice | None, choice: SourceChoice) -> str:
+def find_reason_to_ignore_choice(present: SourceChoice | None, choice: SourceChoice) -> str:
     """Validate `choice`, a new revision of the cluster's record of its replication source, against
     the stored revision `present`. Returns the reason to ignore the new revision, or "" if it is
     valid.

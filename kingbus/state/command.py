@@ -3,9 +3,9 @@ packets if the command carries binlog events.
 
 The layout is `length of the Command (u32, little-endian) | Command | raw MySQL packets`.
 
-The packets stay outside protobuf so that protobuf never copies them: `decode` returns the packets
-as a view of the entry. The empty entry that a new Raft leader appends is not a command, and callers
-must filter it out. This module must not depend on Raft, storage, or what a command does.
+The packets stay outside protobuf so that protobuf never copies them: `decode_command` returns the
+packets as a view of the entry. The empty entry that a new Raft leader appends is not a command, and
+callers must filter it out. This module must not depend on Raft, storage, or what a command does.
 """
 
 from collections.abc import Iterable
@@ -27,7 +27,7 @@ from kingbus.state.authentication import MIN_VERSION_FOR_AUTH_ANNOUNCEMENT
 
 BytesLike: TypeAlias = bytes | bytearray | memoryview
 
-COMMAND_VERSION: Final = 16
+COMMAND_FORMAT_VERSION_MAX: Final = 16
 """The highest format version of Raft log commands that this program can apply.
 
 Version 2 added users that are valid on all listeners, accepted GTID gaps, replication by binlog
@@ -138,7 +138,7 @@ class UnknownCommandVersionError(KingbusError):
     hint = "Upgrade this member to the version that the other members run."
 
 
-def min_version_for_journal(lines: Iterable[JournalLine]) -> int:
+def min_format_version_for_journal(lines: Iterable[JournalLine]) -> int:
     """Return the lowest format version of Raft log commands that can store these lines of the
     cluster's event journal.
     """
@@ -174,7 +174,7 @@ def _min_version_for_command_type(command: Command) -> int:
         case "drawn_identity":
             return MIN_VERSION_FOR_CLUSTER_IDENTITY
         case "journal":
-            return min_version_for_journal(command.journal.lines)
+            return min_format_version_for_journal(command.journal.lines)
         case "channel_removal":
             return 8
         case "join_token":
@@ -206,14 +206,14 @@ def _min_version_for_command_type(command: Command) -> int:
             # A listener's configuration can store its users in format version 1, unless a user has
             # a feature of version 5 or later, such as the stop position of a point-in-time
             # recovery.
-            needed = max(map(min_version_for_user, command.server_config.users), default=1)
+            needed = max(map(min_format_version_for_user, command.server_config.users), default=1)
             return needed if needed >= 5 else 1
         case "channel":
             return 3
         case "purge":
             return 3 if command.purge.description else 1
         case "user_changes":
-            needed = max(map(min_version_for_user, command.user_changes.users), default=2)
+            needed = max(map(min_format_version_for_user, command.user_changes.users), default=2)
             has_host = any("\0" in name for name in command.user_changes.dropped)
             return max(needed, 6) if has_host else needed
         case "accept_gap":
@@ -242,12 +242,12 @@ def _min_version_for_command_type(command: Command) -> int:
     return 1
 
 
-def min_version_for_message(part: Message) -> int:
+def min_format_version_for_message(part: Message) -> int:
     """Return the lowest command format version that can store this user record, or this payload of
     a Raft log command.
     """
     if isinstance(part, User):
-        return min_version_for_user(part)
+        return min_format_version_for_user(part)
     [kind] = (each for each in Command.DESCRIPTOR.fields if each.message_type is part.DESCRIPTOR)
     command = Command()
     getattr(command, kind.name).CopyFrom(part)
@@ -274,7 +274,7 @@ def min_version_for_source_choice(choice: SourceChoice) -> int:
     return MIN_VERSION_FOR_PROMOTIONS if is_new else MIN_VERSION_FOR_SOURCE_RECORD
 
 
-def min_version_for_user(user: User) -> int:
+def min_format_version_for_user(user: User) -> int:
     """Return the lowest format version of Raft log commands that can store all settings of this
     user account.
 
@@ -294,7 +294,7 @@ def min_version_for_user(user: User) -> int:
     return 3 if user.channel else 2
 
 
-def downgrade_session(session: ReceiverSession) -> None:
+def downgrade_session_to_version_1(session: ReceiverSession) -> None:
     """Clear the newer fields of `session`, the Raft log record of one connection to the source, so
     that nodes which know only format version 1 can apply the record.
     """
@@ -304,7 +304,7 @@ def downgrade_session(session: ReceiverSession) -> None:
         session.ClearField("mode")
 
 
-def encode(command: Command, packets: BytesLike = b"") -> bytes:
+def encode_command(command: Command, packets: BytesLike = b"") -> bytes:
     """Encode a protobuf command and any MySQL packets that belong to the command as the data of a
     Raft log entry.
 
@@ -314,7 +314,7 @@ def encode(command: Command, packets: BytesLike = b"") -> bytes:
     assert command.WhichOneof("kind") is not None, "the command has no kind"
     if not command.version:
         command.version = version_needed(command)
-    assert version_needed(command) <= command.version <= COMMAND_VERSION
+    assert version_needed(command) <= command.version <= COMMAND_FORMAT_VERSION_MAX
     body = command.SerializeToString(deterministic=True)
     assert len(body) <= COMMAND_BYTES_MAX
     return b"".join((len(body).to_bytes(LENGTH_PREFIX_BYTES, "little"), body, packets))
@@ -387,8 +387,9 @@ def try_decode_event_batch(data: BytesLike) -> tuple[EventBatch, memoryview] | N
     """Decode a Raft log entry into the metadata of a batch of binlog events and the batch's MySQL
     packets. This is the fast path for small entries.
 
-    Returns None if the entry has no packets or is invalid; the caller then falls back to `decode`.
-    A command of another kind yields empty metadata, which the caller's later checks reject.
+    Returns None if the entry has no packets or is invalid; the caller then falls back to
+    `decode_command`. A command of another kind yields empty metadata, which the caller's later
+    checks reject.
     """
     view = memoryview(data)
     end = LENGTH_PREFIX_BYTES + int.from_bytes(view[:LENGTH_PREFIX_BYTES], "little")
@@ -398,10 +399,14 @@ def try_decode_event_batch(data: BytesLike) -> tuple[EventBatch, memoryview] | N
         command = Command.FromString(bytes(view[LENGTH_PREFIX_BYTES:end]))
     except DecodeError:
         return None
-    return (command.event_batch, view[end:]) if 0 < command.version <= COMMAND_VERSION else None
+    return (
+        (command.event_batch, view[end:])
+        if 0 < command.version <= COMMAND_FORMAT_VERSION_MAX
+        else None
+    )
 
 
-def decode(data: BytesLike) -> tuple[Command, memoryview]:
+def decode_command(data: BytesLike) -> tuple[Command, memoryview]:
     """Decode the data of a Raft log entry into its protobuf command and a view of the MySQL packets
     that follow the command.
 
@@ -416,10 +421,10 @@ def decode(data: BytesLike) -> tuple[Command, memoryview]:
         raise MalformedCommandError(
             "the command in a Raft log entry is not valid protobuf"
         ) from error
-    if command.version > COMMAND_VERSION:
+    if command.version > COMMAND_FORMAT_VERSION_MAX:
         raise UnknownCommandVersionError(
             f"the log holds a command of version {command.version}; "
-            f"this program knows version {COMMAND_VERSION}"
+            f"this program knows version {COMMAND_FORMAT_VERSION_MAX}"
         )
     if command.version == 0 or command.WhichOneof("kind") is None:
         raise MalformedCommandError("the command in a Raft log entry has no kind or no version")

@@ -25,12 +25,12 @@ from kingbus.state.contents import RelayStateData, copy_protobuf_message
 from kingbus.state.records import drop_removed_channels
 from kingbus.state.start_lists import ConfigListItem
 
-CHANNELS_MAX: Final = 32
+REPLICATION_CHANNELS_MAX: Final = 32
 """The maximum number of named replication channels. Each channel costs a connection to its source,
 a saved state, and a listening socket on every node.
 """
 CHANNEL_NAME_PATTERN: Final = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
-CHANNEL_NAME_IN_WORDS: Final = (
+CHANNEL_NAME_RULE_TEXT: Final = (
     "1 to 32 of a to z, 0 to 9, - and _, beginning with a letter or digit"
 )
 """The rule for a replication channel's name, as worded in error messages. The characters are
@@ -43,12 +43,12 @@ must stay short because it is saved again with every binlog file.
 
 
 def apply_server_config(state: RelayStateData, server: ServerConfig) -> None:
-    _record_previous_value(state, server, state.servers.get(server.member_id))
+    _record_value_in_undo_log(state, server, state.servers.get(server.member_id))
     state.servers[server.member_id] = copy_protobuf_message(server)
 
 
 def apply_member_attributes(state: RelayStateData, member: MemberAttributes) -> None:
-    _record_previous_value(state, member, state.members.get(member.member_id))
+    _record_value_in_undo_log(state, member, state.members.get(member.member_id))
     state.members[member.member_id] = copy_protobuf_message(member)
 
 
@@ -60,7 +60,7 @@ def apply_user_changes(state: RelayStateData, changes: UserChanges) -> None:
                 state, users, get_user_account_key(user)
             )  # Drop a user whose replication channel has been removed.
             continue
-        _record_previous_value(state, user, users.get(get_user_account_key(user)))
+        _record_value_in_undo_log(state, user, users.get(get_user_account_key(user)))
         users[get_user_account_key(user)] = copy_protobuf_message(user)
     for key in changes.dropped:
         _drop_user(state, users, key)
@@ -69,11 +69,11 @@ def apply_user_changes(state: RelayStateData, changes: UserChanges) -> None:
 
 def _drop_user(state: RelayStateData, users: dict[str, User], key: str) -> None:
     if key in users:
-        _record_previous_value(state, users[key], users[key])
+        _record_value_in_undo_log(state, users[key], users[key])
         del users[key]
 
 
-def _record_previous_value(
+def _record_value_in_undo_log(
     state: RelayStateData, changed: ConfigListItem, before: ConfigListItem | None
 ) -> None:
     if state.files:
@@ -83,7 +83,10 @@ def _record_previous_value(
 def apply_channel_creation(state: RelayStateData, added: Channel) -> str:
     if added.name in state.channels:
         return f"channel {added.name} already exists"
-    if added.number != state.highest_channel_number + 1 or len(state.channels) >= CHANNELS_MAX:
+    if (
+        added.number != state.highest_channel_number + 1
+        or len(state.channels) >= REPLICATION_CHANNELS_MAX
+    ):
         return (
             f"the new replication channel's number {added.number} is not the next free number, or "
             "there are too many channels"
@@ -133,7 +136,7 @@ def apply_channel_removal(state: RelayStateData, changes: CommandResult, gone: C
 
 
 def apply_cluster_identity(state: RelayStateData, drawn: DrawnIdentity) -> str:
-    if state.has_identity:
+    if state.has_final_server_ids:
         return "the cluster's server ids and UUIDs are already fixed"
     state.drawn_identity = drawn.number
     return ""
@@ -157,7 +160,7 @@ def apply_peer_tls(state: RelayStateData, peer_tls: PeerTls) -> None:
     state.peer_tls = copy_protobuf_message(peer_tls)
 
 
-def apply_certificate(state: RelayStateData, made: ServerCertificate) -> str:
+def apply_server_certificate(state: RelayStateData, made: ServerCertificate) -> str:
     stored = state.server_certificate
     if made.number != (1 if stored is None else stored.number + 1):
         return (

@@ -31,14 +31,14 @@ from kingbus.pb.command_pb2 import (
 )
 from kingbus.pb.record_pb2 import FileRow, OpenTransaction, RemovedChannels
 from kingbus.pb.record_pb2 import RelayState as StateRecord
-from kingbus.state.backups import Backup
+from kingbus.state.backups import RegisteredBackup
 from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.choice import decode_optional_gtid_set
-from kingbus.state.command import COMMAND_VERSION, MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS
+from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX, MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS
 from kingbus.state.divergence import DivergedSources
 from kingbus.state.packed_sets import CompressedGtidSets
 from kingbus.state.rising_names import MonotonicFileNames
-from kingbus.state.start_lists import ConfigChangeHistory
+from kingbus.state.start_lists import ConfigUndoLog
 from kingbus.state.used_names import SourceFileCreationTimes, UsedBinlogNames
 
 FIRST_EVENT_POSITION: Final = 4  # A binlog file's first event follows its magic number.
@@ -47,7 +47,7 @@ STATE_SAVE_THROTTLE_ITEMS: Final = 256
 it, the state is saved to disk for every new binlog file and every change of users. Above it, the
 state is saved proportionally less often, because each save writes all those items.
 """
-LISTED_FILE_NAMES_MAX: Final = 1000
+UNCOMPACTED_FILE_NAMES_MAX: Final = 1000
 """The number of binlog file names up to which the saved state lists each name, a format that older
 kingbus versions can read. Beyond this number, names are saved as ranges (binlog.000001 to
 binlog.001500), once all nodes support that format.
@@ -105,7 +105,7 @@ class RelayStateData:
         self.cluster_key: ClusterKey | None = None
         self.server_certificate: ServerCertificate | None = None
         self.peer_tls: PeerTls | None = None
-        self.backups: Mapping[str, Backup] = {}
+        self.backups: Mapping[str, RegisteredBackup] = {}
         """The database backups that operators have registered, by name. Set only in the state of
         the default replication channel. The mapping is replaced on each change, never modified.
         """
@@ -151,7 +151,7 @@ class RelayStateData:
         self.ends_in_event = False
         self.first_file = 0
         self.packed_sets = CompressedGtidSets()
-        self.list_changes = ConfigChangeHistory()
+        self.list_changes = ConfigUndoLog()
         self.names_used = UsedBinlogNames()
         self.packs_names = False
         """Whether the names of past binlog files are saved to disk as ranges (binlog.000001 to
@@ -170,7 +170,7 @@ class RelayStateData:
         return not self.names_used.count
 
     @property
-    def has_identity(self) -> bool:
+    def has_final_server_ids(self) -> bool:
         """Whether the server ids and UUIDs that kingbus presents to MySQL servers can no longer
         change. Use this only on the default replication channel's state.
 
@@ -210,7 +210,7 @@ class RelayStateData:
         return GtidSet() if self.choice is None else decode_optional_gtid_set(self.choice.left_out)
 
     @property
-    def possibly_skipped_gtids(self) -> GtidSet:
+    def gtids_possibly_skipped_in_restore(self) -> GtidSet:
         """The GTIDs of the transactions that may have been deliberately left out when the source
         was restored by a point-in-time recovery.
 
@@ -263,7 +263,7 @@ class RelayStateData:
         return 0 < channel <= self.highest_channel_number and channel not in self.channels.values()
 
     @property
-    def has_file_of_current_source(self) -> bool:
+    def is_newest_file_of_current_source(self) -> bool:
         """Whether the newest stored binlog file belongs to the source's current series of files
         (epoch), and not to a series from before a change of source.
         """
@@ -311,15 +311,15 @@ class RelayStateData:
 
         The result may be empty if the file has been purged since the caller looked up `row`.
         """
-        return self.packed_sets.previous_gtids(self._current_row(row))
+        return self.packed_sets.previous_gtids(self._get_up_to_date_file_row(row))
 
-    def get_row_with_gtid_sets(self, row: FileRow) -> FileRow:
+    def get_file_row_with_gtid_sets(self, row: FileRow) -> FileRow:
         """Return a binlog file's metadata including its GTID sets, which may have been compressed
         to save memory. The sets may be empty if the file has been purged since `row` was looked up.
         """
-        return self.packed_sets.restore_row_gtid_sets(self._current_row(row))
+        return self.packed_sets.restore_row_gtid_sets(self._get_up_to_date_file_row(row))
 
-    def _current_row(self, row: FileRow) -> FileRow:
+    def _get_up_to_date_file_row(self, row: FileRow) -> FileRow:
         """Return up-to-date metadata for the binlog file described by `row`. If the GTID sets of
         `row` were moved out to save memory, the file is looked up again, because a newer metadata
         object may contain the sets.
@@ -395,9 +395,9 @@ class RelayStateData:
         member is too old, it stops with an error at the first command that it does not know.
         """
         versions = [self.members[each].command_version for each in members if each in self.members]
-        return min((each for each in versions if each), default=COMMAND_VERSION)
+        return min((each for each in versions if each), default=COMMAND_FORMAT_VERSION_MAX)
 
-    def resume_point(self) -> ResumePoint:
+    def get_replication_resume_position(self) -> ResumePoint:
         """Return the binlog position or GTID set from which the relay must resume after
         reconnecting to the source. Call this after the Raft log entry that announces the new
         connection has been applied on this node.
@@ -408,7 +408,7 @@ class RelayStateData:
         """
         row = self.files[-1] if self.files and self.files[-1].epoch == self.epoch else None
         gtid_mode = self.source_config is None or self.source_config.mode != "position"
-        by_position = row is not None and not (gtid_mode and may_contain_duplicates(row))
+        by_position = row is not None and not (gtid_mode and may_repeat_received_transactions(row))
         last = self.last_transaction if by_position else None
         position = self.visible.position if row is not None else 0
         created = {each.name: each.start.created for each in self.files if each.epoch == self.epoch}
@@ -443,7 +443,7 @@ class RelayStateData:
         """Whether the relay has had so many binlog files that its saved state should switch from
         listing each file name to listing ranges of consecutive names.
         """
-        return not self.packs_names and self.names_used.count > LISTED_FILE_NAMES_MAX
+        return not self.packs_names and self.names_used.count > UNCOMPACTED_FILE_NAMES_MAX
 
     @property
     def is_checkpoint_due(self) -> bool:
@@ -457,9 +457,9 @@ class RelayStateData:
         """
         self.index = max(self.index, index)
 
-    def forget_files(self, files: Iterable[FileRow]) -> None:
+    def drop_file_lookup_entries(self, files: Iterable[FileRow]) -> None:
         for row in files:
-            self.packed_sets.forget(row.ordinal)
+            self.packed_sets.drop_gtid_sets_of_file(row.ordinal)
             self.ordinals.pop(row.served_name, None)
 
     def check(self) -> None:
@@ -498,7 +498,7 @@ def copy_protobuf_message(message: _M) -> _M:
     return copied
 
 
-def may_contain_duplicates(row: FileRow) -> bool:
+def may_repeat_received_transactions(row: FileRow) -> bool:
     """Return whether the source's binlog file described by `row` may contain transactions that the
     relay had already received earlier, for example from a previous source.
     """

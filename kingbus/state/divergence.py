@@ -71,7 +71,7 @@ class DivergedSources:
         self._records[uuid] = kept
         return ""
 
-    def forget(self, source_uuid: str) -> None:
+    def remove_divergence_record(self, source_uuid: str) -> None:
         """Remove the record that this source server's transactions conflict with those stored in
         the relay, so that the relay may replicate from the server again.
         """

@@ -12,7 +12,7 @@ from typing import Final
 from kingbus.pb.command_pb2 import FilteredReplica, SourceChoice
 from kingbus.state.choice import copy_with_next_revision
 
-FILTERED_REPLICAS_MAX: Final = 1000
+TABLE_FILTERED_REPLICAS_MAX: Final = 1000
 """The maximum number of replicas that can be recorded as having received only some tables. At the
 limit, further such replicas are refused: dropping an old record instead could let a server with
 incomplete data be promoted.
@@ -28,7 +28,7 @@ def get_table_filter_user(choice: SourceChoice | None, key: str) -> str:
     return next((each.user for each in found if each.server_uuid == key), "")
 
 
-def record_filtered_replica(
+def record_table_filtered_replica(
     choice: SourceChoice, key: str, user: str, tables: Sequence[str] = (), since: bytes = b""
 ) -> SourceChoice:
     """Record that the replica with the identity `key` has received only some tables, because it

@@ -17,7 +17,7 @@ from kingbus.state.contents import RelayStateData
 
 class StoredBinlogFiles(Protocol):
     """An object that provides the stored binlog files and the purged GTID set, such as the relay
-    state. `purged_before_first_file` takes such an object.
+    state. `gtids_purged_before_first_file` takes such an object.
     """
 
     @property
@@ -34,7 +34,7 @@ def missing_before(row: FileRow) -> GtidSet:
     return GtidSet.decode(row.missing_before) if row.missing_before else GtidSet()
 
 
-def purged_before_first_file(state: StoredBinlogFiles) -> GtidSet:
+def gtids_purged_before_first_file(state: StoredBinlogFiles) -> GtidSet:
     """Return the purged GTIDs that precede the oldest stored binlog file. The whole purged set also
     contains transactions that are missing between later files, which are excluded here.
     """

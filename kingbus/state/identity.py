@@ -15,7 +15,7 @@ def derive_server_identity(server_uuid: str, server_id: int) -> str:
     return server_uuid.lower() or f"mariadb-server-{server_id}"
 
 
-def derive_galera_identity(server_id: int, place: str) -> str:
+def derive_galera_node_identity(server_id: int, place: str) -> str:
     """Return a unique identity for one node of a Galera cluster. All Galera nodes share one server
     id, so a hash of `place`, a text that differs between the nodes, is appended.
     """

@@ -22,10 +22,10 @@ ROLE_REPLICA: Final = "replica"
 ROLE_FORMER_SOURCE: Final = "former-source"
 ROLE_SEEDING: Final = "seeding"
 
-INSTANCES_MAX: Final = 64
-PRIORITY_DEFAULT: Final = 50
-PRIORITY_MAX: Final = 100
-_STORED_FIELD_NAMES: Final = tuple(InstanceEntry.DESCRIPTOR.fields_by_name)
+DATABASE_INSTANCES_MAX: Final = 64
+PROMOTION_PRIORITY_DEFAULT: Final = 50
+PROMOTION_PRIORITY_MAX: Final = 100
+_INSTANCE_ENTRY_FIELD_NAMES: Final = tuple(InstanceEntry.DESCRIPTOR.fields_by_name)
 
 
 class InvalidInstanceChangeError(KingbusError):
@@ -49,7 +49,7 @@ class DatabaseInstance:
     is_wiped: bool = False
     held: str = ""
     awaits_opening: bool = False
-    priority: int = PRIORITY_DEFAULT
+    priority: int = PROMOTION_PRIORITY_DEFAULT
     awaits_rejoin: bool = False
     lost_at: int = 0
     suspect: str = ""
@@ -68,7 +68,7 @@ class DatabaseInstance:
         an operator. A restart that may have been a crash also counts. Empty if there is no known
         risk.
         """
-        return self.suspect or (suspects.UNEXAMINED_RESTART_WARNING if self.is_unexamined else "")
+        return self.suspect or (suspects.POSSIBLE_CRASH_WARNING if self.is_unexamined else "")
 
     @classmethod
     def from_api_row(cls, row: Mapping[str, Any]) -> Self:
@@ -98,16 +98,20 @@ def list_instances(choice: SourceChoice, config: SourceConfig | None) -> list[Da
                 may_promote=address == choice.address or address in former,
             )
     return [
-        _with_server_history(_update_role_for_current_source(each, choice), choice)
+        _add_server_history_to_instance(_update_role_for_current_source(each, choice), choice)
         for each in found.values()
     ]
 
 
 def _instance_from_entry(stored: InstanceEntry) -> DatabaseInstance:
     entry = DatabaseInstance.from_api_row(
-        {name: getattr(stored, name) for name in _STORED_FIELD_NAMES}
+        {name: getattr(stored, name) for name in _INSTANCE_ENTRY_FIELD_NAMES}
     )
-    return entry if stored.HasField("priority") else replace(entry, priority=PRIORITY_DEFAULT)
+    return (
+        entry
+        if stored.HasField("priority")
+        else replace(entry, priority=PROMOTION_PRIORITY_DEFAULT)
+    )
 
 
 def _update_role_for_current_source(
@@ -118,7 +122,7 @@ def _update_role_for_current_source(
     source or a replica.
     """
     if entry.address == choice.address:
-        known = _with_identity(entry, choice.server_uuid or entry.identity)
+        known = _copy_instance_with_server_uuid(entry, choice.server_uuid or entry.identity)
         return replace(known, role=ROLE_SOURCE, held="")
     if entry.identity and entry.identity == choice.server_uuid and entry.role != ROLE_SEEDING:
         # This entry has the source's server UUID, so it is the source under another address.
@@ -131,7 +135,9 @@ def _update_role_for_current_source(
     return entry
 
 
-def _with_server_history(entry: DatabaseInstance, choice: SourceChoice) -> DatabaseInstance:
+def _add_server_history_to_instance(
+    entry: DatabaseInstance, choice: SourceChoice
+) -> DatabaseInstance:
     old = next((old for old in choice.retired if old.server_uuid == entry.identity), None)
     old = old or RetiredServer()
     record = suspects.find_server_record(choice, entry.identity, entry.address)
@@ -140,12 +146,12 @@ def _with_server_history(entry: DatabaseInstance, choice: SourceChoice) -> Datab
         tls=dict(entry.tls),
         awaits_rejoin=old.awaits_rejoin,
         lost_at=old.lost_at,
-        suspect=suspects.get_suspect_reason(choice, record.identity),
+        suspect=suspects.get_reason_rows_may_differ(choice, record.identity),
         is_unexamined=bool(record.unexamined),
     )
 
 
-def _with_identity(entry: DatabaseInstance, identity: str) -> DatabaseInstance:
+def _copy_instance_with_server_uuid(entry: DatabaseInstance, identity: str) -> DatabaseInstance:
     """Return a copy of a database server's entry with `identity` as its server UUID. If the entry
     had another UUID, a different server now has this address, so the start time and status flags
     are reset.
@@ -155,7 +161,7 @@ def _with_identity(entry: DatabaseInstance, identity: str) -> DatabaseInstance:
     return replace(entry, identity=identity)
 
 
-def list_sources_to_rejoin(choice: SourceChoice) -> list[str]:
+def list_former_sources_to_rejoin(choice: SourceChoice) -> list[str]:
     """List the addresses of the former sources that became unreachable in a failover, and that
     `kingbus source guard` may rewind and attach as replicas when they return.
     """
@@ -178,7 +184,7 @@ def stays_closed(choice: SourceChoice | None) -> bool:
     return bool(record.suspect) and (entry.started != record.started or entry.awaits_opening)
 
 
-def in_maintenance(choice: SourceChoice, now: float) -> bool:
+def is_maintenance_in_effect(choice: SourceChoice, now: float) -> bool:
     """Return whether a maintenance period is in effect at the Unix time `now`. During maintenance,
     automatic failover (`kingbus source guard`) must not change any database server.
     """
@@ -219,19 +225,19 @@ def edit(choice: SourceChoice, entry: DatabaseInstance, changes: Mapping[str, An
             f"{entry.address} is recorded as {entry.identity}, not {identity}"
         )
     is_new = all(each.address != entry.address for each in choice.instances)
-    if is_new and len(choice.instances) >= INSTANCES_MAX:
+    if is_new and len(choice.instances) >= DATABASE_INSTANCES_MAX:
         raise InvalidInstanceChangeError(
-            f"the limit of {INSTANCES_MAX} recorded database servers is reached",
+            f"the limit of {DATABASE_INSTANCES_MAX} recorded database servers is reached",
             hint="kingbus instance list",
         )
     if role:
-        _clear_awaits_rejoin(choice, entry.identity)
+        _cancel_former_source_rejoin(choice, entry.identity)
         if ROLE_SEEDING in {role, entry.role} or entry.is_wiped:
             entry = replace(entry, started=0)
         entry = replace(entry, is_wiped=False, held="")
     if (entry.role, role) == (ROLE_SEEDING, ROLE_REPLICA):
         suspects.reset_reseeded_server_record(choice, identity)
-    _store_instance(choice, replace(_with_identity(entry, identity), **changes))
+    _store_instance(choice, replace(_copy_instance_with_server_uuid(entry, identity), **changes))
 
 
 def mark_wiped_servers_suspect(choice: SourceChoice) -> None:
@@ -247,7 +253,7 @@ def mark_wiped_servers_suspect(choice: SourceChoice) -> None:
             )
 
 
-def remove(choice: SourceChoice, address: str) -> None:
+def remove_database_instance(choice: SourceChoice, address: str) -> None:
     """Remove the database server at `address` from the cluster's list of managed servers.
 
     The cluster still remembers, by server UUID, whether the server was once the source and whether
@@ -263,7 +269,7 @@ def record_former_source_rejoined(choice: SourceChoice, identity: str) -> None:
     """Record that a former source has been attached as a replica. Only existing entries of the
     server list are changed, so nodes of older versions can store the result too.
     """
-    _clear_awaits_rejoin(choice, identity)
+    _cancel_former_source_rejoin(choice, identity)
     for each in choice.instances:
         if each.identity == identity != choice.server_uuid and each.role != ROLE_SEEDING:
             each.role, each.held, each.is_wiped = ROLE_REPLICA, "", False
@@ -281,7 +287,7 @@ def record_source_writable(choice: SourceChoice) -> None:
             each.awaits_opening = False
 
 
-def _clear_awaits_rejoin(choice: SourceChoice, identity: str) -> None:
+def _cancel_former_source_rejoin(choice: SourceChoice, identity: str) -> None:
     """Stop automatic failover (`kingbus source guard`) from rewinding the former source with the
     server UUID `identity` and attaching that server as a replica.
     """
@@ -292,8 +298,8 @@ def _clear_awaits_rejoin(choice: SourceChoice, identity: str) -> None:
 
 def _store_instance(choice: SourceChoice, entry: DatabaseInstance) -> None:
     stored = next((each for each in choice.instances if each.address == entry.address), None)
-    wanted = InstanceEntry(**{name: getattr(entry, name) for name in _STORED_FIELD_NAMES})
-    if entry.priority == PRIORITY_DEFAULT:
+    wanted = InstanceEntry(**{name: getattr(entry, name) for name in _INSTANCE_ENTRY_FIELD_NAMES})
+    if entry.priority == PROMOTION_PRIORITY_DEFAULT:
         # Do not store a failover priority that equals the default, because nodes of version 0.4.0
         # do not know the field and could not store the server's entry.
         wanted.ClearField("priority")

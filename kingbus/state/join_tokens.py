@@ -38,7 +38,7 @@ def apply_join_token(state: "RelayStateData", token: JoinToken) -> str:
     if before is not None and before.used_by:
         is_same = (before.used_by, before.peer_url) == (token.used_by, token.peer_url)
         return "" if is_same else f"join token {token.id} was used by {before.used_by}"
-    if reason := describe_join_token_limit(state, token):
+    if reason := describe_exceeded_token_limit(state, token):
         return reason
     remembered = [
         each
@@ -54,7 +54,7 @@ def apply_join_token(state: "RelayStateData", token: JoinToken) -> str:
     return ""
 
 
-def describe_join_token_limit(state: "RelayStateData", token: JoinToken) -> str:
+def describe_exceeded_token_limit(state: "RelayStateData", token: JoinToken) -> str:
     """Return an error message if the cluster already has the maximum number of unused tokens for
     joining, so that `token` cannot be added. Otherwise return "".
     """

@@ -5,13 +5,13 @@ state that Raft replicates to every node.
 from typing import TYPE_CHECKING, Final
 
 from kingbus.pb.command_pb2 import JournalLines
-from kingbus.state.last_lines import LineSizeLimits, append_within_limits, has_oversized_line
+from kingbus.state.last_lines import LogSizeLimits, append_lines_dropping_oldest, has_oversized_line
 
 if TYPE_CHECKING:
     from kingbus.state.contents import RelayStateData
 
 JOURNAL_LINES_MAX: Final = 1000
-JOURNAL_SIZE_LIMITS: Final = LineSizeLimits(
+JOURNAL_SIZE_LIMITS: Final = LogSizeLimits(
     lines_max=JOURNAL_LINES_MAX, line_bytes_max=2 << 10, bytes_max=128 << 10
 )
 
@@ -27,7 +27,7 @@ def append_journal_lines(state: "RelayStateData", added: JournalLines) -> str:
             "a line for the cluster's event journal is longer than "
             f"{JOURNAL_SIZE_LIMITS.line_bytes_max} bytes"
         )
-    state.journal = append_within_limits(
+    state.journal = append_lines_dropping_oldest(
         state.journal, added.lines, state.index, JOURNAL_SIZE_LIMITS
     )
     return ""

@@ -15,7 +15,7 @@ LogLineT = TypeVar("LogLineT", AuditLine, JournalLine)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LineSizeLimits:
+class LogSizeLimits:
     """The size limits of the audit log or of the cluster's event journal. `bytes_max` limits the
     total size of all lines, because every saved copy of the relay state contains all lines.
     """
@@ -25,13 +25,13 @@ class LineSizeLimits:
     bytes_max: int
 
 
-def has_oversized_line(lines: Iterable[LogLineT], limits: LineSizeLimits) -> bool:
+def has_oversized_line(lines: Iterable[LogLineT], limits: LogSizeLimits) -> bool:
     """Return whether any line is longer than `limits.line_bytes_max`."""
     return any(line.ByteSize() > limits.line_bytes_max for line in lines)
 
 
-def append_within_limits(
-    held: Sequence[LogLineT], added: Iterable[LogLineT], index: int, limits: LineSizeLimits
+def append_lines_dropping_oldest(
+    held: Sequence[LogLineT], added: Iterable[LogLineT], index: int, limits: LogSizeLimits
 ) -> Sequence[LogLineT]:
     """Append the audit or journal lines `added` to the existing lines `held`, and return the newest
     lines that fit `limits`. Each added line is stamped with the Raft log index `index`.

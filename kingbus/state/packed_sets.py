@@ -46,8 +46,8 @@ class CompressedGtidSets:
         before, announced = row.previous_gtids, row.start.previous_gtids
         if max(len(before), len(announced)) < PACKED_FROM_BYTES:
             return row
-        packed = zstd.compress(before, _ZSTD_LEVEL)
-        other = None if announced == before else zstd.compress(announced, _ZSTD_LEVEL)
+        packed = zstd.compress_to_zstd_frame(before, _ZSTD_LEVEL)
+        other = None if announced == before else zstd.compress_to_zstd_frame(announced, _ZSTD_LEVEL)
         self._sets[row.ordinal] = packed, other
         bare = FileRow()
         bare.CopyFrom(row)
@@ -93,7 +93,7 @@ class CompressedGtidSets:
             ).digest()
         return known
 
-    def forget(self, ordinal: int) -> None:
+    def drop_gtid_sets_of_file(self, ordinal: int) -> None:
         """Drop the compressed GTID sets and the cached metadata hash of the binlog file with this
         sequence number. Call this when the file is purged, or when its GTID sets have been put back
         into its metadata.

@@ -17,19 +17,19 @@ from typing import Final
 from kingbus.pb.command_pb2 import Promotion, SourceChoice
 
 PROMOTION_BEGUN: Final = "begun"
-PROMOTION_SWITCHED: Final = "switched"
+PROMOTION_SOURCE_SWITCHED: Final = "switched"
 """The phase of a switchover or failover in which the relay already replicates from the promoted
 server, so that the promotion can no longer be cancelled.
 """
 PROMOTION_DONE: Final = "done"
-PROMOTION_CALLING_OFF: Final = "calling-off"
-PROMOTION_CALLED_OFF: Final = "called-off"
+PROMOTION_CANCELLING: Final = "calling-off"
+PROMOTION_CANCELLED: Final = "called-off"
 
-OPEN: Final = frozenset({PROMOTION_BEGUN, PROMOTION_SWITCHED, PROMOTION_CALLING_OFF})
-_ALLOWED_TRANSITIONS: Final = {
-    PROMOTION_BEGUN: (PROMOTION_SWITCHED, PROMOTION_CALLING_OFF),
-    PROMOTION_SWITCHED: (PROMOTION_DONE,),
-    PROMOTION_CALLING_OFF: (PROMOTION_CALLED_OFF,),
+OPEN: Final = frozenset({PROMOTION_BEGUN, PROMOTION_SOURCE_SWITCHED, PROMOTION_CANCELLING})
+_ALLOWED_PHASE_TRANSITIONS: Final = {
+    PROMOTION_BEGUN: (PROMOTION_SOURCE_SWITCHED, PROMOTION_CANCELLING),
+    PROMOTION_SOURCE_SWITCHED: (PROMOTION_DONE,),
+    PROMOTION_CANCELLING: (PROMOTION_CANCELLED,),
 }
 
 
@@ -52,13 +52,13 @@ def format_cool_down_message(seconds: float) -> str:
     """Format the message with which the failover guard (`kingbus source guard`) reports that it is
     pausing after a failover.
 
-    Do not change the wording: `parse_cool_down` matches it, and guards of version 0.3.0 send the
-    same text.
+    Do not change the wording: `parse_failover_cool_down_seconds` matches it, and guards of version
+    0.3.0 send the same text.
     """
     return f"the guard pauses for {seconds:.0f} s after a failover (--cool-down)"
 
 
-def parse_cool_down(obstacle: str) -> int | None:
+def parse_failover_cool_down_seconds(obstacle: str) -> int | None:
     """Return N if `obstacle` is the message "the guard pauses for N s after a failover
     (--cool-down)", which `kingbus source guard` reports while it waits between failovers. Returns
     None for any other text.
@@ -67,14 +67,14 @@ def parse_cool_down(obstacle: str) -> int | None:
     return int(found[0]) if found and obstacle == format_cool_down_message(int(found[0])) else None
 
 
-def is_transition_allowed(state: str, wanted: str) -> bool:
+def is_phase_transition_allowed(state: str, wanted: str) -> bool:
     """Return whether the promotion of a new source may go from the phase `state` to the phase
     `wanted`. Staying in the same phase is allowed, so that a request can be repeated.
     """
-    return wanted == state or wanted in _ALLOWED_TRANSITIONS.get(state, ())
+    return wanted == state or wanted in _ALLOWED_PHASE_TRANSITIONS.get(state, ())
 
 
-def update_for_new_source(promotion: Promotion, address: str) -> Promotion:
+def update_promotion_for_new_source(promotion: Promotion, address: str) -> Promotion:
     """Return the updated record of a promotion, after the server at `address` has become the
     replication source for whatever reason.
 
@@ -84,6 +84,6 @@ def update_for_new_source(promotion: Promotion, address: str) -> Promotion:
     found = Promotion()
     found.CopyFrom(promotion)
     if promotion.state in OPEN:
-        is_meant = promotion.state != PROMOTION_CALLING_OFF and promotion.candidate == address
-        found.state = PROMOTION_SWITCHED if is_meant else PROMOTION_CALLED_OFF
+        is_meant = promotion.state != PROMOTION_CANCELLING and promotion.candidate == address
+        found.state = PROMOTION_SOURCE_SWITCHED if is_meant else PROMOTION_CANCELLED
     return found

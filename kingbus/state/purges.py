@@ -1,7 +1,7 @@
 """Applies purge commands, which drop the oldest binlog files or the beginning of the file that is
 still being received.
 
-`apply_purge` returns "" on success, and otherwise the reason why nothing was purged.
+`apply_binlog_purge` returns "" on success, and otherwise the reason why nothing was purged.
 """
 
 from dataclasses import replace
@@ -11,7 +11,11 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import Purge
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state.changes import CommandResult
-from kingbus.state.contents import RelayStateData, copy_protobuf_message, may_contain_duplicates
+from kingbus.state.contents import (
+    RelayStateData,
+    copy_protobuf_message,
+    may_repeat_received_transactions,
+)
 from kingbus.state.records import MIN_VERSION_FOR_NAMED_CHANNELS, build_state_record
 
 # The maximum size of the FORMAT_DESCRIPTION binlog event that a purge command may carry. The limit
@@ -19,7 +23,7 @@ from kingbus.state.records import MIN_VERSION_FOR_NAMED_CHANNELS, build_state_re
 FORMAT_DESCRIPTION_BYTES_MAX: Final = 64 << 10
 
 
-def apply_purge(state: RelayStateData, changes: CommandResult, purge: Purge) -> str:
+def apply_binlog_purge(state: RelayStateData, changes: CommandResult, purge: Purge) -> str:
     """Apply a purge command from the Raft log: drop the oldest closed binlog files or, if
     `purge.description` is set, the beginning of the file that is still being received. Returns ""
     on success, and otherwise the reason why nothing was purged.
@@ -67,7 +71,7 @@ def _apply_partial_file_purge(state: RelayStateData, changes: CommandResult, pur
                 "the current binlog file cannot be partly purged, because Raft log entry "
                 f"{row.last_index} and later entries must be kept"
             )
-        _purge_open_file_up_to(state, changes, mark)
+        _purge_start_of_active_binlog(state, changes, mark)
         return ""
     if state.open_transaction is not None or state.ends_in_event:
         return "a transaction is open"
@@ -79,7 +83,7 @@ def _apply_partial_file_purge(state: RelayStateData, changes: CommandResult, pur
     if purge.mark:
         state.mark = cut
     else:
-        _purge_open_file_up_to(state, changes, cut)
+        _purge_start_of_active_binlog(state, changes, cut)
     return ""
 
 
@@ -95,7 +99,7 @@ def _build_state_after_partial_purge(state: RelayStateData, description: bytes) 
     record.ClearField("mark")
     record.ClearField("list_changes")
     row = record.file
-    row.repeats = may_contain_duplicates(row)
+    row.repeats = may_repeat_received_transactions(row)
     row.first_index, row.last_index = state.index + 1, state.index
     row.cut_position = state.visible.position
     row.description = description
@@ -106,12 +110,14 @@ def _build_state_after_partial_purge(state: RelayStateData, description: bytes) 
     return record
 
 
-def _purge_open_file_up_to(state: RelayStateData, changes: CommandResult, cut: StateRecord) -> None:
+def _purge_start_of_active_binlog(
+    state: RelayStateData, changes: CommandResult, cut: StateRecord
+) -> None:
     row = state.files[-1]
     assert row.ordinal == cut.file.ordinal, "a mark is forgotten with its file"
-    changes.deleted_files = [each.ordinal for each in state.files[:-1]]
+    changes.deleted_file_ordinals = [each.ordinal for each in state.files[:-1]]
     changes.deleted_batch_indexes = range(state.files[0].first_index, cut.index + 1)
-    state.forget_files(state.files[:-1])
+    state.drop_file_lookup_entries(state.files[:-1])
     del state.files[:-1]
     state.first_file = row.ordinal
     # Add to the purged GTID set instead of replacing the set. The set also holds transactions after
@@ -134,14 +140,14 @@ def drop_oldest_binlog_files(state: RelayStateData, changes: CommandResult, coun
     """Remove the `count` oldest binlog files from the relay's state, and add their transactions to
     gtid_purged. The file that is still being received must not be among them.
     """
-    changes.deleted_files = [row.ordinal for row in state.files[:count]]
+    changes.deleted_file_ordinals = [row.ordinal for row in state.files[:count]]
     changes.deleted_batch_indexes = range(
         state.files[0].first_index, state.files[count].first_index
     )
-    state.forget_files(state.files[:count])
+    state.drop_file_lookup_entries(state.files[:count])
     del state.files[:count]
     state.files[0] = state.packed_sets.restore_row_gtid_sets(state.files[0])
-    state.packed_sets.forget(state.files[0].ordinal)
+    state.packed_sets.drop_gtid_sets_of_file(state.files[0].ordinal)
     state.first_file = state.files[0].ordinal
     state.list_changes.drop_changes_before_index(state.files[0].first_index)
     state.purged = state.purged.union(GtidSet.decode(state.files[0].previous_gtids))

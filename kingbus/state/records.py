@@ -24,7 +24,7 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state.accounts import get_user_account_key
 from kingbus.state.audit import MIN_VERSION_FOR_AUDIT_LOG
-from kingbus.state.backups import Backup
+from kingbus.state.backups import RegisteredBackup
 from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.command import (
     MIN_VERSION_FOR_CLUSTER_IDENTITY,
@@ -32,18 +32,18 @@ from kingbus.state.command import (
     MIN_VERSION_FOR_FILES_BEFORE_GAP,
     MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS,
     MIN_VERSION_FOR_SOURCE_RECORD,
-    min_version_for_journal,
+    min_format_version_for_journal,
+    min_format_version_for_user,
     min_version_for_source_choice,
-    min_version_for_user,
     version_needed,
 )
 from kingbus.state.contents import RelayStateData, copy_protobuf_message
 from kingbus.state.divergence import DivergedSources
 from kingbus.state.packed_sets import serialize_file_row
-from kingbus.state.start_lists import ConfigChangeHistory, strip_configuration_lists
+from kingbus.state.start_lists import ConfigUndoLog, strip_configuration_lists
 from kingbus.state.used_names import BinlogNameRange, UsedBinlogNames
 
-STATE_VERSION: Final = 16
+STATE_FORMAT_VERSION_MAX: Final = 16
 """The highest format version of a saved relay state that this program can read. Each state is saved
 with the lowest version that can express its content, so that older programs can read the state
 whenever possible.
@@ -84,7 +84,7 @@ def build_state_record(state: RelayStateData) -> StateRecord:
     files are left out, because their metadata is stored in separate RocksDB rows.
     """
     is_cut = state.mark is not None or (bool(state.files) and state.files[0].cut_position > 0)
-    record = _build_file_start_record(state)
+    record = _build_abridged_state_record(state)
     if is_cut:
         record.version = max(record.version, MIN_VERSION_FOR_NAMED_CHANNELS)
     if state.files and state.files[-1].last_received:
@@ -124,21 +124,21 @@ def _add_file_names_to_record(record: StateRecord, state: RelayStateData, *, bef
         record.name_epochs.extend([run.epoch] * run.length)
 
 
-def _used_names_from_record(record: StateRecord) -> UsedBinlogNames:
+def _decode_used_binlog_names(record: StateRecord) -> UsedBinlogNames:
     if record.name_runs:
         runs = (BinlogNameRange(run.first, run.length, run.epoch) for run in record.name_runs)
-        return UsedBinlogNames.from_runs(runs)
+        return UsedBinlogNames.from_name_ranges(runs)
     epochs = record.name_epochs or [0] * len(record.names_used)
     return UsedBinlogNames(zip(record.names_used, epochs, strict=True))
 
 
-def _build_file_start_record(state: RelayStateData) -> StateRecord:
+def _build_abridged_state_record(state: RelayStateData) -> StateRecord:
     """Convert the relay's replicated state to a protobuf message, leaving out the executed and
     purged GTID sets and the binlog files. This abridged form is small enough to be saved at the
     start of every binlog file.
     """
     return StateRecord(
-        version=_version_needed(state),
+        version=_min_format_version_for_state(state),
         channel=state.channel,
         index=state.index,
         session=state.session,
@@ -189,7 +189,7 @@ def _build_source_session_record(state: RelayStateData) -> ReceiverSession | Non
     return stored
 
 
-def _version_needed(state: RelayStateData) -> int:
+def _min_format_version_for_state(state: RelayStateData) -> int:
     """Return the lowest format version in which the relay state can be saved. Binlog files and a
     prepared partial purge are not considered; `build_state_record` raises the version for those.
     """
@@ -202,7 +202,7 @@ def _version_needed(state: RelayStateData) -> int:
         *(Command(member_attributes=each) for each in state.members.values()),
     ]
     needed = [version_needed(each) for each in commands]
-    needed += map(min_version_for_user, state.users.values())
+    needed += map(min_format_version_for_user, state.users.values())
     if state.differing:
         needed.append(4)
     if state.choice is not None:
@@ -240,11 +240,11 @@ def add_audit_and_journal_lines(
     if record.audit:
         record.version = max(record.version, MIN_VERSION_FOR_AUDIT_LOG)
     if record.journal:
-        record.version = max(record.version, min_version_for_journal(record.journal))
+        record.version = max(record.version, min_format_version_for_journal(record.journal))
     return record
 
 
-def build_next_file_start(state: RelayStateData, index: int) -> tuple[int, StateRecord]:
+def snapshot_state_before_new_file(state: RelayStateData, index: int) -> tuple[int, StateRecord]:
     """Capture the relay state just before a new binlog file begins, and return the file's sequence
     number with that state.
 
@@ -253,7 +253,7 @@ def build_next_file_start(state: RelayStateData, index: int) -> tuple[int, State
     """
     assert state.open_transaction is None
     assert not state.ends_in_event
-    record = _build_file_start_record(state)
+    record = _build_abridged_state_record(state)
     record.index = index
     record.first_file = state.names_used.count + 1
     strip_configuration_lists(record)
@@ -318,10 +318,10 @@ def load_state_from_record(
     the empty relay state `state`. Raises UnknownStateVersionError if a newer kingbus version saved
     the record.
     """
-    if not 1 <= record.version <= STATE_VERSION:
+    if not 1 <= record.version <= STATE_FORMAT_VERSION_MAX:
         raise UnknownStateVersionError(
             f"the stored relay state is of version {record.version}; "
-            f"this program knows version {STATE_VERSION}"
+            f"this program knows version {STATE_FORMAT_VERSION_MAX}"
         )
     state.index = record.index
     state.executed = GtidSet.decode(record.executed)
@@ -349,7 +349,7 @@ def load_state_from_record(
         state.removed_channels = copy_protobuf_message(record.removed_channels)
     state.audit = tuple(map(copy_protobuf_message, record.audit))
     state.journal = tuple(map(copy_protobuf_message, record.journal))
-    state.backups = {note.name: Backup.from_protobuf(note) for note in record.backups}
+    state.backups = {note.name: RegisteredBackup.from_protobuf(note) for note in record.backups}
     state.join_tokens = {token.id: copy_protobuf_message(token) for token in record.join_tokens}
     state.source_uuids = list(record.source_uuids)
     state.last_event_time = record.last_event_time
@@ -361,10 +361,10 @@ def load_state_from_record(
     if state.source is not None:
         state.differing = DivergedSources(state.source.differing)
         state.source.ClearField("differing")
-    state.list_changes = ConfigChangeHistory(record.list_changes)
+    state.list_changes = ConfigUndoLog(record.list_changes)
     state.ends_in_event = record.ends_in_event
     state.first_file = record.first_file
-    state.names_used = _used_names_from_record(record)
+    state.names_used = _decode_used_binlog_names(record)
     state.packs_names = record.packs_names
     state.last_gtid_run = (
         copy_protobuf_message(record.last_gtid) if record.HasField("last_gtid") else None
@@ -376,11 +376,13 @@ def load_state_from_record(
     if record.HasField("open_transaction"):
         state.open_transaction = copy_protobuf_message(record.open_transaction)
     if record.HasField("file"):
-        _restore_files(state, record, files)
+        _restore_binlog_file_rows(state, record, files)
     state.check()
 
 
-def _restore_files(state: RelayStateData, record: StateRecord, files: Iterable[FileRow]) -> None:
+def _restore_binlog_file_rows(
+    state: RelayStateData, record: StateRecord, files: Iterable[FileRow]
+) -> None:
     last = record.file.ordinal
     kept = [copy_protobuf_message(row) for row in files if record.first_file <= row.ordinal < last]
     kept.sort(key=lambda row: row.ordinal)
@@ -418,6 +420,6 @@ def hash_relay_state(state: RelayStateData) -> str:
         whole.update(
             state.packed_sets.get_file_row_hash(row)
             if is_by_file
-            else serialize_file_row(state.get_row_with_gtid_sets(row))
+            else serialize_file_row(state.get_file_row_with_gtid_sets(row))
         )
     return whole.hexdigest()

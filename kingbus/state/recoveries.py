@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from kingbus.pb.command_pb2 import User
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.state.retention import ReplicaRetentionNeed
+from kingbus.state.retention import OldestBinlogNeededByReplica
 
 
 def iter_recovery_users(users: Mapping[str, User]) -> Iterator[User]:
@@ -20,7 +20,7 @@ def iter_recovery_users(users: Mapping[str, User]) -> Iterator[User]:
 
 def iter_files_needed_by_recoveries(
     users: Mapping[str, User], files: Sequence[FileRow], channel: int
-) -> Iterator[ReplicaRetentionNeed]:
+) -> Iterator[OldestBinlogNeededByReplica]:
     """Yield, for each point-in-time recovery in progress on this replication channel, a request not
     to purge any stored binlog file.
 
@@ -29,7 +29,7 @@ def iter_files_needed_by_recoveries(
     """
     for user in iter_recovery_users(users):
         if user.channel == channel and files and files[0].ordinal <= user.end.file:
-            yield ReplicaRetentionNeed(
+            yield OldestBinlogNeededByReplica(
                 replica=user.name,
                 index=files[0].first_index,
                 seen_seconds_ago=0.0,

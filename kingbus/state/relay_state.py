@@ -31,17 +31,17 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state.audit import append_audit_lines
 from kingbus.state.backup_notes import apply_backup_registration
-from kingbus.state.batches import apply_batch, apply_source_skip
-from kingbus.state.changes import ALREADY_APPLIED, CommandResult
+from kingbus.state.batches import apply_event_batch, apply_skipped_binlog_range
+from kingbus.state.changes import REASON_ALREADY_APPLIED, CommandResult
 from kingbus.state.command import MIN_VERSION_FOR_FILES_BEFORE_GAP
 from kingbus.state.configuration import (
-    apply_certificate,
     apply_channel_creation,
     apply_channel_removal,
     apply_cluster_identity,
     apply_cluster_key,
     apply_member_attributes,
     apply_peer_tls,
+    apply_server_certificate,
     apply_server_config,
     apply_user_changes,
 )
@@ -49,7 +49,7 @@ from kingbus.state.contents import RelayStateData
 from kingbus.state.join_tokens import apply_join_token
 from kingbus.state.journal import append_journal_lines
 from kingbus.state.last_lines import select_lines_up_to_index
-from kingbus.state.purges import apply_purge
+from kingbus.state.purges import apply_binlog_purge
 from kingbus.state.records import (
     add_audit_and_journal_lines,
     build_state_record,
@@ -58,7 +58,7 @@ from kingbus.state.records import (
     rebuild_state_at_oldest_file,
 )
 from kingbus.state.sessions import (
-    apply_accept_gap,
+    apply_accepted_gtid_gap,
     apply_receiver_session,
     apply_source_choice,
     apply_source_config,
@@ -82,15 +82,15 @@ class RelayState(RelayStateData):
         """
         changes = CommandResult(index=index)
         if index <= self.index:
-            changes.reason = ALREADY_APPLIED
+            changes.reason = REASON_ALREADY_APPLIED
             return changes
         self.check()
         self.index = index
         match command.WhichOneof("kind"):
             case "event_batch":
-                reason = apply_batch(self, changes, command.event_batch, packet_bytes)
+                reason = apply_event_batch(self, changes, command.event_batch, packet_bytes)
             case "source_skip":
-                reason = apply_source_skip(self, changes, command.source_skip)
+                reason = apply_skipped_binlog_range(self, changes, command.source_skip)
             case "receiver_session":
                 reason = apply_receiver_session(self, changes, command.receiver_session)
             case "source_settings":
@@ -100,7 +100,7 @@ class RelayState(RelayStateData):
             case "source_choice":
                 reason = apply_source_choice(self, changes, command.source_choice)
             case "purge":
-                reason = apply_purge(self, changes, command.purge)
+                reason = apply_binlog_purge(self, changes, command.purge)
             case "pack_names" if command.pack_names.channel == self.channel:
                 self.packs_names = True
                 reason = ""
@@ -114,7 +114,7 @@ class RelayState(RelayStateData):
                 apply_user_changes(self, command.user_changes)
                 reason = ""
             case "accept_gap":
-                reason = apply_accept_gap(self, changes, command.accept_gap)
+                reason = apply_accepted_gtid_gap(self, changes, command.accept_gap)
             case "history_differs":
                 reason = apply_source_divergence(self, changes, command.history_differs)
             case "channel" if not self.channel:
@@ -126,7 +126,7 @@ class RelayState(RelayStateData):
             case "cluster_key" if not self.channel:
                 reason = apply_cluster_key(self, command.cluster_key)
             case "server_certificate" if not self.channel:
-                reason = apply_certificate(self, command.server_certificate)
+                reason = apply_server_certificate(self, command.server_certificate)
             case "peer_tls" if not self.channel:
                 apply_peer_tls(self, command.peer_tls)
                 reason = ""
@@ -145,8 +145,8 @@ class RelayState(RelayStateData):
         if changes.is_accepted:
             match command.WhichOneof("kind"):
                 case "event_batch":
-                    # For a batch of binlog events, `apply_batch` has already decided whether the
-                    # relay state must be saved.
+                    # For a batch of binlog events, `apply_event_batch` has already decided whether
+                    # the relay state must be saved.
                     pass
                 case "user_changes" | "audit" | "journal":
                     changes.checkpoint = self.is_checkpoint_due

@@ -30,7 +30,7 @@ STATE_DATABASE_SPACE_FRACTION: Final = 0.02
 RocksDB database, on top of `STATE_DATABASE_BASE_BYTES`. The sum is capped at a quarter of the
 configured space.
 """
-EXTRAPOLATION_LOG_BYTES_MIN: Final = 256 << 20
+LOG_BYTES_FOR_DB_ESTIMATE_MIN: Final = 256 << 20
 """The Raft log must have at least this many bytes before the future size of the RocksDB database is
 estimated from the ratio of the two. With a smaller log, the database's size is mostly fixed
 overhead.
@@ -56,7 +56,7 @@ smaller space causes a warning.
 """
 
 
-def compute_database_budget(reserve_bytes: int) -> int:
+def compute_rocksdb_disk_budget(reserve_bytes: int) -> int:
     """Return how many bytes of the configured disk space (`reserve-data-size`) are set aside for
     the node's RocksDB database, even while the database is smaller.
     """
@@ -70,13 +70,13 @@ def limit_segment_size(reserve_bytes: int, configured: int) -> int:
     """Return the size to use for Raft log segment files: the `configured` size, reduced if
     necessary so that several files fit into the node's disk budget of `reserve_bytes`.
     """
-    room = reserve_bytes - compute_database_budget(reserve_bytes)
+    room = reserve_bytes - compute_rocksdb_disk_budget(reserve_bytes)
     return max(
         min(configured, room // SEGMENTS_PER_DISK_BUDGET_MIN), min(configured, SEGMENT_BYTES_MIN)
     )
 
 
-def reserve_warning(reserves: Mapping[str, int], max_binlog_size: int) -> str:
+def describe_too_small_disk_budget(reserves: Mapping[str, int], max_binlog_size: int) -> str:
     """Return a warning if some node's disk budget (`reserve-data-size`) is too small to hold
     several binlog files of the source's max_binlog_size. Otherwise return "".
 
@@ -133,13 +133,13 @@ class NodeDiskUsage:
         (`reserve-data-size`) is full, given that the RocksDB database grows along with the log.
         """
         held = sum(self.sizes)
-        if held < EXTRAPOLATION_LOG_BYTES_MIN:
+        if held < LOG_BYTES_FOR_DB_ESTIMATE_MIN:
             return self.target
         room = max(0, self.reserve_bytes - 2 * self.segment_bytes)
         return min(self.target, room * held // (held + self.database_used_bytes))
 
     @property
-    def size_ratio_after_packing(self) -> float:
+    def segment_compression_ratio(self) -> float:
         """The size of a Raft log segment file after compression ("packing"), as a fraction of its
         original size; 1.0 if unknown.
 
@@ -176,17 +176,19 @@ class NodeDiskUsage:
         of that entry's segment file and of all later segment files.
         """
         at = max(0, bisect_right(self.segment_first_indexes, index) - 1)
-        return self._cumulative_sizes[-1 - at] if self._cumulative_sizes else 0
+        return self._cumulative_segment_sizes[-1 - at] if self._cumulative_segment_sizes else 0
 
     def oldest_index_that_fits(self) -> int:
         """Return the oldest Raft log index that this node can keep without exceeding its configured
         disk space (`reserve-data-size`). The result is always the first index of a segment file.
         """
-        fitting = max(1, bisect_right(self._cumulative_sizes, self.target + self.temporary_bytes))
+        fitting = max(
+            1, bisect_right(self._cumulative_segment_sizes, self.target + self.temporary_bytes)
+        )
         return self.segment_first_indexes[-fitting]
 
     @cached_property
-    def _cumulative_sizes(self) -> Sequence[int]:
+    def _cumulative_segment_sizes(self) -> Sequence[int]:
         """The running totals of the Raft log's segment file sizes, starting from the newest file.
         The list is cached, because it is used once for each replica.
         """
@@ -211,7 +213,7 @@ class RetentionPolicy:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ReplicaRetentionNeed:
+class OldestBinlogNeededByReplica:
     """The oldest binlog file that one replica still needs, so that a purge can spare the file.
 
     `index` is the Raft log entry with which that file begins. `channel` is the number of the
@@ -296,7 +298,7 @@ def decide_automatic_purge(
     *,
     reserve_index: int,
     policy: RetentionPolicy,
-    needs: Iterable[ReplicaRetentionNeed] = (),
+    needs: Iterable[OldestBinlogNeededByReplica] = (),
     now: float = 0.0,
 ) -> PurgeDecision:
     """Decide which binlog files to purge automatically, from the nodes' disk space, the age limit
@@ -316,7 +318,7 @@ def decide_automatic_purge(
         waited_for = [
             each for each in needs if each.seen_seconds_ago <= policy.absent_replica_wait_seconds
         ]
-        by_age = min(by_age, _count_unneeded_files(starts, waited_for))
+        by_age = min(by_age, _count_files_no_replica_needs(starts, waited_for))
     count = min(max(by_reserve, by_age), open_file)
     return _build_purge_decision(
         files,
@@ -339,7 +341,7 @@ def _count_expired_files(files: Sequence[FileRow], policy: RetentionPolicy, now:
 def purge_to(
     files: Sequence[FileRow],
     target: FileRow,
-    needs: Iterable[ReplicaRetentionNeed],
+    needs: Iterable[OldestBinlogNeededByReplica],
     attached_seconds: float,
 ) -> PurgeDecision:
     """Decide which files PURGE BINARY LOGS TO removes: all binlog files before `target`, except, as
@@ -353,7 +355,7 @@ def purge_to(
 def purge_before(
     files: Sequence[FileRow],
     time: float,
-    needs: Iterable[ReplicaRetentionNeed],
+    needs: Iterable[OldestBinlogNeededByReplica],
     attached_seconds: float,
     *,
     now: float,
@@ -368,18 +370,20 @@ def purge_before(
 def _decide_manual_purge(
     files: Sequence[FileRow],
     count: int,
-    needs: Iterable[ReplicaRetentionNeed],
+    needs: Iterable[OldestBinlogNeededByReplica],
     attached_seconds: float,
 ) -> PurgeDecision:
     if not files:
         return PurgeDecision()
     needs = list(needs)
     attached = [each for each in needs if each.seen_seconds_ago <= attached_seconds]
-    held = _count_unneeded_files([row.first_index for row in files], attached)
+    held = _count_files_no_replica_needs([row.first_index for row in files], attached)
     return _build_purge_decision(files, min(count, held), "by hand", needs)
 
 
-def _count_unneeded_files(starts: Sequence[int], needs: Iterable[ReplicaRetentionNeed]) -> int:
+def _count_files_no_replica_needs(
+    starts: Sequence[int], needs: Iterable[OldestBinlogNeededByReplica]
+) -> int:
     """Return how many of the oldest binlog files can be purged without removing a file that a
     replica needs. `starts` has the Raft log index at which each file begins.
     """
@@ -391,7 +395,7 @@ def _build_purge_decision(
     files: Sequence[FileRow],
     count: int,
     reason: str,
-    needs: Iterable[ReplicaRetentionNeed],
+    needs: Iterable[OldestBinlogNeededByReplica],
     *,
     is_too_large: bool = False,
 ) -> PurgeDecision:

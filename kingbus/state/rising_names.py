@@ -29,13 +29,13 @@ _FILE_NUMBER_DIGITS_MAX: Final = 18
 
 
 class _RenumberedFileRange(NamedTuple):
-    """A range of consecutive binlog files that are renumbered for CDC clients by adding `offset` to
-    their numbers. With an offset of 0, the files keep their names.
+    """A range of consecutive binlog files that are renumbered for CDC clients by adding
+    `file_number_offset` to their numbers. With an offset of 0, the files keep their names.
     """
 
     epoch: int
-    offset: int
-    stem: str
+    file_number_offset: int
+    base_name: str
 
 
 _EMPTY_FILE_RANGE: Final = _RenumberedFileRange(0, 0, "")
@@ -60,7 +60,9 @@ class MonotonicFileNames:
         sorts after the names of all earlier files, even across a change of source. The file may
         already be purged.
         """
-        return _format_renumbered_name(self._look_up_file_number(file.ordinal)[0], file.served_name)
+        return _format_renumbered_name(
+            self._get_range_and_renumbered_number(file.ordinal)[0], file.served_name
+        )
 
     def get_next_renumbered_name(self, file: FileRow, served_name: str) -> str:
         """Return the name under which change data capture clients will see the binlog file that
@@ -76,8 +78,11 @@ class MonotonicFileNames:
         that change data capture clients see. The file need not have been received yet. `epoch`
         numbers the source's series of files.
         """
-        run, last = self._look_up_file_number(self.used.count)
-        if run.epoch != epoch or _split_file_name(name)[1] + run.offset > last:
+        run, last = self._get_range_and_renumbered_number(self.used.count)
+        if (
+            run.epoch != epoch
+            or _split_base_name_and_number(name)[1] + run.file_number_offset > last
+        ):
             run = self._choose_next_file_range(self.used.count, epoch, name)
         return _format_renumbered_name(run, name)
 
@@ -86,14 +91,16 @@ class MonotonicFileNames:
         clients see under the renumbered name `name`, such as mysql-bin.102000003. Returns 0 if
         `name` is not the renumbered name of any file.
         """
-        stem, number = _split_file_name(name)
+        stem, number = _split_base_name_and_number(name)
         if number < FIRST_FILE_NUMBER_BLOCK * FILE_NUMBERS_PER_SOURCE_BLOCK:
             return 0
         at = bisect_left(
-            range(self.used.count), number, key=lambda each: self._look_up_file_number(each)[1]
+            range(self.used.count),
+            number,
+            key=lambda each: self._get_range_and_renumbered_number(each)[1],
         )
-        run, found = self._look_up_file_number(at)
-        return at if run.offset and (run.stem, found) == (stem, number) else 0
+        run, found = self._get_range_and_renumbered_number(at)
+        return at if run.file_number_offset and (run.base_name, found) == (stem, number) else 0
 
     def served_name(self, name: str) -> str:
         """Translate a renumbered binlog file name, such as mysql-bin.102000003, which change data
@@ -111,18 +118,20 @@ class MonotonicFileNames:
         source's binlog.000006 could be mistaken for a file of the first source that never arrived.
         """
         run, (stem, number) = (
-            self._look_up_file_number(file.ordinal)[0],
-            _split_file_name(file.served_name),
+            self._get_range_and_renumbered_number(file.ordinal)[0],
+            _split_base_name_and_number(file.served_name),
         )
-        if not run.offset or stem != run.stem:
+        if not run.file_number_offset or stem != run.base_name:
             return False
         ordinals = range(file.ordinal)
         first_renamed = bisect_left(
-            ordinals, 1, key=lambda each: self._look_up_file_number(each)[0].offset
+            ordinals,
+            1,
+            key=lambda each: self._get_range_and_renumbered_number(each)[0].file_number_offset,
         )
-        return number > self._look_up_file_number(first_renamed - 1)[1]
+        return number > self._get_range_and_renumbered_number(first_renamed - 1)[1]
 
-    def _look_up_file_number(self, ordinal: int) -> tuple[_RenumberedFileRange, int]:
+    def _get_range_and_renumbered_number(self, ordinal: int) -> tuple[_RenumberedFileRange, int]:
         """For the relay's `ordinal`-th binlog file, return the renumbering rule that applies, and
         the file number that change data capture clients see. An `ordinal` of 0 means that there is
         no file yet.
@@ -131,11 +140,11 @@ class MonotonicFileNames:
             return _EMPTY_FILE_RANGE, 0
         index, offset = self.used.find_name_range(ordinal)
         while len(self._starts) <= index:
-            self._starts.append(self._compute_range_start(len(self._starts)))
+            self._starts.append(self._compute_range_renumbering(len(self._starts)))
         run, number = self._starts[index]
         return run, number + offset if self.used.runs[index].epoch else number
 
-    def _compute_range_start(self, index: int) -> tuple[_RenumberedFileRange, int]:
+    def _compute_range_renumbering(self, index: int) -> tuple[_RenumberedFileRange, int]:
         """Compute the renumbering for CDC clients of the `index`-th range of consecutively numbered
         binlog files. Returns the renumbering and the new number of the range's first file.
         """
@@ -144,35 +153,43 @@ class MonotonicFileNames:
         # Binlog files without an epoch number are not renumbered and use up no numbers, because
         # their names were only guessed during a restore from an archive.
         if not epoch:
-            return self._look_up_file_number(before)
+            return self._get_range_and_renumbered_number(before)
         run = self._choose_next_file_range(before, epoch, name)
-        return run, run.offset + _split_file_name(name)[1]
+        return run, run.file_number_offset + _split_base_name_and_number(name)[1]
 
     def _choose_next_file_range(self, ordinal: int, epoch: int, name: str) -> _RenumberedFileRange:
-        run, last = self._look_up_file_number(ordinal)
-        stem, number = _split_file_name(name)
+        run, last = self._get_range_and_renumbered_number(ordinal)
+        stem, number = _split_base_name_and_number(name)
         if run == _EMPTY_FILE_RANGE:
             return _RenumberedFileRange(epoch, 0, stem)
-        if epoch == run.epoch and run.offset + number > last and (run.offset or stem == run.stem):
+        if (
+            epoch == run.epoch
+            and run.file_number_offset + number > last
+            and (run.file_number_offset or stem == run.base_name)
+        ):
             return run
         # Reserve a block of file numbers for every source, even a source that sent no binlog file.
         # A CDC client may already have been given a file name from that block as the position of
         # its initial snapshot.
-        if run.offset:
+        if run.file_number_offset:
             block = last // FILE_NUMBERS_PER_SOURCE_BLOCK + max(1, epoch - run.epoch)
         else:
             as_text = int(f"{last:06}"[:3])
             block = (
                 max(FIRST_FILE_NUMBER_BLOCK, as_text, last // FILE_NUMBERS_PER_SOURCE_BLOCK) + epoch
             )
-        return _RenumberedFileRange(epoch, block * FILE_NUMBERS_PER_SOURCE_BLOCK, run.stem)
+        return _RenumberedFileRange(epoch, block * FILE_NUMBERS_PER_SOURCE_BLOCK, run.base_name)
 
 
 def _format_renumbered_name(run: _RenumberedFileRange, name: str) -> str:
-    return f"{run.stem}.{run.offset + _split_file_name(name)[1]}" if run.offset else name
+    return (
+        f"{run.base_name}.{run.file_number_offset + _split_base_name_and_number(name)[1]}"
+        if run.file_number_offset
+        else name
+    )
 
 
-def _split_file_name(name: str) -> tuple[str, int]:
+def _split_base_name_and_number(name: str) -> tuple[str, int]:
     stem, _, digits = name.rpartition(".")
     is_number = digits.isascii() and digits.isdecimal() and len(digits) <= _FILE_NUMBER_DIGITS_MAX
     return (stem, int(digits)) if is_number else (name, 0)

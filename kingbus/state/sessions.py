@@ -19,7 +19,7 @@ from kingbus.state.changes import CommandResult
 from kingbus.state.choice import (
     REUSED_GTID_RECORDS_MAX,
     copy_with_next_revision,
-    find_source_choice_error,
+    find_reason_to_ignore_choice,
     update_source_for_new_config,
 )
 from kingbus.state.contents import RelayStateData, copy_protobuf_message
@@ -31,9 +31,9 @@ def apply_source_config(state: RelayStateData, changes: CommandResult, config: S
             f"the source configuration is for replication channel {config.channel}, which this "
             "relay does not serve"
         )
-    if not config.started or _source_fingerprint(config) != _source_fingerprint(
-        state.source_config
-    ):
+    if not config.started or _serialize_connection_settings(
+        config
+    ) != _serialize_connection_settings(state.source_config):
         end_receiver_session(state, changes)
     if state.choice is not None:
         state.choice = update_source_for_new_config(
@@ -53,22 +53,22 @@ def apply_source_choice(state: RelayStateData, changes: CommandResult, choice: S
             f"the source record is for replication channel {choice.channel}, which this relay "
             "does not serve"
         )
-    if reason := find_source_choice_error(state.choice, choice):
+    if reason := find_reason_to_ignore_choice(state.choice, choice):
         return reason
     state.choice = copy_protobuf_message(choice)
-    if state.source is not None and not _is_chosen_source(state, state.source):
+    if state.source is not None and not _is_session_with_chosen_source(state, state.source):
         end_receiver_session(state, changes)
     return ""
 
 
-def _is_chosen_source(state: RelayStateData, session: ReceiverSession) -> bool:
+def _is_session_with_chosen_source(state: RelayStateData, session: ReceiverSession) -> bool:
     choice = state.choice
     return choice is None or (
         (choice.address, choice.server_uuid) == (session.source_address, session.source_uuid)
     )
 
 
-def _source_fingerprint(config: SourceConfig | None) -> bytes:
+def _serialize_connection_settings(config: SourceConfig | None) -> bytes:
     """Serialize the replication source's configuration without the password and the started/stopped
     flag. Comparing two results shows whether a configuration change requires a new connection to
     the source.
@@ -100,7 +100,7 @@ def apply_receiver_session(
             f"the transaction history of source {session.source_uuid} differs from what is stored "
             "in the relay"
         )
-    if not _is_chosen_source(state, session):
+    if not _is_session_with_chosen_source(state, session):
         return (
             f"server {session.source_uuid} at {session.source_address} is not the server that the "
             "cluster has chosen as its source"
@@ -191,7 +191,7 @@ def end_receiver_session(state: RelayStateData, changes: CommandResult) -> None:
     state.open_transaction = None
 
 
-def apply_accept_gap(state: RelayStateData, changes: CommandResult, gap: AcceptGap) -> str:
+def apply_accepted_gtid_gap(state: RelayStateData, changes: CommandResult, gap: AcceptGap) -> str:
     """Apply the Raft log command with which an operator accepts that the relay will never receive
     certain transactions, and add their GTIDs to the executed set.
 
@@ -240,7 +240,7 @@ def apply_accept_gap(state: RelayStateData, changes: CommandResult, gap: AcceptG
         # By accepting the GTID gap, the operator also accepts that the source has diverged, so
         # clear that record. Replicas that have transactions which the source lost can no longer
         # replicate past the gap.
-        state.differing.forget(state.source.source_uuid)
+        state.differing.remove_divergence_record(state.source.source_uuid)
     return ""
 
 

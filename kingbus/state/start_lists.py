@@ -40,7 +40,7 @@ def strip_configuration_lists(start: RelayState) -> None:
     start.ClearField("backups")
 
 
-class ConfigChangeHistory:
+class ConfigUndoLog:
     """An undo log for the cluster's users, listeners, members and backups. It keeps each item's
     previous value in Raft log order, so that the lists can be rebuilt as they were when a binlog
     file began.

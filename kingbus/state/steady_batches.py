@@ -15,7 +15,11 @@ from typing import Final
 from kingbus.binlog.mariadb_order import update_out_of_order_domains
 from kingbus.pb.command_pb2 import EventBatch, GtidRun
 from kingbus.pb.record_pb2 import BatchRow
-from kingbus.state.batch_checks import GTID_NUMBER_MAX, PACKET_HEADER_BYTES, find_gtid_error
+from kingbus.state.batch_checks import (
+    GTID_NUMBER_MAX,
+    PACKET_HEADER_BYTES,
+    find_invalid_or_duplicate_gtid,
+)
 from kingbus.state.batch_rows import GtidRange, gtid_set_from_ranges
 from kingbus.state.batches import UNREAD_BYTES_MIN, advance_readable_position
 from kingbus.state.changes import ReadableBinlogEnd
@@ -48,9 +52,9 @@ def try_apply_batch_fast(
     """Apply the batch of binlog events in Raft log entry `index`, if the batch is small, valid and
     has only whole transactions.
 
-    Otherwise return None with nothing changed; the caller must then use `apply_batch`.
+    Otherwise return None with nothing changed; the caller must then use `apply_event_batch`.
     """
-    if index <= state.index or not _continues_open_binlog(state, meta):
+    if index <= state.index or not _is_next_whole_transaction_batch(state, meta):
         return None
     size, count, transactions = packets.nbytes, meta.visible_packets, meta.visible_transactions
     if not (count and transactions and size < UNREAD_BYTES_MIN):
@@ -69,7 +73,7 @@ def try_apply_batch_fast(
     runs = [
         (run.uuid, run.tag, run.first, run.last) for run in meta.gtid_runs[:]
     ]  # `[:]` turns the repeated protobuf field into a list, which is faster to iterate over.
-    gtids = _add_gtids(state, meta, runs)
+    gtids = _add_batch_gtids_to_executed(state, meta, runs)
     if gtids is None:
         return None
 
@@ -94,7 +98,7 @@ def try_apply_batch_fast(
     return AppliedEventBatch(row, before, state.visible, packets, offsets, runs, meta.last_time)
 
 
-def _continues_open_binlog(state: RelayStateData, meta: EventBatch) -> bool:
+def _is_next_whole_transaction_batch(state: RelayStateData, meta: EventBatch) -> bool:
     """Return whether this batch of binlog events is the next one expected from the current source
     connection, continues the current binlog file without a gap, and contains only whole
     transactions.
@@ -119,7 +123,9 @@ def _continues_open_binlog(state: RelayStateData, meta: EventBatch) -> bool:
     )
 
 
-def _add_gtids(state: RelayStateData, meta: EventBatch, runs: Sequence[GtidRange]) -> bytes | None:
+def _add_batch_gtids_to_executed(
+    state: RelayStateData, meta: EventBatch, runs: Sequence[GtidRange]
+) -> bytes | None:
     """Add the GTID ranges `runs` of a batch of binlog events to the executed GTID set, and return
     them as an encoded GTID set.
 
@@ -133,10 +139,10 @@ def _add_gtids(state: RelayStateData, meta: EventBatch, runs: Sequence[GtidRange
     if (
         is_single
         and last <= GTID_NUMBER_MAX
-        and state.executed.add_if_consecutive(uuid, tag, first, last)
+        and state.executed.add_range_if_consecutive(uuid, tag, first, last)
     ):
         encoded = SINGLE_GTID_INTERVAL_STRUCT.pack(1, uuid, 1, first, last + 1)
-    elif find_gtid_error(state, meta, runs):
+    elif find_invalid_or_duplicate_gtid(state, meta, runs):
         return None
     else:
         gtids = gtid_set_from_ranges(runs)

@@ -18,7 +18,7 @@ from kingbus.state.filtered_replicas import get_table_filter_user
 SERVER_HISTORY_RECORDS_MAX: Final = 256
 SUSPECT_REASON_CHARS_MAX: Final = 300
 WIPED_SERVER_REASON: Final = "it was wiped, or was found to lack tables"
-COMPARISON_REASON_PREFIX: Final = "a comparison found"
+ROW_MISMATCH_REASON_PREFIX: Final = "a comparison found"
 """The first words of the reason that is recorded when `kingbus instance verify` finds that a
 database server's rows differ from another server's.
 """
@@ -28,7 +28,7 @@ server skipped transactions. Unlike all other reasons, this reason does not bloc
 promotion, because promoting the recovered server may be the purpose of the recovery.
 """
 
-UNEXAMINED_RESTART_WARNING: Final = (
+POSSIBLE_CRASH_WARNING: Final = (
     "it has restarted without durable flushing, and nobody could see yet whether it crashed"
 )
 """The warning for a server that restarted with unsafe flush settings, until somebody has checked
@@ -36,21 +36,21 @@ whether the server crashed. The warning blocks the server's promotion, but is no
 because a check with more privileges can clear the warning.
 """
 
-Shutdown: TypeAlias = Literal["orderly", "last-orderly", "crash", "unproven"]
+ShutdownKind: TypeAlias = Literal["orderly", "last-orderly", "crash", "unproven"]
 """How a database server was shut down since kingbus last saw the server. `last-orderly` means that
 the latest shutdown was clean but earlier shutdowns are unknown, and `unproven` that no sign of a
 clean shutdown was found.
 """
 
 
-class TooManySuspectsError(KingbusError):
+class TooManySuspectServersError(KingbusError):
     """Raised when the list of servers whose rows may differ from the source's is full. No record is
     dropped to make room, because a server with wrong rows could then become the source.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ServerObservation:
+class ServerDurabilityReport:
     """A report of a database server's start time, flush settings and replication filters, from
     which kingbus decides whether the server may have lost rows.
 
@@ -65,7 +65,7 @@ class ServerObservation:
     lax_flushing: str = ""
     omissions: str | None = None
     binlog: str = ""
-    shutdown: Shutdown | None = None
+    shutdown: ShutdownKind | None = None
 
 
 def find_server_record(choice: SourceChoice, identity: str, address: str = "") -> ServerRecord:
@@ -78,7 +78,7 @@ def find_server_record(choice: SourceChoice, identity: str, address: str = "") -
     return next(found, ServerRecord(identity=identity))
 
 
-def get_suspect_reason(choice: SourceChoice, identity: str) -> str:
+def get_reason_rows_may_differ(choice: SourceChoice, identity: str) -> str:
     """Return the recorded reason why a database server's rows may differ from the source's, or ""
     if no reason is known.
 
@@ -96,19 +96,19 @@ def get_suspect_reason(choice: SourceChoice, identity: str) -> str:
         return ""
     if user := get_table_filter_user(choice, identity):
         return f"the server has replicated as user {user}, who receives only some tables (--tables)"
-    return SKIPPED_TRANSACTIONS_REASON if _restore_skipped_transactions(choice, identity) else ""
+    return SKIPPED_TRANSACTIONS_REASON if _did_restore_skip_transactions(choice, identity) else ""
 
 
 def describe_data_loss_risk(choice: SourceChoice, identity: str) -> str:
     """Return why a server's rows may differ from the source's, including a restart that may have
     been a crash, or "" if nothing is known.
     """
-    return get_suspect_reason(choice, identity) or (
-        UNEXAMINED_RESTART_WARNING if find_server_record(choice, identity).unexamined else ""
+    return get_reason_rows_may_differ(choice, identity) or (
+        POSSIBLE_CRASH_WARNING if find_server_record(choice, identity).unexamined else ""
     )
 
 
-def _restore_skipped_transactions(choice: SourceChoice, identity: str) -> bool:
+def _did_restore_skip_transactions(choice: SourceChoice, identity: str) -> bool:
     """Return whether a point-in-time recovery of this server skipped transactions that the source
     has applied, so that the server lacks their rows.
     """
@@ -122,10 +122,10 @@ def mark_server_suspect(
     choice: SourceChoice, identity: str, reason: str, address: str = ""
 ) -> None:
     """Record that the rows of the database server with the UUID `identity` may differ from the
-    source's. An earlier reason is kept in preference to `reason`. Raises TooManySuspectsError if
-    there is no room for another record.
+    source's. An earlier reason is kept in preference to `reason`. Raises TooManySuspectServersError
+    if there is no room for another record.
     """
-    record = _find_or_add_record(choice, identity, address)
+    record = _find_or_add_server_record(choice, identity, address)
     record.suspect = record.suspect or reason
     record.suspect_number += 1
 
@@ -144,7 +144,7 @@ def clear_suspect_mark(choice: SourceChoice, identity: str) -> None:
         if entry.identity == identity:
             entry.is_wiped = False
     remove_matching_entries(choice.filtered, "server_uuid", identity)
-    if identity != choice.server_uuid and _restore_skipped_transactions(choice, identity):
+    if identity != choice.server_uuid and _did_restore_skip_transactions(choice, identity):
         remove_matching_entries(choice.restored, "server_uuid", identity)
 
 
@@ -162,7 +162,7 @@ def reset_reseeded_server_record(choice: SourceChoice, identity: str) -> None:
             record.CopyFrom(ServerRecord(identity=identity, suspect_number=number + 1))
 
 
-def needs_shutdown_check(record: ServerRecord, sighting: ServerObservation) -> bool:
+def needs_check_for_crash(record: ServerRecord, sighting: ServerDurabilityReport) -> bool:
     """Return whether kingbus must find out if a database server's last shutdown was a crash.
 
     That is the case if the newly observed start time differs from the recorded one, and the
@@ -172,7 +172,7 @@ def needs_shutdown_check(record: ServerRecord, sighting: ServerObservation) -> b
     return has_restarted and bool(record.lax_flushing or sighting.lax_flushing)
 
 
-def note_sighting(choice: SourceChoice, sighting: ServerObservation) -> None:
+def note_sighting(choice: SourceChoice, sighting: ServerDurabilityReport) -> None:
     """Store a database server's observed start time, flush settings and replication filters, and
     mark the server as suspect if they show that the server may lack rows.
 
@@ -191,9 +191,9 @@ def note_sighting(choice: SourceChoice, sighting: ServerObservation) -> None:
         # tables.
         reason = f"it has replicated with {omissions or known.omissions}"
         mark_server_suspect(choice, identity, reason, sighting.address)
-    record = _find_or_add_record(choice, identity, sighting.address)
+    record = _find_or_add_server_record(choice, identity, sighting.address)
     record.omissions = omissions
-    if needs_shutdown_check(record, sighting):
+    if needs_check_for_crash(record, sighting):
         if sighting.shutdown is None:
             is_first = not record.unexamined or record.unexamined == sighting.started
             record.has_more_unexamined |= not is_first
@@ -256,7 +256,7 @@ class TableComparisonResult:
     is_complete: bool
 
 
-def record_verification_result(
+def record_table_comparison_result(
     choice: SourceChoice, result: TableComparisonResult, now: int
 ) -> str:
     """Store the result of comparing two servers' tables (`kingbus instance verify`), by marking a
@@ -294,7 +294,7 @@ def record_verification_result(
         )
     if not result.is_complete:
         return "the server is not recorded as verified, because not all of its tables were compared"
-    record = _find_or_add_record(choice, result.identity)
+    record = _find_or_add_server_record(choice, result.identity)
     if record.omissions:
         return (
             "the server's rows are still not trusted, because the server still replicates with "
@@ -312,14 +312,16 @@ def record_verification_result(
     )
 
 
-def _find_or_add_record(choice: SourceChoice, identity: str, address: str = "") -> ServerRecord:
+def _find_or_add_server_record(
+    choice: SourceChoice, identity: str, address: str = ""
+) -> ServerRecord:
     """Return the record of a database server's restarts and possible data loss, adding a blank
-    record if there is none. Raises TooManySuspectsError if the list is full and no record can be
-    dropped.
+    record if there is none. Raises TooManySuspectServersError if the list is full and no record can
+    be dropped.
     """
     if all(each.identity != identity for each in choice.servers):
         if len(choice.servers) >= SERVER_HISTORY_RECORDS_MAX:
-            _drop_oldest_record(choice)
+            _drop_oldest_unmanaged_record(choice)
         choice.servers.add(identity=identity)
     for each in choice.servers:
         if address and (each.identity == identity or each.address == address):
@@ -327,15 +329,15 @@ def _find_or_add_record(choice: SourceChoice, identity: str, address: str = "") 
     return find_server_record(choice, identity)
 
 
-def _drop_oldest_record(choice: SourceChoice) -> None:
+def _drop_oldest_unmanaged_record(choice: SourceChoice) -> None:
     """Make room in the full list of database server records by dropping the oldest record of a
     server that the cluster no longer manages and that is not suspected of having wrong rows. Raises
-    TooManySuspectsError if there is none.
+    TooManySuspectServersError if there is none.
     """
     kept = {choice.server_uuid, *(each.identity for each in choice.instances)}
     others = [each for each in choice.servers if each.identity not in kept]
     if not (unmarked := [each for each in others if not each.suspect]):
-        raise TooManySuspectsError(
+        raise TooManySuspectServersError(
             f"the cluster already keeps records of {len(choice.servers)} database servers, and "
             "none of the records can be dropped",
             hint="if the oldest recorded server no longer exists, clear its record with: "

@@ -27,12 +27,12 @@ class BinlogNameRange(NamedTuple):
         """Return the name of the binlog file that is `offset` files after the first file of this
         range.
         """
-        (stem, digits), number = _split_file_name(self.first)
+        (stem, digits), number = _split_name_pattern_and_number(self.first)
         return f"{stem}{number + offset:0{digits}}" if digits else stem
 
     def names(self) -> list[str]:
         """Return the names of all binlog files in this range of consecutively numbered files."""
-        (stem, digits), first = _split_file_name(self.first)
+        (stem, digits), first = _split_name_pattern_and_number(self.first)
         numbers = range(first, first + self.length)
         return [stem + str(number).zfill(digits) for number in numbers] if digits else [stem]
 
@@ -68,7 +68,7 @@ class UsedBinlogNames(Mapping[str, int]):
             self.add(name, epoch)
 
     @classmethod
-    def from_runs(cls, runs: Iterable[BinlogNameRange]) -> Self:
+    def from_name_ranges(cls, runs: Iterable[BinlogNameRange]) -> Self:
         """Build the set of used binlog file names from ranges of consecutively numbered files,
         oldest first.
         """
@@ -81,7 +81,7 @@ class UsedBinlogNames(Mapping[str, int]):
         """Record the name of the newest binlog file, which must not have been used before. `epoch`
         is a number that rises with each change of source.
         """
-        pattern, number = _split_file_name(name)
+        pattern, number = _split_name_pattern_and_number(name)
         if (pattern, number) != self._next_in_run or epoch != self.runs[-1].epoch:
             self._add_name_range(BinlogNameRange(name, 1, epoch))
             return
@@ -91,7 +91,7 @@ class UsedBinlogNames(Mapping[str, int]):
         self._next_in_run = pattern, number + 1
 
     def _add_name_range(self, run: BinlogNameRange) -> None:
-        pattern, number = _split_file_name(run.first)
+        pattern, number = _split_name_pattern_and_number(run.first)
         insort(self._by_pattern.setdefault(pattern, []), (number, len(self.runs)))
         self.runs.append(run)
         self.first_ordinals.append(self.count + 1)
@@ -102,7 +102,7 @@ class UsedBinlogNames(Mapping[str, int]):
         """Return the position of the binlog file `name` among all files that the relay has ever
         served, counting from 1. Returns 0 if the name was never used.
         """
-        pattern, number = _split_file_name(name)
+        pattern, number = _split_name_pattern_and_number(name)
         starts = self._by_pattern.get(pattern, ())
         following = bisect_right(starts, (number, len(self.runs)))
         if not following:
@@ -159,7 +159,9 @@ class SourceFileCreationTimes(Mapping[str, int]):
 
     def __init__(self, used: UsedBinlogNames, epoch: int, created: Mapping[str, int]) -> None:
         self._prefix = f"e{epoch}-"
-        self._served = UsedBinlogNames.from_runs(run for run in used.runs if run.epoch == epoch)
+        self._served = UsedBinlogNames.from_name_ranges(
+            run for run in used.runs if run.epoch == epoch
+        )
         self._created = created
 
     def __getitem__(self, name: str) -> int:
@@ -178,7 +180,7 @@ class SourceFileCreationTimes(Mapping[str, int]):
         return sum(1 for _ in self)
 
 
-def _split_file_name(name: str) -> tuple[tuple[str, int], int]:
+def _split_name_pattern_and_number(name: str) -> tuple[tuple[str, int], int]:
     """Split a binlog file name into its pattern and its number: "binlog.000043" gives (("binlog.",
     6), 43), where 6 is the number of digits. A name without a numeric suffix gives ((name, 0), 0).
     """

@@ -7,19 +7,19 @@ from typing import Final
 from kingbus.statements.column_specs import (
     ColumnSpec,
     consume_clause_keywords,
+    parse_column_definition,
     read_charset_clause,
-    read_column,
 )
 from kingbus.statements.parser import StatementEffect, StatementParser
 from kingbus.statements.reader import (
     UTF8MB4_COLLATION_ID,
-    RefusedStatementError,
     SqlDialect,
-    StatementReader,
+    StatementTokenCursor,
+    UnfilterableStatementError,
+    iter_possible_sql_dialects,
     make_unparsable_statement_error,
-    possible_dialects,
 )
-from kingbus.statements.statement import Statement, Table
+from kingbus.statements.statement import ParsedBinlogStatement, QualifiedTableName
 
 UNPARSABLE_DDL_REASON: Final = "kingbus cannot read it"
 _CHARSET_CONVERSION_REASON: Final = "it converts the character set of all text columns"
@@ -36,10 +36,10 @@ _NON_COLUMN_KEYWORD_PAIRS: Final = frozenset(
     {("PERIOD", "FOR"), ("SYSTEM", "VERSIONING"), ("VECTOR", "INDEX"), ("VECTOR", "KEY")}
 )
 _ROW_PRESERVING_ENGINES: Final = frozenset({b"INNODB", b"MYISAM", b"ARIA", b"ROCKSDB", b"TOKUDB"})
-_HARMLESS_PARTITION_VERBS: Final = frozenset(
+_ROW_PRESERVING_PARTITION_VERBS: Final = frozenset(
     {"ANALYZE", "CHECK", "OPTIMIZE", "REBUILD", "COALESCE"}
 )
-_HARMLESS_CLAUSES: Final = frozenset(
+_ROW_PRESERVING_ALTER_KEYWORDS: Final = frozenset(
     {"ALGORITHM", "LOCK", "FORCE", "ENABLE", "DISABLE", "WITH", "WITHOUT", "PARTITION", "REMOVE"}
     | {"COMMENT", "ENGINE", "AUTO_INCREMENT", "ROW_FORMAT", "KEY_BLOCK_SIZE", "TABLESPACE"}
     | {"DEFAULT", "CHARACTER", "CHAR", "CHARSET", "COLLATE", "COMPRESSION", "ENCRYPTION"}
@@ -63,7 +63,7 @@ class ColumnChange:
     old_name: str
     new_name: str
     new_definition: ColumnSpec | None = None
-    is_conditional: bool = False
+    has_if_exists_clause: bool = False
     """Whether the ALTER TABLE clause for this column has IF EXISTS or IF NOT EXISTS. MariaDB writes
     such a clause to the binlog even if it changed nothing.
     """
@@ -94,7 +94,7 @@ class DdlTableEffects:
     """Whether the DDL statement redefines LIST partitions with REORGANIZE PARTITION, which deletes
     the rows whose values are in none of the new lists.
     """
-    charset: str = ""
+    default_charset: str = ""
     """The default character set that the DDL statement gives the table, or "" if the statement
     names none.
     """
@@ -106,7 +106,7 @@ class DdlTableEffects:
     """Whether the ALTER TABLE has ALGORITHM=INSTANT, INPLACE or NOCOPY. These algorithms cannot
     convert data, so no stored column value has changed.
     """
-    like_table: Table | None = None
+    like_table: QualifiedTableName | None = None
     """The table whose definition a CREATE TABLE ... LIKE copies."""
 
     @property
@@ -117,23 +117,25 @@ class DdlTableEffects:
         return self.row_change_reason in {UNPARSABLE_DDL_REASON, _CHARSET_CONVERSION_REASON}
 
 
-def analyze_ddl_effects(statement: Statement) -> DdlTableEffects:
+def analyze_ddl_effects(statement: ParsedBinlogStatement) -> DdlTableEffects:
     """Parse a DDL statement and return what the statement does to the columns, keys and rows of its
     table. `statement.text` must be set.
     """
     verb = statement.verb
-    if statement.is_unreadable:
+    if statement.is_unparsable:
         return DdlTableEffects(row_change_reason=UNPARSABLE_DDL_REASON)
     if statement.object_kind == "TABLE" and verb in {"CREATE", "ALTER"}:
         data = statement.text.encode(errors="replace")
         try:
             found, *others = (
-                _TableDdlParser(StatementReader(data, statement.schema, dialect)).read()
-                for dialect in possible_dialects(
+                _TableDdlParser(
+                    StatementTokenCursor(data, statement.default_schema, dialect)
+                ).parse_table_effects()
+                for dialect in iter_possible_sql_dialects(
                     data, SqlDialect(sql_mode=statement.sql_mode, charset=UTF8MB4_COLLATION_ID)
                 )
             )
-        except RefusedStatementError:
+        except UnfilterableStatementError:
             return DdlTableEffects(row_change_reason=UNPARSABLE_DDL_REASON)
         return (
             found
@@ -154,11 +156,11 @@ def analyze_ddl_effects(statement: Statement) -> DdlTableEffects:
 
 
 class _TableDdlParser:
-    def __init__(self, reader: StatementReader) -> None:
+    def __init__(self, reader: StatementTokenCursor) -> None:
         self._reader = reader
         self._found = DdlTableEffects()
 
-    def read(self) -> DdlTableEffects:
+    def parse_table_effects(self) -> DdlTableEffects:
         reader, found, head = self._reader, self._found, StatementParser(self._reader)
         if head.parse_and_classify() is StatementEffect.UNREADABLE or not head.names:
             raise make_unparsable_statement_error()
@@ -172,7 +174,7 @@ class _TableDdlParser:
             self._parse_alter_clause()
             list(consume_clause_keywords(reader))
             if reader.has_more_tokens:
-                reader.expect(",")
+                reader.expect_any_keyword(",")
         # If several clauses of one ALTER TABLE name the same column, treat that column's default
         # value as unknown. MariaDB lets a statement add a column and then redefine it.
         clauses = Counter(
@@ -195,7 +197,7 @@ class _TableDdlParser:
         reader = self._reader
         if reader.consume_if_any("LIKE") or reader.consume_if_sequence("(", "LIKE"):
             name = reader.name()
-            self._found.like_table = Table(name.db, name.table)
+            self._found.like_table = QualifiedTableName(name.schema_name, name.table)
         elif reader.peek_keyword() == "(" and reader.peek_keyword(1) not in {"SELECT", "WITH", "("}:
             self._add()
             start = reader.index
@@ -204,28 +206,28 @@ class _TableDdlParser:
                 self._parse_table_options()
             reader.index = start
             while reader.has_more_tokens:
-                if reader.advance() in {"SELECT", "TABLE"}:
+                if reader.consume_token() in {"SELECT", "TABLE"}:
                     self._found.columns.clear()
 
     def _parse_alter_clause(self) -> None:
         reader, found = self._reader, self._found
         if reader.peek_keyword(1) == "PARTITION" and reader.peek_keyword() not in {"ADD", "FORCE"}:
             self._parse_partition_clause()
-        elif reader.peek_keyword() in _HARMLESS_CLAUSES:
+        elif reader.peek_keyword() in _ROW_PRESERVING_ALTER_KEYWORDS:
             self._parse_table_options()
         elif reader.consume_if_any("ADD"):
             self._add()
         elif verb := reader.consume_if_any("DROP", "MODIFY", "CHANGE"):
             self._parse_column_change(verb)
         elif reader.consume_if_sequence("RENAME", "COLUMN"):
-            is_conditional, old = reader.consume_if_exists_clause(), reader.identifier()
-            reader.expect("TO")
-            found.columns.append(ColumnChange(old, reader.identifier(), None, is_conditional))
+            is_conditional, old = reader.consume_if_exists_clause(), reader.read_identifier()
+            reader.expect_any_keyword("TO")
+            found.columns.append(ColumnChange(old, reader.read_identifier(), None, is_conditional))
         elif reader.consume_if_any("ALTER"):
             found.adds_constraint |= reader.peek_keyword() in _CONSTRAINT_KEYWORDS
             reader.consume_if_any("COLUMN")
             reader.consume_if_exists_clause()
-            name = reader.identifier().lower()
+            name = reader.read_identifier().lower()
             if reader.peek_keyword(1) == "DEFAULT":
                 found.columns_with_changed_default.add(name)
         elif reader.consume_if_sequence("CONVERT", "TO"):
@@ -235,7 +237,7 @@ class _TableDdlParser:
             found.converts_charset = found.adds_constraint = True
             found.row_change_reason = (
                 found.row_change_reason
-                if found.charset == "utf8mb4"
+                if found.default_charset == "utf8mb4"
                 else _CHARSET_CONVERSION_REASON
             )
         elif reader.consume_if_any("ORDER"):
@@ -245,22 +247,22 @@ class _TableDdlParser:
 
     def _parse_partition_clause(self) -> None:
         reader = self._reader
-        if (verb := reader.advance()) == "REORGANIZE":
+        if (verb := reader.consume_token()) == "REORGANIZE":
             # Look for VALUES IN, which marks LIST partitions. Reorganizing those can delete rows,
             # whereas new RANGE partitions must cover all of the old ranges.
             while reader.has_more_tokens:
-                self._found.reorganizes_list_partitions |= reader.advance() == "IN"
-        elif verb not in _HARMLESS_PARTITION_VERBS:
+                self._found.reorganizes_list_partitions |= reader.consume_token() == "IN"
+        elif verb not in _ROW_PRESERVING_PARTITION_VERBS:
             self._found.row_change_reason = f"{verb} PARTITION removes or replaces rows"
         reader.skip_remaining_tokens()
 
     def _parse_table_options(self) -> None:
         reader, found = self._reader, self._found
         for key in consume_clause_keywords(reader):
-            found.charset = read_charset_clause(reader, key) or found.charset
+            found.default_charset = read_charset_clause(reader, key) or found.default_charset
             if key == "ENGINE":
                 reader.consume_if_any("=")
-                reader.advance()
+                reader.consume_token()
                 engine = reader.text(reader.index - 1, reader.index).strip(b"`'\"")
                 if engine.upper() not in _ROW_PRESERVING_ENGINES:
                     found.row_change_reason = "the new engine may not keep rows"
@@ -274,7 +276,7 @@ class _TableDdlParser:
             elif key in {"VERSIONING", "UNION", "SEQUENCE"}:
                 found.row_change_reason = f"{key} may change rows"
 
-    def _skip_non_column(self) -> bool:
+    def _skip_index_or_constraint(self) -> bool:
         """Skip the next item of a CREATE TABLE or ALTER TABLE if the item is not a column, but for
         example an index or a constraint. Returns whether an item was skipped.
         """
@@ -294,15 +296,15 @@ class _TableDdlParser:
         is_conditional, is_list = reader.consume_if_exists_clause(), reader.consume_if_any("(")
         while True:
             self._found.adds_constraint |= reader.peek_keyword() in _CONSTRAINT_KEYWORDS
-            if not self._skip_non_column():
+            if not self._skip_index_or_constraint():
                 spec = self._parse_column_definition()
                 self._found.columns.append(ColumnChange("", spec.name, spec, is_conditional))
-            if not is_list or reader.advance() != ",":
+            if not is_list or reader.consume_token() != ",":
                 return
 
     def _parse_column_change(self, verb: str) -> None:
         reader = self._reader
-        if verb == "DROP" and self._skip_non_column():
+        if verb == "DROP" and self._skip_index_or_constraint():
             return
         reader.consume_if_any("COLUMN")
         is_conditional = reader.consume_if_exists_clause()
@@ -312,7 +314,7 @@ class _TableDdlParser:
         self._found.columns.append(ColumnChange(old or new, new, spec, is_conditional))
 
     def _parse_column_definition(self) -> ColumnSpec:
-        spec = read_column(self._reader)
-        self._found.adds_constraint |= bool(spec.constraints)
-        self._found.changes_primary_key |= "PRIMARY" in spec.constraints
+        spec = parse_column_definition(self._reader)
+        self._found.adds_constraint |= bool(spec.constraint_keywords)
+        self._found.changes_primary_key |= "PRIMARY" in spec.constraint_keywords
         return spec

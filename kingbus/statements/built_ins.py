@@ -59,7 +59,7 @@ parenthesis.
 """
 
 
-def is_built_in(key: str, *, is_spaced: bool) -> bool:
+def is_keyword_or_built_in_function(key: str, *, is_spaced: bool) -> bool:
     """Tell whether a word before a parenthesis is SQL syntax or a built-in function.
 
     `key` is an unquoted word in upper case, without a schema. `is_spaced` says whether a space

@@ -7,7 +7,7 @@ from typing import Final
 
 from kingbus.statements.reader import (
     NO_BACKSLASH_ESCAPES,
-    StatementReader,
+    StatementTokenCursor,
     make_unparsable_statement_error,
 )
 
@@ -29,7 +29,7 @@ _SQL_CONSTANT_PATTERN: Final = re.compile(
 _CURRENT_TIMESTAMP_PATTERN: Final = re.compile(
     r"(\(*)(?:CURRENT_TIMESTAMP|NOW|LOCALTIME(?:STAMP)?)(?:\((\d?)\))?\)*"
 )
-_SIZE_DIGITS_MAX: Final = 20
+_TYPE_SIZE_DIGITS_MAX: Final = 20
 """The maximum number of digits in a column type's size, such as the 255 of VARCHAR(255). No server
 accepts more, and Python's `int` raises an error for thousands of digits.
 """
@@ -37,8 +37,8 @@ _EMPTY_JSON_BY_FUNCTION: Final = {"JSON_OBJECT": "'{}'", "JSON_ARRAY": "'[]'"}
 _CHARSET_INTRODUCERS: Final = ("N", "_UTF8", "_UTF8MB3", "_UTF8MB4", "_LATIN1", "_ASCII")
 _DATE_LITERAL_PATTERN: Final = re.compile(r"'?(?:\d{1,8}|\d+[-/.]\d+[-/.]\d+(?: [0:]+)?)'?")
 _TIME_LITERAL_PATTERN: Final = re.compile(r"'?[-/\d]+(?:[ T]\d+)?(?::\d+)*(?:\.(\d*?)0*)?'?")
-_REAL_AS_FLOAT: Final = 1
-_EMPTY_STRING_IS_NULL: Final = 1 << 32
+_SQL_MODE_REAL_AS_FLOAT: Final = 1
+_SQL_MODE_EMPTY_STRING_IS_NULL: Final = 1 << 32
 """MariaDB's `sql_mode` bit for EMPTY_STRING_IS_NULL. MySQL uses this bit for something else."""
 _STRING_ESCAPE_CHARACTERS: Final = dict(
     zip("0bnrtZ%_", [*"\0\b\n\r\t\x1a", r"\%", r"\_"], strict=True)
@@ -54,7 +54,7 @@ class ColumnSpec:
 
     name: str
     type: str
-    sizes: list[int] = field(default_factory=list)
+    type_size_arguments: list[int] = field(default_factory=list)
     enum_or_set_members: list[str | None] = field(default_factory=list)
     """The members of an ENUM or a SET, with None for a member that is not written as a string."""
     is_unsigned: bool = False
@@ -72,29 +72,29 @@ class ColumnSpec:
     is_generated: bool = False
     is_auto_increment: bool = False
     """Whether the column is AUTO_INCREMENT."""
-    constraints: set[str] = field(default_factory=set)
+    constraint_keywords: set[str] = field(default_factory=set)
     """Which of PRIMARY, UNIQUE, CHECK and REFERENCES the definition has."""
     after_column: str | None = None
     """The column named after AFTER; an empty string for FIRST, and None if no position is given."""
 
 
-def consume_clause_keywords(reader: StatementReader) -> Iterator[str]:
+def consume_clause_keywords(reader: StatementTokenCursor) -> Iterator[str]:
     """Consume the rest of one clause of a DDL statement, up to the next comma or closing
     parenthesis. Yield each token's upper-case keyword ("" for a value or quoted name), skipping
     anything in nested parentheses.
     """
     while reader.has_more_tokens and reader.peek_keyword() not in {",", ")"}:
-        if (key := reader.advance()) == "(":
-            reader.skip_past(")")
+        if (key := reader.consume_token()) == "(":
+            reader.skip_past_keyword(")")
         else:
             yield key
 
 
-def read_column(reader: StatementReader) -> ColumnSpec:
+def parse_column_definition(reader: StatementTokenCursor) -> ColumnSpec:
     """Parse one column's name and definition in a CREATE TABLE or ALTER TABLE. Raises
-    RefusedStatementError if the text cannot be parsed.
+    UnfilterableStatementError if the text cannot be parsed.
     """
-    spec = _read_type(reader, reader.name().table)
+    spec = _parse_column_type(reader, reader.name().table)
     for key in consume_clause_keywords(reader):
         match key:
             case "UNSIGNED" | "ZEROFILL":
@@ -102,7 +102,7 @@ def read_column(reader: StatementReader) -> ColumnSpec:
             case "NULL" if reader.peek_keyword(-2) != "SET":
                 spec.is_nullable = reader.peek_keyword(-2) != "NOT"
             case "DEFAULT" if reader.peek_keyword(-2) != "SET":
-                _read_default(reader, spec)
+                _parse_column_default(reader, spec)
             # BY can only be part of PARTITION BY here, which follows an ALTER TABLE's last column
             # definition without a comma. Skip the partitioning clause.
             case "BY":
@@ -112,20 +112,20 @@ def read_column(reader: StatementReader) -> ColumnSpec:
             case "AUTO_INCREMENT" | "SERIAL":
                 spec.is_auto_increment = True
             case "PRIMARY" | "KEY" | "UNIQUE" | "CHECK" | "REFERENCES":
-                spec.constraints.add("PRIMARY" if key == "KEY" else key)
+                spec.constraint_keywords.add("PRIMARY" if key == "KEY" else key)
                 if key == "REFERENCES":
                     reader.name()
                 reader.consume_if_any("KEY")
             case "FIRST" | "AFTER":
-                spec.after_column = reader.identifier() if key == "AFTER" else ""
+                spec.after_column = reader.read_identifier() if key == "AFTER" else ""
             case _:
                 spec.charset = read_charset_clause(reader, key) or spec.charset
-    if spec.default and not _is_session_independent(spec.default, spec):
+    if spec.default and not _is_default_session_independent(spec.default, spec):
         spec.default = None
     return spec
 
 
-def read_charset_clause(reader: StatementReader, key: str) -> str:
+def read_charset_clause(reader: StatementTokenCursor, key: str) -> str:
     """Parse a character set clause, such as CHARSET=latin1 or COLLATE latin1_bin, whose first
     keyword `key` was just consumed.
 
@@ -135,15 +135,15 @@ def read_charset_clause(reader: StatementReader, key: str) -> str:
         key in {"CHARACTER", "CHAR"} and reader.consume_if_any("SET")
     ):
         reader.consume_if_any("=")
-        name = (_read_string_literal(reader) or reader.identifier()).lower().partition("_")[0]
+        name = (_read_string_literal(reader) or reader.read_identifier()).lower().partition("_")[0]
         return {"utf8": "utf8mb3", "uca1400": "", "default": ""}.get(name, name)
     return {"ASCII": "latin1", "UNICODE": "ucs2", "BYTE": "binary"}.get(key, "")
 
 
-def _read_type(reader: StatementReader, name: str) -> ColumnSpec:
+def _parse_column_type(reader: StatementTokenCursor, name: str) -> ColumnSpec:
     is_national = bool(reader.consume_if_any("NATIONAL"))
-    word = reader.advance().lower()
-    if word == "real" and reader.dialect.sql_mode & _REAL_AS_FLOAT:
+    word = reader.consume_token().lower()
+    if word == "real" and reader.dialect.sql_mode & _SQL_MODE_REAL_AS_FLOAT:
         word = "float"
     spec = ColumnSpec(name=name, type=_COLUMN_TYPE_SYNONYMS.get(word, word))
     spec.is_unsigned = spec.is_auto_increment = word == "serial"
@@ -156,42 +156,42 @@ def _read_type(reader: StatementReader, name: str) -> ColumnSpec:
     has_more = bool(reader.consume_if_any("("))
     while has_more:
         if reader.peek_keyword().isdecimal():
-            spec.sizes.append(_read_type_size(reader))
+            spec.type_size_arguments.append(_read_type_size(reader))
         else:
             member = _read_string_literal(reader)
             spec.enum_or_set_members.append(member and member.rstrip(" "))
         list(consume_clause_keywords(reader))
-        has_more = reader.advance() == ","
+        has_more = reader.consume_token() == ","
     return spec
 
 
-def _read_type_size(reader: StatementReader) -> int:
+def _read_type_size(reader: StatementTokenCursor) -> int:
     """Parse a number in a column's type, such as the 255 of VARCHAR(255). Raises
-    RefusedStatementError if the number has too many digits.
+    UnfilterableStatementError if the number has too many digits.
     """
-    digits = reader.advance().lstrip("0") or "0"
-    if len(digits) > _SIZE_DIGITS_MAX:
+    digits = reader.consume_token().lstrip("0") or "0"
+    if len(digits) > _TYPE_SIZE_DIGITS_MAX:
         raise make_unparsable_statement_error()
     return int(digits)
 
 
-def _read_default(reader: StatementReader, spec: ColumnSpec) -> None:
+def _parse_column_default(reader: StatementTokenCursor, spec: ColumnSpec) -> None:
     start = reader.index
     spec.default = _read_default_constant(reader)
     if reader.consume_if_any("("):
-        reader.skip_past(")")
+        reader.skip_past_keyword(")")
     text = reader.text(start, reader.index).decode(errors="replace")
     if now := _CURRENT_TIMESTAMP_PATTERN.fullmatch(text.upper().replace(" ", "")):
         # `DEFAULT NOW()` takes the column's fractional precision. With an explicit precision, or
         # inside a parenthesized expression, the precision has to equal the column's.
         spec.defaults_to_current_timestamp = not any(now.groups()) or int(now[2] or 0) == sum(
-            spec.sizes
+            spec.type_size_arguments
         )
-    elif spec.default == "''" and reader.dialect.sql_mode & _EMPTY_STRING_IS_NULL:
+    elif spec.default == "''" and reader.dialect.sql_mode & _SQL_MODE_EMPTY_STRING_IS_NULL:
         spec.default = None
 
 
-def _is_session_independent(constant: str, spec: ColumnSpec) -> bool:
+def _is_default_session_independent(constant: str, spec: ColumnSpec) -> bool:
     """Return whether inserting a column's DEFAULT literal `constant` explicitly stores the same
     value as the default did, whatever the session's settings and even if the column is later
     widened.
@@ -214,24 +214,24 @@ def _is_session_independent(constant: str, spec: ColumnSpec) -> bool:
         # settings.
         case "time" | "datetime" | "timestamp":
             found = _TIME_LITERAL_PATTERN.fullmatch(constant)
-            return found is not None and len(found[1] or "") <= sum(spec.sizes)
+            return found is not None and len(found[1] or "") <= sum(spec.type_size_arguments)
     is_exact = spec.type.endswith(("int", "decimal"))
     return not (is_exact and "e-" in constant.lower())
 
 
-def _peek_token_text(reader: StatementReader) -> str:
+def _peek_token_text(reader: StatementTokenCursor) -> str:
     if not reader.has_more_tokens:
         return ""
     return reader.text(reader.index, reader.index + 1).decode(errors="replace")
 
 
-def _read_string_literal(reader: StatementReader) -> str | None:
+def _read_string_literal(reader: StatementTokenCursor) -> str | None:
     """Consume the next SQL string literal and return its unescaped value, joining adjacent literals
     as MySQL does ('a' 'b' is 'ab'). Returns None if the next token is not a string.
     """
     parts = []
     while (text := _peek_token_text(reader)).startswith(("'", '"')):
-        reader.advance()
+        reader.consume_token()
         pattern = f"{text[0]}({text[0]})"
         if not reader.dialect.sql_mode & NO_BACKSLASH_ESCAPES:
             pattern += r"|\\([\s\S])"
@@ -245,7 +245,7 @@ def _read_string_literal(reader: StatementReader) -> str | None:
     return "".join(parts) if parts else None
 
 
-def _read_default_constant(reader: StatementReader) -> str | None:
+def _read_default_constant(reader: StatementTokenCursor) -> str | None:
     """Parse the value after a column's DEFAULT keyword, and return the value as an ASCII SQL
     literal without escapes. Returns None if the value is not a constant that can be written that
     way.
@@ -256,7 +256,7 @@ def _read_default_constant(reader: StatementReader) -> str | None:
         is_name = _peek_token_text(reader).startswith('"')
         inner = None if is_name or reader.peek_keyword() == "(" else _read_default_constant(reader)
         is_all = reader.peek_keyword() == ")"
-        reader.skip_past(")")
+        reader.skip_past_keyword(")")
         return inner if is_all else None
     if (name := reader.peek_keyword()) in _EMPTY_JSON_BY_FUNCTION and reader.consume_if_sequence(
         name, "(", ")"
@@ -276,7 +276,7 @@ def _read_default_constant(reader: StatementReader) -> str | None:
         )
     reader.index = start
     reader.consume_if_any("-", "+")
-    if reader.peek_keyword() != "(" and reader.advance() in {"X", "B"}:
+    if reader.peek_keyword() != "(" and reader.consume_token() in {"X", "B"}:
         _read_string_literal(reader)
     text = reader.text(start, reader.index).decode(errors="replace")
     if not _SQL_CONSTANT_PATTERN.fullmatch(text):

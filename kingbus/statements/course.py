@@ -8,7 +8,7 @@ from functools import cached_property
 
 from kingbus.statements.alterations import ColumnChange, DdlTableEffects, analyze_ddl_effects
 from kingbus.statements.column_specs import ColumnSpec
-from kingbus.statements.statement import Statement, Table
+from kingbus.statements.statement import ParsedBinlogStatement, QualifiedTableName
 from kingbus.texts import escape_and_truncate
 
 
@@ -21,7 +21,7 @@ class LoggedDdlStatement:
 
     history_position: int
     display_label: str
-    statement: Statement
+    statement: ParsedBinlogStatement
 
     def __str__(self) -> str:
         return ": ".join(
@@ -29,14 +29,14 @@ class LoggedDdlStatement:
         )
 
     @cached_property
-    def alteration(self) -> DdlTableEffects:
+    def table_effects(self) -> DdlTableEffects:
         return analyze_ddl_effects(self.statement)
 
     def describe_table_change(self, reason: str) -> str:
         """Format the phrase "was altered since, by STATEMENT (reason)" for this DDL statement. An
         error message puts the phrase after the table's name.
         """
-        how = "may have been" if self.statement.is_unreadable else "was"
+        how = "may have been" if self.statement.is_unparsable else "was"
         return f"{how} altered since, by {self} ({reason})"
 
 
@@ -117,9 +117,9 @@ def _filter_applied_column_changes(
     seen: set[str] | None,
     guess: Iterator[bool],
 ) -> Iterator[ColumnChange]:
-    for change in step.alteration.columns:
+    for change in step.table_effects.columns:
         name = (change.old_name or change.new_name).lower()
-        if not change.is_conditional:
+        if not change.has_if_exists_clause:
             yield change
         elif seen is None or name in seen:
             if (name in before) == bool(change.old_name):
@@ -138,9 +138,9 @@ def final_column_definitions(
     """
     charsets, charset = {}, ""
     for step in steps:
-        charset = charsets[step.history_position] = step.alteration.charset or charset
+        charset = charsets[step.history_position] = step.table_effects.default_charset or charset
     converted = max(
-        (step.history_position for step in steps if step.alteration.converts_charset), default=-1
+        (step.history_position for step in steps if step.table_effects.converts_charset), default=-1
     )
     return [
         replace(
@@ -157,12 +157,12 @@ def final_column_definitions(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ShadowCopy:
+class OnlineSchemaChangeCopy:
     """A copy of a table (shadow table) that an online schema change tool such as gh-ost built, and
     then renamed to replace the original table.
     """
 
-    shadow: Table
+    shadow_table: QualifiedTableName
     create_table_position: int
     """The zero-based position, among the DDL statements read from the binlog, of the CREATE TABLE
     that created the online schema change's copy of the table.
@@ -175,18 +175,18 @@ class ShadowCopy:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SchemaHistory:
+class TableDdlHistory:
     """The DDL changes of one table over a range of the binlog. `table` is the table's name at the
     end of the range, or None if the table was dropped.
     """
 
-    table: Table | None
-    table_names: tuple[Table, ...] = ()
-    shadow_copies: tuple[ShadowCopy, ...] = ()
+    table: QualifiedTableName | None
+    table_names: tuple[QualifiedTableName, ...] = ()
+    shadow_copies: tuple[OnlineSchemaChangeCopy, ...] = ()
     """The copies that replaced this table in online schema changes, such as gh-ost's `_orders_gho`.
     DDL on these copies counts as DDL on the table itself.
     """
-    tables_reusing_name: tuple[tuple[LoggedDdlStatement, Table], ...] = ()
+    tables_reusing_name: tuple[tuple[LoggedDdlStatement, QualifiedTableName], ...] = ()
     """The other tables that took over a name that this table had before. Each item has the DDL
     statement that reused the name, and the other table's name at the end of the history.
     """
@@ -210,16 +210,16 @@ class SchemaHistory:
     """
 
     @property
-    def shadow_table_names(self) -> tuple[Table, ...]:
+    def shadow_table_names(self) -> tuple[QualifiedTableName, ...]:
         """The names that the table's copies had during online schema changes, such as gh-ost's
         `_orders_gho`, before they replaced the table.
         """
-        return tuple(dict.fromkeys(copy.shadow for copy in self.shadow_copies))
+        return tuple(dict.fromkeys(copy.shadow_table for copy in self.shadow_copies))
 
     @property
     def changes_columns(self) -> bool:
         return any(
-            step.alteration.columns or step.alteration.converts_charset for step in self.steps
+            step.table_effects.columns or step.table_effects.converts_charset for step in self.steps
         )
 
     def final_column_name(self, name: str) -> str | None:

@@ -15,17 +15,21 @@ from typing import Final
 from kingbus.statements.column_specs import ColumnSpec
 from kingbus.statements.course import (
     LoggedDdlStatement,
-    SchemaHistory,
-    ShadowCopy,
+    OnlineSchemaChangeCopy,
+    TableDdlHistory,
     final_column_definitions,
     trace_column_changes,
 )
 from kingbus.statements.parser import StatementEffect
-from kingbus.statements.statement import Statement, Table, read_statement
+from kingbus.statements.statement import (
+    ParsedBinlogStatement,
+    QualifiedTableName,
+    parse_statement_text,
+)
 
-_NAME_CHARS_MAX: Final = 64
+_TABLE_NAME_CHARS_MAX: Final = 64
 _OSC_TOOL_TRIGGER_PATTERN: Final = re.compile(r"(?i)\bTRIGGER\s+\S*(?:pt_osc|lhmt)_")
-_COPYING_TRIGGER_PATTERN: Final = re.compile(
+_ROW_COPYING_TRIGGER_PATTERN: Final = re.compile(
     r"(?is)\bAFTER\s+INSERT\s+ON\b.*?\b((?:REPLACE|INSERT)\s[^(]+)(?:\(([^)]*)\)\s*VALUES\s*)?"
     r"\(((?:\s*NEW\.(?:`[^`]+`|\w+)\s*,?)+)\)"
 )
@@ -38,7 +42,7 @@ as online schema change tools do.
 class _TableLifetime:
     """One physical table, from its creation until it is dropped, across any renames."""
 
-    names: list[tuple[int, Table | None]] = field(default_factory=list)
+    names: list[tuple[int, QualifiedTableName | None]] = field(default_factory=list)
     """The names that the table has had, each with the number of DDL statements after which the name
     applies. A name of None means that the table was dropped.
     """
@@ -50,7 +54,7 @@ class _TableLifetime:
     """
     like_table: "_TableLifetime | None" = None
     trigger_copy_targets: "list[_TableLifetime]" = field(default_factory=list)
-    successor: "tuple[LoggedDdlStatement, _TableLifetime] | None" = None
+    swap_statement_and_shadow: "tuple[LoggedDdlStatement, _TableLifetime] | None" = None
     """If an online schema change replaced this table: the RENAME statement that swapped the tables,
     and the shadow table that took this table's name.
     """
@@ -62,14 +66,14 @@ class _TableLifetime:
     the DDL statement that did so.
     """
 
-    def name_at(self, point: int) -> Table | None:
+    def get_name_at_ddl_position(self, point: int) -> QualifiedTableName | None:
         return next((name for start, name in reversed(self.names) if start <= point), None)
 
     def statements_between(self, since: int, until: int) -> list[LoggedDdlStatement]:
         return [step for step in self.steps if since <= step.history_position < until]
 
 
-def is_shadow_name(shadow: Table, table: Table) -> bool:
+def is_shadow_table_name(shadow: QualifiedTableName, table: QualifiedTableName) -> bool:
     """Return whether `shadow` is named like the working copy that an online schema change tool
     makes of `table`, such as `_orders_gho` or `_orders_new` for `orders`.
 
@@ -78,7 +82,7 @@ def is_shadow_name(shadow: Table, table: Table) -> bool:
     forms = [f"_{table.name}_gho", f"lhmn_{table.name}"]
     forms += [f"{'_' * count}{table.name}_new" for count in range(1, 11)]
     return shadow.schema == table.schema and any(
-        shadow.name == form[:_NAME_CHARS_MAX] for form in forms
+        shadow.name == form[:_TABLE_NAME_CHARS_MAX] for form in forms
     )
 
 
@@ -90,16 +94,16 @@ class TableHistory:
     def __init__(self, *, ignores_case: bool = False) -> None:
         self.now = 0
         self._ignores_case = ignores_case
-        self._holders: dict[Table, list[tuple[int, _TableLifetime | None]]] = {}
+        self._holders: dict[QualifiedTableName, list[tuple[int, _TableLifetime | None]]] = {}
         self._unreadable: list[LoggedDdlStatement] = []
         self._dropped_schemas: dict[str, list[LoggedDdlStatement]] = defaultdict(list)
-        self._temporary: set[Table] = set()
+        self._temporary: set[QualifiedTableName] = set()
         # The positions of the DDL statements whose target is uncertain, because a temporary table
         # with the same name existed at the time.
         self._ambiguous: set[int] = set()
         self._new_schemas: set[str] = set()
 
-    def add_ddl_statement(self, statement: Statement, label: str = "") -> None:
+    def add_ddl_statement(self, statement: ParsedBinlogStatement, label: str = "") -> None:
         """Update the history of all tables with the next DDL statement from the binlog.
 
         `label` identifies the statement in error messages, for example by its GTID.
@@ -111,9 +115,11 @@ class TableHistory:
         is_new = (statement.verb, statement.object_kind) == ("CREATE", "DATABASE")
         if is_new and statement.defined_object_name and "EXISTS" not in statement.modifier_keywords:
             self._new_schemas.add(
-                self._normalize_table_name(Table(statement.defined_object_name.db, "")).schema
+                self._normalize_table_name(
+                    QualifiedTableName(statement.defined_object_name.schema_name, "")
+                ).schema
             )
-        if statement.is_unreadable:
+        if statement.is_unparsable:
             self._unreadable.append(step)
         elif "TEMPORARY" in statement.modifier_keywords:
             note = self._temporary.add if statement.verb == "CREATE" else self._temporary.discard
@@ -122,18 +128,18 @@ class TableHistory:
         elif statement.effect is not StatementEffect.WRITES:
             if not self._temporary.isdisjoint(map(self._normalize_table_name, statement.tables)):
                 self._ambiguous.add(step.history_position)
-            for table in statement.tables if not statement.renames else ():
+            for table in statement.tables if not statement.table_renames else ():
                 self._record_table_ddl(self._normalize_table_name(table), step)
             # Follow every rename of a RENAME TABLE, but only the last RENAME clause of an ALTER
             # TABLE, because only that clause takes effect.
-            for old, new in statement.renames[-1 if statement.verb == "ALTER" else 0 :]:
+            for old, new in statement.table_renames[-1 if statement.verb == "ALTER" else 0 :]:
                 pair = (
-                    self._normalize_table_name(Table(old.db, old.table)),
-                    self._normalize_table_name(Table(new.db, new.table)),
+                    self._normalize_table_name(QualifiedTableName(old.schema_name, old.table)),
+                    self._normalize_table_name(QualifiedTableName(new.schema_name, new.table)),
                 )
                 self._record_rename_table(*pair, step)
 
-    def _record_table_ddl(self, table: Table, step: LoggedDdlStatement) -> None:
+    def _record_table_ddl(self, table: QualifiedTableName, step: LoggedDdlStatement) -> None:
         statement = step.statement
         if statement.object_kind == "DATABASE":
             for each in [each for each in self._holders if each.schema == table.schema]:
@@ -144,25 +150,27 @@ class TableHistory:
         elif (statement.verb, statement.object_kind) == ("CREATE", "TABLE"):
             self._record_create_table(table, step)
         else:
-            life = self._get_or_assume_table(table, step)
+            life = self._get_or_create_table_lifetime(table, step)
             life.steps.append(step)
             if statement.object_kind == "TRIGGER" and (
-                found := _COPYING_TRIGGER_PATTERN.search(statement.text)
+                found := _ROW_COPYING_TRIGGER_PATTERN.search(statement.text)
             ):
                 columns, values = (
                     re.sub(r"new\.|[`\s]", "", (found[number] or found[3]).lower())
                     for number in (2, 3)
                 )
-                copies = read_statement(found[1], table.schema).tables if columns == values else ()
+                copies = (
+                    parse_statement_text(found[1], table.schema).tables if columns == values else ()
+                )
                 life.trigger_copy_targets += [
-                    self._get_or_assume_table(self._normalize_table_name(each), step)
+                    self._get_or_create_table_lifetime(self._normalize_table_name(each), step)
                     for each in copies
                 ]
 
-    def _record_create_table(self, table: Table, step: LoggedDdlStatement) -> None:
+    def _record_create_table(self, table: QualifiedTableName, step: LoggedDdlStatement) -> None:
         is_first = table.schema in self._new_schemas and table not in self._holders
         if "EXISTS" in step.statement.modifier_keywords and (
-            held := self._table_named(table, self.now)
+            held := self._look_up_table_lifetime(table, self.now)
         ):
             held.conditional_create_statement = (
                 step if is_first else held.conditional_create_statement
@@ -171,22 +179,28 @@ class TableHistory:
         if table in self._holders or "REPLACE" in step.statement.modifier_keywords:
             self._record_drop_table(table, step)
         life = _TableLifetime(create_statement=step)
-        if "LIKE" in step.statement.text.upper() and (model := step.alteration.like_table):
-            life.like_table = self._get_or_assume_table(self._normalize_table_name(model), step)
+        if "LIKE" in step.statement.text.upper() and (model := step.table_effects.like_table):
+            life.like_table = self._get_or_create_table_lifetime(
+                self._normalize_table_name(model), step
+            )
         if last := self._last_table_with_name(table):
             last.tables_reusing_name.append((step, life))
         self._assign_table_name(life, table, self.now)
 
-    def _record_drop_table(self, table: Table, step: LoggedDdlStatement) -> None:
-        if life := self._table_named(table, step.history_position):
+    def _record_drop_table(self, table: QualifiedTableName, step: LoggedDdlStatement) -> None:
+        if life := self._look_up_table_lifetime(table, step.history_position):
             life.steps.append(step)
             life.names.append((step.history_position + 1, None))
             self._holders[table].append((step.history_position + 1, None))
 
-    def _record_rename_table(self, old: Table, new: Table, step: LoggedDdlStatement) -> None:
-        if "EXISTS" in step.statement.modifier_keywords and not self._table_named(old, self.now):
+    def _record_rename_table(
+        self, old: QualifiedTableName, new: QualifiedTableName, step: LoggedDdlStatement
+    ) -> None:
+        if "EXISTS" in step.statement.modifier_keywords and not self._look_up_table_lifetime(
+            old, self.now
+        ):
             return
-        life = self._get_or_assume_table(old, step)
+        life = self._get_or_create_table_lifetime(old, step)
         if not life.steps or life.steps[-1] is not step:
             life.steps.append(step)
         last = self._last_table_with_name(new) or life
@@ -194,21 +208,31 @@ class TableHistory:
         self._assign_table_name(life, new, self.now)
         if last is life:
             return
-        is_copy = is_shadow_name(old, new) or life in last.trigger_copy_targets
-        if is_copy and not (last.successor or life.successor or life.replaced_table):
-            last.successor, life.replaced_table = (step, life), (step, last)
+        is_copy = is_shadow_table_name(old, new) or life in last.trigger_copy_targets
+        if is_copy and not (
+            last.swap_statement_and_shadow or life.swap_statement_and_shadow or life.replaced_table
+        ):
+            last.swap_statement_and_shadow, life.replaced_table = (step, life), (step, last)
         else:
             last.tables_reusing_name.append((step, life))
 
-    def _normalize_table_name(self, table: Table) -> Table:
-        return Table(table.schema.lower(), table.name.lower()) if self._ignores_case else table
+    def _normalize_table_name(self, table: QualifiedTableName) -> QualifiedTableName:
+        return (
+            QualifiedTableName(table.schema.lower(), table.name.lower())
+            if self._ignores_case
+            else table
+        )
 
-    def _assign_table_name(self, life: _TableLifetime, table: Table, point: int) -> _TableLifetime:
+    def _assign_table_name(
+        self, life: _TableLifetime, table: QualifiedTableName, point: int
+    ) -> _TableLifetime:
         life.names.append((point, table))
         self._holders.setdefault(table, []).append((point, life))
         return life
 
-    def _table_named(self, table: Table, point: int) -> _TableLifetime | None:
+    def _look_up_table_lifetime(
+        self, table: QualifiedTableName, point: int
+    ) -> _TableLifetime | None:
         if table not in self._holders:
             self._assign_table_name(_TableLifetime(), table, 0)
             for step in self._dropped_schemas.get(table.schema, ()):
@@ -217,56 +241,66 @@ class TableHistory:
         count = bisect_right(holders, point, key=lambda each: each[0])
         return holders[count - 1][1] if count else None
 
-    def _last_table_with_name(self, table: Table) -> _TableLifetime | None:
+    def _last_table_with_name(self, table: QualifiedTableName) -> _TableLifetime | None:
         return next((each for _, each in reversed(self._holders.get(table, ())) if each), None)
 
-    def _get_or_assume_table(self, table: Table, step: LoggedDdlStatement) -> _TableLifetime:
+    def _get_or_create_table_lifetime(
+        self, table: QualifiedTableName, step: LoggedDdlStatement
+    ) -> _TableLifetime:
         """Return the history of the table that currently has this name. If the binlog has shown no
         such table, assume that the table exists, and start a history for it.
         """
-        life = self._table_named(table, self.now)
+        life = self._look_up_table_lifetime(table, self.now)
         return life or self._assign_table_name(
             _TableLifetime(), table, min(self._holders[table][-1][0], step.history_position + 1)
         )
 
-    def _find_table_at_position(self, table: Table, point: int) -> _TableLifetime | None:
+    def _find_table_at_ddl_position(
+        self, table: QualifiedTableName, point: int
+    ) -> _TableLifetime | None:
         """Return the table that had the name `table` after the first `point` DDL statements in the
         binlog, or None if no table had that name then.
 
-        A name that was never seen is assumed to be an existing table. Unlike `_table_named`, this
-        method does not remember that assumption.
+        A name that was never seen is assumed to be an existing table. Unlike
+        `_look_up_table_lifetime`, this method does not remember that assumption.
         """
         table = self._normalize_table_name(table)
         is_known = table in self._holders
-        life = self._table_named(table, point)
+        life = self._look_up_table_lifetime(table, point)
         if not is_known:
             del self._holders[table]
         return life
 
-    def get_table_name_at(self, table: Table, at: int, point: int) -> Table | None:
+    def get_table_name_at(
+        self, table: QualifiedTableName, at: int, point: int
+    ) -> QualifiedTableName | None:
         """Follow a table through renames: given that the table was called `table` after `at` DDL
         statements of the binlog, return its name after `point` DDL statements.
 
         `point` may be earlier or later than `at`. Returns None if the table did not exist at
         `point`.
         """
-        life = self._find_table_at_position(table, at)
-        while life and life.successor and at <= life.successor[0].history_position < point:
-            life = life.successor[1]
+        life = self._find_table_at_ddl_position(table, at)
+        while (
+            life
+            and life.swap_statement_and_shadow
+            and at <= life.swap_statement_and_shadow[0].history_position < point
+        ):
+            life = life.swap_statement_and_shadow[1]
         while (
             life and life.replaced_table and point <= life.replaced_table[0].history_position < at
         ):
             life = life.replaced_table[1]
-        return life.name_at(point) if life else None
+        return life.get_name_at_ddl_position(point) if life else None
 
-    def get_all_table_names(self, table: Table) -> set[Table]:
+    def get_all_table_names(self, table: QualifiedTableName) -> set[QualifiedTableName]:
         """Return every name that a table called `table` has had across renames, considering all
         tables that were ever called so. The temporary names that online schema changes use are left
         out.
         """
         return {name for name, _, _ in self.spans(table)} | {self._normalize_table_name(table)}
 
-    def spans(self, table: Table) -> list[tuple[Table, int, int | None]]:
+    def spans(self, table: QualifiedTableName) -> list[tuple[QualifiedTableName, int, int | None]]:
         """List every name that a table called `table` has had across renames, as (name, start,
         end).
 
@@ -276,14 +310,16 @@ class TableHistory:
         lives = [
             life for _, life in self._holders.get(self._normalize_table_name(table), ()) if life
         ]
-        found: list[tuple[Table, int, int | None]] = []
+        found: list[tuple[QualifiedTableName, int, int | None]] = []
         for life in lives:
-            links = [each[1] for each in (life.successor, life.replaced_table) if each]
+            links = [
+                each[1] for each in (life.swap_statement_and_shadow, life.replaced_table) if each
+            ]
             lives += [each for each in links if each not in lives]
             names = [each for each in life.names if self._is_used_by_application(life, each[0])]
             for start, name in names:
                 end = next((point for point, _ in life.names if point > start), None)
-                if name and name == life.name_at(start):
+                if name and name == life.get_name_at_ddl_position(start):
                     found.append((name, start, end))
         return found
 
@@ -291,29 +327,33 @@ class TableHistory:
     def _is_used_by_application(life: _TableLifetime, point: int) -> bool:
         if life.replaced_table and point <= life.replaced_table[0].history_position:
             return False
-        if not life.successor:
+        if not life.swap_statement_and_shadow:
             return True
-        swap, copy = life.successor
-        name = copy.name_at(swap.history_position + 1)
+        swap, copy = life.swap_statement_and_shadow
+        name = copy.get_name_at_ddl_position(swap.history_position + 1)
         return any(
             point <= start <= swap.history_position and each == name for start, each in life.names
         )
 
-    def get_active_shadow_tables(self, table: Table, at: int) -> set[Table]:
+    def get_active_shadow_tables(
+        self, table: QualifiedTableName, at: int
+    ) -> set[QualifiedTableName]:
         """Return the names of the working copies (such as gh-ost's `_orders_gho`) that online
         schema changes of `table` are filling, as of the moment after the first `at` DDL statements
         in the binlog.
         """
-        life, table = self._find_table_at_position(table, at), self._normalize_table_name(table)
+        life, table = self._find_table_at_ddl_position(table, at), self._normalize_table_name(table)
         copies = [
-            self._table_named(each, at) for each in self._holders if is_shadow_name(each, table)
+            self._look_up_table_lifetime(each, at)
+            for each in self._holders
+            if is_shadow_table_name(each, table)
         ]
         copies += life.trigger_copy_targets if life else ()
-        return {name for each in copies if each and (name := each.name_at(at))}
+        return {name for each in copies if each and (name := each.get_name_at_ddl_position(at))}
 
     def get_schema_history(
-        self, table: Table, since: int, until: int | None = None
-    ) -> SchemaHistory:
+        self, table: QualifiedTableName, since: int, until: int | None = None
+    ) -> TableDdlHistory:
         """Return how DDL changed a table between two positions in the binlog, following the table
         through renames and online schema changes.
 
@@ -321,24 +361,33 @@ class TableHistory:
         `table` is the table's name at `since`.
         """
         until = self.now if until is None else until
-        life = self._find_table_at_position(table, since) or self._make_unlogged_table_history(
+        life = self._find_table_at_ddl_position(table, since) or self._assume_table_without_create(
             self._normalize_table_name(table), since
         )
-        specs, is_whole = self._column_specs_at_position(life, since)
+        specs, is_whole = self._column_specs_at_ddl_position(life, since)
         steps = [each for each in self._unreadable if since <= each.history_position < until]
-        names, copies, doubts = [life.name_at(since)], list[ShadowCopy](), list[str]()
+        names, copies, doubts = (
+            [life.get_name_at_ddl_position(since)],
+            list[OnlineSchemaChangeCopy](),
+            list[str](),
+        )
         start, lacks_copy = since, False
-        while life.successor and start <= life.successor[0].history_position < until:
-            swap, copy = life.successor
+        while (
+            life.swap_statement_and_shadow
+            and start <= life.swap_statement_and_shadow[0].history_position < until
+        ):
+            swap, copy = life.swap_statement_and_shadow
             own = life.statements_between(start, swap.history_position)
-            steps += [each for each in own if life.name_at(each.history_position + 1)]
-            names += [life.name_at(each.history_position) for each in own]
-            if shadow := copy.name_at(swap.history_position):
+            steps += [
+                each for each in own if life.get_name_at_ddl_position(each.history_position + 1)
+            ]
+            names += [life.get_name_at_ddl_position(each.history_position) for each in own]
+            if shadow := copy.get_name_at_ddl_position(swap.history_position):
                 created = (copy.create_statement or swap).history_position
-                is_by_tool = self._is_copy_by_known_tool(life, shadow)
+                is_by_tool = self._is_online_schema_change_copy(life, shadow)
                 copies.append(
-                    ShadowCopy(
-                        shadow=shadow,
+                    OnlineSchemaChangeCopy(
+                        shadow_table=shadow,
                         create_table_position=created,
                         swap_statement=swap,
                         is_made_by_known_tool=is_by_tool,
@@ -348,11 +397,11 @@ class TableHistory:
                 # The original table's columns are not fully known, so take them from the CREATE
                 # TABLE of its working copy. pt-online-schema-change creates that copy with the
                 # original's full definition.
-                copied, is_whole = self._column_specs_at_position(
+                copied, is_whole = self._column_specs_at_ddl_position(
                     copy, copy.create_statement.history_position + 1
                 )
                 specs = copied if is_whole else specs
-            if reason := self._why_copy_may_differ(life, copy, swap):
+            if reason := self._explain_why_shadow_may_differ(life, copy, swap):
                 doubts.append(swap.describe_table_change(reason))
             lacks_copy |= copy.create_statement is None
             steps += [
@@ -364,12 +413,13 @@ class TableHistory:
         own = life.statements_between(start, until)
         steps += own
         names += [
-            life.name_at(point) for point in (start, *(each.history_position + 1 for each in own))
+            life.get_name_at_ddl_position(point)
+            for point in (start, *(each.history_position + 1 for each in own))
         ]
         doubts += [
-            each.describe_table_change(each.alteration.row_change_reason)
+            each.describe_table_change(each.table_effects.row_change_reason)
             for each in steps
-            if each.alteration.row_change_reason
+            if each.table_effects.row_change_reason
         ]
         reason = "a temporary table had the same name"
         doubts += [
@@ -377,15 +427,15 @@ class TableHistory:
             for each in steps
             if each.history_position in self._ambiguous
         ]
-        if not doubts and not life.name_at(until):
+        if not doubts and not life.get_name_at_ddl_position(until):
             doubts.append(
                 own[-1].describe_table_change("the statement replaces the table with another table")
             )
         namesakes = []
         for step, rival in life.tables_reusing_name:
-            if not start <= step.history_position < until or life.name_at(until) == life.name_at(
-                start
-            ):
+            if not start <= step.history_position < until or life.get_name_at_ddl_position(
+                until
+            ) == life.get_name_at_ddl_position(start):
                 continue
             if step is not rival.create_statement and self._may_be_table_copy(
                 rival, life, step.history_position
@@ -395,7 +445,7 @@ class TableHistory:
                         "another table, which may be a copy of this table, took over its name"
                     )
                 )
-            name = rival.name_at(step.history_position + 1)
+            name = rival.get_name_at_ddl_position(step.history_position + 1)
             if name and (name := self.get_table_name_at(name, step.history_position + 1, until)):
                 namesakes.append((step, name))
             lacks_copy |= rival.create_statement is None
@@ -403,9 +453,9 @@ class TableHistory:
             it.old_name and (it.definitions_by_statement or it.moved_or_dropped_by)
             for it in trace_column_changes(steps)
         )
-        hides |= any(each.alteration.converts_charset for each in steps)
-        return SchemaHistory(
-            table=life.name_at(until),
+        hides |= any(each.table_effects.converts_charset for each in steps)
+        return TableDdlHistory(
+            table=life.get_name_at_ddl_position(until),
             table_names=tuple(dict.fromkeys(filter(None, names))),
             shadow_copies=tuple(copies),
             tables_reusing_name=tuple(namesakes),
@@ -416,13 +466,17 @@ class TableHistory:
             known_initial_columns={each.name.lower(): each for each in specs},
         )
 
-    def _is_copy_by_known_tool(self, life: _TableLifetime, shadow: Table) -> bool:
+    def _is_online_schema_change_copy(
+        self, life: _TableLifetime, shadow: QualifiedTableName
+    ) -> bool:
         """Return whether the table copy `shadow` was made by a known online schema change tool.
 
         gh-ost is recognized by the suffix `_gho`, Spirit by its `_chkpnt` table, and
         pt-online-schema-change and LHM by the names of their triggers on the original table `life`.
         """
-        checkpoints = Table(shadow.schema, f"{shadow.name.removesuffix('_new')}_chkpnt")
+        checkpoints = QualifiedTableName(
+            shadow.schema, f"{shadow.name.removesuffix('_new')}_chkpnt"
+        )
         triggers = (
             it.statement for it in life.steps if _OSC_TOOL_TRIGGER_PATTERN.search(it.statement.text)
         )
@@ -432,7 +486,7 @@ class TableHistory:
             or any(shadow.name.lower() in each.text.lower() for each in triggers)
         )
 
-    def _make_unlogged_table_history(self, table: Table, since: int) -> _TableLifetime:
+    def _assume_table_without_create(self, table: QualifiedTableName, since: int) -> _TableLifetime:
         """Build a history for a table that the caller has seen in the binlog after `since` DDL
         statements, although according to those statements no such table existed.
 
@@ -448,7 +502,7 @@ class TableHistory:
                 break
         return life if life.steps else _TableLifetime(names=[(since, table)])
 
-    def _column_specs_at_position(
+    def _column_specs_at_ddl_position(
         self, life: _TableLifetime, point: int
     ) -> tuple[list[ColumnSpec], bool]:
         """Return a table's column definitions as far as the first `point` DDL statements reveal
@@ -462,11 +516,11 @@ class TableHistory:
         if (
             created := life.create_statement or life.conditional_create_statement
         ) and created.history_position < end:
-            steps, is_whole = [created, *steps], bool(created.alteration.columns)
+            steps, is_whole = [created, *steps], bool(created.table_effects.columns)
         blind = [
             it.history_position
             for it in (*self._unreadable, *steps)
-            if it.alteration.may_change_unnamed_columns
+            if it.table_effects.may_change_unnamed_columns
         ]
         last = max((each for each in blind if each < point), default=-1)
         seen = [each for each in steps if each.history_position > last]
@@ -488,7 +542,7 @@ class TableHistory:
         ):
             return False
         own, other = (
-            {it.name.lower() for it in self._column_specs_at_position(of, point)[0]}
+            {it.name.lower() for it in self._column_specs_at_ddl_position(of, point)[0]}
             for of in (life, rival)
         )
         return not (own and other) or 2 * len(own & other) > len(own)
@@ -502,10 +556,10 @@ class TableHistory:
         This is for a shadow table whose CREATE TABLE lists its columns instead of using LIKE. The
         column types are checked later, against the binlog's TABLE_MAP events.
         """
-        own, is_whole = self._column_specs_at_position(life, created.history_position)
+        own, is_whole = self._column_specs_at_ddl_position(life, created.history_position)
         copied = {
             it.name.lower(): it
-            for it in self._column_specs_at_position(copy, created.history_position + 1)[0]
+            for it in self._column_specs_at_ddl_position(copy, created.history_position + 1)[0]
         }
         if not all(_columns_decode_alike(each, copied.get(each.name.lower())) for each in own):
             return False
@@ -522,14 +576,17 @@ class TableHistory:
         is_shown = "\n) ENGINE=" in created.statement.text or copy in life.trigger_copy_targets
         return is_shown and any(each.statement.verb == "ALTER" for each in early)
 
-    def _why_copy_may_differ(
+    def _explain_why_shadow_may_differ(
         self, life: _TableLifetime, copy: _TableLifetime, swap: LoggedDdlStatement
     ) -> str:
         """Check whether an online schema change can be trusted to have copied the table's rows
         faithfully into its shadow table, apart from the logged ALTER TABLE. Returns the reason for
         doubt, or "" if there is none.
         """
-        shadow, table = copy.name_at(swap.history_position), copy.name_at(swap.history_position + 1)
+        shadow, table = (
+            copy.get_name_at_ddl_position(swap.history_position),
+            copy.get_name_at_ddl_position(swap.history_position + 1),
+        )
         if copy.create_statement is None or not shadow or not table:
             return f"the binlog does not show how the shadow table {shadow} was created"
         born = copy.create_statement.history_position
@@ -542,7 +599,7 @@ class TableHistory:
                 f"the shadow table {shadow} was not created with the same columns as the original "
                 "table"
             )
-        for name in _find_unclearly_copied_columns(
+        for name in _find_columns_with_uncertain_copy(
             copy.statements_between(0, swap.history_position)
         ):
             return (
@@ -564,7 +621,7 @@ def _columns_decode_alike(own: ColumnSpec, copied: ColumnSpec | None) -> bool:
     )
 
 
-def _find_unclearly_copied_columns(steps: list[LoggedDdlStatement]) -> Iterator[str]:
+def _find_columns_with_uncertain_copy(steps: list[LoggedDdlStatement]) -> Iterator[str]:
     """Yield the names of the columns whose copied values are uncertain, given the DDL statements
     `steps` that an online schema change ran on its copy of a table.
 
@@ -575,7 +632,9 @@ def _find_unclearly_copied_columns(steps: list[LoggedDdlStatement]) -> Iterator[
     left = {each.old_name.lower() for each in columns if each.old_name}
     for step in steps:
         yield from (
-            it.new_name for it in step.alteration.columns if it.new_name and not it.new_definition
+            it.new_name
+            for it in step.table_effects.columns
+            if it.new_name and not it.new_definition
         )
     for each in columns:
         name = each.new_name.lower()
@@ -589,7 +648,7 @@ def _find_unclearly_copied_columns(steps: list[LoggedDdlStatement]) -> Iterator[
                 (spec.default, spec.is_nullable) for _, spec in each.definitions_by_statement
             }
             if len(defaults) > 1 or any(
-                name in step.alteration.columns_with_changed_default for step in steps
+                name in step.table_effects.columns_with_changed_default for step in steps
             ):
                 yield each.new_name
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from kingbus.statements.reader import (
     ParsedTableName,
-    StatementReader,
+    StatementTokenCursor,
     make_unparsable_statement_error,
 )
 
@@ -16,7 +16,7 @@ ALL_TABLES: Final = "*"
 """The wildcard table name that stands for every table in a schema, for statements such as DROP
 DATABASE.
 """
-STORED_PROGRAM_KINDS: Final = frozenset(
+VIEW_AND_STORED_PROGRAM_KINDS: Final = frozenset(
     {"VIEW", "TRIGGER", "PROCEDURE", "FUNCTION", "EVENT", "PACKAGE", "LIBRARY"}
 )
 """The kinds of objects that contain SQL: views and stored programs."""
@@ -42,7 +42,7 @@ _ADMINISTRATIVE_VERBS: Final = frozenset({"GRANT", "REVOKE", "FLUSH", "INSTALL",
 _TABLE_LIKE_OBJECT_KINDS: Final = frozenset({"TABLE", "VIEW", "SEQUENCE"})
 _DDL_OBJECT_KINDS: Final = (
     _TABLE_LIKE_OBJECT_KINDS
-    | STORED_PROGRAM_KINDS
+    | VIEW_AND_STORED_PROGRAM_KINDS
     | SERVER_WIDE_OBJECT_KINDS
     | {"INDEX", "DATABASE"}
 )
@@ -51,10 +51,10 @@ _DDL_OPTION_KEYWORDS: Final = (
     *("OR", "REPLACE", "GLOBAL", "TEMPORARY", "ONLINE", "OFFLINE", "IGNORE", "UNDO"),
     *("UNIQUE", "FULLTEXT", "SPATIAL", "VECTOR", "LOCAL", "NO_WRITE_TO_BINLOG"),
 )
-_PROGRAM_OPTIONS: Final = frozenset(
+_STORED_PROGRAM_OPTION_KEYWORDS: Final = frozenset(
     {"DEFINER", "ALGORITHM", "SQL", "AGGREGATE", "JSON", "MATERIALIZED"}
 )
-_DATABASE_OPTIONS: Final = frozenset({"DEFAULT", "CHARACTER", "CHAR", "COLLATE", "READ"})
+_DATABASE_OPTION_KEYWORDS: Final = frozenset({"DEFAULT", "CHARACTER", "CHAR", "COLLATE", "READ"})
 _UNRESERVED_DATABASE_OPTIONS: Final = frozenset({"CHARSET", "COMMENT", "ENCRYPTION"})
 """The options of ALTER DATABASE that are not reserved words, and so can also be the database's
 name. Such a word is the name if another option follows, as in `ALTER DATABASE comment CHARSET
@@ -110,10 +110,10 @@ class StatementParser:
     that the statement changes.
 
     The results are stored in attributes, which `Statement` describes. Any method may raise
-    RefusedStatementError; the attributes then keep what was found until the error.
+    UnfilterableStatementError; the attributes then keep what was found until the error.
     """
 
-    def __init__(self, reader: StatementReader) -> None:
+    def __init__(self, reader: StatementTokenCursor) -> None:
         self.verb = self.object = self.label = ""
         self.options: set[str] = set()
         self.names: list[ParsedTableName] = []
@@ -132,7 +132,7 @@ class StatementParser:
         writes rows, alters tables, or has another effect.
         """
         reader = self._reader
-        match verb := self._read_verb():
+        match verb := self._read_statement_verb():
             case "INSERT" | "REPLACE" | "LOAD":
                 if verb == "LOAD":
                     self._skip_to_keyword({"TABLE"})
@@ -161,22 +161,22 @@ class StatementParser:
         ):
             return StatementEffect.ADMINISTERS
         if verb == "SAVEPOINT" or (verb == "ROLLBACK" and reader.consume_if_any("TO")):
-            self.object, self.label = "SAVEPOINT", reader.identifier()
+            self.object, self.label = "SAVEPOINT", reader.read_identifier()
         elif verb == "XA":
-            self.object, start = reader.advance(), reader.index
+            self.object, start = reader.consume_token(), reader.index
             while reader.peek_keyword() != "ONE" and reader.has_more_tokens:
-                reader.advance()
+                reader.consume_token()
             self.label = reader.text(start, reader.index).decode(errors="replace")
         return StatementEffect.NONE if verb in _NON_MODIFYING_VERBS else StatementEffect.UNREADABLE
 
-    def _advance(self) -> str:
+    def _consume_next_token(self) -> str:
         """Consume the next SQL token, and return its upper-case keyword or punctuation mark ("" for
         other tokens). The name after an `@` is consumed too, so that a variable or host name is
         never mistaken for a keyword.
         """
-        key = self._reader.advance()
+        key = self._reader.consume_token()
         if key == "@" and self._reader.next_is_identifier:
-            self._reader.advance()
+            self._reader.consume_token()
         return key
 
     def _skip_keywords(self, *keys: str) -> None:
@@ -189,13 +189,13 @@ class StatementParser:
         """
         depth = 0
         while self._reader.has_more_tokens:
-            key = self._advance()
+            key = self._consume_next_token()
             if not depth and key in keys:
                 return key
             depth += _PARENTHESIS_DEPTH_CHANGE.get(key, 0)
         return ""
 
-    def _read_if_exists(self) -> None:
+    def _consume_if_exists_clause(self) -> None:
         if self._reader.consume_if_exists_clause():
             self.options.add("EXISTS")
 
@@ -203,27 +203,27 @@ class StatementParser:
         self.names.append(self._reader.name(database))
         return self.names[-1]
 
-    def _read_verb(self) -> str:
+    def _read_statement_verb(self) -> str:
         """Read the statement's verb, skipping wrappers such as SET STATEMENT, EXPLAIN and WITH."""
         reader = self._reader
         while reader.consume_if_sequence("SET", "STATEMENT"):
-            reader.skip_past("FOR")
+            reader.skip_past_keyword("FOR")
         if reader.has_more_tokens:
             # Use "?" as the verb if the SQL statement begins with a quoted name or a value instead
             # of a keyword.
-            self.verb = self._advance() or "?"
+            self.verb = self._consume_next_token() or "?"
         if self.verb in {"ANALYZE", "EXPLAIN", "DESCRIBE", "DESC"}:
             # ANALYZE and EXPLAIN appear in the binlog only if they really ran the statement that
             # they measure, so continue with that inner statement's verb.
             reader.consume_if_any("ANALYZE")
             if reader.consume_if_sequence("FORMAT", "="):
-                reader.advance()
+                reader.consume_token()
             self.verb = reader.consume_if_any(*_DML_VERBS, "WITH") or self.verb
         if self.verb == "WITH":
             reader.consume_if_any("RECURSIVE")
             found = ","
             while found == ",":
-                self._common.add(reader.identifier().casefold())
+                self._common.add(reader.read_identifier().casefold())
                 found = self._skip_to_keyword(_DML_VERBS | {","})
             self.verb = found or self.verb
         return self.verb
@@ -251,7 +251,7 @@ class StatementParser:
         while reader.has_more_tokens and (
             self._depth or reader.peek_keyword() not in _KEYWORDS_ENDING_TABLE_LIST
         ):
-            key = self._advance()
+            key = self._consume_next_token()
             if key == "RETURNING" and may_return:
                 return
             may_return &= key not in {",", "USING", *_JOIN_KEYWORDS}
@@ -268,7 +268,7 @@ class StatementParser:
             # Skip the word after FOR in an index hint, so that the JOIN of `USE INDEX FOR JOIN` is
             # not taken for a real join.
             elif key == "FOR":
-                self._advance()
+                self._consume_next_token()
             # In `DELETE FROM aliases USING tables`, the real tables follow USING.
             elif key == "USING" and not is_joined:
                 self.names = self._read_table_factor()
@@ -285,7 +285,7 @@ class StatementParser:
         while opening := reader.consume_if_any("(", "{"):
             if opening == "{":
                 # Skip the word OJ in ODBC's outer join syntax, `{ OJ t1 LEFT JOIN t2 ... }`.
-                reader.advance()
+                reader.consume_token()
                 continue
             self._depth += 1
             if reader.peek_keyword() in _SUBQUERY_START_KEYWORDS:
@@ -328,7 +328,7 @@ class StatementParser:
             elif reader.consume_if_any("("):
                 in_list.append(is_next)
             elif not reader.consume_if_sequence("{", "OJ"):
-                key = self._advance()
+                key = self._consume_next_token()
                 if key == ")" and len(in_list) > 1:
                     in_list.pop()
                 elif key in {"FROM", ";"} or key in _KEYWORDS_ENDING_FROM_CLAUSE:
@@ -339,15 +339,15 @@ class StatementParser:
         return names
 
     def _parse_ddl_statement(self) -> StatementEffect:
-        verb, what, options = self.verb, self._read_object_kind(), self.options
+        verb, what, options = self.verb, self._read_ddl_object_kind(), self.options
         replaces, is_of_indexes = "REPLACE" in options, False
         if verb == "RENAME" and what not in {"TABLE", "USER"}:
             raise make_unparsable_statement_error()
-        self._read_if_exists()
+        self._consume_if_exists_clause()
         if what == "DATABASE":
             self._parse_database_name(is_emptied=verb == "DROP" or replaces)
         elif what == "INDEX":
-            self._reader.skip_past("ON")
+            self._reader.skip_past_keyword("ON")
             self._read_table_name()
         elif (verb, what) == ("RENAME", "TABLE"):
             self._read_rename_pairs()
@@ -358,7 +358,7 @@ class StatementParser:
             )
         elif what in _TABLE_LIKE_OBJECT_KINDS:
             first = self._read_table_name()
-            self.subject = first if what in STORED_PROGRAM_KINDS else None
+            self.subject = first if what in VIEW_AND_STORED_PROGRAM_KINDS else None
             # Read the further comma-separated table names, but stop at UPDATE or DROP, because
             # `ANALYZE TABLE t UPDATE HISTOGRAM ON a, b` lists columns there.
             while (
@@ -366,13 +366,13 @@ class StatementParser:
                 and self._skip_to_keyword(_TABLE_LIST_STOP_TOKENS) == ","
             ):
                 self._read_table_name()
-        elif what in STORED_PROGRAM_KINDS:
+        elif what in VIEW_AND_STORED_PROGRAM_KINDS:
             self.subject = self._reader.name()
             # Read the table only for CREATE TRIGGER, because DROP TRIGGER does not name the table.
             if (verb, what) == ("CREATE", "TRIGGER"):
-                self._reader.skip_past("ON")
+                self._reader.skip_past_keyword("ON")
                 # The table is in the trigger's schema, not in the current schema.
-                self._read_table_name(self.subject.db)
+                self._read_table_name(self.subject.schema_name)
         if what in {"USER", "ROLE"} or verb in {"ANALYZE", "OPTIMIZE"}:
             return StatementEffect.ADMINISTERS
         keeps_rows = {
@@ -386,20 +386,20 @@ class StatementParser:
             else StatementEffect.ALTERS
         )
 
-    def _read_object_kind(self) -> str:
+    def _read_ddl_object_kind(self) -> str:
         """Consume the modifiers after CREATE, ALTER or another DDL verb, such as TEMPORARY or
         DEFINER=..., and return the kind of object, such as TABLE or VIEW.
         """
         reader = self._reader
         while option := reader.consume_if_any(*_DDL_OPTION_KEYWORDS):
             self.options.add(option)
-        key = reader.advance()
-        if key in _PROGRAM_OPTIONS:
-            while (key := self._advance()) not in STORED_PROGRAM_KINDS:
+        key = reader.consume_token()
+        if key in _STORED_PROGRAM_OPTION_KEYWORDS:
+            while (key := self._consume_next_token()) not in VIEW_AND_STORED_PROGRAM_KINDS:
                 # Skip the value after `=`, because a user name such as in `DEFINER=event` could be
                 # mistaken for the kind of object.
                 if key == "=":
-                    reader.advance()
+                    reader.consume_token()
         key = _OBJECT_KIND_SYNONYMS.get(key, key)
         if key not in _DDL_OBJECT_KINDS:
             raise make_unparsable_statement_error()
@@ -409,20 +409,21 @@ class StatementParser:
             and reader.peek_keyword() == "BODY"
             and reader.peek_keyword(1) not in {"AS", "IS"}
         ):
-            reader.advance()
+            reader.consume_token()
         return key
 
     def _parse_database_name(self, *, is_emptied: bool) -> None:
         reader = self._reader
         is_current = self.verb == "ALTER" and (
-            reader.peek_keyword() in _DATABASE_OPTIONS
+            reader.peek_keyword() in _DATABASE_OPTION_KEYWORDS
             or (
                 reader.peek_keyword() in _UNRESERVED_DATABASE_OPTIONS
-                and reader.peek_keyword(1) not in _DATABASE_OPTIONS | _UNRESERVED_DATABASE_OPTIONS
+                and reader.peek_keyword(1)
+                not in _DATABASE_OPTION_KEYWORDS | _UNRESERVED_DATABASE_OPTIONS
             )
         )
         self.subject = ParsedTableName(
-            reader.database if is_current else reader.identifier(), ALL_TABLES
+            reader.database if is_current else reader.read_identifier(), ALL_TABLES
         )
         if is_emptied:
             self.names.append(self.subject)
@@ -432,7 +433,7 @@ class StatementParser:
         while not self.renames or reader.consume_if_any(","):
             old = self._read_table_name()
             reader.skip_wait_clause()
-            reader.expect("TO")
+            reader.expect_any_keyword("TO")
             self.renames.append((old, self._read_table_name()))
         if reader.has_more_tokens:
             raise make_unparsable_statement_error()

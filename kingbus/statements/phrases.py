@@ -10,10 +10,14 @@ import re
 from functools import lru_cache
 from typing import Final
 
-from kingbus.statements.reader import without_comments
-from kingbus.statements.statement import Statement, Table, read_statement
+from kingbus.statements.reader import strip_sql_comments
+from kingbus.statements.statement import (
+    ParsedBinlogStatement,
+    QualifiedTableName,
+    parse_statement_text,
+)
 
-COMPARED_CHARS_MAX: Final = 256 << 10
+NORMALIZED_STATEMENT_CHARS_MAX: Final = 256 << 10
 """When the binlog is searched for a phrase, case, quotes, spacing and comments are normalized in
 only this many characters of each statement. In the rest of a longer statement, the phrase must
 occur literally.
@@ -49,7 +53,7 @@ _OPTIONAL_SCHEMA_REGEX: Final = r"(?:[\w$-]++\.)?"
 _QUOTE_CHARACTERS: Final = ("`", "'", '"')
 
 
-class SearchPhrase:
+class SqlSearchPhrase:
     """An SQL fragment that an operator searches for in the binlog, matched without regard to case,
     quotes, spacing and comments.
 
@@ -65,7 +69,7 @@ class SearchPhrase:
         # there, so that 'user' does not match `users`.
         self._before = r"(?<![\w$])" if text.startswith((*_QUOTE_CHARACTERS, " ")) else ""
         self._after = r"(?![\w$])" if text.endswith((*_QUOTE_CHARACTERS, " ", ";")) else ""
-        typed = read_statement(text, "")
+        typed = parse_statement_text(text, "")
         self._drop = _dropped_object_kind(typed)
         self._dropped = typed.tables if self._drop else ()
         # Collect the words that every matching statement must contain. Leave out schema names
@@ -84,17 +88,21 @@ class SearchPhrase:
         folded = statement.casefold()
         if self._literal in folded:
             return True
-        folded = folded[:COMPARED_CHARS_MAX]
+        folded = folded[:NORMALIZED_STATEMENT_CHARS_MAX]
         if not self._plain or not all(word in folded for word in self.words):
             return False
         pattern = self._compile_search_pattern(schema.casefold())
-        bare = _normalize_sql_text(without_comments(statement[:COMPARED_CHARS_MAX]).casefold())
+        bare = _normalize_sql_text(
+            strip_sql_comments(statement[:NORMALIZED_STATEMENT_CHARS_MAX]).casefold()
+        )
         if pattern.search(bare) or pattern.search(_normalize_sql_text(folded)):
             return True
         if not self._dropped:
             return False
-        logged = read_statement(statement, schema)
-        return _dropped_object_kind(logged) == self._drop and self._drops_same_tables(logged.tables)
+        logged = parse_statement_text(statement, schema)
+        return _dropped_object_kind(logged) == self._drop and self._matches_dropped_table_list(
+            logged.tables
+        )
 
     def _compile_search_pattern(self, schema: str) -> re.Pattern[str]:
         own = f"{schema}." if schema and f"{schema}." in self._plain else ""
@@ -114,7 +122,7 @@ class SearchPhrase:
             self._patterns[own] = re.compile("".join(parts) + self._after)
         return self._patterns[own]
 
-    def _drops_same_tables(self, logged: tuple[Table, ...]) -> bool:
+    def _matches_dropped_table_list(self, logged: tuple[QualifiedTableName, ...]) -> bool:
         """Return whether the DROP statement that the operator searches for matches a DROP in the
         binlog that names the tables `logged`.
 
@@ -125,7 +133,7 @@ class SearchPhrase:
             (typed, table)
             for typed in self._dropped
             for table in logged
-            if Table(typed.schema or table.schema, typed.name).may_be_same_table(table)
+            if QualifiedTableName(typed.schema or table.schema, typed.name).may_be_same_table(table)
         ]
         return bool(pairs) and (
             {typed for typed, _ in pairs} == set(self._dropped)
@@ -134,11 +142,11 @@ class SearchPhrase:
 
 
 @lru_cache(maxsize=16)
-def get_cached_search_phrase(text: str) -> SearchPhrase:
+def get_cached_search_phrase(text: str) -> SqlSearchPhrase:
     """Return the compiled matcher for an SQL fragment that an operator searches for. The matcher is
     cached, because a binlog search needs it for every transaction.
     """
-    return SearchPhrase(text)
+    return SqlSearchPhrase(text)
 
 
 def _normalize_sql_text(folded: str) -> str:
@@ -147,7 +155,7 @@ def _normalize_sql_text(folded: str) -> str:
     return folded
 
 
-def _dropped_object_kind(statement: Statement) -> tuple[str, bool] | None:
+def _dropped_object_kind(statement: ParsedBinlogStatement) -> tuple[str, bool] | None:
     """For DROP TABLE, DROP VIEW or DROP SEQUENCE, return the kind of object and whether the
     statement has TEMPORARY, such as ("TABLE", False). Returns None for any other statement.
     """

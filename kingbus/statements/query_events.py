@@ -19,7 +19,7 @@ from kingbus.binlog.events import (
     QUERY_STATUS_VARS_OFFSET,
     status_variable_offsets,
 )
-from kingbus.binlog.header import EVENT_TYPE_OFFSET, HEADER_BYTES, BytesLike
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET, BytesLike
 from kingbus.binlog.table_map import TRUNCATED_EVENT_MESSAGE, decompress_mariadb_data
 from kingbus.mysql.versions import parse_server_version
 
@@ -71,7 +71,7 @@ class QueryEvent:
     header_and_post_header: bytes
     status_variables: bytes
     database: bytes
-    stored_text: bytes
+    possibly_compressed_text: bytes
 
     @classmethod
     def decode(cls, event: BytesLike) -> "QueryEvent":
@@ -99,12 +99,12 @@ class QueryEvent:
         """Return the statement's text, decompressed if necessary. Raises MalformedEventError."""
         if self._is_compressed:
             return decompress_mariadb_data(
-                self.stored_text, 0, bytes_max=STATEMENT_TEXT_BYTES_MAX, strict=True
+                self.possibly_compressed_text, 0, bytes_max=STATEMENT_TEXT_BYTES_MAX, strict=True
             )
-        return self.stored_text
+        return self.possibly_compressed_text
 
     @property
-    def has_failed(self) -> bool:
+    def has_nonzero_error_code(self) -> bool:
         """Whether this QUERY binlog event has a non-zero error code. The statement then failed on
         the source, and a replica expects the same error when it runs the statement.
         """
@@ -115,18 +115,20 @@ class QueryEvent:
     @property
     def is_uncommitted_alter(self) -> bool:
         """Whether the event starts or rolls back an ALTER that MariaDB logs in two phases."""
-        return bool(self._read_status_integer(_GTID_FLAGS_STATUS_CODE, 1) & _TWO_PHASE_ALTER_FLAGS)
+        return bool(
+            self._read_integer_status_variable(_GTID_FLAGS_STATUS_CODE, 1) & _TWO_PHASE_ALTER_FLAGS
+        )
 
     @property
     def sql_mode(self) -> int:
-        return self._read_status_integer(_SQL_MODE, 8)
+        return self._read_integer_status_variable(_SQL_MODE, 8)
 
     @property
     def charset(self) -> int:
         """The collation id of the session's character_set_client, as recorded in this QUERY binlog
         event, or 0 if the event does not record it.
         """
-        return self._read_status_integer(_CHARSETS, 2)
+        return self._read_integer_status_variable(_CHARSETS, 2)
 
     @property
     def time_zone(self) -> bytes:
@@ -141,14 +143,14 @@ class QueryEvent:
         )
 
     @property
-    def microseconds(self) -> int:
+    def start_time_microseconds(self) -> int:
         """The fractional seconds of the statement's start time, in microseconds, as recorded in
         this QUERY binlog event. Servers record them only if the statement used them, as NOW(6)
         does; otherwise the value is 0.
         """
-        return self._read_status_integer(_MICROSECONDS, 3) or self._read_status_integer(
-            _MICROSECONDS_MARIADB, 3
-        )
+        return self._read_integer_status_variable(
+            _MICROSECONDS, 3
+        ) or self._read_integer_status_variable(_MICROSECONDS_MARIADB, 3)
 
     @property
     def accessed_databases(self) -> tuple[str, ...]:
@@ -185,7 +187,7 @@ class QueryEvent:
             and _DATABASES not in self.status_variables[at + _CHARSET_STATUS_VARIABLE_BYTES :]
         )
 
-    def _read_status_integer(self, variable: int, size: int) -> int:
+    def _read_integer_status_variable(self, variable: int, size: int) -> int:
         at = status_variable_offsets(self.status_variables).get(variable)
         return 0 if at is None else int.from_bytes(self.status_variables[at : at + size], "little")
 
@@ -197,7 +199,7 @@ class QueryEvent:
         status = _replace_status_variable(
             _replace_status_variable(self.status_variables, _DATABASES, b""), _INVOKER, b""
         )
-        return self._encode_query_event(status, b"", self.stored_text, pads=pads)
+        return self._encode_query_event(status, b"", self.possibly_compressed_text, pads=pads)
 
     def encode_with_statement(self, text: bytes | None, *, database: bytes, pads: bool) -> bytes:
         """Encode this QUERY event again with `database` as its default database and, unless `text`
@@ -207,7 +209,7 @@ class QueryEvent:
         padded so that it does not get shorter.
         """
         if text is None:
-            text = self.stored_text
+            text = self.possibly_compressed_text
         elif self._is_compressed:
             text = b"\x84" + len(text).to_bytes(4) + zlib.compress(text)
         status = _replace_status_variable(
@@ -223,8 +225,10 @@ class QueryEvent:
         self, status: bytes, database: bytes, text: bytes, *, pads: bool
     ) -> bytes:
         if pads:
-            text = text.ljust(len(self.stored_text))
-            room = len(self.status_variables) + len(self.database) + len(self.stored_text)
+            text = text.ljust(len(self.possibly_compressed_text))
+            room = (
+                len(self.status_variables) + len(self.database) + len(self.possibly_compressed_text)
+            )
             status = status.ljust(room - len(database) - len(text), _STATUS_PADDING_BYTE)
         head = bytearray(self.header_and_post_header)
         head[QUERY_SCHEMA_LENGTH_OFFSET] = len(database)
@@ -249,11 +253,11 @@ def get_completed_xa_id(text: bytes) -> bytes:
     return found[1] if found else b""
 
 
-def build_minimal_query_body(text: bytes, size: int = 0) -> bytes:
+def build_minimal_query_event_body(text: bytes, size: int = 0) -> bytes:
     """Build the body of a QUERY binlog event for the SQL statement `text`, with no default database
     and no session settings. The body is padded to at least `size` bytes.
     """
-    head = bytes(QUERY_STATUS_LENGTH_OFFSET - HEADER_BYTES)
+    head = bytes(QUERY_STATUS_LENGTH_OFFSET - EVENT_HEADER_BYTES)
     status = _STATUS_PADDING_BYTE * (size - len(head) - len(text) - 3)
     return head + len(status).to_bytes(2, "little") + status + b"\0" + text
 

@@ -10,25 +10,29 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import Final
 
-from kingbus.statements.built_ins import is_built_in
+from kingbus.statements.built_ins import is_keyword_or_built_in_function
 from kingbus.statements.parser import StatementEffect, StatementParser
 from kingbus.statements.reader import (
     UTF8MB4_COLLATION_ID,
-    RefusedStatementError,
     SqlDialect,
-    StatementReader,
+    StatementTokenCursor,
     Token,
-    possible_dialects,
+    UnfilterableStatementError,
+    iter_possible_sql_dialects,
     tokenize_statement,
 )
-from kingbus.statements.statement import Statement, Table, parse
+from kingbus.statements.statement import (
+    ParsedBinlogStatement,
+    QualifiedTableName,
+    parse_statement_from_tokens,
+)
 
 _LAST_CALL_OR_SUBQUERY_PATTERN: Final = re.compile(rb"(?is).*(?:(?<!,)(?<!, )\(|select|table)")
 """Matches a SQL statement up to the last place where a function call or a subquery could begin.
 Only that part needs tokenizing, which skips most rows of a long multi-row INSERT.
 """
 _IDENTIFIER_TOKEN_KINDS: Final = frozenset({"word", "name", "quoted"})
-_TOKENS_BEFORE_ALIAS: Final = frozenset({"AS", "WITH", "RECURSIVE", ")"})
+_TOKENS_BEFORE_ALIAS_OR_TYPE: Final = frozenset({"AS", "WITH", "RECURSIVE", ")"})
 """The SQL tokens after which `name(...)` is not a function call, but a type, as in `CAST(x AS
 CHAR(5))`, or an alias with a column list, as in `WITH t(a, b)`.
 """
@@ -39,43 +43,43 @@ _NO_TOKEN: Final = Token("", "", 0, 0)
 class ReferencedObjects:
     """The names that an SQL statement calls or reads, through which it may affect other tables.
 
-    `functions` has the called names that may be stored functions. `tables_read` has the names that
-    are read from, each of which may be a view, a table, or a false match.
+    `possible_stored_functions` has the called names that may be stored functions. `tables_read` has
+    the names that are read from, each of which may be a view, a table, or a false match.
     """
 
-    functions: dict[Table, None] = field(default_factory=dict)
-    tables_read: dict[Table, None] = field(default_factory=dict)
+    possible_stored_functions: dict[QualifiedTableName, None] = field(default_factory=dict)
+    tables_read: dict[QualifiedTableName, None] = field(default_factory=dict)
     is_incomplete: bool = False
     """Whether the SQL statement may call or read more than is listed here, because the statement
     could not be parsed or runs a stored program.
     """
 
 
-def find_referenced_objects(statement: Statement) -> ReferencedObjects:
+def find_referenced_objects(statement: ParsedBinlogStatement) -> ReferencedObjects:
     """Find the tables and views that a SQL statement reads, and the stored functions that the
     statement may call.
 
     Only DML statements and CREATE TABLE are examined; for other statements nothing is listed.
     """
-    reach = ReferencedObjects(is_incomplete=statement.has_unknown_tables)
+    reach = ReferencedObjects(is_incomplete=statement.may_change_unlisted_tables)
     is_creation = (statement.verb, statement.object_kind) == ("CREATE", "TABLE")
     if not reach.is_incomplete and (is_creation or statement.effect is StatementEffect.WRITES):
         data = statement.text.encode(errors="replace")
         try:
-            for dialect in possible_dialects(
+            for dialect in iter_possible_sql_dialects(
                 data, SqlDialect(sql_mode=statement.sql_mode, charset=UTF8MB4_COLLATION_ID)
             ):
-                _collect_referenced_objects(data, statement.schema, dialect, reach)
-        except RefusedStatementError:
+                _collect_referenced_objects(data, statement.default_schema, dialect, reach)
+        except UnfilterableStatementError:
             reach.is_incomplete = True
     return reach
 
 
-def read_referenced_objects(reader: StatementReader) -> ReferencedObjects:
+def read_referenced_objects(reader: StatementTokenCursor) -> ReferencedObjects:
     """Find the tables and views that a DML statement reads and the stored functions that it may
     call, using the reader's `sql_mode` and character set.
 
-    Raises RefusedStatementError.
+    Raises UnfilterableStatementError.
     """
     reach = ReferencedObjects()
     _collect_referenced_objects(reader.data, reader.database, reader.dialect, reach)
@@ -85,8 +89,8 @@ def read_referenced_objects(reader: StatementReader) -> ReferencedObjects:
 def _collect_referenced_objects(
     data: bytes, schema: str, dialect: SqlDialect, into: ReferencedObjects
 ) -> None:
-    reader = StatementReader(data, schema, dialect)
-    statement = parse(reader)
+    reader = StatementTokenCursor(data, schema, dialect)
+    statement = parse_statement_from_tokens(reader)
     verb, lead = statement.verb, _LAST_CALL_OR_SUBQUERY_PATTERN.match(data)
     if lead is None or not statement.names:
         return
@@ -104,28 +108,39 @@ def _collect_referenced_objects(
         elif not may_call:
             is_assignment = (verb, key) == ("LOAD", "SET") and previous not in {"CHARACTER", "CHAR"}
             may_call = is_assignment or (previous == "VALUES" and key in {"(", "ROW"})
-        elif key == "(" and number != after_table and (name := _called_name_range(token, *before)):
-            found = StatementReader(data[name], schema, dialect).name()
-            into.functions[Table(found.db, found.table)] = None
+        elif (
+            key == "("
+            and number != after_table
+            and (name := _find_function_name_byte_range(token, *before))
+        ):
+            found = StatementTokenCursor(data[name], schema, dialect).name()
+            into.possible_stored_functions[QualifiedTableName(found.schema_name, found.table)] = (
+                None
+            )
         before.append(token)
     if has_query:
         reader.index = 0
         for source in StatementParser(reader).find_tables_read(may_nest=True):
-            into.tables_read[Table(source.db, source.table)] = None
+            into.tables_read[QualifiedTableName(source.schema_name, source.table)] = None
 
 
-def _called_name_range(opening: Token, first: Token, second: Token, name: Token) -> slice | None:
+def _find_function_name_byte_range(
+    opening: Token, first: Token, second: Token, name: Token
+) -> slice | None:
     """Given an opening parenthesis and the three SQL tokens before it, return the byte range of the
     called name, including any schema. Returns None if this cannot be a call of a stored function,
     for example because the function is built in.
     """
-    if name.kind not in _IDENTIFIER_TOKEN_KINDS or second.keyword_or_symbol in _TOKENS_BEFORE_ALIAS:
+    if (
+        name.kind not in _IDENTIFIER_TOKEN_KINDS
+        or second.keyword_or_symbol in _TOKENS_BEFORE_ALIAS_OR_TYPE
+    ):
         return None
     if second.keyword_or_symbol == ".":
         return slice(first.start, name.end)
     is_spaced = opening.start > name.end
     return (
         None
-        if is_built_in(name.keyword_or_symbol, is_spaced=is_spaced)
+        if is_keyword_or_built_in_function(name.keyword_or_symbol, is_spaced=is_spaced)
         else slice(name.start, name.end)
     )

@@ -22,10 +22,10 @@ NO_BACKSLASH_ESCAPES: Final = 1 << 20
 UTF8MB4_COLLATION_ID: Final = 45
 
 TOKENS_MAX: Final = 150_000
-"""The maximum number of SQL tokens that a `StatementReader` keeps in memory. To return to an
+"""The maximum number of SQL tokens that a `StatementTokenCursor` keeps in memory. To return to an
 earlier token, the reader tokenizes the statement again from the start.
 """
-_SERVER_GENERATED_PREFIXES: Final = (b"CREATE ", b"DROP ", b"TRUNCATE ", b"DELETE ")
+_SERVER_GENERATED_SQL_PREFIXES: Final = (b"CREATE ", b"DROP ", b"TRUNCATE ", b"DELETE ")
 
 _GBK_CHARACTER_PATTERN: Final = re.compile(rb"(?:[\x81-\xfe][\x40-\x7e\x80-\xfe])++")
 _SHIFT_JIS_CHARACTER_PATTERN: Final = re.compile(rb"(?:[\x81-\x9f\xe0-\xfc][\x40-\x7e\x80-\xfc])++")
@@ -59,7 +59,7 @@ _SQL_TOKEN_REGEX: Final = r"""
 """
 
 
-class RefusedStatementError(KingbusError):
+class UnfilterableStatementError(KingbusError):
     """Raised for a binlog statement that kingbus cannot parse or filter safely. A replica whose
     user is limited to some tables can then neither be sent the statement nor skip it.
 
@@ -67,8 +67,8 @@ class RefusedStatementError(KingbusError):
     """
 
 
-def make_unparsable_statement_error() -> RefusedStatementError:
-    return RefusedStatementError(
+def make_unparsable_statement_error() -> UnfilterableStatementError:
+    return UnfilterableStatementError(
         "it has a SQL statement that kingbus cannot parse to tell which tables are affected"
     )
 
@@ -107,7 +107,7 @@ class ParsedTableName(NamedTuple):
     `end`.
     """
 
-    db: str
+    schema_name: str
     table: str
     raw_name_parts: tuple[bytes, ...] = ()
     start_token_index: int = 0
@@ -119,7 +119,7 @@ class ParsedTableName(NamedTuple):
 
 
 @functools.cache
-def _token_pattern(sql_mode: int, is_mariadb: bool) -> re.Pattern[bytes]:
+def _compile_token_pattern(sql_mode: int, is_mariadb: bool) -> re.Pattern[bytes]:
     literal, escaping = "Q(?:[^Q]++|QQ)*+Q", r"Q(?:[^Q\\]++|\\.|QQ)*+Q"
     parts = {
         "SINGLE": (literal if sql_mode & NO_BACKSLASH_ESCAPES else escaping).replace("Q", "'"),
@@ -140,21 +140,21 @@ def _may_contain_non_ascii_space(word: bytes, charset: int) -> bool:
     A server would split the word there, and so see other keywords or names than kingbus does. A
     byte that cannot be decoded counts as a possible space.
     """
-    text = charsets.decode(word, charset)
+    text = charsets.decode_in_collation_charset(word, charset)
     return text is None or bool(re.search(r"[\s\ufffd]", text))
 
 
 def tokenize_statement(text: bytes, dialect: SqlDialect) -> Iterator[Token]:
     """Yield the tokens of an SQL statement from the binlog, skipping comments. Raises
-    RefusedStatementError if the text is malformed or ambiguous, for example if a quote is never
-    closed.
+    UnfilterableStatementError if the text is malformed or ambiguous, for example if a quote is
+    never closed.
     """
     original = text
     if wide := _TWO_BYTE_PATTERNS_BY_CHARSET.get(charsets.codec_for_collation(dialect.charset)):
         text = wide.sub(lambda found: b"\x80" * len(found[0]), text)
     mode = dialect.sql_mode & (ANSI_QUOTES | MSSQL_SQL_MODE | NO_BACKSLASH_ESCAPES)
     is_in_comment = has_ended = False
-    for found in _token_pattern(mode, dialect.is_mariadb).finditer(text):
+    for found in _compile_token_pattern(mode, dialect.is_mariadb).finditer(text):
         kind = found.lastgroup or ""
         if kind in {"unsure", "unclosed"}:
             raise make_unparsable_statement_error()
@@ -176,7 +176,7 @@ def tokenize_statement(text: bytes, dialect: SqlDialect) -> Iterator[Token]:
             yield Token(kind, key, *found.span(kind))
 
 
-def possible_dialects(text: bytes, stated: SqlDialect) -> Iterator[SqlDialect]:
+def iter_possible_sql_dialects(text: bytes, stated: SqlDialect) -> Iterator[SqlDialect]:
     """Yield each combination of `sql_mode` and server flavor (MySQL or MariaDB) with which the
     source may have parsed this SQL text. The first is `stated`, the settings taken from the binlog
     event.
@@ -202,31 +202,31 @@ def possible_dialects_for_event(text: bytes, sql_mode: int, charset: int) -> Ite
         sql_mode=sql_mode,
         charset=UTF8MB4_COLLATION_ID if charset in {0, charsets.BINARY_COLLATION_ID} else charset,
     )
-    yield from possible_dialects(text, stated)
+    yield from iter_possible_sql_dialects(text, stated)
     # Also try UTF-8, because a statement that the server generates itself, such as a rewritten DROP
     # TABLE, can be in UTF-8 whatever the client's character set.
     is_foreign = not text.isascii() and charsets.codec_for_collation(charset) != "utf-8"
     if (
         is_foreign
-        and text.startswith(_SERVER_GENERATED_PREFIXES)
-        and charsets.decode(text, UTF8MB4_COLLATION_ID)
+        and text.startswith(_SERVER_GENERATED_SQL_PREFIXES)
+        and charsets.decode_in_collation_charset(text, UTF8MB4_COLLATION_ID)
     ):
         yield replace(stated, charset=UTF8MB4_COLLATION_ID)
 
 
 def _may_set_sql_mode(text: bytes, dialect: SqlDialect) -> bool:
-    with suppress(RefusedStatementError):
-        is_wrapped = StatementReader(text, "", dialect).consume_if_sequence("SET", "STATEMENT")
+    with suppress(UnfilterableStatementError):
+        is_wrapped = StatementTokenCursor(text, "", dialect).consume_if_sequence("SET", "STATEMENT")
         return is_wrapped and b"sql_mode" in text.lower()
     return False
 
 
-def without_comments(text: str) -> str:
+def strip_sql_comments(text: str) -> str:
     """Return a SQL statement with each comment replaced by a space. Versioned comments such as
     `/*!80000 ... */` stay, because servers execute them. The statement may be truncated.
     """
     data, pieces, position = text.encode(errors="replace"), [], 0
-    for found in _token_pattern(0, is_mariadb=True).finditer(data):
+    for found in _compile_token_pattern(0, is_mariadb=True).finditer(data):
         kind = found.lastgroup or ""
         if kind == "comment":
             pieces.append(data[position : found.start(kind)])
@@ -237,9 +237,9 @@ def without_comments(text: str) -> str:
     return b" ".join([*pieces, data[position:]]).decode()
 
 
-class StatementReader:
+class StatementTokenCursor:
     """A cursor over the tokens of one SQL statement from the binlog, which tokenizes only as far as
-    the caller reads. Any method may raise RefusedStatementError if the text cannot be parsed.
+    the caller reads. Any method may raise UnfilterableStatementError if the text cannot be parsed.
     """
 
     def __init__(self, text: bytes, database: str, dialect: SqlDialect) -> None:
@@ -254,7 +254,7 @@ class StatementReader:
         # that list to limit memory use.
         self._first = 0
 
-    def _token(self, index: int) -> Token | None:
+    def _get_token_at_index(self, index: int) -> Token | None:
         if index < self._first:
             if index < 0:
                 return None
@@ -275,33 +275,37 @@ class StatementReader:
 
     def _decode_token_text(self, token: Token) -> str:
         data = self.data[token.start : token.end]
-        text = data.decode() if data.isascii() else charsets.decode(data, self.dialect.charset)
+        text = (
+            data.decode()
+            if data.isascii()
+            else charsets.decode_in_collation_charset(data, self.dialect.charset)
+        )
         if text is None:
             raise make_unparsable_statement_error()
         return text
 
     @property
     def has_more_tokens(self) -> bool:
-        return self._token(self.index) is not None
+        return self._get_token_at_index(self.index) is not None
 
     @property
     def next_is_identifier(self) -> bool:
         """Whether the next token can be an identifier."""
-        token = self._token(self.index)
+        token = self._get_token_at_index(self.index)
         return token is not None and token.kind in {"word", "name", "quoted"}
 
     def peek_keyword(self, ahead: int = 0) -> str:
         """Return the upper-case keyword or punctuation mark of the token `ahead` positions after
         the next token, without consuming it. Return "" for any other token, and at the end.
         """
-        token = self._token(self.index + ahead)
+        token = self._get_token_at_index(self.index + ahead)
         return token.keyword_or_symbol if token else ""
 
-    def advance(self) -> str:
+    def consume_token(self) -> str:
         """Consume the next token, which must exist, and return its upper-case keyword or
         punctuation mark, or "" for any other token.
         """
-        token = self._token(self.index)
+        token = self._get_token_at_index(self.index)
         if token is None:
             raise make_unparsable_statement_error()
         self.index += 1
@@ -311,7 +315,7 @@ class StatementReader:
         """Consume the next token if it is one of these upper-case keywords or punctuation marks,
         and return it. Otherwise return "".
         """
-        return self.advance() if self.peek_keyword() in keys else ""
+        return self.consume_token() if self.peek_keyword() in keys else ""
 
     def consume_if_sequence(self, *keys: str) -> bool:
         """Consume the next tokens if they are exactly this sequence of upper-case keywords or
@@ -322,16 +326,16 @@ class StatementReader:
         self.index += len(keys)
         return True
 
-    def expect(self, *keys: str) -> None:
+    def expect_any_keyword(self, *keys: str) -> None:
         if not self.consume_if_any(*keys):
             raise make_unparsable_statement_error()
 
-    def skip_past(self, key: str) -> None:
+    def skip_past_keyword(self, key: str) -> None:
         """Consume SQL tokens up to and including the first keyword or symbol `key` that is not
-        inside parentheses. Raises RefusedStatementError if there is none.
+        inside parentheses. Raises UnfilterableStatementError if there is none.
         """
         depth = 0
-        while (taken := self.advance()) != key or depth:
+        while (taken := self.consume_token()) != key or depth:
             depth += (taken == "(") - (taken == ")")
 
     def consume_if_exists_clause(self) -> bool:
@@ -343,9 +347,9 @@ class StatementReader:
     def skip_wait_clause(self) -> None:
         """Consume MariaDB's WAIT with its number, or NOWAIT, if present."""
         if self.consume_if_any("WAIT", "NOWAIT") == "WAIT":
-            self.advance()
+            self.consume_token()
 
-    def identifier(self) -> str:
+    def read_identifier(self) -> str:
         if not self.next_is_identifier:
             raise make_unparsable_statement_error()
         token = self._tokens[self.index - self._first]
@@ -362,19 +366,19 @@ class StatementReader:
             "."
         )  # Skip a leading dot, because older servers accept `.table` as a table name.
         first = self.index
-        db, table = database or self.database, self.identifier()
-        if self._has_qualified_name_part():
+        db, table = database or self.database, self.read_identifier()
+        if self._is_name_qualifier_next():
             self.index += 1
-            db, table = table, self.identifier()
-            if self._has_qualified_name_part():
+            db, table = table, self.read_identifier()
+            if self._is_name_qualifier_next():
                 raise make_unparsable_statement_error()
         parts = tuple(self.text(part, part + 1) for part in range(first, self.index, 2))
         return ParsedTableName(db, table, parts, start, self.index)
 
-    def _has_qualified_name_part(self) -> bool:
+    def _is_name_qualifier_next(self) -> bool:
         return self.peek_keyword() == "." and self.peek_keyword(1) != "*"
 
-    def names(self) -> list[ParsedTableName]:
+    def read_table_name_list(self) -> list[ParsedTableName]:
         """Read a comma-separated list of table names."""
         names = [self.name()]
         while self.consume_if_any(","):
@@ -389,7 +393,7 @@ class StatementReader:
     def text(self, start: int, end: int) -> bytes:
         """Return the text of the tokens numbered from `start` up to `end`, without comments."""
         text, position = bytearray(), 0
-        for token in filter(None, map(self._token, range(start, end))):
+        for token in filter(None, map(self._get_token_at_index, range(start, end))):
             if text and token.start > position:
                 text += b" "
             text += self.data[token.start : token.end]

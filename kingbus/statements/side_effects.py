@@ -5,13 +5,13 @@ can change tables that it does not name.
 from typing import Final
 
 from kingbus.statements.reader import ParsedTableName
-from kingbus.statements.statement import ALL_TABLES, Statement
+from kingbus.statements.statement import ALL_TABLES, ParsedBinlogStatement
 
-VIEWS_AND_TRIGGERS_MAX: Final = 100_000
+TRACKED_VIEWS_AND_TRIGGERS_MAX: Final = 100_000
 """The maximum number of views and triggers from the binlog that are remembered. Once this limit is
 reached, every table is assumed to have a trigger, which is the safe assumption.
 """
-VIEW_AND_TRIGGER_KEYWORDS: Final = (b"trigger", b"view", b"rename", b"drop")
+VIEW_OR_TRIGGER_DDL_KEYWORDS: Final = (b"trigger", b"view", b"rename", b"drop")
 """Every statement that creates, renames or drops a view or a trigger contains at least one of these
 keywords, so other statements need not be parsed. Creating a view or trigger needs one of the first
 two keywords.
@@ -43,17 +43,18 @@ class ViewAndTriggerTracker:
         """The keywords of which a statement must contain at least one to create, rename or drop a
         view or trigger. RENAME and DROP are left out while no view or trigger is known.
         """
-        return VIEW_AND_TRIGGER_KEYWORDS if self._known else VIEW_AND_TRIGGER_KEYWORDS[:2]
+        return VIEW_OR_TRIGGER_DDL_KEYWORDS if self._known else VIEW_OR_TRIGGER_DDL_KEYWORDS[:2]
 
-    def writing_has_side_effects(self, db: str, table: str) -> bool:
+    def is_view_or_has_trigger(self, db: str, table: str) -> bool:
         """Return whether writing to `db`.`table` may change other tables too, because it is a view
         or has a trigger. Always True once too many views and triggers exist to track.
         """
         return (
-            self._count >= VIEWS_AND_TRIGGERS_MAX or _casefold_table_name(db, table) in self._known
+            self._count >= TRACKED_VIEWS_AND_TRIGGERS_MAX
+            or _casefold_table_name(db, table) in self._known
         )
 
-    def reading_has_side_effects(self, db: str, table: str) -> bool:
+    def is_tracked_view(self, db: str, table: str) -> bool:
         """Return whether `db`.`table` is a known view. Reading a view may call stored functions,
         which can change other tables.
         """
@@ -62,12 +63,17 @@ class ViewAndTriggerTracker:
             for _, _, trigger in self._known.get(_casefold_table_name(db, table), ())
         )
 
-    def track_statement(self, statement: Statement) -> None:
+    def track_statement(self, statement: ParsedBinlogStatement) -> None:
         verb, what, subject = statement.verb, statement.object_kind, statement.defined_object_name
-        if self._count >= VIEWS_AND_TRIGGERS_MAX or "TEMPORARY" in statement.modifier_keywords:
+        if (
+            self._count >= TRACKED_VIEWS_AND_TRIGGERS_MAX
+            or "TEMPORARY" in statement.modifier_keywords
+        ):
             return
         if verb == "DROP" and what == "TRIGGER" and subject:
-            self._forget_views_and_triggers(ParsedTableName(subject.db, ALL_TABLES), subject.table)
+            self._forget_views_and_triggers(
+                ParsedTableName(subject.schema_name, ALL_TABLES), subject.table
+            )
         elif verb == "DROP" and what in {"TABLE", "VIEW", "DATABASE"}:
             for name in statement.names:
                 self._forget_views_and_triggers(
@@ -79,15 +85,15 @@ class ViewAndTriggerTracker:
             self._add(
                 statement.names[0], _VIEW_PLACEHOLDER_NAME if what == "VIEW" else subject.table
             )
-        for old, new in statement.renames:
-            moved = list(self._known.get(_casefold_table_name(old.db, old.table), ()))
+        for old, new in statement.table_renames:
+            moved = list(self._known.get(_casefold_table_name(old.schema_name, old.table), ()))
             self._forget_views_and_triggers(old)
             for _, _, trigger in moved:
                 self._add(new, trigger)
 
     def _add(self, name: ParsedTableName, trigger: str) -> None:
-        own = self._known.setdefault(_casefold_table_name(name.db, name.table), set())
-        if (entry := (name.db, name.table, trigger)) not in own:
+        own = self._known.setdefault(_casefold_table_name(name.schema_name, name.table), set())
+        if (entry := (name.schema_name, name.table, trigger)) not in own:
             own.add(entry)
             self._count += 1
 
@@ -99,11 +105,14 @@ class ViewAndTriggerTracker:
 
         With `only`, just the trigger of that name is forgotten. With `keeps_view`, views stay.
         """
-        key, is_schema = _casefold_table_name(name.db, name.table), name.table == ALL_TABLES
+        key, is_schema = (
+            _casefold_table_name(name.schema_name, name.table),
+            name.table == ALL_TABLES,
+        )
         for each in [it for it in self._known if it[0] == key[0]] if is_schema else [key]:
             own = self._known.get(each, set())
             for db, table, trigger in list(own):
-                is_named = db == name.db and (is_schema or table == name.table)
+                is_named = db == name.schema_name and (is_schema or table == name.table)
                 if (
                     is_named
                     and only in {None, trigger}

@@ -15,8 +15,8 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import (
     LOAD_QUERY_EXTRA_BYTES,
     QUERY_STATUS_VARS_OFFSET,
-    QueryHead,
-    query_text,
+    QueryEventContext,
+    read_query_text,
 )
 from kingbus.binlog.payload import EVENT_BYTES_MAX
 from kingbus.binlog.table_map import DECOMPRESSED_BYTES_MAX, decompress_mariadb_data
@@ -26,17 +26,17 @@ from kingbus.statements.query_events import QueryEvent
 from kingbus.statements.reader import (
     UTF8MB4_COLLATION_ID,
     ParsedTableName,
-    RefusedStatementError,
     SqlDialect,
-    StatementReader,
-    possible_dialects,
+    StatementTokenCursor,
+    UnfilterableStatementError,
+    iter_possible_sql_dialects,
 )
 
-DDL: Final = "ddl"
+CHANGE_KIND_DDL: Final = "ddl"
 INSERT: Final = "insert"
-UPDATE: Final = "update"
-DELETE: Final = "delete"
-CHANGE_KINDS: Final = (DDL, INSERT, UPDATE, DELETE)
+CHANGE_KIND_UPDATE: Final = "update"
+CHANGE_KIND_DELETE: Final = "delete"
+CHANGE_KINDS: Final = (CHANGE_KIND_DDL, INSERT, CHANGE_KIND_UPDATE, CHANGE_KIND_DELETE)
 ALL_TABLES: Final = parser.ALL_TABLES
 QUERY_EVENT_TYPES: Final = frozenset(
     {EventType.QUERY, EventType.EXECUTE_LOAD_QUERY, EventType.QUERY_COMPRESSED}
@@ -46,13 +46,13 @@ _CHANGE_KINDS_BY_VERB: Final = {
     "INSERT": INSERT,
     "REPLACE": INSERT,
     "LOAD": INSERT,
-    "UPDATE": UPDATE,
-    "DELETE": DELETE,
+    "UPDATE": CHANGE_KIND_UPDATE,
+    "DELETE": CHANGE_KIND_DELETE,
 }
 
 
 @dataclass(frozen=True, slots=True)
-class Table:
+class QualifiedTableName:
     """The schema and name of a table. A `name` of `ALL_TABLES` ("*") stands for every table in the
     schema.
     """
@@ -63,7 +63,7 @@ class Table:
     def __str__(self) -> str:
         return f"{self.schema}.{self.name}"
 
-    def may_be_same_table(self, other: "Table") -> bool:
+    def may_be_same_table(self, other: "QualifiedTableName") -> bool:
         """Return whether this name and `other` can refer to the same table. Case is ignored, and
         the table name `*` matches every table in its schema.
         """
@@ -73,14 +73,14 @@ class Table:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Statement:
+class ParsedBinlogStatement:
     """The result of parsing one SQL statement from the binlog: its verb, its effect, and the tables
     that it changes. If parsing failed, `effect` is UNREADABLE, and the other fields hold what was
     found before the error.
     """
 
     text: str
-    schema: str
+    default_schema: str
     sql_mode: int
     verb: str
     object_kind: str
@@ -94,7 +94,7 @@ class Statement:
     effect: StatementEffect
     names: tuple[ParsedTableName, ...]
     """The tables that the statement changes, in the order and spelling of its text."""
-    renames: tuple[tuple[ParsedTableName, ParsedTableName], ...]
+    table_renames: tuple[tuple[ParsedTableName, ParsedTableName], ...]
     """The (old name, new name) pair of each table that the SQL statement renames. Both names also
     appear in `names`.
     """
@@ -110,12 +110,14 @@ class Statement:
     """
 
     @property
-    def tables(self) -> tuple[Table, ...]:
+    def tables(self) -> tuple[QualifiedTableName, ...]:
         """The tables that the statement changes, without duplicates."""
-        return tuple(dict.fromkeys(Table(name.db, name.table) for name in self.names))
+        return tuple(
+            dict.fromkeys(QualifiedTableName(name.schema_name, name.table) for name in self.names)
+        )
 
     @property
-    def savepoint(self) -> str | None:
+    def normalized_savepoint_name(self) -> str | None:
         """The savepoint's name in SAVEPOINT or ROLLBACK TO, upper-cased and without accents,
         because servers compare savepoint names that way. None for other statements.
         """
@@ -130,27 +132,29 @@ class Statement:
         "" for a statement that changes nothing by itself, such as BEGIN.
         """
         return (
-            "" if self.effect is StatementEffect.NONE else _CHANGE_KINDS_BY_VERB.get(self.verb, DDL)
+            ""
+            if self.effect is StatementEffect.NONE
+            else _CHANGE_KINDS_BY_VERB.get(self.verb, CHANGE_KIND_DDL)
         )
 
     @property
-    def is_unreadable(self) -> bool:
+    def is_unparsable(self) -> bool:
         return self.effect is StatementEffect.UNREADABLE
 
     @property
-    def has_unknown_tables(self) -> bool:
+    def may_change_unlisted_tables(self) -> bool:
         """Whether the SQL statement may change tables that are not listed in `tables`, because it
         calls a stored program or could not be parsed.
         """
         return self.effect in {StatementEffect.CALLS, StatementEffect.UNREADABLE}
 
-    def may_change_table(self, table: Table) -> bool:
+    def may_change_table(self, table: QualifiedTableName) -> bool:
         """Tell whether the statement changes this table, or may do so because its tables are
         unknown.
         """
-        return self.has_unknown_tables or any(map(table.may_be_same_table, self.tables))
+        return self.may_change_unlisted_tables or any(map(table.may_be_same_table, self.tables))
 
-    def may_alter(self, table: Table) -> bool:
+    def may_run_ddl_on_table(self, table: QualifiedTableName) -> bool:
         """Return whether the SQL statement may alter, rename, truncate or drop `table`, as opposed
         to only inserting, updating or deleting rows. An unparsable statement counts as altering
         every table.
@@ -163,7 +167,7 @@ class Statement:
         return alters and self.may_change_table(table)
 
 
-def is_begin(event: bytes) -> bool:
+def is_begin_query_event(event: bytes) -> bool:
     """Return whether a binlog event (without checksum) is the QUERY event BEGIN.
 
     This byte comparison avoids the SQL parser, which would take longer for the BEGIN than all other
@@ -172,11 +176,11 @@ def is_begin(event: bytes) -> bool:
     return (
         event.endswith(b"\0BEGIN")
         and event[4] == EventType.QUERY
-        and query_text(event, crc_bytes=0) == b"BEGIN"
+        and read_query_text(event, crc_bytes=0) == b"BEGIN"
     )
 
 
-def parse_query_event(event: bytes) -> Statement:
+def parse_query_event(event: bytes) -> ParsedBinlogStatement:
     """Parse the SQL statement in a binlog QUERY event, whose trailing checksum must already be
     removed. Raises MalformedEventError if the event is damaged.
     """
@@ -186,7 +190,7 @@ def parse_query_event(event: bytes) -> Statement:
             event[:QUERY_STATUS_VARS_OFFSET]
             + event[QUERY_STATUS_VARS_OFFSET + LOAD_QUERY_EXTRA_BYTES :]
         )
-    head, data = QueryHead.decode(plain, crc_bytes=0), query_text(plain, crc_bytes=0)
+    head, data = QueryEventContext.decode(plain, crc_bytes=0), read_query_text(plain, crc_bytes=0)
     if type_ == EventType.QUERY_COMPRESSED:
         data = decompress_mariadb_data(
             data, 0, bytes_max=DECOMPRESSED_BYTES_MAX, head=EVENT_BYTES_MAX
@@ -199,21 +203,21 @@ def parse_query_event(event: bytes) -> Statement:
         charsets.decode_for_display(data, head.collation),
         head.schema.decode(errors="replace"),
     )
-    found = read_statement(text, schema, sql_mode=sql_mode)
-    if found.kind != DDL:
+    found = parse_statement_text(text, schema, sql_mode=sql_mode)
+    if found.kind != CHANGE_KIND_DDL:
         return found
     query = QueryEvent.decode(event)
     return replace(found, sql_mode=query.sql_mode, is_uncommitted_alter=query.is_uncommitted_alter)
 
 
-def read_statement(text: str, schema: str, *, sql_mode: int = 0) -> Statement:
+def parse_statement_text(text: str, schema: str, *, sql_mode: int = 0) -> ParsedBinlogStatement:
     """Parse the SQL statement `text` to find what it does and which tables it changes. `schema` is
     the default database for unqualified table names.
     """
     data = text.encode(errors="replace")
     found, *others = (
-        parse(StatementReader(data, schema, dialect), text=text)
-        for dialect in possible_dialects(
+        parse_statement_from_tokens(StatementTokenCursor(data, schema, dialect), text=text)
+        for dialect in iter_possible_sql_dialects(
             data, SqlDialect(sql_mode=sql_mode, charset=UTF8MB4_COLLATION_ID)
         )
     )
@@ -222,31 +226,35 @@ def read_statement(text: str, schema: str, *, sql_mode: int = 0) -> Statement:
     return found
 
 
-def parse(reader: StatementReader, *, text: str = "") -> Statement:
+def parse_statement_from_tokens(
+    reader: StatementTokenCursor, *, text: str = ""
+) -> ParsedBinlogStatement:
     """Parse the SQL statement in `reader`, under the reader's `sql_mode` and character set only. A
     statement that cannot be parsed gets the effect UNREADABLE instead of raising an error. The
     caller can reuse the reader's tokens to rewrite the statement.
     """
     found, effect = StatementParser(reader), StatementEffect.UNREADABLE
-    with suppress(RefusedStatementError):
+    with suppress(UnfilterableStatementError):
         effect = found.parse_and_classify()
-    return Statement(
+    return ParsedBinlogStatement(
         text=text,
-        schema=reader.database,
+        default_schema=reader.database,
         sql_mode=reader.dialect.sql_mode,
         verb=found.verb,
         object_kind=found.object,
         modifier_keywords=frozenset(found.options),
         effect=effect,
         names=tuple(found.names),
-        renames=tuple(found.renames),
+        table_renames=tuple(found.renames),
         defined_object_name=found.subject,
         savepoint_name_or_xa_id=found.label,
         may_drop_constraint=found.drops_constraint or effect is StatementEffect.UNREADABLE,
     )
 
 
-def _merge_alternative_parses(one: Statement, other: Statement) -> Statement:
+def _merge_alternative_parses(
+    one: ParsedBinlogStatement, other: ParsedBinlogStatement
+) -> ParsedBinlogStatement:
     """Merge two parses of the same SQL text under different `sql_mode` or server flavor
     assumptions. To be safe, the result has the tables of both parses and the stronger effect.
     """
@@ -274,10 +282,10 @@ def select_tables_read_by_statement(names: set[str], text: str, *, sql_mode: int
         dialect = SqlDialect(
             sql_mode=sql_mode, charset=UTF8MB4_COLLATION_ID, allows_multiple_statements=True
         )
-        reader = StatementReader(text.encode(errors="replace"), "", dialect)
+        reader = StatementTokenCursor(text.encode(errors="replace"), "", dialect)
         sources = StatementParser(reader).find_tables_read(
             may_nest="select" in folded or "table" in folded
         )
         return names & {name.table.casefold() for name in sources}
-    except RefusedStatementError:
+    except UnfilterableStatementError:
         return names

@@ -5,18 +5,18 @@ parents, sequences and the table after LIKE, and removes foreign keys from such 
 from dataclasses import dataclass, field
 from typing import Final
 
-from kingbus.statements.reader import ParsedTableName, StatementReader
+from kingbus.statements.reader import ParsedTableName, StatementTokenCursor
 
 _SEQUENCE_FUNCTIONS: Final = frozenset({"NEXTVAL", "LASTVAL", "SETVAL"})
 
 
 @dataclass(frozen=True, slots=True)
-class ForeignKey:
+class ForeignKeyClause:
     """A foreign key clause in a CREATE TABLE or ALTER TABLE. The clause consists of the statement's
     tokens from `start_token_index` up to `end`, so removing those tokens removes the key.
     """
 
-    parent: ParsedTableName
+    referenced_table: ParsedTableName
     has_cascading_action: bool
     name: bytes
     """The foreign key's constraint name, unquoted and in lower case; empty if the statement gives
@@ -47,12 +47,12 @@ class TableDdlBody:
     """
     merge_union_tables: list[ParsedTableName] = field(default_factory=list)
     """The underlying tables in the UNION=(...) option of a table with ENGINE=MERGE."""
-    foreign_keys: list[ForeignKey] = field(default_factory=list)
-    has_query: bool = False
+    foreign_keys: list[ForeignKeyClause] = field(default_factory=list)
+    has_select_query: bool = False
 
 
-def read_definition(
-    reader: StatementReader, table: ParsedTableName, *, is_new: bool
+def parse_table_ddl_body(
+    reader: StatementTokenCursor, table: ParsedTableName, *, is_new: bool
 ) -> TableDdlBody:
     """Parse the rest of a CREATE TABLE or ALTER TABLE after the table's name, to find its foreign
     keys and the other tables and sequences that it refers to. Parsing stops at a SELECT that fills
@@ -63,18 +63,20 @@ def read_definition(
     found = TableDdlBody(reader.index)
     if reader.consume_if_any("LIKE") or reader.consume_if_sequence("(", "LIKE"):
         found.required_objects.append(reader.name())
-    while reader.has_more_tokens and not found.has_query:
-        match reader.advance():
+    while reader.has_more_tokens and not found.has_select_query:
+        match reader.consume_token():
             case "SELECT":
-                found.has_query = True
+                found.has_select_query = True
             case "VALUES" | "TABLE" if is_new:
-                found.has_query = reader.peek_keyword(
+                found.has_select_query = reader.peek_keyword(
                     -1
                 ) == "TABLE" or reader.peek_keyword() not in {"LESS", "IN"}
             case "UNION":
                 reader.consume_if_any("=")
-                reader.expect("(")
-                found.merge_union_tables += [] if reader.consume_if_any(")") else reader.names()
+                reader.expect_any_keyword("(")
+                found.merge_union_tables += (
+                    [] if reader.consume_if_any(")") else reader.read_table_name_list()
+                )
             case "FOREIGN" | "REFERENCES" if reader.peek_keyword(-2) != "DROP":
                 found.foreign_keys.append(_read_foreign_key(reader, table))
             case key if _starts_sequence_reference(reader, key):
@@ -82,7 +84,7 @@ def read_definition(
     return found
 
 
-def _starts_sequence_reference(reader: StatementReader, key: str) -> bool:
+def _starts_sequence_reference(reader: StatementTokenCursor, key: str) -> bool:
     if key in _SEQUENCE_FUNCTIONS:
         # A word such as NEXTVAL before a parenthesis is not always a sequence function. The word
         # can also be an index name, as in `KEY nextval (id)`, or a column with a prefix length, as
@@ -95,33 +97,35 @@ def _starts_sequence_reference(reader: StatementReader, key: str) -> bool:
     return key in {"NEXT", "PREVIOUS"} and reader.consume_if_sequence("VALUE", "FOR")
 
 
-def _read_foreign_key(reader: StatementReader, table: ParsedTableName) -> ForeignKey:
+def _read_foreign_key(reader: StatementTokenCursor, table: ParsedTableName) -> ForeignKeyClause:
     """Parse a foreign key definition in a CREATE TABLE or ALTER TABLE. The reader must have just
     consumed FOREIGN, or the REFERENCES of a column definition.
     """
     back = next((count for count in (2, 3) if reader.peek_keyword(-count) == "CONSTRAINT"), 1)
     start = reader.index - back - (reader.peek_keyword(-back - 1) == "ADD")
-    name = _unquote_name(reader.text(reader.index - back + 1, reader.index - 1))
+    name = _unquote_and_lowercase_name(reader.text(reader.index - back + 1, reader.index - 1))
     if reader.peek_keyword(-1) == "FOREIGN":
-        reader.skip_past("REFERENCES")
-    parent = reader.name(table.db)
+        reader.skip_past_keyword("REFERENCES")
+    parent = reader.name(table.schema_name)
     if reader.consume_if_any("("):
-        reader.skip_past(")")
+        reader.skip_past_keyword(")")
     if reader.consume_if_any("MATCH"):
-        reader.advance()
+        reader.consume_token()
     changes_rows = False
     while reader.consume_if_sequence("ON", "DELETE") or reader.consume_if_sequence("ON", "UPDATE"):
         changes_rows |= reader.peek_keyword() not in {"RESTRICT", "NO"}
         reader.consume_if_any("SET", "NO")
-        reader.advance()
-    return ForeignKey(parent, changes_rows, name, start, reader.index)
+        reader.consume_token()
+    return ForeignKeyClause(parent, changes_rows, name, start, reader.index)
 
 
-def _unquote_name(name: bytes) -> bytes:
+def _unquote_and_lowercase_name(name: bytes) -> bytes:
     return name.strip(b'`"[]').lower()
 
 
-def only_recreates_foreign_keys(reader: StatementReader, keys: list[ForeignKey], body: int) -> bool:
+def only_recreates_foreign_keys(
+    reader: StatementTokenCursor, keys: list[ForeignKeyClause], body: int
+) -> bool:
     """Return whether an ALTER TABLE only drops the foreign keys `keys` and adds them again under
     names that differ just in leading underscores.
 
@@ -133,7 +137,7 @@ def only_recreates_foreign_keys(reader: StatementReader, keys: list[ForeignKey],
         drop = [reader.peek_keyword(start + each - reader.index) for each in range(3)]
         if drop != ["DROP", "FOREIGN", "KEY"] or key.start_token_index != start + 5:
             return False
-        former = _unquote_name(reader.text(start + 3, start + 4))
+        former = _unquote_and_lowercase_name(reader.text(start + 3, start + 4))
         if former == key.name or former.lstrip(b"_") != key.name.lstrip(b"_"):
             return False
         start = key.end + 1
@@ -141,7 +145,7 @@ def only_recreates_foreign_keys(reader: StatementReader, keys: list[ForeignKey],
 
 
 def remove_foreign_keys_from_text(
-    reader: StatementReader, keys: list[ForeignKey], body: int
+    reader: StatementTokenCursor, keys: list[ForeignKeyClause], body: int
 ) -> bytes:
     """Return the text of a CREATE TABLE or ALTER TABLE with the foreign key clauses `keys` cut out,
     or b"" if the statement has no other clause.

@@ -29,38 +29,38 @@ from kingbus.storage.at_rest import (
     ENCODING_OVERHEAD_BYTES_MAX,
     CompressedEntryData,
     EntryEncoder,
-    Keyring,
     LogEncodingSettings,
+    LogEncryptionKeyring,
 )
 from kingbus.storage.errors import DiskFullError, StorageError
-from kingbus.storage.files import Buffer, FileSystem, is_out_of_disk_space, write_all
+from kingbus.storage.files import Buffer, FileSystem, is_out_of_disk_space, write_all_buffers
 from kingbus.storage.record import (
-    BODY_BYTES_MAX,
-    HARD_STATE_BYTES,
-    HEADER_BYTES,
+    HARD_STATE_RECORD_BYTES,
+    RECORD_BODY_BYTES_MAX,
+    RECORD_HEADER_BYTES,
     SYNC_MARK_RECORD_BYTES,
     LogStart,
     RecordKind,
-    SyncedMark,
+    SyncMarkRecord,
+    encode_control_record,
+    encode_hard_state,
+    encode_record_header,
     encode_records_around_entry,
-    pack_hard_state,
-    pack_header,
-    pack_record,
 )
 from kingbus.storage.segment import (
     PREALLOCATED_SEGMENT_FILE,
     SYNC_MARK_FILE,
     Segment,
     SegmentHeader,
-    SegmentIndex,
-    pack_footer,
-    segment_name,
+    SegmentOffsetIndex,
+    encode_segment_footer,
+    format_segment_file_name,
 )
 from kingbus.storage.zeros_ahead import SegmentZeroFiller
 
-__all__ = ["Appender", "LogWriteResult", "encode_segment_head"]
+__all__ = ["LogWriteResult", "RaftLogAppender", "encode_segment_initial_records"]
 
-INLINE_BODY_BYTES_MAX = 4096
+COPIED_ENTRY_DATA_BYTES_MAX = 4096
 """The data of a Raft log entry up to this size is copied into the same write buffer as the entry's
 header. For small entries, one shared buffer is cheaper for the kernel than two buffers for each
 entry.
@@ -70,7 +70,10 @@ SEGMENT_TO_FOOTER_SIZE_RATIO = 128
 the file's footer. The footer is an index that takes 16 bytes for every 128 or more entries.
 """
 _ENTRY_WRITE_OVERHEAD_BYTES_MAX = (
-    SYNC_MARK_RECORD_BYTES + HEADER_BYTES + ENCODING_OVERHEAD_BYTES_MAX + HARD_STATE_BYTES
+    SYNC_MARK_RECORD_BYTES
+    + RECORD_HEADER_BYTES
+    + ENCODING_OVERHEAD_BYTES_MAX
+    + HARD_STATE_RECORD_BYTES
 )
 """The maximum number of bytes that are written along with one Raft log entry's data: a sync mark,
 the record header, the overhead of encryption, and the Raft hard state.
@@ -79,7 +82,7 @@ the record header, the overhead of encryption, and the Raft hard state.
 
 @dataclass(slots=True, kw_only=True)
 class LogWriteResult:
-    """The effects of one write to the Raft log, which `LogStore.publish` then makes visible to
+    """The effects of one write to the Raft log, which `RaftLogStore.publish` then makes visible to
     readers.
 
     `segments` is the new list of segment files, if the list changed. `complete_segment_indexes` has
@@ -92,15 +95,15 @@ class LogWriteResult:
     log_start: LogStart
     active_segment: Segment
     end: int
-    index_additions: SegmentIndex | None
+    index_additions: SegmentOffsetIndex | None
     segments: tuple[Segment, ...] | None = None
-    complete_segment_indexes: list[tuple[Segment, SegmentIndex, int, int]] = field(
+    complete_segment_indexes: list[tuple[Segment, SegmentOffsetIndex, int, int]] = field(
         default_factory=list
     )
     obsolete_segments: list[Segment] = field(default_factory=list)
 
 
-class Appender:
+class RaftLogAppender:
     """Appends records to the newest segment file of the Raft log, and starts a new segment when
     that file is full.
 
@@ -120,9 +123,9 @@ class Appender:
         cluster_id: int,
         member_id: int,
         may_preallocate: Callable[[int], bool],
-        load_index: Callable[[Segment], SegmentIndex],
+        load_index: Callable[[Segment], SegmentOffsetIndex],
         at_rest: LogEncodingSettings,
-        keys: Keyring,
+        keys: LogEncryptionKeyring,
     ) -> None:
         self._files = files
         self._directory = directory
@@ -169,7 +172,7 @@ class Appender:
         # The index from Raft log entries to offsets in the segment file being written. It covers
         # the whole file if `_indexed_whole` is set, and otherwise only the entries of the current
         # write.
-        self._index = SegmentIndex(1)
+        self._index = SegmentOffsetIndex(1)
         self._indexed_whole = True
         self._buffers: list[Buffer] = []
         self._small = bytearray()
@@ -180,7 +183,7 @@ class Appender:
         # append can no longer be rolled back when the disk is full.
         self._rolled = False
 
-    def create(self) -> None:
+    def create_first_segment(self) -> None:
         """Create the first segment file of a new, empty Raft log."""
         self._open_sync_mark_file()
         self._indexed_whole = True
@@ -210,7 +213,7 @@ class Appender:
             self._at_rest.compresses_or_encrypts,
             self._at_rest.key_id,
         )
-        self._preallocate_if_allowed()
+        self._preallocate_segment_if_in_budget()
 
     @property
     def active_segment(self) -> Segment:
@@ -218,7 +221,7 @@ class Appender:
         return self.segments[-1]
 
     @property
-    def index(self) -> SegmentIndex:
+    def index(self) -> SegmentOffsetIndex:
         """The index from Raft log entries to file offsets for the newest segment file. Use this
         property only right after that file was created.
         """
@@ -257,14 +260,14 @@ class Appender:
         except OSError as error:
             if not is_out_of_disk_space(error) or self._rolled:
                 raise
-            self._roll_back(mark)
+            self._roll_back_to_savepoint(mark)
             self.space_exhausted = True
             raise self._make_disk_full_error(str(error)) from error
         if sync:
             self._sync_active_segment()
         if self._next_ready:
             self.space_exhausted = False
-        return self._finish_change(change)
+        return self._finish_write_result(change)
 
     def append_single_entry(self, entry: Entry, hard_state: HardState) -> tuple[int, int] | None:
         """Append and sync a single Raft log entry that directly follows the last entry and fits
@@ -281,7 +284,7 @@ class Appender:
             or hard_state.term != known.term
             or hard_state.vote != known.vote
             or start + length + _ENTRY_WRITE_OVERHEAD_BYTES_MAX > self._segment_bytes
-            or length > BODY_BYTES_MAX
+            or length > RECORD_BODY_BYTES_MAX
             or checksum is None
             or not self._is_of_form
         ):
@@ -290,7 +293,7 @@ class Appender:
         packer, flags, mark = self.packer, 0, None
         if packer is not None:
             mark = packer.data_bytes, packer.stored_bytes
-            if (packed := self._pack_entry(packer, entry)) is not None:
+            if (packed := self._compress_entry_if_worthwhile(packer, entry)) is not None:
                 data, checksum = packer.finish(
                     packed, segment_id, index=entry.index, term=entry.term, entry_type=entry.type
                 )
@@ -309,15 +312,15 @@ class Appender:
         end = (
             start
             + SYNC_MARK_RECORD_BYTES
-            + HEADER_BYTES
+            + RECORD_HEADER_BYTES
             + length
-            + (HARD_STATE_BYTES if after else 0)
+            + (HARD_STATE_RECORD_BYTES if after else 0)
         )
         files, fd = self._files, self._fd
         try:
             written = files.pwritev(fd, (before, data, after), start)
             if start + written != end:
-                write_all(files, fd, [(before + data + after)[written:]], start + written)
+                write_all_buffers(files, fd, [(before + data + after)[written:]], start + written)
         except OSError as error:
             if not is_out_of_disk_space(error):
                 raise
@@ -368,7 +371,7 @@ class Appender:
                 self.hard_state = hard_state
                 # Write the Raft hard state after the entries, so that after a crash the stored
                 # commit index never refers to an entry that is missing.
-                self._buffer_record(RecordKind.HARD_STATE, pack_hard_state(hard_state))
+                self._buffer_record(RecordKind.HARD_STATE, encode_hard_state(hard_state))
             self._write_buffered_records()
         return change
 
@@ -382,10 +385,12 @@ class Appender:
         """
         # Estimate the size of the write for the worst case, in which compression saves nothing and
         # every entry has the full encoding overhead.
-        around = HEADER_BYTES + (ENCODING_OVERHEAD_BYTES_MAX if self.packer is not None else 0)
-        needed = SYNC_MARK_RECORD_BYTES + HARD_STATE_BYTES
+        around = RECORD_HEADER_BYTES + (
+            ENCODING_OVERHEAD_BYTES_MAX if self.packer is not None else 0
+        )
+        needed = SYNC_MARK_RECORD_BYTES + HARD_STATE_RECORD_BYTES
         needed += sum(around + len(entry.data) for entry in entries)
-        needed += HEADER_BYTES + len(log_start.pack()) if log_start is not None else 0
+        needed += RECORD_HEADER_BYTES + len(log_start.pack()) if log_start is not None else 0
         below = any(entry.index < self.active_segment.first_index for entry in entries)
         rolls = restart or below or not self._is_of_form
         rest = 0 if rolls else max(0, self._segment_bytes - self._offset)
@@ -425,7 +430,7 @@ class Appender:
             packed=(self.packer.data_bytes, self.packer.stored_bytes) if self.packer else (0, 0),
         )
 
-    def _roll_back(self, mark: "_AppenderSavepoint") -> None:
+    def _roll_back_to_savepoint(self, mark: "_AppenderSavepoint") -> None:
         self._offset = mark.offset
         self._start = mark.start
         self._previous = mark.previous_record_crc
@@ -485,7 +490,7 @@ class Appender:
         """
         # If preallocating the Raft log's next segment file failed earlier, retry now, because disk
         # space may have been freed.
-        self._preallocate_if_allowed()
+        self._preallocate_segment_if_in_budget()
         if self._next_ready:
             self.space_exhausted = False
         if self._marked == self._offset:
@@ -498,15 +503,15 @@ class Appender:
         except OSError as error:
             if not is_out_of_disk_space(error):
                 raise
-            self._roll_back(before)
+            self._roll_back_to_savepoint(before)
             return False
         self._sync_active_segment()
         header = self.active_segment.header
-        mark = SyncedMark(
+        mark = SyncMarkRecord(
             segment_id=header.segment_id, position=header.sequence, synced=self._offset
         )
-        record, _ = pack_record(RecordKind.SYNCED, mark.pack(), 0)
-        write_all(self._files, self._mark_fd, [record], 0)
+        record, _ = encode_control_record(RecordKind.SYNCED, mark.pack(), 0)
+        write_all_buffers(self._files, self._mark_fd, [record], 0)
         self._files.fdatasync(self._mark_fd)
         self._marked = self._offset
         return True
@@ -547,7 +552,7 @@ class Appender:
         )
         return self._change
 
-    def _finish_change(self, change: LogWriteResult) -> LogWriteResult:
+    def _finish_write_result(self, change: LogWriteResult) -> LogWriteResult:
         if self._indexed_whole:
             change.segments = tuple(self.segments)
             change.complete_segment_indexes.append(
@@ -568,14 +573,14 @@ class Appender:
         the file is already synced. Start a new segment file first if the current file is full or
         has outdated encoding settings.
         """
-        room = SYNC_MARK_RECORD_BYTES + HARD_STATE_BYTES
+        room = SYNC_MARK_RECORD_BYTES + HARD_STATE_RECORD_BYTES
         is_full = self._offset + room > self._segment_bytes and self._offset > self._fresh_end
         if is_full or not self._is_of_form:
             self._roll_over_segment(self.last_index + 1)
         self._buffer_sync_mark()
 
     def _buffer_sync_mark(self) -> None:
-        mark = SyncedMark(
+        mark = SyncMarkRecord(
             segment_id=self.active_segment.header.segment_id,
             position=self._offset,
             synced=self._synced,
@@ -583,7 +588,7 @@ class Appender:
         self._buffer_record(RecordKind.SYNCED, mark.pack())
 
     def _buffer_record(self, kind: RecordKind, body: bytes) -> None:
-        record, self._previous = pack_record(kind, body, self._previous)
+        record, self._previous = encode_control_record(kind, body, self._previous)
         self._small += record
         self._offset += len(record)
 
@@ -596,12 +601,12 @@ class Appender:
             length = len(data)
             index, term = entry.index, entry.term
             if packer is not None:
-                packed = self._pack_entry(packer, entry)
+                packed = self._compress_entry_if_worthwhile(packer, entry)
                 flags, length = (packed.flags, packed.size) if packed else (0, length)
-            if length > BODY_BYTES_MAX:
+            if length > RECORD_BODY_BYTES_MAX:
                 raise _make_entry_too_large_error(index, length)
             assert self.log_start.index < index <= self.last_index + 1, (index, self.last_index)
-            size = HEADER_BYTES + length
+            size = RECORD_HEADER_BYTES + length
             if index < self.active_segment.first_index or (
                 self._offset + size > self._segment_bytes and self._offset > self._fresh_end
             ):
@@ -618,7 +623,7 @@ class Appender:
             elif checksum is None:
                 checksum = crc32(data)
             self._index.add(index, term, self._offset)
-            header, self._previous = pack_header(
+            header, self._previous = encode_record_header(
                 previous=self._previous,
                 body_crc=checksum,
                 length=length,
@@ -629,7 +634,7 @@ class Appender:
                 flags=flags,
             )
             self._small += header
-            if length <= INLINE_BODY_BYTES_MAX:
+            if length <= COPIED_ENTRY_DATA_BYTES_MAX:
                 self._small += data
             else:
                 self._buffers += (self._small, data)
@@ -638,14 +643,16 @@ class Appender:
             self.last_index = index
 
     @staticmethod
-    def _pack_entry(packer: EntryEncoder, entry: Entry) -> CompressedEntryData | None:
+    def _compress_entry_if_worthwhile(
+        packer: EntryEncoder, entry: Entry
+    ) -> CompressedEntryData | None:
         """Compress a Raft log entry's data if that pays off, and flag the entry for encryption if
         encryption is on. Returns None if the data is to be stored unchanged, as membership changes
         and empty entries always are.
         """
         if entry.type is not EntryType.NORMAL or not entry.data:
             return None
-        if len(entry.data) > BODY_BYTES_MAX:
+        if len(entry.data) > RECORD_BODY_BYTES_MAX:
             raise _make_entry_too_large_error(entry.index, len(entry.data))
         return packer.pack(entry.data, entry.checksum)
 
@@ -653,7 +660,7 @@ class Appender:
         """Write the buffered Raft log records to the newest segment file, without syncing."""
         self._buffers.append(self._small)
         self._small = bytearray()
-        end = write_all(self._files, self._fd, self._buffers, self._start)
+        end = write_all_buffers(self._files, self._fd, self._buffers, self._start)
         assert end == self._offset, (end, self._offset)
         self._buffers = []
         self._start = end
@@ -702,10 +709,10 @@ class Appender:
         self._files.close(old_fd)
         self.last_index = first_index - 1
 
-    def _unpublished_segment_indexes(self) -> list[tuple[Segment, SegmentIndex, int, int]]:
+    def _unpublished_segment_indexes(self) -> list[tuple[Segment, SegmentOffsetIndex, int, int]]:
         return self._change.complete_segment_indexes if self._change is not None else []
 
-    def _get_closed_segment_index(self, segment: Segment) -> SegmentIndex:
+    def _get_closed_segment_index(self, segment: Segment) -> SegmentOffsetIndex:
         for closed, index, _, _ in self._unpublished_segment_indexes():
             if closed is segment:
                 return index
@@ -729,10 +736,10 @@ class Appender:
         else:
             assert segment.index is not None
             whole = segment.index.copy()
-            whole.merge(self._index)
+            whole.merge_newer_offsets(self._index)
         end = self._offset
-        footer = pack_footer(whole, end, self._previous)
-        size = write_all(self._files, self._fd, [footer], end)
+        footer = encode_segment_footer(whole, end, self._previous)
+        size = write_all_buffers(self._files, self._fd, [footer], end)
         self._files.truncate(self._fd, size)
         # Use fsync instead of fdatasync, because the file's size has changed too.
         self._files.fsync(self._fd)
@@ -762,10 +769,10 @@ class Appender:
         else:
             fd = files.open(waiting, create=True)
             files.allocate(fd, self._segment_bytes)
-        head, crc = encode_segment_head(header, self.log_start, self.hard_state)
-        end = write_all(files, fd, [head], 0)
+        head, crc = encode_segment_initial_records(header, self.log_start, self.hard_state)
+        end = write_all_buffers(files, fd, [head], 0)
         files.fsync(fd)
-        path = self._directory / segment_name(sequence, first_index)
+        path = self._directory / format_segment_file_name(sequence, first_index)
         files.rename(waiting, path)
         files.sync_directory(self._directory)
 
@@ -773,15 +780,15 @@ class Appender:
         self.segments.append(segment)
         self._fd = fd
         self._offset = self._start = self._synced = self._marked = end
-        self._zeros.begin_segment()
+        self._zeros.reset_for_new_segment()
         self._previous = crc
         self._fresh_end = end + SYNC_MARK_RECORD_BYTES
-        self._index = SegmentIndex(first_index)
+        self._index = SegmentOffsetIndex(first_index)
         self._indexed_whole = True
         self._is_of_form = True
-        self._preallocate_if_allowed()
+        self._preallocate_segment_if_in_budget()
 
-    def _preallocate_if_allowed(self) -> None:
+    def _preallocate_segment_if_in_budget(self) -> None:
         """Preallocate the Raft log's next segment file, unless that would exceed the node's disk
         budget (`reserve-data-size`). If the disk has no room for the file, the log reports itself
         as full, but can still be used.
@@ -830,7 +837,7 @@ class Appender:
         return True
 
 
-def encode_segment_head(
+def encode_segment_initial_records(
     header: SegmentHeader, log_start: LogStart, hard_state: HardState
 ) -> tuple[bytes, int]:
     """Encode the first records of a new Raft log segment file: the file header, the log's start
@@ -839,21 +846,21 @@ def encode_segment_head(
     Returns the bytes and the CRC of the last record, which the next record's header must contain.
     """
     head, crc = header.pack()
-    start, crc = pack_record(RecordKind.LOG_START, log_start.pack(), crc)
-    state, crc = pack_record(RecordKind.HARD_STATE, pack_hard_state(hard_state), crc)
+    start, crc = encode_control_record(RecordKind.LOG_START, log_start.pack(), crc)
+    state, crc = encode_control_record(RecordKind.HARD_STATE, encode_hard_state(hard_state), crc)
     return head + start + state, crc
 
 
 def _make_entry_too_large_error(index: int, length: int) -> StorageError:
     return StorageError(
-        f"entry {index} has {length} bytes; a record holds at most {BODY_BYTES_MAX}"
+        f"entry {index} has {length} bytes; a record holds at most {RECORD_BODY_BYTES_MAX}"
     )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _AppenderSavepoint:
-    """The state of the `Appender` before a write to the Raft log, saved so that the write can be
-    rolled back if the disk is full.
+    """The state of the `RaftLogAppender` before a write to the Raft log, saved so that the write
+    can be rolled back if the disk is full.
 
     `packed` holds the statistics of bytes written, before and after compression and encryption.
     """

@@ -35,24 +35,24 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from kingbus import zstd
 from kingbus.crc import crc32
-from kingbus.security.secrets import KEY_BYTES, NONCE_BYTES, ClusterSecret
+from kingbus.security.secrets import CLUSTER_KEY_BYTES, NONCE_BYTES, ClusterKeyring
 from kingbus.storage.errors import MissingEncryptionKeyError
 
 __all__ = [
     "COMPRESSION_SAVING_DIVISOR",
     "ENCODING_OVERHEAD_BYTES_MAX",
-    "KNOWN_ENCODING_FLAGS",
-    "LENGTH_BYTES",
+    "LENGTH_PREFIX_BYTES",
     "PLAIN_LOG_ENCODING",
     "RECORD_FLAG_COMPRESSED",
     "RECORD_FLAG_ENCRYPTED",
+    "SUPPORTED_ENCODING_FLAGS_MASK",
     "BytesLike",
     "CompressedEntryData",
     "EntryEncoder",
-    "Keyring",
     "LogEncodingSettings",
     "LogEncodingStatus",
     "LogEncryptionKey",
+    "LogEncryptionKeyring",
     "decode_record_body",
     "decompress_zstd_frame",
     "read_original_length",
@@ -60,12 +60,12 @@ __all__ = [
 
 RECORD_FLAG_COMPRESSED: Final = 1
 RECORD_FLAG_ENCRYPTED: Final = 2
-KNOWN_ENCODING_FLAGS: Final = RECORD_FLAG_COMPRESSED | RECORD_FLAG_ENCRYPTED
+SUPPORTED_ENCODING_FLAGS_MASK: Final = RECORD_FLAG_COMPRESSED | RECORD_FLAG_ENCRYPTED
 """The bit mask of all flags, in the header of a Raft log record on disk, that this version
 understands: compressed and encrypted.
 """
 
-COMPRESS_BYTES_MIN: Final = 512
+COMPRESSED_ENTRY_BYTES_MIN: Final = 512
 """Raft log entries below this size are not compressed. They hold single small transactions, for
 which zstd saves only a few dozen bytes.
 """
@@ -85,9 +85,9 @@ encrypted: the original length, the CRC32, and AES-GCM's nonce and tag.
 
 _LENGTH_STRUCT = struct.Struct("<I")
 _CRC_STRUCT = struct.Struct("<I")
-LENGTH_BYTES: Final = _LENGTH_STRUCT.size
-_TAG_BYTES = 16
-_ASSOCIATED_DATA = struct.Struct("<BBIQQ")
+LENGTH_PREFIX_BYTES: Final = _LENGTH_STRUCT.size
+_AES_GCM_TAG_BYTES = 16
+_AEAD_ASSOCIATED_DATA_STRUCT = struct.Struct("<BBIQQ")
 _KEY_DERIVATION_INFO = b"kingbus log at rest"
 
 BytesLike = bytes | bytearray | memoryview
@@ -103,7 +103,7 @@ class LogEncryptionKey:
     key: bytes = field(repr=False)
 
     @classmethod
-    def of(cls, secret: ClusterSecret) -> Self:
+    def of(cls, secret: ClusterKeyring) -> Self:
         """Derive the key that encrypts the Raft log on disk from the cluster's shared secret.
 
         Every node derives the same key from the same secret, and the secret cannot be computed from
@@ -163,7 +163,7 @@ class LogEncodingStatus:
     sealed_segments: int = 0
 
 
-class Keyring:
+class LogEncryptionKeyring:
     """Holds the keys that encrypt the Raft log on disk, by key id, and caches the AES cipher
     derived for each segment file. This class is thread-safe.
     """
@@ -179,9 +179,11 @@ class Keyring:
     def __contains__(self, key_id: object) -> bool:
         return key_id in self._keys
 
-    def select_keys(self, key_ids: Iterable[str]) -> "Keyring":
+    def select_keys(self, key_ids: Iterable[str]) -> "LogEncryptionKeyring":
         """Return a keyring with only the keys in `key_ids`, skipping unknown ids."""
-        return Keyring(self._keys[key_id] for key_id in set(key_ids) if key_id in self._keys)
+        return LogEncryptionKeyring(
+            self._keys[key_id] for key_id in set(key_ids) if key_id in self._keys
+        )
 
     def require_key(self, key_id: str, what: object) -> None:
         """Raise MissingEncryptionKeyError if the key `key_id` is unknown. `what` names the
@@ -195,7 +197,7 @@ class Keyring:
             f"keys are: {held}"
         )
 
-    def cipher(self, key_id: str, segment_id: bytes) -> AESGCM:
+    def get_segment_cipher(self, key_id: str, segment_id: bytes) -> AESGCM:
         """Return the AES-GCM cipher for the Raft log segment file `segment_id`, whose key is
         derived from the key `key_id`. Raises KeyError if that key is unknown.
         """
@@ -214,13 +216,15 @@ class Keyring:
 
 
 def _derive_key(key: bytes, salt: bytes) -> bytes:
-    return HKDF(algorithm=SHA256(), length=KEY_BYTES, salt=salt, info=_KEY_DERIVATION_INFO).derive(
-        key
-    )
+    return HKDF(
+        algorithm=SHA256(), length=CLUSTER_KEY_BYTES, salt=salt, info=_KEY_DERIVATION_INFO
+    ).derive(key)
 
 
-def _associated_data(flags: int, length: int, *, index: int, term: int, entry_type: int) -> bytes:
-    return _ASSOCIATED_DATA.pack(flags, entry_type, length, index, term)
+def _build_aead_associated_data(
+    flags: int, length: int, *, index: int, term: int, entry_type: int
+) -> bytes:
+    return _AEAD_ASSOCIATED_DATA_STRUCT.pack(flags, entry_type, length, index, term)
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,8 +245,10 @@ class CompressedEntryData:
         """The number of bytes that this Raft log entry's data will take on disk, including the
         length, the checksum and any encryption overhead.
         """
-        size = LENGTH_BYTES + _CRC_STRUCT.size + len(self.body)
-        return size + NONCE_BYTES + _TAG_BYTES if self.flags & RECORD_FLAG_ENCRYPTED else size
+        size = LENGTH_PREFIX_BYTES + _CRC_STRUCT.size + len(self.body)
+        return (
+            size + NONCE_BYTES + _AES_GCM_TAG_BYTES if self.flags & RECORD_FLAG_ENCRYPTED else size
+        )
 
 
 class EntryEncoder:
@@ -255,7 +261,10 @@ class EntryEncoder:
     """
 
     def __init__(
-        self, at_rest: LogEncodingSettings, keys: Keyring, random: Callable[[int], bytes]
+        self,
+        at_rest: LogEncodingSettings,
+        keys: LogEncryptionKeyring,
+        random: Callable[[int], bytes],
     ) -> None:
         self._level = at_rest.level
         self._key_id = at_rest.key_id
@@ -275,8 +284,8 @@ class EntryEncoder:
         began = time.thread_time()
         length = len(data)
         body, flags = data, 0
-        if self._level and length >= COMPRESS_BYTES_MIN:
-            frame = zstd.compress(data, self._level)
+        if self._level and length >= COMPRESSED_ENTRY_BYTES_MIN:
+            frame = zstd.compress_to_zstd_frame(data, self._level)
             if len(frame) <= length - length // COMPRESSION_SAVING_DIVISOR:
                 body, flags = frame, RECORD_FLAG_COMPRESSED
         if self._key_id:
@@ -309,8 +318,12 @@ class EntryEncoder:
         rest = b"".join((_CRC_STRUCT.pack(packed.crc), packed.body))
         if flags & RECORD_FLAG_ENCRYPTED:
             nonce = self._random(NONCE_BYTES)
-            bound = _associated_data(flags, length, index=index, term=term, entry_type=entry_type)
-            rest = self._keys.cipher(self._key_id, segment_id).encrypt(nonce, rest, bound)
+            bound = _build_aead_associated_data(
+                flags, length, index=index, term=term, entry_type=entry_type
+            )
+            rest = self._keys.get_segment_cipher(self._key_id, segment_id).encrypt(
+                nonce, rest, bound
+            )
             head += nonce
         stored = head + rest
         checksum = crc32(stored)
@@ -323,7 +336,7 @@ def read_original_length(stored: BytesLike) -> int:
     stored at the start of the encoded data. Raises ValueError if `stored` is too short to contain
     the size.
     """
-    if len(stored) < LENGTH_BYTES:
+    if len(stored) < LENGTH_PREFIX_BYTES:
         raise ValueError("the stored entry is too short to contain its length field")
     return int(_LENGTH_STRUCT.unpack_from(stored)[0])
 
@@ -344,15 +357,17 @@ def decode_record_body(
     Raises ValueError if the stored bytes are damaged.
     """
     length = read_original_length(stored)
-    if flags & ~KNOWN_ENCODING_FLAGS:
+    if flags & ~SUPPORTED_ENCODING_FLAGS_MASK:
         raise ValueError(
             f"the entry's compression or encryption flags ({flags:#x}) are unknown to this "
             "kingbus version"
         )
-    rest = memoryview(stored)[LENGTH_BYTES:]
+    rest = memoryview(stored)[LENGTH_PREFIX_BYTES:]
     if flags & RECORD_FLAG_ENCRYPTED:
         assert cipher is not None, "sealed"
-        bound = _associated_data(flags, length, index=index, term=term, entry_type=entry_type)
+        bound = _build_aead_associated_data(
+            flags, length, index=index, term=term, entry_type=entry_type
+        )
         try:
             rest = memoryview(cipher.decrypt(rest[:NONCE_BYTES], rest[NONCE_BYTES:], bound))
         except (InvalidTag, ValueError):

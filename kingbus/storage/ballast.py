@@ -11,7 +11,7 @@ from pathlib import Path
 from kingbus.storage.errors import StorageError
 from kingbus.storage.files import FileSystem, LocalFileSystem, is_out_of_disk_space
 
-__all__ = ["DiskBallastFile", "ballast_bytes"]
+__all__ = ["DiskBallastFile", "compute_ballast_file_bytes"]
 
 BALLAST_BYTES_MAX = 64 << 20
 """The maximum size of the ballast file, which is deleted to give RocksDB space when the disk is
@@ -22,7 +22,7 @@ BALLAST_BYTES_MIN = 8 << 20
 SEGMENT_TO_BALLAST_SIZE_RATIO = 4
 
 
-def ballast_bytes(segment_bytes: int) -> int:
+def compute_ballast_file_bytes(segment_bytes: int) -> int:
     """Return the size of the ballast file, a placeholder that is deleted to give RocksDB room when
     the disk fills up.
 

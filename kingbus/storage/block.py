@@ -31,22 +31,22 @@ from kingbus.raft.types import Entry, EntryType
 from kingbus.security.secrets import NONCE_BYTES
 from kingbus.storage.at_rest import (
     COMPRESSION_SAVING_DIVISOR,
-    KNOWN_ENCODING_FLAGS,
     RECORD_FLAG_COMPRESSED,
     RECORD_FLAG_ENCRYPTED,
+    SUPPORTED_ENCODING_FLAGS_MASK,
     BytesLike,
     decompress_zstd_frame,
 )
-from kingbus.storage.record import BODY_BYTES_MAX
+from kingbus.storage.record import RECORD_BODY_BYTES_MAX
 from kingbus.storage.tails import Int64Array, join_slices
 
 __all__ = [
     "BlockEntryRange",
     "DecodedEntryBlock",
     "MetadataLengthFunction",
-    "decode_block",
+    "decode_entry_block",
+    "encode_entry_block",
     "get_block_payload_offset",
-    "pack_block",
     "read_block_entry_count",
 ]
 
@@ -60,7 +60,7 @@ ENTRY_METADATA_ZSTD_LEVEL: Final = 1
 
 _ENTRY_COUNT_STRUCT = struct.Struct("<I")
 _PART_SIZES_STRUCT = struct.Struct("<III")
-_ASSOCIATED_DATA = struct.Struct("<5sBBIQQ")
+_AEAD_ASSOCIATED_DATA_STRUCT = struct.Struct("<5sBBIQQ")
 _LENGTH_DTYPE: Final = np.dtype("<u4")
 BLOCK_PREFIX_BYTES: Final = _ENTRY_COUNT_STRUCT.size + _PART_SIZES_STRUCT.size
 
@@ -81,12 +81,12 @@ class BlockEntryRange:
         """Return the associated data with which AES-GCM authenticates a block of Raft log entries.
         The prefix "block" keeps it distinct from the associated data of a single encrypted entry.
         """
-        return _ASSOCIATED_DATA.pack(
+        return _AEAD_ASSOCIATED_DATA_STRUCT.pack(
             b"block", flags, self.entry_type, self.count, self.first, self.term
         )
 
 
-def pack_block(
+def encode_entry_block(
     entries: Sequence[Entry],
     head_bytes: MetadataLengthFunction,
     *,
@@ -110,7 +110,7 @@ def pack_block(
     pairs = list(zip(data, cuts.tolist(), strict=True))
     compress = zstandard.ZstdCompressor(level=ENTRY_METADATA_ZSTD_LEVEL).compress
     lengths = compress(np.concatenate((cuts, whole - cuts)).astype(_LENGTH_DTYPE).tobytes())
-    heads, width = _compress_heads([each[:cut] for each, cut in pairs], cuts, compress)
+    heads, width = _compress_entry_metadata([each[:cut] for each, cut in pairs], cuts, compress)
     tails, flags = b"".join([each[cut:] for each, cut in pairs]), 0
     if level:
         frame = zstandard.ZstdCompressor(level=level).compress(tails)
@@ -125,7 +125,7 @@ def pack_block(
     return place, _ENTRY_COUNT_STRUCT.pack(place.count) + rest, flags
 
 
-def _compress_heads(
+def _compress_entry_metadata(
     heads: Sequence[bytes], lengths: Int64Array, compress: Callable[[bytes], bytes]
 ) -> tuple[bytes, int]:
     """Compress the leading metadata (heads) of the Raft log entries in one block, in whichever of
@@ -135,14 +135,14 @@ def _compress_heads(
     column. Returns the zstd frame and the table's width, which is 0 for concatenated heads.
     """
     frame, width = compress(b"".join(heads)), int(lengths.max())
-    if not _heads_fit_table(width, lengths):
+    if not _fits_zero_padded_table(width, lengths):
         return frame, 0
     rows = np.array(heads, f"S{width}").view(np.uint8).reshape(-1, width)
     columns = compress(rows[lengths.argsort(kind="stable")].T.tobytes())
     return (columns, width) if len(columns) < len(frame) else (frame, 0)
 
 
-def _heads_fit_table(width: int, lengths: Int64Array) -> bool:
+def _fits_zero_padded_table(width: int, lengths: Int64Array) -> bool:
     """Return whether byte strings with these `lengths` can be stored as the zero-padded rows of a
     table that is `width` bytes wide.
 
@@ -159,7 +159,7 @@ def read_block_entry_count(body: BytesLike) -> int:
     Raises ValueError if the count is zero or impossibly large.
     """
     count = int.from_bytes(body[: _ENTRY_COUNT_STRUCT.size], "little")
-    if not 0 < count <= BODY_BYTES_MAX // (2 * _LENGTH_DTYPE.itemsize):
+    if not 0 < count <= RECORD_BODY_BYTES_MAX // (2 * _LENGTH_DTYPE.itemsize):
         raise ValueError(f"the block of Raft log entries has the impossible entry count {count}")
     return count
 
@@ -174,7 +174,7 @@ def get_block_payload_offset(body: BytesLike) -> int:
     return int(BLOCK_PREFIX_BYTES + of_lengths + of_heads)
 
 
-def decode_block(
+def decode_entry_block(
     body: BytesLike, flags: int, cipher: AESGCM | None, place: BlockEntryRange
 ) -> "DecodedEntryBlock":
     """Decrypt and parse a block of Raft log entries that was read from a compacted segment file.
@@ -182,7 +182,9 @@ def decode_block(
 
     Raises ValueError if the block is invalid.
     """
-    if flags & ~KNOWN_ENCODING_FLAGS or bool(flags & RECORD_FLAG_ENCRYPTED) != (cipher is not None):
+    if flags & ~SUPPORTED_ENCODING_FLAGS_MASK or bool(flags & RECORD_FLAG_ENCRYPTED) != (
+        cipher is not None
+    ):
         raise ValueError(
             f"the block's compression and encryption flags ({flags:#x}) do not match its segment "
             "file"
@@ -204,9 +206,9 @@ def decode_block(
         rest[_PART_SIZES_STRUCT.size : heads_at], 2 * place.count * _LENGTH_DTYPE.itemsize
     )
     lengths = np.frombuffer(table, _LENGTH_DTYPE).astype(np.int64).reshape(2, place.count)
-    if lengths.sum() > BODY_BYTES_MAX:
+    if lengths.sum() > RECORD_BODY_BYTES_MAX:
         raise ValueError("the entry lengths in the block exceed the maximum size of a record")
-    if width and not _heads_fit_table(width, lengths[0]):
+    if width and not _fits_zero_padded_table(width, lengths[0]):
         raise ValueError(
             f"the block's table of entry metadata has the invalid width of {width} bytes"
         )

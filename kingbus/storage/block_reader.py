@@ -12,28 +12,32 @@ from threading import Lock
 from typing import Final
 
 from kingbus.crc import crc32
-from kingbus.storage.at_rest import Keyring
+from kingbus.storage.at_rest import LogEncryptionKeyring
 from kingbus.storage.block import (
     BLOCK_PREFIX_BYTES,
     BlockEntryRange,
     DecodedEntryBlock,
-    decode_block,
+    decode_entry_block,
     get_block_payload_offset,
     read_block_entry_count,
 )
 from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.files import FileSystem
 from kingbus.storage.record import (
-    BODY_BYTES_MAX,
     CRC_BYTES,
-    ENTRY_TYPES,
-    HEADER_BYTES,
+    ENTRY_TYPES_BY_NUMBER,
+    RECORD_BODY_BYTES_MAX,
+    RECORD_HEADER_BYTES,
     RECORD_HEADER_STRUCT,
     RecordKind,
 )
 from kingbus.storage.segment import EntryRunLocation, SegmentHeader
 
-__all__ = ["BlockReader", "read_block", "read_unverified_block_payloads"]
+__all__ = [
+    "CachingEntryBlockReader",
+    "read_and_verify_entry_block",
+    "read_unverified_block_payloads",
+]
 
 CACHED_BLOCKS_MAX: Final = 8
 CACHED_BLOCK_BYTES_MAX: Final = 512 << 10
@@ -42,7 +46,7 @@ entry, so a reader does not come back to that block for further entries.
 """
 
 
-def read_block(
+def read_and_verify_entry_block(
     files: FileSystem, fd: int, path: Path, run: EntryRunLocation
 ) -> tuple[BlockEntryRange, bytes, int, int]:
     """Read one block of Raft log entries from a compacted segment file, at the location `run`, and
@@ -51,25 +55,25 @@ def read_block(
     Returns the block's range of entries, its undecoded body, its flags and its header's checksum.
     Raises CorruptRecordError if the block is damaged or holds other entries than `run` says.
     """
-    head = files.pread(fd, HEADER_BYTES, run.offset)
-    if len(head) < HEADER_BYTES:
+    head = files.pread(fd, RECORD_HEADER_BYTES, run.offset)
+    if len(head) < RECORD_HEADER_BYTES:
         raise CorruptRecordError(
             path, run.offset, f"the segment file ends before Raft log entry {run.first}"
         )
     crc, _, body_crc, length, kind, entry_type, flags, first, term = RECORD_HEADER_STRUCT.unpack(
         head
     )
-    if crc32(head[CRC_BYTES:]) != crc or length > BODY_BYTES_MAX:
+    if crc32(head[CRC_BYTES:]) != crc or length > RECORD_BODY_BYTES_MAX:
         raise CorruptRecordError(
             path,
             run.offset,
             "the header of a block of Raft log entries has a wrong checksum or length",
         )
-    body = files.pread(fd, length, run.offset + HEADER_BYTES)
+    body = files.pread(fd, length, run.offset + RECORD_HEADER_BYTES)
     what = f"the block of entries {run.first} to {run.stop - 1}"
     if len(body) != length or crc32(body) != body_crc:
         raise CorruptRecordError(path, run.offset, f"{what} does not verify")
-    if kind != RecordKind.BLOCK or entry_type >= len(ENTRY_TYPES) or first != run.first:
+    if kind != RecordKind.BLOCK or entry_type >= len(ENTRY_TYPES_BY_NUMBER) or first != run.first:
         raise CorruptRecordError(
             path, run.offset, f"the segment file has a different record where {what} should be"
         )
@@ -79,7 +83,9 @@ def read_block(
         raise CorruptRecordError(path, run.offset, f"{what}: {error}") from None
     if first + count != run.stop:
         raise CorruptRecordError(path, run.offset, f"{what} has {count} entries")
-    place = BlockEntryRange(first=first, count=count, term=term, entry_type=ENTRY_TYPES[entry_type])
+    place = BlockEntryRange(
+        first=first, count=count, term=term, entry_type=ENTRY_TYPES_BY_NUMBER[entry_type]
+    )
     return place, body, flags, crc
 
 
@@ -92,18 +98,18 @@ def read_unverified_block_payloads(
     The block must be neither encrypted nor compressed. No checksum is verified, so the result may
     be wrong or too short.
     """
-    head = files.pread(fd, HEADER_BYTES + BLOCK_PREFIX_BYTES, run.offset)
-    if len(head) < HEADER_BYTES + BLOCK_PREFIX_BYTES:
+    head = files.pread(fd, RECORD_HEADER_BYTES + BLOCK_PREFIX_BYTES, run.offset)
+    if len(head) < RECORD_HEADER_BYTES + BLOCK_PREFIX_BYTES:
         return b""
     start = (
         max(RECORD_HEADER_STRUCT.unpack_from(head)[3] - size, 0)
         if last
-        else get_block_payload_offset(head[HEADER_BYTES:])
+        else get_block_payload_offset(head[RECORD_HEADER_BYTES:])
     )
-    return files.pread(fd, size, run.offset + HEADER_BYTES + start)
+    return files.pread(fd, size, run.offset + RECORD_HEADER_BYTES + start)
 
 
-class BlockReader:
+class CachingEntryBlockReader:
     """Reads blocks of Raft log entries from compacted (packed) segment files, and caches the
     decrypted and decompressed blocks. This class is thread-safe.
     """
@@ -114,7 +120,12 @@ class BlockReader:
         self._opened: OrderedDict[tuple[bytes, int, int], DecodedEntryBlock] = OrderedDict()
 
     def read(
-        self, fd: int, path: Path, header: SegmentHeader, run: EntryRunLocation, keys: Keyring
+        self,
+        fd: int,
+        path: Path,
+        header: SegmentHeader,
+        run: EntryRunLocation,
+        keys: LogEncryptionKeyring,
     ) -> DecodedEntryBlock:
         """Read the block of Raft log entries at the location `run`, verify its checksum, and
         decrypt and decompress the block.
@@ -122,7 +133,7 @@ class BlockReader:
         This call blocks on disk I/O. Raises CorruptRecordError, or MissingEncryptionKeyError if the
         encryption key is missing.
         """
-        place, body, flags, crc = read_block(self._files, fd, path, run)
+        place, body, flags, crc = read_and_verify_entry_block(self._files, fd, path, run)
         name = header.segment_id, run.first, crc
         with self._lock:
             block = self._opened.get(name)
@@ -132,9 +143,9 @@ class BlockReader:
         cipher = None
         if header.key_id:
             keys.require_key(header.key_id, path)
-            cipher = keys.cipher(header.key_id, header.segment_id)
+            cipher = keys.get_segment_cipher(header.key_id, header.segment_id)
         try:
-            block = decode_block(body, flags, cipher, place)
+            block = decode_entry_block(body, flags, cipher, place)
         except ValueError as error:
             what = f"the block of entry {run.first}: {error}"
             raise CorruptRecordError(path, run.offset, what) from None

@@ -17,7 +17,7 @@ CACHED_ENTRIES_MAX = 8192
 every cached entry, which pauses the process for 2 ms at this limit, and would for 35 ms with 64 MiB
 of small entries.
 """
-CACHED_APPLIED_BYTES_MAX = 36 << 20
+CACHED_APPLIED_ENTRY_BYTES_MAX = 36 << 20
 """The memory cache keeps at most this many bytes of Raft log entries that are already applied. This
 is a little more than a Raft follower may lag behind and still count as caught up.
 """
@@ -44,7 +44,7 @@ class EntryCache:
         for entry in entries:
             index = entry.index
             if held and index != self._last + 1:
-                self._evict_from_index(index)
+                self._evict_entries_from_index(index)
             if not held:
                 self._first = index
             held[index] = entry
@@ -75,12 +75,12 @@ class EntryCache:
 
     def evict_applied_entries(self, applied: int) -> None:
         """Evict the oldest already applied Raft log entries from the cache, until the applied
-        entries take at most `CACHED_APPLIED_BYTES_MAX`.
+        entries take at most `CACHED_APPLIED_ENTRY_BYTES_MAX`.
 
         The cache's remaining capacity is meant for entries that still wait to be committed and
         applied.
         """
-        excess, held = self.bytes - CACHED_APPLIED_BYTES_MAX, self._entries
+        excess, held = self.bytes - CACHED_APPLIED_ENTRY_BYTES_MAX, self._entries
         index = self._last
         while excess > 0 and index > applied:
             excess -= len(held[index].data) + CACHED_ENTRY_OVERHEAD_BYTES
@@ -112,7 +112,7 @@ class EntryCache:
         self._entries.clear()
         self.bytes = 0
 
-    def _evict_from_index(self, index: int) -> None:
+    def _evict_entries_from_index(self, index: int) -> None:
         assert index <= self._last, (index, self._last)
         if index <= self._first:
             self.clear()

@@ -59,7 +59,7 @@ class VerifiedEntryRanges:
             at = lengths.index(min(lengths))
             del self._firsts[at], self._stops[at]
 
-    def forget_before(self, index: int) -> None:
+    def drop_ranges_before_index(self, index: int) -> None:
         """Forget that the Raft log entries below `index` were verified, because those entries have
         been purged.
         """

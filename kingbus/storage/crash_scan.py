@@ -10,41 +10,46 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path
 
-from kingbus.storage.errors import CorruptRecordError, WrongIdentityError
-from kingbus.storage.files import FileSystem, LocalFileSystem, write_all
-from kingbus.storage.record import SyncedMark
+from kingbus.storage.errors import CorruptRecordError, WrongNodeIdentityError
+from kingbus.storage.files import FileSystem, LocalFileSystem, write_all_buffers
+from kingbus.storage.record import SyncMarkRecord
 from kingbus.storage.replay import (
     SCAN_READ_BYTES,
     SegmentScanner,
-    examine_tail,
+    examine_tail_after_valid_records,
     read_idle_sync_mark,
 )
-from kingbus.storage.segment import SYNC_MARK_FILE, Segment, parse_segment_sequence, read_header
+from kingbus.storage.segment import (
+    SYNC_MARK_FILE,
+    Segment,
+    parse_segment_sequence_number,
+    read_segment_header,
+)
 
 __all__ = [
     "ScannedLogDirectory",
-    "TornTail",
+    "TornWriteRemains",
     "check_for_torn_write",
-    "check_segment_owner",
     "discard_torn",
-    "find_log",
+    "find_log_segment_chain",
     "get_synced_offset_from_idle_mark",
     "has_incomplete_first_write",
     "log_has_raft_state",
+    "require_matching_segment_identity",
     "rewrite_unsynced_tail",
     "scan_last_segment",
 ]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TornTail:
-    """Describes the remains of a write that a crash interrupted: `cut_bytes` invalid bytes at
+class TornWriteRemains:
+    """Describes the remains of a write that a crash interrupted: `invalid_bytes` invalid bytes at
     `offset`, after the last valid record of the Raft log. `reason` says why the bytes are invalid.
     """
 
     path: Path
     offset: int
-    cut_bytes: int
+    invalid_bytes: int
     reason: str
 
 
@@ -63,11 +68,11 @@ def scan_last_segment(files: FileSystem, directory: Path) -> tuple[Segment, Segm
     """Find the newest Raft log segment file in `directory`, scan its records, and return the
     segment and the scan result. Returns None if there is no segment file. No file is changed.
     """
-    names = {parse_segment_sequence(name) or 0: name for name in files.names(directory)}
+    names = {parse_segment_sequence_number(name) or 0: name for name in files.names(directory)}
     newest = max(names, default=0)
     if not newest:
         return None
-    segment = _load_segment(files, directory / names[newest])
+    segment = _load_segment_header(files, directory / names[newest])
     if segment.header.packed:
         raise CorruptRecordError(
             segment.path,
@@ -92,12 +97,13 @@ def scan_last_segment(files: FileSystem, directory: Path) -> tuple[Segment, Segm
         files.close(fd)
 
 
-def find_log(files: FileSystem, directory: Path) -> ScannedLogDirectory | None:
+def find_log_segment_chain(files: FileSystem, directory: Path) -> ScannedLogDirectory | None:
     """Find the segment files that form the Raft log in a directory, by following each segment's
     link to its predecessor. Returns None if there is no segment.
 
     No file is changed. Raises CorruptRecordError if a segment is missing or its header is damaged,
-    and NewerFormatError. Use `check_for_torn_write` to check that the last segment ends correctly.
+    and NewerDataFormatError. Use `check_for_torn_write` to check that the last segment ends
+    correctly.
     """
     last = scan_last_segment(files, directory)
     if last is None:
@@ -106,7 +112,8 @@ def find_log(files: FileSystem, directory: Path) -> ScannedLogDirectory | None:
     paths = {
         sequence: directory / name
         for name in files.names(directory)
-        if (sequence := parse_segment_sequence(name)) is not None and sequence != segment.sequence
+        if (sequence := parse_segment_sequence_number(name)) is not None
+        and sequence != segment.sequence
     }
     segments = [segment]
     first_needed = replay.log_start.index + 1
@@ -116,7 +123,7 @@ def find_log(files: FileSystem, directory: Path) -> ScannedLogDirectory | None:
             # An older segment file is missing. Check the newest segment for damage before reporting
             # that, because the older file may have been purged, and damage could hide the record of
             # the purge.
-            _check_last_segment_tail(files, *last)
+            _check_last_segment_torn_write(files, *last)
             if replay.fault:
                 raise CorruptRecordError(
                     last[0].path,
@@ -129,7 +136,7 @@ def find_log(files: FileSystem, directory: Path) -> ScannedLogDirectory | None:
                 0,
                 f"the previous segment file of the Raft log, number {sequence}, is missing",
             )
-        segment = _load_segment(files, paths.pop(sequence))
+        segment = _load_segment_header(files, paths.pop(sequence))
         segments.append(segment)
     return ScannedLogDirectory(
         segments=segments[::-1],
@@ -138,7 +145,9 @@ def find_log(files: FileSystem, directory: Path) -> ScannedLogDirectory | None:
     )
 
 
-def _check_last_segment_tail(files: FileSystem, segment: Segment, replay: SegmentScanner) -> None:
+def _check_last_segment_torn_write(
+    files: FileSystem, segment: Segment, replay: SegmentScanner
+) -> None:
     fd = files.open(segment.path)
     try:
         check_for_torn_write(files, fd, segment, replay)
@@ -146,10 +155,10 @@ def _check_last_segment_tail(files: FileSystem, segment: Segment, replay: Segmen
         files.close(fd)
 
 
-def _load_segment(files: FileSystem, path: Path) -> Segment:
+def _load_segment_header(files: FileSystem, path: Path) -> Segment:
     fd = files.open(path)
     try:
-        header = read_header(files, fd, path)
+        header = read_segment_header(files, fd, path)
         return Segment(path=path, header=header, file_bytes=files.size(fd))
     finally:
         files.close(fd)
@@ -157,17 +166,18 @@ def _load_segment(files: FileSystem, path: Path) -> Segment:
 
 def check_for_torn_write(
     files: FileSystem, fd: int, segment: Segment, replay: SegmentScanner
-) -> TornTail | None:
+) -> TornWriteRemains | None:
     """Check the bytes after the last valid record of the Raft log's newest segment file, to tell an
     interrupted write from corruption.
 
     Invalid bytes beyond the offset that is recorded as synced come from a write that was never
-    acknowledged, and are returned as a `TornTail`. Invalid bytes before that offset mean that
-    synced data was lost, and raise CorruptRecordError. Returns None if there are no invalid bytes.
+    acknowledged, and are returned as a `TornWriteRemains`. Invalid bytes before that offset mean
+    that synced data was lost, and raise CorruptRecordError. Returns None if there are no invalid
+    bytes.
     """
     # If the bytes after the last record are the segment's footer, they are no interrupted write:
     # the process stopped just before it created the next segment file.
-    tail = examine_tail(files, fd, segment.header, replay.end)
+    tail = examine_tail_after_valid_records(files, fd, segment.header, replay.end)
     reason = replay.fault or "zeros where a record should be"
     idle = read_idle_sync_mark(files, segment.path.parent / SYNC_MARK_FILE)
     synced = max(tail.synced_offset, get_synced_offset_from_idle_mark(segment, idle))
@@ -194,10 +204,12 @@ def check_for_torn_write(
         )
     if replay.closed or not tail.bytes:
         return None
-    return TornTail(path=segment.path, offset=replay.end, cut_bytes=tail.bytes, reason=reason)
+    return TornWriteRemains(
+        path=segment.path, offset=replay.end, invalid_bytes=tail.bytes, reason=reason
+    )
 
 
-def get_synced_offset_from_idle_mark(segment: Segment, idle: SyncedMark | None) -> int:
+def get_synced_offset_from_idle_mark(segment: Segment, idle: SyncMarkRecord | None) -> int:
     """Return the offset up to which the Raft log segment file `segment` is known to have been
     synced, according to `idle`, the marker that is written whenever the log is idle.
 
@@ -223,14 +235,14 @@ def rewrite_unsynced_tail(
     synced = max(replay.synced, replay.head_end, get_synced_offset_from_idle_mark(segment, idle))
     for at in range(synced, replay.end, SCAN_READ_BYTES):
         data = files.pread(fd, min(SCAN_READ_BYTES, replay.end - at), at)
-        write_all(files, fd, [data], at)
+        write_all_buffers(files, fd, [data], at)
 
 
-def check_segment_owner(
+def require_matching_segment_identity(
     segment: Segment, *, cluster_id: int, member_id: int, former_ids: Collection[int] = ()
 ) -> None:
-    """Raise WrongIdentityError if the header of a Raft log segment file names another cluster or
-    node than the given ids.
+    """Raise WrongNodeIdentityError if the header of a Raft log segment file names another cluster
+    or node than the given ids.
 
     An id of 0 means unknown, and matches any id. `former_ids` are also accepted as the cluster id:
     they are this cluster's ids from before `--force-new-cluster`.
@@ -242,7 +254,9 @@ def check_segment_owner(
         if what == "cluster" and found in former_ids:
             continue
         if mine and found and mine != found:
-            raise WrongIdentityError(f"{segment.path} belongs to {what} {found:x}, not {mine:x}")
+            raise WrongNodeIdentityError(
+                f"{segment.path} belongs to {what} {found:x}, not {mine:x}"
+            )
 
 
 def log_has_raft_state(directory: Path, files: FileSystem | None = None) -> bool:
@@ -254,7 +268,7 @@ def log_has_raft_state(directory: Path, files: FileSystem | None = None) -> bool
     are several segments. Raises CorruptRecordError if the records that decide the question are
     damaged.
     """
-    found = _scan_single_segment(directory, files or LocalFileSystem())
+    found = _scan_log_if_single_segment(directory, files or LocalFileSystem())
     if found is None or isinstance(found, bool):
         return bool(found)
     return bool(found.log_start.index or not found.hard_state.is_empty)
@@ -264,7 +278,7 @@ def has_incomplete_first_write(directory: Path, files: FileSystem | None = None)
     """Return whether a crash interrupted the very first write to this Raft log, which left entries
     but no term, vote or commit index.
     """
-    found = _scan_single_segment(directory, files or LocalFileSystem())
+    found = _scan_log_if_single_segment(directory, files or LocalFileSystem())
     if found is None or isinstance(found, bool):
         return False
     return bool(found.entries and not found.log_start.index and found.hard_state.is_empty)
@@ -280,13 +294,13 @@ def discard_torn(directory: Path, files: FileSystem | None = None) -> bool:
     if not has_incomplete_first_write(directory, files):
         return False
     for name in files.names(directory):
-        if parse_segment_sequence(name) is not None:
+        if parse_segment_sequence_number(name) is not None:
             files.unlink(directory / name)
     files.sync_directory(directory)
     return True
 
 
-def _scan_single_segment(directory: Path, files: FileSystem) -> SegmentScanner | bool | None:
+def _scan_log_if_single_segment(directory: Path, files: FileSystem) -> SegmentScanner | bool | None:
     """Scan the Raft log's records if the log has exactly one segment file, and return the scanner.
     Without scanning, return True if there are several segment files, and None if there is no
     segment file.
@@ -295,9 +309,9 @@ def _scan_single_segment(directory: Path, files: FileSystem) -> SegmentScanner |
         names = files.names(directory)
     except FileNotFoundError:
         return None
-    if sum(parse_segment_sequence(name) is not None for name in names) > 1:
+    if sum(parse_segment_sequence_number(name) is not None for name in names) > 1:
         return True
-    found = find_log(files, directory)
+    found = find_log_segment_chain(files, directory)
     if found is None:
         idle = read_idle_sync_mark(files, directory / SYNC_MARK_FILE)
         if idle is not None:
@@ -307,5 +321,5 @@ def _scan_single_segment(directory: Path, files: FileSystem) -> SegmentScanner |
     if found.last_segment_scan.hard_state.is_empty:
         # The Raft log has no term or vote. Raise CorruptRecordError if that record was written and
         # then destroyed, because the log must not be taken for a new one.
-        _check_last_segment_tail(files, found.segments[-1], found.last_segment_scan)
+        _check_last_segment_torn_write(files, found.segments[-1], found.last_segment_scan)
     return found.last_segment_scan

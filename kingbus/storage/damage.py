@@ -11,11 +11,11 @@ from typing import Final
 from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.segment import Segment
 
-REPAIR_WAIT_SECONDS: Final = 60.0
+READ_WAIT_FOR_REPAIR_SECONDS: Final = 60.0
 """How many seconds a read that hits a corrupt Raft log segment file keeps retrying, while the node
 makes its first attempt to repair the file from another node.
 """
-FAILED_REPAIR_WAIT_SECONDS: Final = 10.0
+WAIT_AFTER_FAILED_REPAIR_SECONDS: Final = 10.0
 """How long a reader of a damaged Raft log segment keeps waiting after an attempt to repair the
 segment has failed. This is enough time for replicas that can switch nodes to move to another node.
 """
@@ -60,14 +60,14 @@ class DamagedSegmentTracker:
             damage.text = str(error)
             if wake is not None:
                 error.repair_wait_seconds = (
-                    FAILED_REPAIR_WAIT_SECONDS
+                    WAIT_AFTER_FAILED_REPAIR_SECONDS
                     if damage.repair_failure_reason
-                    else REPAIR_WAIT_SECONDS
+                    else READ_WAIT_FOR_REPAIR_SECONDS
                 )
         if damage is new and wake is not None:
             wake()
 
-    def forget(self, segment: Segment) -> None:
+    def clear_segment_damage(self, segment: Segment) -> None:
         """Stop tracking a Raft log segment file as corrupt, because the file was repaired or
         purged.
         """
@@ -104,7 +104,7 @@ class DamagedSegmentTracker:
         """
         for segment in list(self._found):
             if segment not in self._segments():
-                self.forget(segment)
+                self.clear_segment_damage(segment)
         return list(self._found.values())
 
     def __contains__(self, segment: Segment) -> bool:

@@ -34,7 +34,7 @@ from rocksdict import (
     WriteBatch,
 )
 
-from kingbus.durable_files import make_directory
+from kingbus.durable_files import make_directory_durably
 from kingbus.log import get_logger
 from kingbus.storage.ballast import DiskBallastFile
 from kingbus.storage.database_errors import (
@@ -43,9 +43,9 @@ from kingbus.storage.database_errors import (
     translate_operation_error,
 )
 from kingbus.storage.errors import CorruptRecordError, DamagedDatabaseError, StorageError
-from kingbus.storage.rocksdb_log import check_rocksdb_logs
+from kingbus.storage.rocksdb_log import reject_logs_that_hang_rocksdb
 
-__all__ = ["DAMAGE_MARKER_FILE", "Database", "DatabaseWriteBatch", "directory_bytes"]
+__all__ = ["DAMAGE_MARKER_FILE", "Database", "DatabaseWriteBatch", "measure_directory_bytes"]
 
 _log = get_logger("storage")
 
@@ -58,8 +58,8 @@ The write-ahead log then has room for three buffers, and the rest of the space i
 BLOCK_CACHE_BYTES = 8 << 20
 WAL_BYTES_MAX = 32 << 20
 OPEN_FILES_MAX = 64
-INFO_LOG_BYTES = 1 << 20
-VERIFY_KEYS_PER_STEP = 4096
+INFO_LOG_FILE_BYTES_MAX = 1 << 20
+KEYS_PER_VERIFICATION_READ = 4096
 """While the RocksDB database is being verified, this many keys are read at a time. That takes about
 a millisecond, after which other threads can get Python's GIL.
 """
@@ -94,7 +94,7 @@ def _build_rocksdb_options(disk_bytes: int | None) -> Options:
     options.set_level_compaction_dynamic_level_bytes(True)
     # Keep only one small file of RocksDB's diagnostic LOG, because operators have no use for it.
     options.set_keep_log_file_num(1)
-    options.set_max_log_file_size(INFO_LOG_BYTES)
+    options.set_max_log_file_size(INFO_LOG_FILE_BYTES_MAX)
     options.set_stats_dump_period_sec(0)
     options.set_stats_persist_period_sec(0)
     options.set_max_manifest_file_size(min(4 << 20, buffer))
@@ -178,14 +178,14 @@ class Database:
         self._lost = ""
         try:
             if not read_only:
-                make_directory(path)
-            self._db = self._open()
+                make_directory_durably(path)
+            self._db = self._open_freeing_ballast_if_full()
         except StorageError:
             raise
         except Exception as error:
             raise self._record_if_corruption(translate_open_error(path, error)) from error
 
-    def _open(self) -> Rdict:
+    def _open_freeing_ballast_if_full(self) -> Rdict:
         try:
             return self._open_at_all()
         except Exception as error:
@@ -202,7 +202,7 @@ class Database:
             return self._open_at_all()
 
     def _open_at_all(self) -> Rdict:
-        check_rocksdb_logs(self.path)
+        reject_logs_that_hang_rocksdb(self.path)
         options = _build_rocksdb_options(self._disk_bytes)
         if self.is_read_only:
             return Rdict(str(self.path), options, access_type=AccessType.read_only())
@@ -232,7 +232,7 @@ class Database:
             change()
         except Exception as error:
             if not is_disk_full_error(error) or self._ballast is None:
-                raise self._translate_error(operation, error) from error
+                raise self._translate_rocksdb_error(operation, error) from error
             _log.error(
                 "the disk is full: the ballast file (emergency space) was deleted so that the "
                 "database can finish a write"
@@ -242,10 +242,10 @@ class Database:
                 # Another thread closed the database for good while this thread waited, so fail
                 # instead of reopening it.
                 if self._closed:
-                    raise self._translate_error(operation, error) from error
-                self._reopen_and_retry(self._ballast, operation, change)
+                    raise self._translate_rocksdb_error(operation, error) from error
+                self._reopen_and_retry_write(self._ballast, operation, change)
 
-    def _reopen_and_retry(
+    def _reopen_and_retry_write(
         self, ballast: DiskBallastFile, operation: str, change: Callable[[], None]
     ) -> None:
         deadline = time.monotonic() + REGAIN_SECONDS
@@ -265,7 +265,7 @@ class Database:
                 if not is_disk_full_error(error) or time.monotonic() >= deadline:
                     self._lost = str(error) or repr(error)
             time.sleep(REOPEN_PAUSE_SECONDS)
-        raise self._translate_error(operation, StorageError(self._lost))
+        raise self._translate_rocksdb_error(operation, StorageError(self._lost))
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if the key does not exist."""
@@ -273,11 +273,11 @@ class Database:
             with self._borrow_rocksdb_handle() as db:
                 value = db.get(key)
         except Exception as error:
-            raise self._translate_error("reading", error) from error
+            raise self._translate_rocksdb_error("reading", error) from error
         assert value is None or isinstance(value, bytes)
         return value
 
-    def scan(self, start: bytes, stop: bytes, *, limit: int) -> list[tuple[bytes, bytes]]:
+    def scan_key_range(self, start: bytes, stop: bytes, *, limit: int) -> list[tuple[bytes, bytes]]:
         """Return up to `limit` key-value pairs with `start` <= key < `stop`, in key order."""
         found: list[tuple[bytes, bytes]] = []
         for key, value in self._iterate_items(start, backwards=False):
@@ -304,11 +304,11 @@ class Database:
                     assert isinstance(found, bytes)
                     yield found, value
                     last = found
-                _raise_iterator_error(db, last, backwards=backwards)
+                _raise_if_iteration_hit_damage(db, last, backwards=backwards)
         except (AssertionError, GeneratorExit):
             raise
         except Exception as error:
-            raise self._translate_error("reading", error) from error
+            raise self._translate_rocksdb_error("reading", error) from error
 
     def new_batch(self) -> DatabaseWriteBatch:
         """Return an empty batch of RocksDB changes, to be filled and then passed to `write`."""
@@ -358,11 +358,11 @@ class Database:
         corruption found in the checkpoint is reported as corruption of this database.
         """
         try:
-            self._flush_in_background()
+            self._flush_buffers_with_timeout()
             with self._borrow_rocksdb_handle() as db:
                 Checkpoint(db).create_checkpoint(str(path))
         except Exception as error:
-            failure = self._translate_error("copying", error)
+            failure = self._translate_rocksdb_error("copying", error)
             if isinstance(failure, DamagedDatabaseError):
                 raise failure from error
             # Raise an ordinary StorageError, because a failed checkpoint need not end the process.
@@ -373,7 +373,7 @@ class Database:
         except (DamagedDatabaseError, CorruptRecordError) as error:
             raise self._record_if_corruption(DamagedDatabaseError(self.path, str(error))) from error
 
-    def _flush_in_background(self) -> None:
+    def _flush_buffers_with_timeout(self) -> None:
         """Start a background flush of RocksDB's write buffers, and wait up to
         `FLUSH_WAIT_SECONDS_MAX` for the flush to finish.
 
@@ -389,21 +389,21 @@ class Database:
                     return
             time.sleep(FLUSH_POLL_SECONDS)
 
-    def verify(self) -> None:
+    def verify_all_checksums(self) -> None:
         """Check the RocksDB database for corruption by reading all keys, which makes RocksDB verify
         every block's checksum. Raises DamagedDatabaseError if a block is damaged. This call blocks.
         """
         try:
             with self._borrow_rocksdb_handle() as db:
-                _raise_iterator_error(db, _find_last_readable_key(db), backwards=False)
+                _raise_if_iteration_hit_damage(db, _find_last_readable_key(db), backwards=False)
         except Exception as error:
-            raise self._translate_error("reading", error) from error
+            raise self._translate_rocksdb_error("reading", error) from error
 
     def disk_bytes(self) -> int:
         """Return the disk space in bytes that the RocksDB database uses, including its write-ahead
         log and preallocated space. This call blocks.
         """
-        return directory_bytes(self.path)
+        return measure_directory_bytes(self.path)
 
     def close(self) -> None:
         """Close the RocksDB database and release its directory lock. This call blocks; calling it
@@ -425,12 +425,14 @@ class Database:
                 # anything that could not be flushed is still in the write-ahead log.
                 if self._lost or is_disk_full_error(error):
                     return
-                # Do not raise if closing RocksDB reveals corruption. `_translate_error` has written
-                # a marker file, which makes the next start replace the database.
-                if not isinstance(self._translate_error("closing", error), DamagedDatabaseError):
+                # Do not raise if closing RocksDB reveals corruption. `_translate_rocksdb_error` has
+                # written a marker file, which makes the next start replace the database.
+                if not isinstance(
+                    self._translate_rocksdb_error("closing", error), DamagedDatabaseError
+                ):
                     raise
 
-    def _translate_error(self, operation: str, error: Exception) -> StorageError:
+    def _translate_rocksdb_error(self, operation: str, error: Exception) -> StorageError:
         return self._record_if_corruption(translate_operation_error(self.path, operation, error))
 
     def _record_if_corruption(self, error: StorageError) -> StorageError:
@@ -444,7 +446,7 @@ class Database:
         return error
 
 
-def directory_bytes(path: Path) -> int:
+def measure_directory_bytes(path: Path) -> int:
     """Return the disk space in bytes used by the files directly in a directory, or 0 if the
     directory is missing. This call blocks.
     """
@@ -459,13 +461,13 @@ def directory_bytes(path: Path) -> int:
 
 def _find_last_readable_key(db: Rdict) -> bytes:
     keys, last = db.keys(), deque[object]([b""])
-    while more := deque[object](islice(keys, VERIFY_KEYS_PER_STEP), maxlen=1):
+    while more := deque[object](islice(keys, KEYS_PER_VERIFICATION_READ), maxlen=1):
         last = more
     assert isinstance(last[0], bytes)
     return last[0]
 
 
-def _raise_iterator_error(db: Rdict, last: bytes, *, backwards: bool) -> None:
+def _raise_if_iteration_hit_damage(db: Rdict, last: bytes, *, backwards: bool) -> None:
     """After a RocksDB iteration has ended at the key `last`, raise RocksDB's error if the cause was
     corruption and not the end of the data.
 

@@ -12,7 +12,7 @@ from kingbus.storage.errors import (
     DamagedDatabaseError,
     DirectoryInUseError,
     FatalStorageError,
-    NewerFormatError,
+    NewerDataFormatError,
     NotEnoughSpaceError,
     StorageError,
 )
@@ -20,9 +20,9 @@ from kingbus.storage.errors import (
 __all__ = ["is_disk_full_error", "translate_open_error", "translate_operation_error"]
 
 _DISK_FULL_MESSAGES: Final = ("no space left on device", "disk quota exceeded")
-_LOCKED_BY_THIS_PROCESS: Final = "lock hold by current process"
+_LOCKED_BY_THIS_PROCESS_MESSAGE: Final = "lock hold by current process"
 _LOCK_FILE_MESSAGE: Final = "while lock file"
-_LOCKED_BY_OTHER_PROCESS: Final = "resource temporarily unavailable"
+_LOCKED_BY_OTHER_PROCESS_MESSAGE: Final = "resource temporarily unavailable"
 _PERMISSION_MESSAGES: Final = (
     "permission denied",
     "operation not permitted",
@@ -48,11 +48,11 @@ def translate_open_error(path: Path, error: Exception) -> StorageError:
             hint="free some space on that disk; a few MiB are enough for the node to serve "
             "the binlog that it already has",
         )
-    if _LOCKED_BY_THIS_PROCESS in text or (
-        _LOCK_FILE_MESSAGE in text and _LOCKED_BY_OTHER_PROCESS in text
+    if _LOCKED_BY_THIS_PROCESS_MESSAGE in text or (
+        _LOCK_FILE_MESSAGE in text and _LOCKED_BY_OTHER_PROCESS_MESSAGE in text
     ):
         return DirectoryInUseError(f"the database {path} is in use: {error}")
-    found = _translate_known_error(path, error)
+    found = _translate_error_by_message(path, error)
     return found or StorageError(f"cannot open the database {path}: {error}")
 
 
@@ -61,12 +61,12 @@ def translate_operation_error(path: Path, operation: str, error: Exception) -> S
     into a StorageError with advice for the operator. An unrecognized error becomes
     FatalStorageError, which ends the process.
     """
-    return _translate_known_error(path, error) or FatalStorageError(
+    return _translate_error_by_message(path, error) or FatalStorageError(
         f"{operation} the database {path}: {error}"
     )
 
 
-def _translate_known_error(path: Path, error: Exception) -> StorageError | None:
+def _translate_error_by_message(path: Path, error: Exception) -> StorageError | None:
     text = str(error).lower()
     if any(words in text for words in _PERMISSION_MESSAGES):
         return StorageError(
@@ -79,7 +79,7 @@ def _translate_known_error(path: Path, error: Exception) -> StorageError | None:
             hint="raise the limit of open files (ulimit -n, LimitNOFILE)",
         )
     if _NEWER_VERSION_MESSAGE in text:
-        return NewerFormatError(f"the database {path} was written by a later version: {error}")
+        return NewerDataFormatError(f"the database {path} was written by a later version: {error}")
     if text.startswith(_CORRUPTION_PREFIX) or _MISSING_FILE_MESSAGE in text:
         return DamagedDatabaseError(path, str(error))
     return None

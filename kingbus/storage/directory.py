@@ -14,33 +14,33 @@ from pathlib import Path
 from typing import Self
 
 from kingbus.crc import crc32
-from kingbus.durable_files import replace_file
+from kingbus.durable_files import replace_file_atomically
 from kingbus.storage.crash_scan import has_incomplete_first_write, log_has_raft_state
 from kingbus.storage.errors import (
     CorruptRecordError,
     DiskFullError,
-    NewerFormatError,
+    NewerDataFormatError,
     StorageError,
-    WrongIdentityError,
+    WrongNodeIdentityError,
 )
 from kingbus.storage.files import LocalFileSystem, is_out_of_disk_space
 from kingbus.storage.layout import (
     CHECKPOINT_DIRECTORY,
-    DAMAGED_STATE_PREFIX,
-    FORMAT_FILE,
+    DAMAGED_ROCKSDB_DIR_PREFIX,
+    FILES_ALLOWED_IN_EMPTY_DIRECTORY,
+    FORMAT_VERSION_FILE,
     IDENTITY_FILE,
     LOCK_FILE,
-    LOG_DIRECTORY,
-    RESTORING_FILE,
-    STATE_DIRECTORY,
-    UNUSED_DIRECTORY_FILE_NAMES,
+    RAFT_LOG_DIRECTORY,
+    RESTORE_IN_PROGRESS_MARKER_FILE,
+    ROCKSDB_DIRECTORY,
 )
 from kingbus.storage.switch import finish_atomic_file_changes
 from kingbus.texts import describe_json_error
 
-__all__ = ["FORMAT_VERSION", "DataDirectory", "NodeIdentity"]
+__all__ = ["DATA_DIRECTORY_FORMAT_VERSION", "DataDirectory", "NodeIdentity"]
 
-FORMAT_VERSION = 1
+DATA_DIRECTORY_FORMAT_VERSION = 1
 _FORMAT_VERSION_PATTERN = re.compile(r"[1-9][0-9]{0,8}\n?")
 
 
@@ -128,7 +128,7 @@ class DataDirectory:
     def open_or_create(cls, path: Path) -> Self:
         """Lock a node's data directory, creating it if it is missing. This call blocks.
 
-        Raises DirectoryInUseError if another process uses the directory, NewerFormatError if a
+        Raises DirectoryInUseError if another process uses the directory, NewerDataFormatError if a
         newer kingbus version wrote it, CorruptRecordError, and StorageError if it is unusable or
         holds an unfinished `kingbus storage restore`.
         """
@@ -149,7 +149,7 @@ class DataDirectory:
         Other commands refuse the directory until `finish_restore` is called. Raises StorageError if
         the directory contains other files, and the errors of `open_or_create`.
         """
-        check_empty_for_restore(path)
+        require_empty_for_restore(path)
         return cls._open(path, create=True, restores=True)
 
     @classmethod
@@ -158,22 +158,22 @@ class DataDirectory:
         try:
             if create:
                 files.make_directory(path)
-            elif not (path / FORMAT_FILE).exists():
+            elif not (path / FORMAT_VERSION_FILE).exists():
                 raise StorageError(f"{path} is not a data directory of kingbus")
             directory = cls(path, files.lock(path / LOCK_FILE))
         except OSError as error:
             raise StorageError(f"cannot use the data directory {path}: {error}") from error
         try:
-            directory._check_format()
+            directory._verify_or_write_format_version()
             if restores:
                 directory._begin_restore()
-            elif (path / RESTORING_FILE).exists():
+            elif (path / RESTORE_IN_PROGRESS_MARKER_FILE).exists():
                 raise StorageError(
                     f"the restore to {path} was not finished",
                     hint="Run the restore again: kingbus storage restore",
                 )
             directory._identity = read_identity_file(path)
-            directory._finish_copy()
+            directory._recover_from_interrupted_copy()
         except BaseException:
             directory.close()
             raise
@@ -194,12 +194,12 @@ class DataDirectory:
     @property
     def log_path(self) -> Path:
         """The subdirectory that holds the Raft log's segment files."""
-        return self.path / LOG_DIRECTORY
+        return self.path / RAFT_LOG_DIRECTORY
 
     @property
-    def state_path(self) -> Path:
+    def rocksdb_path(self) -> Path:
         """The subdirectory that holds the node's RocksDB database."""
-        return self.path / STATE_DIRECTORY
+        return self.path / ROCKSDB_DIRECTORY
 
     @property
     def has_log(self) -> bool:
@@ -215,7 +215,7 @@ class DataDirectory:
         """
         return has_incomplete_first_write(self.log_path)
 
-    def _finish_copy(self) -> None:
+    def _recover_from_interrupted_copy(self) -> None:
         """Clean up after a crash that happened while one node was copying another node's Raft log
         and database.
 
@@ -235,11 +235,14 @@ class DataDirectory:
     def _begin_restore(self) -> None:
         # Check again that the directory to restore into is empty, because another process could
         # have written to it before this process took the lock.
-        check_empty_for_restore(self.path)
-        self.write_file(RESTORING_FILE, b"")
+        require_empty_for_restore(self.path)
+        self.write_file(RESTORE_IN_PROGRESS_MARKER_FILE, b"")
         try:
             for each in self.path.iterdir():
-                if each.name in UNUSED_DIRECTORY_FILE_NAMES or each.name == RESTORING_FILE:
+                if (
+                    each.name in FILES_ALLOWED_IN_EMPTY_DIRECTORY
+                    or each.name == RESTORE_IN_PROGRESS_MARKER_FILE
+                ):
                     continue
                 if each.is_dir() and not each.is_symlink():
                     shutil.rmtree(each)
@@ -254,18 +257,18 @@ class DataDirectory:
 
         All restored files must already be synced. This call blocks.
         """
-        self.set_identity(identity)
-        (self.path / RESTORING_FILE).unlink()
+        self.write_identity_file(identity)
+        (self.path / RESTORE_IN_PROGRESS_MARKER_FILE).unlink()
         self._files.sync_directory(self.path)
 
-    def move_database_aside(self) -> Path:
+    def move_damaged_database_aside(self) -> Path:
         """Rename the damaged RocksDB directory to `state.damaged-N` and return the new path, so
         that the next start rebuilds the database from the Raft log. This call blocks.
         """
         number = 1
-        while (aside := self.path / f"{DAMAGED_STATE_PREFIX}{number}").exists():
+        while (aside := self.path / f"{DAMAGED_ROCKSDB_DIR_PREFIX}{number}").exists():
             number += 1
-        self._files.rename(self.state_path, aside)
+        self._files.rename(self.rocksdb_path, aside)
         self._files.sync_directory(self.path)
         return aside
 
@@ -276,15 +279,16 @@ class DataDirectory:
         """
         return self._identity
 
-    def set_identity(self, identity: NodeIdentity) -> None:
+    def write_identity_file(self, identity: NodeIdentity) -> None:
         """Write the node's name, member id and cluster id to the data directory's identity file,
         and sync the file. This call blocks.
 
-        Raises WrongIdentityError if the directory already belongs to a different node or cluster.
+        Raises WrongNodeIdentityError if the directory already belongs to a different node or
+        cluster.
         """
         known = self._identity
         if known is not None:
-            self.check_identity(
+            self.require_matching_identity(
                 name=identity.name, member_id=identity.member_id, cluster_id=identity.cluster_id
             )
             return
@@ -299,15 +303,15 @@ class DataDirectory:
         self.write_file(IDENTITY_FILE, identity.encode())
         self._identity = identity
 
-    def check_identity(
+    def require_matching_identity(
         self,
         *,
         name: str | None = None,
         member_id: int | None = None,
         cluster_id: int | None = None,
     ) -> None:
-        """Raise WrongIdentityError if this data directory belongs to a node with a different name,
-        member id or cluster id than the given ones. Arguments that are None are not compared.
+        """Raise WrongNodeIdentityError if this data directory belongs to a node with a different
+        name, member id or cluster id than the given ones. Arguments that are None are not compared.
         """
         known = self._identity
         if known is None:
@@ -318,9 +322,9 @@ class DataDirectory:
             ("cluster id", cluster_id, known.cluster_id),
         ):
             if expected is not None and expected != found:
-                raise WrongIdentityError(
+                raise WrongNodeIdentityError(
                     f"the data directory {self.path} belongs to the member with {what} "
-                    f"{_format_id(found)}, not {_format_id(expected)}"
+                    f"{_format_id_as_hex(found)}, not {_format_id_as_hex(expected)}"
                 )
 
     def write_file(self, name: str, data: bytes, *, mode: int = 0o640) -> None:
@@ -332,32 +336,32 @@ class DataDirectory:
         """
         target = self.path / name
         try:
-            replace_file(target, data, mode=mode)
+            replace_file_atomically(target, data, mode=mode)
         except OSError as error:
             problem = f"cannot write {target}: {error}"
             if is_out_of_disk_space(error):
                 raise DiskFullError(problem, hint="free some space") from error
             raise StorageError(problem) from error
 
-    def _check_format(self) -> None:
-        path = self.path / FORMAT_FILE
+    def _verify_or_write_format_version(self) -> None:
+        path = self.path / FORMAT_VERSION_FILE
         try:
             text = path.read_text("ascii")
         except FileNotFoundError:
-            self.write_file(FORMAT_FILE, f"{FORMAT_VERSION}\n".encode())
+            self.write_file(FORMAT_VERSION_FILE, f"{DATA_DIRECTORY_FORMAT_VERSION}\n".encode())
             return
         except (OSError, ValueError) as error:
             raise CorruptRecordError(path, 0, str(error)) from error
         if not _FORMAT_VERSION_PATTERN.fullmatch(text):
             raise CorruptRecordError(path, 0, f"{text[:40]!r} is not a format version")
-        if int(text) > FORMAT_VERSION:
-            raise NewerFormatError(
+        if int(text) > DATA_DIRECTORY_FORMAT_VERSION:
+            raise NewerDataFormatError(
                 f"the data directory {self.path} has format version {int(text)}; this version "
-                f"knows up to format version {FORMAT_VERSION}"
+                f"knows up to format version {DATA_DIRECTORY_FORMAT_VERSION}"
             )
 
 
-def check_empty_for_restore(path: Path) -> None:
+def require_empty_for_restore(path: Path) -> None:
     """Raise StorageError unless `kingbus storage restore` may write to this directory: it must be
     missing, unused, or left from an interrupted restore. Nothing is created.
     """
@@ -365,11 +369,11 @@ def check_empty_for_restore(path: Path) -> None:
         found = {each.name for each in path.iterdir()} if path.exists() else set()
     except OSError as error:
         raise StorageError(f"cannot use the data directory {path}: {error}") from error
-    is_unfinished = {FORMAT_FILE, RESTORING_FILE} <= found
-    if not is_unfinished and found - UNUSED_DIRECTORY_FILE_NAMES:
+    is_unfinished = {FORMAT_VERSION_FILE, RESTORE_IN_PROGRESS_MARKER_FILE} <= found
+    if not is_unfinished and found - FILES_ALLOWED_IN_EMPTY_DIRECTORY:
         raise StorageError(
             f"the directory to restore to, {path}, is not empty: it has "
-            f"{', '.join(sorted(found - UNUSED_DIRECTORY_FILE_NAMES)[:3])}",
+            f"{', '.join(sorted(found - FILES_ALLOWED_IN_EMPTY_DIRECTORY)[:3])}",
             hint="Nothing was changed. Restore to a new directory, or move the files elsewhere.",
         )
 
@@ -378,7 +382,7 @@ def remove_damaged_databases(path: Path) -> None:
     """Delete the corrupt RocksDB directories that were renamed to `state.damaged-N` in the data
     directory `path`, because the node's disk budget allows for only one database. This call blocks.
     """
-    for aside in path.glob(f"{DAMAGED_STATE_PREFIX}*"):
+    for aside in path.glob(f"{DAMAGED_ROCKSDB_DIR_PREFIX}*"):
         shutil.rmtree(aside, ignore_errors=True)
 
 
@@ -396,5 +400,5 @@ def read_identity_file(directory: Path) -> NodeIdentity | None:
         raise CorruptRecordError(path, 0, str(error)) from error
 
 
-def _format_id(value: str | int) -> str:
+def _format_id_as_hex(value: str | int) -> str:
     return f"{value:016x}" if isinstance(value, int) else value

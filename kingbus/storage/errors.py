@@ -13,10 +13,10 @@ __all__ = [
     "DiskFullError",
     "FatalStorageError",
     "MissingEncryptionKeyError",
-    "NewerFormatError",
+    "NewerDataFormatError",
     "NotEnoughSpaceError",
     "StorageError",
-    "WrongIdentityError",
+    "WrongNodeIdentityError",
 ]
 
 
@@ -103,7 +103,7 @@ class MissingEncryptionKeyError(StorageError):
     )
 
 
-class NewerFormatError(StorageError):
+class NewerDataFormatError(StorageError):
     """Raised if the data directory was written by a newer kingbus version, in a format that this
     program cannot read.
     """
@@ -111,7 +111,7 @@ class NewerFormatError(StorageError):
     hint = "run the version that wrote it, or a later one"
 
 
-class WrongIdentityError(StorageError):
+class WrongNodeIdentityError(StorageError):
     """Raised if the data directory belongs to a different node or cluster than the one being
     started.
     """

@@ -23,20 +23,20 @@ from kingbus.storage.errors import DirectoryInUseError
 from kingbus.syscalls import read_from_page_cache
 
 __all__ = [
-    "DescriptorPool",
     "FileSystem",
     "LocalFileSystem",
+    "ReadOnlyDescriptorPool",
     "ReplacedSegmentHandle",
     "is_out_of_disk_space",
     "open_descriptor",
     "remove_tree",
-    "write_all",
+    "write_all_buffers",
     "write_and_sync_new_file",
 ]
 
 Buffer = bytes | bytearray | memoryview
 
-WRITE_BYTES_MAX = 1 << 30
+WRITE_SYSCALL_BYTES_MAX = 1 << 30
 """The maximum number of bytes in one write system call. Linux itself stops a little below 2 GiB."""
 BACKGROUND_CLOSE_BYTES_MIN = 4 << 20
 """Removed files of this size or more are closed in the background.
@@ -49,7 +49,7 @@ sooner, if the free disk space is less than this many times the file's size.
 """
 BACKGROUND_CLOSE_FILES_MAX = 128
 
-_closer = ThreadPoolExecutor(max_workers=1, thread_name_prefix="closer")
+_file_closing_executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="closer")
 _background_close_slots = BoundedSemaphore(BACKGROUND_CLOSE_FILES_MAX)
 _READ_AHEAD_BYTES = 128 << 10
 """Linux's default limit in bytes for one read-ahead request (posix_fadvise with WILLNEED). The
@@ -190,7 +190,7 @@ class LocalFileSystem:
             and disk.f_bavail * disk.f_frsize >= BACKGROUND_CLOSE_FREE_SPACE_FACTOR * size
             and _background_close_slots.acquire(blocking=False)
         ):
-            _closer.submit(os.close, fd).add_done_callback(
+            _file_closing_executor.submit(os.close, fd).add_done_callback(
                 lambda _: _background_close_slots.release()
             )
         else:
@@ -254,7 +254,7 @@ class LocalFileSystem:
         return path.stat().st_size
 
     def make_directory(self, path: Path) -> None:
-        durable_files.make_directory(path)
+        durable_files.make_directory_durably(path)
 
     def rename(self, old: Path, new: Path) -> None:
         old.rename(new)
@@ -311,7 +311,7 @@ class LocalFileSystem:
         return os.urandom(length)
 
 
-def write_all(files: FileSystem, fd: int, buffers: Sequence[Buffer], offset: int) -> int:
+def write_all_buffers(files: FileSystem, fd: int, buffers: Sequence[Buffer], offset: int) -> int:
     """Write all `buffers` consecutively to the file at `offset`, retrying after short writes, and
     return the offset after the last byte.
     """
@@ -322,7 +322,7 @@ def write_all(files: FileSystem, fd: int, buffers: Sequence[Buffer], offset: int
         while end < len(waiting) and end - at < files.buffers_max:
             size += len(waiting[end])
             end += 1
-            if size >= WRITE_BYTES_MAX:
+            if size >= WRITE_SYSCALL_BYTES_MAX:
                 break
         written = files.pwritev(fd, waiting[at:end], offset)
         if written <= 0:
@@ -356,7 +356,7 @@ def write_and_sync_new_file(files: FileSystem, path: Path, data: bytes) -> None:
     """
     remove_tree(files, path)
     with open_descriptor(files, path, create=True) as fd:
-        write_all(files, fd, [data], 0)
+        write_all_buffers(files, fd, [data], 0)
         files.fsync(fd)
 
 
@@ -389,7 +389,7 @@ class ReplacedSegmentHandle:
         weakref.finalize(self, files.close_deleted_file, fd).atexit = False
         self.fd = fd
 
-    def choose_descriptor(self, fd: int) -> int:
+    def choose_read_descriptor(self, fd: int) -> int:
         """Return the descriptor that a reader must use for a Raft log segment: that of the old file
         if the segment has been rewritten meanwhile, and otherwise `fd`, which the reader opened by
         path.
@@ -397,7 +397,7 @@ class ReplacedSegmentHandle:
         return fd if self.fd is None else self.fd
 
 
-class DescriptorPool:
+class ReadOnlyDescriptorPool:
     """A pool of read-only file descriptors, of which at most `limit` are kept open while idle.
 
     This class is thread-safe. A descriptor that is in use is never closed.
@@ -433,7 +433,7 @@ class DescriptorPool:
                 fd = self._files.open(path)
             yield fd
         finally:
-            self._return_to_pool(path, fd)
+            self._return_descriptor_to_pool(path, fd)
 
     def close_descriptors_of_file(self, path: Path) -> None:
         """Close the pooled descriptors of a file that was deleted, so that its disk space is freed.
@@ -457,7 +457,7 @@ class DescriptorPool:
         for fd in closing:
             self._files.close(fd)
 
-    def _return_to_pool(self, path: Path, fd: int | None) -> None:
+    def _return_descriptor_to_pool(self, path: Path, fd: int | None) -> None:
         closing, removed = [], []
         with self._lock:
             if fd is not None:

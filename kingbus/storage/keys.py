@@ -27,12 +27,12 @@ __all__ = [
     "INSTALLING_SNAPSHOT_KEY",
     "KEY_NUMBER_MAX",
     "MEMBERS_KEY",
-    "batch_key",
-    "checkpoint_key",
+    "batch_metadata_key",
+    "binlog_file_metadata_key",
     "extract_key_channel",
-    "extract_key_number",
-    "file_key",
+    "extract_key_index_or_ordinal",
     "file_start_state_key",
+    "latest_relay_state_key",
     "span_byte_layout_key",
     "span_summary_key",
 ]
@@ -49,14 +49,14 @@ _CHANNEL_KEY_STRUCT = struct.Struct(">cI")
 _ROW_KEY_STRUCT = struct.Struct(">cIQ")
 
 
-def checkpoint_key(channel: int) -> bytes:
+def latest_relay_state_key(channel: int) -> bytes:
     """Return the RocksDB key of the most recently saved relay state (binlog files, GTID sets and
     configuration) of the replication channel with this number.
     """
     return _CHANNEL_KEY_STRUCT.pack(b"s", channel)
 
 
-def batch_key(channel: int, index: int) -> bytes:
+def batch_metadata_key(channel: int, index: int) -> bytes:
     """Return the RocksDB key under which the metadata of the binlog events in Raft log entry
     `index` is stored, for the given replication channel.
     """
@@ -78,7 +78,7 @@ def span_byte_layout_key(channel: int, index: int) -> bytes:
     return _ROW_KEY_STRUCT.pack(b"l", channel, index)
 
 
-def file_key(channel: int, ordinal: int) -> bytes:
+def binlog_file_metadata_key(channel: int, ordinal: int) -> bytes:
     """Return the RocksDB key of the metadata of a replication channel's `ordinal`-th binlog
     file.
     """
@@ -93,15 +93,18 @@ def file_start_state_key(channel: int, ordinal: int) -> bytes:
 
 
 def extract_key_channel(key: bytes) -> int:
-    """Return the replication channel number in a RocksDB key that `checkpoint_key` has built."""
+    """Return the replication channel number in a RocksDB key that `latest_relay_state_key` has
+    built.
+    """
     _, channel = _CHANNEL_KEY_STRUCT.unpack(key)
     assert isinstance(channel, int)
     return channel
 
 
-def extract_key_number(key: bytes) -> int:
-    """Return the last part of a RocksDB key: the Raft log index for a key from `batch_key`, or the
-    binlog file's sequence number for a key from `file_key`.
+def extract_key_index_or_ordinal(key: bytes) -> int:
+    """Return the last part of a RocksDB key: the Raft log index for a key from
+    `batch_metadata_key`, or the binlog file's sequence number for a key from
+    `binlog_file_metadata_key`.
     """
     _, _, number = _ROW_KEY_STRUCT.unpack(key)
     assert isinstance(number, int)

@@ -6,7 +6,7 @@ The files inside `log/` and `state/` are named by the modules `segment` and `dat
 
 from typing import Final
 
-FORMAT_FILE: Final = "FORMAT"
+FORMAT_VERSION_FILE: Final = "FORMAT"
 """The file with the data directory's format version, as one number in text."""
 LOCK_FILE: Final = "LOCK"
 """The file that a process locks while it uses the data directory, and into which it writes its
@@ -17,17 +17,17 @@ IDENTITY_FILE: Final = "identity.json"
 rewritten only by `--force-new-cluster`.
 """
 
-LOG_DIRECTORY: Final = "log"
+RAFT_LOG_DIRECTORY: Final = "log"
 """The subdirectory with the Raft log's segment files. These files hold the entries and Raft's term
 and vote; the RocksDB database is derived from them.
 """
-LOG_START_FILE: Final = "log-start"
+LOG_START_SNAPSHOT_FILE: Final = "log-start"
 """The file with a snapshot of the relay state just before the Raft log's first entry. It is written
 when older entries are purged, so that the RocksDB database can still be rebuilt from the log.
 """
-STATE_DIRECTORY: Final = "state"
+ROCKSDB_DIRECTORY: Final = "state"
 """The subdirectory with the node's RocksDB database, which can be rebuilt from the Raft log."""
-DAMAGED_STATE_PREFIX: Final = "state.damaged-"
+DAMAGED_ROCKSDB_DIR_PREFIX: Final = "state.damaged-"
 """A corrupt RocksDB directory is renamed to this prefix followed by a number, such as
 `state.damaged-1`, before the database is rebuilt.
 """
@@ -35,11 +35,11 @@ BALLAST_FILE: Final = "ballast"
 """The placeholder file that holds emergency disk space. It is deleted when the disk is full, so
 that RocksDB can still write.
 """
-COPY_DIRECTORY: Final = "copy"
+COPY_STAGING_DIRECTORY: Final = "copy"
 """The subdirectory in which Raft log and RocksDB files copied from another node are collected,
 until they replace this node's own files.
 """
-PENDING_OPERATIONS_FILE: Final = "installing"
+PENDING_FILE_OPERATIONS_FILE: Final = "installing"
 """The file that lists the renames and writes that install files copied from another node. After a
 crash, opening the data directory completes these operations.
 """
@@ -50,11 +50,11 @@ files for another node to copy.
 
 # A node refuses to start if its data directory contains RESTORING_FILE, REMOVED_MARKER_FILE or
 # LOST_LOG_MARKER_FILE.
-RESTORING_FILE: Final = "restoring"
+RESTORE_IN_PROGRESS_MARKER_FILE: Final = "restoring"
 """The marker file that exists while `kingbus storage restore` has not finished filling the data
 directory from a binlog archive.
 """
-REMOVED_MARKER_FILE: Final = "removed.json"
+NODE_REMOVED_MARKER_FILE: Final = "removed.json"
 """The marker file that a node writes when it is removed from the cluster, so that it refuses to
 start again in this data directory.
 """
@@ -71,11 +71,11 @@ LOGIN_BARRIER_INDEX_FILE: Final = "logins-from"
 """The file with the Raft log index that a lagging node must apply before it accepts client logins,
 so that the node does not use outdated user accounts.
 """
-RESTORED_FILE: Final = "restored-from"
+RESTORE_ORIGIN_FILE: Final = "restored-from"
 """The file that records from which binlog archive `kingbus storage restore` filled this data
 directory.
 """
-JOINED_MEMBERS_FILE: Final = "joined.members"
+MEMBERS_AT_JOIN_FILE: Final = "joined.members"
 """The file with the list of cluster members that a new node received when it joined. The file is
 empty while the node does not yet know whether its request to join succeeded.
 """
@@ -88,11 +88,11 @@ STANDALONE_PEER_URL_FILE: Final = "standalone-peer"
 identifies the node.
 """
 
-KEY_FILE: Final = "cluster.key"
+CLUSTER_KEY_FILE: Final = "cluster.key"
 """The file with the secret key that all nodes of the cluster share. It is used unless the setting
 `cluster-key-file` names another file.
 """
-PEER_TLS_FILE: Final = "peer-tls"
+PEER_TLS_REQUIRED_MARKER_FILE: Final = "peer-tls"
 """A marker file that says that the cluster requires TLS certificates between its nodes. The marker
 is needed because a node that has just joined, or installed a snapshot, may not have that setting in
 its Raft log yet.
@@ -110,32 +110,43 @@ REPLICA_POSITIONS_FILE: Final = "replicas-seen"
 need are known even after all nodes have restarted.
 """
 
-FILES_CREATED_BEFORE_JOINING: Final = (STATE_DIRECTORY, BALLAST_FILE, FORMAT_FILE, LOCK_FILE)
+FILES_CREATED_BEFORE_JOINING: Final = (
+    ROCKSDB_DIRECTORY,
+    BALLAST_FILE,
+    FORMAT_VERSION_FILE,
+    LOCK_FILE,
+)
 """The files and directories that a starting node creates before any cluster has accepted the node.
 They are listed in the order in which they must be removed.
 """
 FILES_CREATED_AS_MEMBER: Final = (
-    COPY_DIRECTORY,
-    LOG_DIRECTORY,
-    LOG_START_FILE,
-    STATE_DIRECTORY,
-    KEY_FILE,
-    PEER_TLS_FILE,
+    COPY_STAGING_DIRECTORY,
+    RAFT_LOG_DIRECTORY,
+    LOG_START_SNAPSHOT_FILE,
+    ROCKSDB_DIRECTORY,
+    CLUSTER_KEY_FILE,
+    PEER_TLS_REQUIRED_MARKER_FILE,
     CERTIFICATE_AUTHORITY_FILE,
     PASSWORD_DIGESTS_FILE,
     REPLICA_POSITIONS_FILE,
     LOGIN_BARRIER_INDEX_FILE,
-    REMOVED_MARKER_FILE,
+    NODE_REMOVED_MARKER_FILE,
     LOST_LOG_MARKER_FILE,
     UNCONFIRMED_EMPTY_LOG_FILE,
     IDENTITY_FILE,
-    JOINED_MEMBERS_FILE,
+    MEMBERS_AT_JOIN_FILE,
 )
 """The files and directories that a node creates in its data directory when it tries to start as a
 cluster member. Removing them in this order is safe even if the removal is interrupted.
 """
-UNUSED_DIRECTORY_FILE_NAMES: Final = frozenset(
-    {FORMAT_FILE, f"{FORMAT_FILE}.new", LOCK_FILE, "lost+found", f"{RESTORING_FILE}.new"}
+FILES_ALLOWED_IN_EMPTY_DIRECTORY: Final = frozenset(
+    {
+        FORMAT_VERSION_FILE,
+        f"{FORMAT_VERSION_FILE}.new",
+        LOCK_FILE,
+        "lost+found",
+        f"{RESTORE_IN_PROGRESS_MARKER_FILE}.new",
+    }
 )
 """The file names that a data directory may contain and still count as empty for `kingbus storage
 restore`, including leftovers of an interrupted start or restore.

@@ -7,14 +7,14 @@ from pathlib import Path
 
 from kingbus.storage.block import MetadataLengthFunction
 from kingbus.storage.errors import DiskFullError, StorageError
-from kingbus.storage.log import LogStore
-from kingbus.storage.repair import RepairResult, SegmentRepair
+from kingbus.storage.log import RaftLogStore
+from kingbus.storage.repair import ClosedSegmentRepairer, RepairResult
 from kingbus.storage.repair_source import FetchEntriesFunction, RepairEntryProvider
-from kingbus.storage.segment import Segment, SegmentIndex
+from kingbus.storage.segment import Segment, SegmentOffsetIndex
 
 
-def repair_segment(
-    store: LogStore,
+def repair_segment_from_peer(
+    store: RaftLogStore,
     segment: Segment,
     fetch: FetchEntriesFunction,
     head_bytes: MetadataLengthFunction,
@@ -37,14 +37,14 @@ def repair_segment(
     try:
         with store.open_segment_for_repair(segment) as (fd, seen, after):
 
-            def install(new: Path, index: SegmentIndex) -> None:
+            def install(new: Path, index: SegmentOffsetIndex) -> None:
                 stop = after.first_index
-                if not store.replace_segment(
+                if not store.replace_segment_file(
                     segment, new, header=seen.header, index=index, stop=stop
                 ):
                     files.unlink(new)
 
-            repair = SegmentRepair(files, fd, seen, after, source)
+            repair = ClosedSegmentRepairer(files, fd, seen, after, source)
             try:
                 if not repair.repair_in_place(pause):
                     # Reserve disk space for the repaired copy even if the node's disk budget
@@ -56,12 +56,12 @@ def repair_segment(
                             "the disk has no room for a repaired copy of the damaged Raft log "
                             "segment"
                         )
-                    repair.rewrite(install)
+                    repair.rewrite_and_install_segment(install)
             finally:
                 store.reserve_temporary_space(0, to="repair")
                 if repair.fault is not None:
                     store.damages.record_damage(segment, repair.fault)
     except OSError as error:
         raise StorageError(f"cannot repair {segment.path}: {error}") from error
-    store.damages.forget(segment)
+    store.damages.clear_segment_damage(segment)
     return repair.done

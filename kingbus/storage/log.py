@@ -28,17 +28,17 @@ from pathlib import Path
 from typing import Self
 
 from kingbus.inputs.units import format_size
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 from kingbus.raft.storage import SnapshotTemporarilyUnavailableError
 from kingbus.raft.types import ConfState, Entry, HardState, Snapshot
-from kingbus.storage.appender import Appender, LogWriteResult
+from kingbus.storage.appender import LogWriteResult, RaftLogAppender
 from kingbus.storage.at_rest import (
     PLAIN_LOG_ENCODING,
-    Keyring,
     LogEncodingSettings,
     LogEncodingStatus,
+    LogEncryptionKeyring,
 )
-from kingbus.storage.crash_scan import TornTail
+from kingbus.storage.crash_scan import TornWriteRemains
 from kingbus.storage.errors import DiskFullError, FatalStorageError, StorageError
 from kingbus.storage.files import FileSystem, LocalFileSystem
 from kingbus.storage.layout import LOCK_FILE
@@ -48,14 +48,14 @@ from kingbus.storage.record import LogStart
 from kingbus.storage.segment import Segment
 from kingbus.storage.stored_entries import RaftLogReader
 
-__all__ = ["LogStore", "LogWrite", "TornTail"]
+__all__ = ["RaftLogStore", "RaftLogWriteRequest", "TornWriteRemains"]
 
 ENTRY_CACHE_BYTES = 64 << 20
 """The default size of the memory cache for the newest Raft log entries. It fits the uncommitted
 entries (48 MiB) and the entries being sent to a follower (16 MiB). With a smaller cache, a busy
 leader would have to read those entries back from disk.
 """
-FREE_MARGIN_BYTES_MAX = 64 << 20
+FREE_SPACE_MARGIN_BYTES_MAX = 64 << 20
 """The Raft log reports itself as full while this much of its disk space is still free. The margin
 is for Raft's own small entries, such as membership changes, and for space that stays unused at the
 end of a segment file.
@@ -63,9 +63,9 @@ end of a segment file.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LogWrite:
+class RaftLogWriteRequest:
     """The Raft log entries, hard state (term, vote, commit index) and snapshot to be stored by one
-    call of `LogStore.write`.
+    call of `RaftLogStore.write`.
 
     An entry whose index is not above the previous entry's index replaces that entry and all later
     entries. `hard_state` is None if it is unchanged. A `snapshot` is applied first, and replaces
@@ -79,9 +79,9 @@ class LogWrite:
     must_sync: bool = True
 
 
-class LogStore(RaftLogReader):
+class RaftLogStore(RaftLogReader):
     """A node's Raft log on disk, stored in segment files, with methods to append, read and purge
-    entries. Create it with `LogStore.open`.
+    entries. Create it with `RaftLogStore.open`.
     """
 
     def __init__(
@@ -94,10 +94,12 @@ class LogStore(RaftLogReader):
         index_bytes: int,
         cache_bytes: int,
         at_rest: LogEncodingSettings = PLAIN_LOG_ENCODING,
-        keys: Keyring | None = None,
+        keys: LogEncryptionKeyring | None = None,
     ) -> None:
         super().__init__(
-            files=files, cache_bytes=cache_bytes, keys=keys if keys is not None else Keyring()
+            files=files,
+            cache_bytes=cache_bytes,
+            keys=keys if keys is not None else LogEncryptionKeyring(),
         )
         self._directory = directory
         self._segment_bytes = segment_bytes
@@ -118,8 +120,8 @@ class LogStore(RaftLogReader):
         not, that space is available for compacting old segment files.
         """
         self._at_rest = at_rest
-        self.problems: list[Problem] = []
-        self.torn_tail: TornTail | None = None
+        self.problems: list[HealthProblem] = []
+        self.torn_tail: TornWriteRemains | None = None
 
         self._file_lock: int | None = None
         self._hard_state = HardState()
@@ -129,8 +131,8 @@ class LogStore(RaftLogReader):
         # took effect. It is saved to disk along with the next write.
         self._conf = (0, ConfState())
 
-        self._appender: Appender | None = None
-        self._unpublished: tuple[LogWrite, LogWriteResult] | None = None
+        self._appender: RaftLogAppender | None = None
+        self._unpublished: tuple[RaftLogWriteRequest, LogWriteResult] | None = None
         # The start and end offsets, in the segment file, of the Raft log entry that
         # `write_single_entry` has written and `publish_single_entry` has not yet made visible to
         # readers.
@@ -152,7 +154,7 @@ class LogStore(RaftLogReader):
         former_ids: Sequence[int] = (),
         files: FileSystem | None = None,
         at_rest: LogEncodingSettings = PLAIN_LOG_ENCODING,
-        keys: Keyring | None = None,
+        keys: LogEncryptionKeyring | None = None,
     ) -> Self:
         """Open the Raft log in a directory, or create an empty log. This call blocks.
 
@@ -163,9 +165,9 @@ class LogStore(RaftLogReader):
         stay as they are. `keys` and the key of `at_rest` decrypt entries, and only the keys in use
         are kept. The caller should log the result's `problems` and `torn_tail`.
 
-        Raises DirectoryInUseError, NotEnoughSpaceError, CorruptRecordError, NewerFormatError,
-        WrongIdentityError, MissingEncryptionKeyError if a segment is encrypted with an unknown key,
-        and StorageError if the directory cannot be used at all.
+        Raises DirectoryInUseError, NotEnoughSpaceError, CorruptRecordError, NewerDataFormatError,
+        WrongNodeIdentityError, MissingEncryptionKeyError if a segment is encrypted with an unknown
+        key, and StorageError if the directory cannot be used at all.
         """
         if reserve_bytes < 2 * segment_bytes:
             raise StorageError(
@@ -183,7 +185,7 @@ class LogStore(RaftLogReader):
             index_bytes=index_bytes,
             cache_bytes=cache_bytes,
             at_rest=at_rest,
-            keys=Keyring(held),
+            keys=LogEncryptionKeyring(held),
         )
         try:
             files.make_directory(directory)
@@ -199,8 +201,8 @@ class LogStore(RaftLogReader):
                     former_ids=former_ids,
                     at_rest=at_rest,
                     keys=store.keys,
-                    may_preallocate=store._may_preallocate,
-                    load_index=store._get_segment_index,
+                    may_preallocate_segment=store._may_preallocate_next_segment,
+                    load_segment_index=store._get_segment_index,
                 )
                 store._take(opening.run())
             except BaseException:
@@ -212,7 +214,11 @@ class LogStore(RaftLogReader):
 
     @classmethod
     def open_for_reading(
-        cls, directory: Path, *, files: FileSystem | None = None, keys: Keyring | None = None
+        cls,
+        directory: Path,
+        *,
+        files: FileSystem | None = None,
+        keys: LogEncryptionKeyring | None = None,
     ) -> Self:
         """Open a stopped node's Raft log read-only, for offline tools. This call blocks.
 
@@ -276,7 +282,7 @@ class LogStore(RaftLogReader):
             self._files.unlock(self._file_lock)
             self._file_lock = None
 
-    def write(self, write: LogWrite) -> None:
+    def write(self, write: RaftLogWriteRequest) -> None:
         """Write entries, Raft state or a snapshot to the Raft log, with one vectored write and at
         most one sync. This call blocks.
 
@@ -287,7 +293,7 @@ class LogStore(RaftLogReader):
         assert self._unpublished is None and self._steady is None, "publish the write before"
         appender = self._require_appender()
         hard_state = write.hard_state if write.hard_state != appender.hard_state else None
-        log_start = self._get_unsaved_configuration(appender)
+        log_start = self._get_unsaved_membership_record(appender)
         try:
             self._delete_obsolete_segments()
             if write.snapshot is not None:
@@ -302,7 +308,7 @@ class LogStore(RaftLogReader):
         except DiskFullError:
             raise
         except OSError as error:
-            raise self._fail("writing the log", error) from error
+            raise self._record_fatal_storage_error("writing the log", error) from error
         except (StorageError, AssertionError):
             # Refuse all later writes to the Raft log, because this write failed partway, and the
             # file may no longer match the writer's state in memory.
@@ -327,9 +333,9 @@ class LogStore(RaftLogReader):
                 try:
                     self._steady = appender.append_single_entry(entry, hard_state)
                 except OSError as cause:
-                    raise self._fail("writing the log", cause) from cause
+                    raise self._record_fatal_storage_error("writing the log", cause) from cause
         if self._steady is None:
-            self.write(LogWrite(entries=(entry,), hard_state=hard_state))
+            self.write(RaftLogWriteRequest(entries=(entry,), hard_state=hard_state))
 
     def note_idle(self) -> bool:
         """Record on disk that the whole Raft log is synced. Call this after a second without
@@ -348,7 +354,7 @@ class LogStore(RaftLogReader):
             self._delete_obsolete_segments()
             return appender.note_idle()
         except OSError as error:
-            raise self._fail("syncing the log", error) from error
+            raise self._record_fatal_storage_error("syncing the log", error) from error
 
     def truncate_before(self, index: int) -> None:
         """Purge all Raft log entries below `index`, and delete the segment files that contain only
@@ -363,7 +369,7 @@ class LogStore(RaftLogReader):
         if index <= self.first_index():
             return
         appender = self._require_appender()
-        old = self._get_unsaved_configuration(appender) or appender.log_start
+        old = self._get_unsaved_membership_record(appender) or appender.log_start
         start = LogStart(
             index=index - 1,
             term=self.term(index - 1),
@@ -376,23 +382,23 @@ class LogStore(RaftLogReader):
             change.segments = tuple(appender.segments)
             self._publish_write_result(change)
             with self._lock:
-                self._checked.forget_before(index)
+                self._checked.drop_ranges_before_index(index)
             self._delete_obsolete_segments()
         except OSError as error:
-            raise self._fail("truncating the log", error) from error
+            raise self._record_fatal_storage_error("truncating the log", error) from error
 
-    def _require_appender(self) -> Appender:
+    def _require_appender(self) -> RaftLogAppender:
         if self._failed is not None:
             raise self._failed
         if self._appender is None:
             raise StorageError(f"the log in {self._directory} is closed")
         return self._appender
 
-    def _fail(self, operation: str, error: OSError) -> FatalStorageError:
+    def _record_fatal_storage_error(self, operation: str, error: OSError) -> FatalStorageError:
         self._failed = FatalStorageError(f"{operation} in {self._directory}: {error}")
         return self._failed
 
-    def _get_unsaved_configuration(self, appender: Appender) -> LogStart | None:
+    def _get_unsaved_membership_record(self, appender: RaftLogAppender) -> LogStart | None:
         index, state = self._conf
         known = appender.log_start
         if (index, state) == (known.conf_index, known.conf_state):
@@ -419,10 +425,13 @@ class LogStore(RaftLogReader):
         if removed:
             self._files.sync_directory(self._directory)
 
-    def _may_preallocate(self, closed_bytes: int) -> bool:
-        return self.preallocates and self._spare_reserve_bytes(closed_bytes) >= self.packing_bytes
+    def _may_preallocate_next_segment(self, closed_bytes: int) -> bool:
+        return (
+            self.preallocates
+            and self._compute_unused_disk_budget(closed_bytes) >= self.packing_bytes
+        )
 
-    def _spare_reserve_bytes(self, closed_bytes: int) -> int:
+    def _compute_unused_disk_budget(self, closed_bytes: int) -> int:
         taken = self.index_bytes + self._lent_bytes + closed_bytes
         return self.reserve_bytes - taken - 2 * self._segment_bytes
 
@@ -445,7 +454,7 @@ class LogStore(RaftLogReader):
         ):
             appender.delete_preallocated_segment()
 
-    def publish(self, write: LogWrite) -> None:
+    def publish(self, write: RaftLogWriteRequest) -> None:
         """Make the entries and Raft state that `write` has just stored visible to readers of the
         Raft log. Call this on the event loop, before the next write.
         """
@@ -490,7 +499,7 @@ class LogStore(RaftLogReader):
                 segment.index, segment.end, segment.file_bytes = index, end, size
             if change.index_additions is not None:
                 assert change.active_segment.index is not None
-                change.active_segment.index.merge(change.index_additions)
+                change.active_segment.index.merge_newer_offsets(change.index_additions)
             change.active_segment.end = change.active_segment.file_bytes = change.end
             self._hard_state = change.hard_state
             self._log_start = change.log_start
@@ -526,7 +535,7 @@ class LogStore(RaftLogReader):
         return self._conf[0]
 
     @property
-    def bytes_used(self) -> int:
+    def total_record_bytes(self) -> int:
         """The total size of the records in all segment files of the Raft log."""
         return self._closed_bytes + self._active_bytes
 
@@ -535,8 +544,8 @@ class LogStore(RaftLogReader):
         (`reserve-data-size`), after the `pending_bytes` that are already being written.
 
         Space is counted in whole segment files, because each file is allocated in full when it is
-        created. A margin of `FREE_MARGIN_BYTES_MAX`, or half a segment if that is less, is kept
-        free.
+        created. A margin of `FREE_SPACE_MARGIN_BYTES_MAX`, or half a segment if that is less, is
+        kept free.
         """
         if self.is_out_of_room:
             return False
@@ -546,7 +555,7 @@ class LogStore(RaftLogReader):
         # The usable space is the rest of the current segment file, which is already allocated, plus
         # as many whole new segment files as fit into the remaining disk budget.
         room = max(0, segment - self._active_bytes) + max(0, free // segment) * segment
-        return room >= min(FREE_MARGIN_BYTES_MAX, segment // 2) + pending_bytes
+        return room >= min(FREE_SPACE_MARGIN_BYTES_MAX, segment // 2) + pending_bytes
 
     @property
     def segment_bytes(self) -> int:
@@ -561,7 +570,7 @@ class LogStore(RaftLogReader):
         RocksDB database, the Raft log's segment files (including the preallocated next one) or
         temporary files.
         """
-        return self._spare_reserve_bytes(self._closed_bytes)
+        return self._compute_unused_disk_budget(self._closed_bytes)
 
     @property
     def directory(self) -> Path:

@@ -2,34 +2,40 @@
 
 The keys are derived from the cluster's shared secret, which comes from the configuration or a key
 file given to a command, and otherwise from the data directory. A missing key is no error here;
-`LogStore.open` reports it if a segment needs the key.
+`RaftLogStore.open` reports it if a segment needs the key.
 """
 
 from pathlib import Path
 
-from kingbus.security.secrets import ClusterSecret, SecretError
-from kingbus.storage.at_rest import Keyring, LogEncryptionKey
-from kingbus.storage.layout import KEY_FILE
+from kingbus.security.secrets import ClusterKeyring, SecretError
+from kingbus.storage.at_rest import LogEncryptionKey, LogEncryptionKeyring
+from kingbus.storage.layout import CLUSTER_KEY_FILE
 
-__all__ = ["load_log_keys_from_file", "log_keys"]
+__all__ = ["derive_log_encryption_keys", "load_log_keys_from_file"]
 
 
-def log_keys(data_dir: Path, configured: ClusterSecret | None) -> Keyring:
+def derive_log_encryption_keys(
+    data_dir: Path, configured: ClusterKeyring | None
+) -> LogEncryptionKeyring:
     """Derive the keys that encrypt the Raft log from the cluster secret `configured` or, if that is
     None, from the key file in the data directory.
 
     The result is empty if there is no usable secret. This call blocks.
     """
     try:
-        secret = configured or ClusterSecret.load(data_dir / KEY_FILE)
+        secret = configured or ClusterKeyring.load(data_dir / CLUSTER_KEY_FILE)
     except SecretError:
-        return Keyring()
-    return Keyring(LogEncryptionKey.of(each) for each in (secret, *secret.decrypt_only_keys))
+        return LogEncryptionKeyring()
+    return LogEncryptionKeyring(
+        LogEncryptionKey.of(each) for each in (secret, *secret.decrypt_only_keys)
+    )
 
 
-def load_log_keys_from_file(data_dir: Path, key_file: Path | None) -> Keyring:
+def load_log_keys_from_file(data_dir: Path, key_file: Path | None) -> LogEncryptionKeyring:
     """Derive the keys that encrypt the Raft log from the cluster secret in `key_file` or, if
     `key_file` is None, from the key file in the data directory. Raises SecretError if `key_file` is
     invalid.
     """
-    return log_keys(data_dir, ClusterSecret.load(key_file) if key_file is not None else None)
+    return derive_log_encryption_keys(
+        data_dir, ClusterKeyring.load(key_file) if key_file is not None else None
+    )

@@ -9,7 +9,7 @@ from typing import Final
 __all__ = ["device_overwrites_in_place", "overwrites_in_place"]
 
 _MOUNTINFO_PATH: Final = Path("/proc/self/mountinfo")
-_IN_PLACE_FILE_SYSTEMS: Final = frozenset({b"ext4", b"xfs"})
+_IN_PLACE_OVERWRITE_FILE_SYSTEMS: Final = frozenset({b"ext4", b"xfs"})
 
 
 def overwrites_in_place(directory: Path) -> bool:
@@ -37,7 +37,7 @@ def device_overwrites_in_place(mount_table: bytes, device: int) -> bool:
             # In a line of /proc/self/mountinfo, the fields after " - " are the file system type,
             # the source device and the mount options.
             fields = file_system.split(b" ")
-            return fields[0] in _IN_PLACE_FILE_SYSTEMS and b"data=journal" not in fields[-1].split(
-                b","
-            )
+            return fields[0] in _IN_PLACE_OVERWRITE_FILE_SYSTEMS and b"data=journal" not in fields[
+                -1
+            ].split(b",")
     return False

@@ -11,16 +11,16 @@ from typing import Final
 from cryptography.exceptions import InvalidTag
 
 from kingbus.security.secrets import NONCE_BYTES
-from kingbus.storage.at_rest import Keyring
+from kingbus.storage.at_rest import LogEncryptionKeyring
 
 _UNENCRYPTED_KEY_ID: Final = bytes(8)
-_KEY_DERIVATION_SALT: Final = b"notes"
+_SUMMARY_KEY_DERIVATION_SALT: Final = b"notes"
 """The HKDF salt for the key that encrypts the summaries of Raft log entries stored in RocksDB. Log
 segment files use their random ids as salt, so the summaries get a key of their own.
 """
 
 
-def encrypt_span_summary(data: bytes, keys: Keyring, key_id: str) -> bytes:
+def encrypt_span_summary(data: bytes, keys: LogEncryptionKeyring, key_id: str) -> bytes:
     """Encrypt a summary of Raft log entries (such as their table names) with the key `key_id`, for
     storage in RocksDB. If `key_id` is empty, the summary is only prefixed with a marker for "not
     encrypted".
@@ -31,11 +31,11 @@ def encrypt_span_summary(data: bytes, keys: Keyring, key_id: str) -> bytes:
     return (
         bytes.fromhex(key_id)
         + nonce
-        + keys.cipher(key_id, _KEY_DERIVATION_SALT).encrypt(nonce, data, None)
+        + keys.get_segment_cipher(key_id, _SUMMARY_KEY_DERIVATION_SALT).encrypt(nonce, data, None)
     )
 
 
-def decrypt_span_summary(stored: bytes, keys: Keyring) -> bytes | None:
+def decrypt_span_summary(stored: bytes, keys: LogEncryptionKeyring) -> bytes | None:
     """Decrypt a summary of Raft log entries that `encrypt_span_summary` prepared for storage in
     RocksDB. Returns None if the encryption key is unknown or the data was modified.
     """
@@ -45,7 +45,7 @@ def decrypt_span_summary(stored: bytes, keys: Keyring) -> bytes | None:
     if key.hex() not in keys:
         return None
     try:
-        return keys.cipher(key.hex(), _KEY_DERIVATION_SALT).decrypt(
+        return keys.get_segment_cipher(key.hex(), _SUMMARY_KEY_DERIVATION_SALT).decrypt(
             rest[:NONCE_BYTES], rest[NONCE_BYTES:], None
         )
     except (InvalidTag, ValueError):

@@ -10,28 +10,28 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from kingbus.inputs.units import format_size
-from kingbus.problems import GENERIC_WARNING_CODE, Problem
+from kingbus.problems import GENERIC_WARNING_CODE, HealthProblem
 from kingbus.raft.types import HardState
-from kingbus.storage.appender import Appender
-from kingbus.storage.at_rest import Keyring, LogEncodingSettings
+from kingbus.storage.appender import RaftLogAppender
+from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKeyring
 from kingbus.storage.crash_scan import (
     ScannedLogDirectory,
-    TornTail,
+    TornWriteRemains,
     check_for_torn_write,
-    check_segment_owner,
-    find_log,
+    find_log_segment_chain,
+    require_matching_segment_identity,
     rewrite_unsynced_tail,
 )
 from kingbus.storage.errors import NotEnoughSpaceError, StorageError
 from kingbus.storage.files import FileSystem, is_out_of_disk_space
 from kingbus.storage.record import LogStart
 from kingbus.storage.segment import (
-    PACKING_TEMP_FILE,
+    COMPACTION_TEMP_FILE,
     PREALLOCATED_SEGMENT_FILE,
     REPAIR_TEMP_FILE,
     Segment,
-    SegmentIndex,
-    parse_segment_sequence,
+    SegmentOffsetIndex,
+    parse_segment_sequence_number,
 )
 
 
@@ -48,18 +48,18 @@ class OpenedLogState:
     log_start: LogStart
     hard_state: HardState
     last_index: int
-    keys: Keyring
-    torn_tail: TornTail | None
-    problems: list[Problem] = field(default_factory=list)
-    appender: Appender | None = None
+    keys: LogEncryptionKeyring
+    torn_tail: TornWriteRemains | None
+    problems: list[HealthProblem] = field(default_factory=list)
+    appender: RaftLogAppender | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogOpener:
     """Opens the Raft log in a directory for writing, or creates an empty log.
 
-    `LogStore.open` describes the settings. The callbacks `may_preallocate` and `load_index` are
-    passed on to the `Appender`, which writes the log.
+    `RaftLogStore.open` describes the settings. The callbacks `may_preallocate_segment` and
+    `load_segment_index` are passed on to the `RaftLogAppender`, which writes the log.
     """
 
     files: FileSystem
@@ -70,9 +70,9 @@ class LogOpener:
     member_id: int
     former_ids: Sequence[int]
     at_rest: LogEncodingSettings
-    keys: Keyring
-    may_preallocate: Callable[[int], bool]
-    load_index: Callable[[Segment], SegmentIndex]
+    keys: LogEncryptionKeyring
+    may_preallocate_segment: Callable[[int], bool]
+    load_segment_index: Callable[[Segment], SegmentOffsetIndex]
 
     def run(self) -> OpenedLogState:
         """Open the Raft log for writing, or create an empty log, after cleaning up whatever a crash
@@ -80,41 +80,43 @@ class LogOpener:
         """
         files, directory = self.files, self.directory
         names = files.names(directory)
-        for name in (PREALLOCATED_SEGMENT_FILE, REPAIR_TEMP_FILE, PACKING_TEMP_FILE):
+        for name in (PREALLOCATED_SEGMENT_FILE, REPAIR_TEMP_FILE, COMPACTION_TEMP_FILE):
             # Delete temporary segment files that the previous process left behind, because they may
             # be incomplete.
             if name in names:
                 files.unlink(directory / name)
-        problems = self._check_space()
-        found = find_log(files, directory)
+        problems = self._check_free_disk_space()
+        found = find_log_segment_chain(files, directory)
         segments = found.segments if found else []
         for segment in segments:
-            check_segment_owner(
+            require_matching_segment_identity(
                 segment,
                 cluster_id=self.cluster_id,
                 member_id=self.member_id,
                 former_ids=self.former_ids,
             )
-        keys = select_required_keys(self.keys, segments, {self.at_rest.key_id: directory})
+        keys = select_required_encryption_keys(
+            self.keys, segments, {self.at_rest.key_id: directory}
+        )
         newest = segments[-1].header if segments else None
-        appender = Appender(
+        appender = RaftLogAppender(
             files,
             directory,
             segment_bytes=self.segment_bytes,
             cluster_id=self.cluster_id or (newest.cluster_id if newest else 0),
             member_id=self.member_id or (newest.member_id if newest else 0),
-            may_preallocate=self.may_preallocate,
-            load_index=self.load_index,
+            may_preallocate=self.may_preallocate_segment,
+            load_index=self.load_segment_index,
             at_rest=self.at_rest,
             keys=keys,
         )
         torn_tail = None
         try:
             if found is None:
-                appender.create()
+                appender.create_first_segment()
                 appender.active_segment.index = appender.index
             else:
-                torn_tail = self._resume(appender, found)
+                torn_tail = self._resume_existing_log(appender, found)
                 for path in found.obsolete_segment_paths:
                     files.unlink(path)
             appender.active_segment.end = appender.active_segment.file_bytes = appender.offset
@@ -133,7 +135,9 @@ class LogOpener:
             appender=appender,
         )
 
-    def _resume(self, appender: Appender, found: ScannedLogDirectory) -> TornTail | None:
+    def _resume_existing_log(
+        self, appender: RaftLogAppender, found: ScannedLogDirectory
+    ) -> TornWriteRemains | None:
         files, replay = self.files, found.last_segment_scan
         appender.segments = found.segments
         appender.hard_state = replay.hard_state
@@ -169,12 +173,12 @@ class LogOpener:
         )
         return torn_tail
 
-    def _check_space(self) -> list[Problem]:
+    def _check_free_disk_space(self) -> list[HealthProblem]:
         files, directory = self.files, self.directory
         held = sum(
             files.file_bytes(directory / name)
             for name in files.names(directory)
-            if parse_segment_sequence(name) is not None
+            if parse_segment_sequence_number(name) is not None
         )
         free = files.free_bytes(directory)
         if held + free < 2 * self.segment_bytes:
@@ -187,7 +191,7 @@ class LogOpener:
             # The disk is too full for new segment files, but the Raft log already has data. Only
             # warn, so that the node can still serve the stored binlog.
             return [
-                Problem(
+                HealthProblem(
                     code=GENERIC_WARNING_CODE,
                     text=problem,
                     action="free space on the disk of the data directory, and restart this node",
@@ -199,17 +203,19 @@ class LogOpener:
                 f"{format_size(free)} free: less than the reserve of "
                 f"{format_size(self.reserve_bytes)}"
             )
-            return [Problem(code="disk-small", text=problem)]
+            return [HealthProblem(code="disk-small", text=problem)]
         return []
 
 
-def open_log_read_only(files: FileSystem, directory: Path, keys: Keyring) -> OpenedLogState:
+def open_log_read_only(
+    files: FileSystem, directory: Path, keys: LogEncryptionKeyring
+) -> OpenedLogState:
     """Open a stopped node's Raft log for reading, without changing any file. This call blocks.
 
     Raises StorageError if there is no log, CorruptRecordError if the log is damaged, and
     MissingEncryptionKeyError if `keys` lacks a needed key.
     """
-    found = find_log(files, directory)
+    found = find_log_segment_chain(files, directory)
     if found is None:
         raise StorageError(f"{directory} holds no log")
     replay, last = found.last_segment_scan, found.segments[-1]
@@ -224,14 +230,14 @@ def open_log_read_only(files: FileSystem, directory: Path, keys: Keyring) -> Ope
         log_start=replay.log_start,
         hard_state=replay.hard_state,
         last_index=replay.index.last_index,
-        keys=select_required_keys(keys, found.segments),
+        keys=select_required_encryption_keys(keys, found.segments),
         torn_tail=torn_tail,
     )
 
 
-def select_required_keys(
-    keys: Keyring, segments: Iterable[Segment], more: dict[str, Path] | None = None
-) -> Keyring:
+def select_required_encryption_keys(
+    keys: LogEncryptionKeyring, segments: Iterable[Segment], more: dict[str, Path] | None = None
+) -> LogEncryptionKeyring:
     """Return a keyring with only the encryption keys that these Raft log segments need.
 
     `more` adds further required key ids, each with a path to name in an error. Raises

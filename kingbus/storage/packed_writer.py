@@ -12,14 +12,19 @@ from typing import Final
 from kingbus.crc import crc32
 from kingbus.raft.types import Entry
 from kingbus.security.secrets import NONCE_BYTES
-from kingbus.storage.at_rest import Keyring
-from kingbus.storage.block import BlockEntryRange, MetadataLengthFunction, decode_block, pack_block
+from kingbus.storage.at_rest import LogEncryptionKeyring
+from kingbus.storage.block import (
+    BlockEntryRange,
+    MetadataLengthFunction,
+    decode_entry_block,
+    encode_entry_block,
+)
 from kingbus.storage.errors import StorageError
-from kingbus.storage.files import FileSystem, write_all
-from kingbus.storage.record import BODY_BYTES_MAX, RecordKind, pack_header
-from kingbus.storage.segment import SegmentHeader, SegmentIndex, pack_footer
+from kingbus.storage.files import FileSystem, write_all_buffers
+from kingbus.storage.record import RECORD_BODY_BYTES_MAX, RecordKind, encode_record_header
+from kingbus.storage.segment import SegmentHeader, SegmentOffsetIndex, encode_segment_footer
 
-__all__ = ["TARGET_BLOCK_BYTES", "PackedWriter"]
+__all__ = ["TARGET_BLOCK_BYTES", "CompactedSegmentWriter"]
 
 TARGET_BLOCK_BYTES: Final = 256 << 10
 """When a Raft log segment is compacted, its entries are grouped into blocks of about this size.
@@ -32,7 +37,7 @@ More unsynced data would delay the syncs of the live log, and so delay commits.
 """
 
 
-class PackedWriter:
+class CompactedSegmentWriter:
     """Writes a compacted (packed) Raft log segment, which stores its entries in blocks, to the file
     descriptor `fd`.
 
@@ -47,7 +52,7 @@ class PackedWriter:
         fd: int,
         header: SegmentHeader,
         *,
-        keys: Keyring,
+        keys: LogEncryptionKeyring,
         level: int,
         head_bytes: MetadataLengthFunction,
         block_bytes: int = TARGET_BLOCK_BYTES,
@@ -58,13 +63,15 @@ class PackedWriter:
         self._level = level
         self._head_bytes = head_bytes
         self._block_bytes = block_bytes
-        self._cipher = keys.cipher(header.key_id, header.segment_id) if header.key_id else None
+        self._cipher = (
+            keys.get_segment_cipher(header.key_id, header.segment_id) if header.key_id else None
+        )
         self._waiting: list[Entry] = []
         self._waiting_bytes = 0
         self._synced = 0
-        self.index = SegmentIndex(header.first_index)
+        self.index = SegmentOffsetIndex(header.first_index)
         head, self._previous = header.pack()
-        self.size = write_all(files, fd, [head], 0)
+        self.size = write_all_buffers(files, fd, [head], 0)
 
     def add(self, entries: Iterable[Entry]) -> None:
         """Add Raft log entries to the compacted segment file. The entries are buffered, and written
@@ -96,8 +103,8 @@ class PackedWriter:
         block offsets, and sync the file.
         """
         self._write_pending_entries()
-        footer = pack_footer(self.index, self.size, self._previous)
-        self.size = write_all(self._files, self._fd, [footer], self.size)
+        footer = encode_segment_footer(self.index, self.size, self._previous)
+        self.size = write_all_buffers(self._files, self._fd, [footer], self.size)
         self._files.fsync(self._fd)
 
     def _write_pending_entries(self) -> None:
@@ -105,18 +112,18 @@ class PackedWriter:
         if not entries:
             return
         nonce = self._files.random_bytes(NONCE_BYTES) if cipher is not None else b""
-        place, body, flags = pack_block(
+        place, body, flags = encode_entry_block(
             entries, self._head_bytes, level=self._level, cipher=cipher, nonce=nonce
         )
         # Decode the new block and compare it with the original Raft log entries before writing it.
         # The block will be this node's only copy of the entries, and a checksum would not reveal an
         # encoding bug.
         try:
-            block = decode_block(body, flags, cipher, place)
+            block = decode_entry_block(body, flags, cipher, place)
             found = list(block.data(place.first, place.first + place.count))
         except ValueError:
             found = []
-        if len(body) > BODY_BYTES_MAX or found != [entry.data for entry in entries]:
+        if len(body) > RECORD_BODY_BYTES_MAX or found != [entry.data for entry in entries]:
             raise StorageError(
                 "while compacting a Raft log segment, the block that begins at entry "
                 f"{place.first} cannot be read back"
@@ -126,7 +133,7 @@ class PackedWriter:
         self._waiting_bytes = 0
 
     def _write_block_record(self, place: BlockEntryRange, body: bytes, flags: int) -> None:
-        head, self._previous = pack_header(
+        head, self._previous = encode_record_header(
             previous=self._previous,
             body_crc=crc32(body),
             length=len(body),
@@ -136,8 +143,8 @@ class PackedWriter:
             term=place.term,
             flags=flags,
         )
-        self.index.add_block(place.first, place.count, place.term, self.size)
-        self.size = write_all(self._files, self._fd, [head, body], self.size)
+        self.index.add_block_offset(place.first, place.count, place.term, self.size)
+        self.size = write_all_buffers(self._files, self._fd, [head, body], self.size)
         if self.size - self._synced >= FSYNC_INTERVAL_BYTES:
             self._files.fdatasync(self._fd)
             self._synced = self.size

@@ -15,16 +15,16 @@ from kingbus.raft.storage import CompactedError, UnavailableError
 from kingbus.storage.block import MetadataLengthFunction
 from kingbus.storage.errors import StorageError
 from kingbus.storage.files import is_out_of_disk_space
-from kingbus.storage.log import LogStore
-from kingbus.storage.packed_writer import TARGET_BLOCK_BYTES, PackedWriter
+from kingbus.storage.log import RaftLogStore
+from kingbus.storage.packed_writer import TARGET_BLOCK_BYTES, CompactedSegmentWriter
 from kingbus.storage.segment import (
-    PACKING_TEMP_FILE,
+    COMPACTION_TEMP_FILE,
     PREALLOCATED_SEGMENT_FILE,
     Segment,
     SegmentHeader,
 )
 
-__all__ = ["Packing"]
+__all__ = ["SegmentCompactor"]
 
 PACK_AVERAGE_ENTRY_BYTES_MAX: Final = 4 << 10
 """A Raft log segment is rewritten in compact (packed) form only if its entries average at most this
@@ -50,26 +50,26 @@ class _SegmentPackingProgress:
 
     segment: Segment
     header: SegmentHeader
-    writer: PackedWriter
+    writer: CompactedSegmentWriter
     at: int
     stop: int
 
 
-class Packing:
+class SegmentCompactor:
     """Rewrites the closed segment files of a Raft log in compact (packed) form to save disk space,
     while the log stays in use. Only one thread may use this object at a time.
     """
 
     def __init__(
         self,
-        store: LogStore,
+        store: RaftLogStore,
         head_bytes: MetadataLengthFunction,
         *,
         block_bytes: int = TARGET_BLOCK_BYTES,
     ) -> None:
         self._store = store
         self._files = store.files
-        self._path = store.directory / PACKING_TEMP_FILE
+        self._path = store.directory / COMPACTION_TEMP_FILE
         self._head_bytes = head_bytes
         self._block_bytes = block_bytes
         self._fd: int | None = None
@@ -103,26 +103,26 @@ class Packing:
             return (
                 self._continue_packing_segment(self._copy)
                 if self._copy
-                else self._begin_packed_copy(segment, stop)
+                else self._begin_segment_compaction(segment, stop)
             )
         # Stop compacting this Raft log segment, because its entries have meanwhile been purged or
         # replaced by a Raft snapshot.
         except (CompactedError, UnavailableError):
-            self.discard()
+            self.abort_current_compaction()
             return True
         except OSError as error:
-            self.discard()
+            self.abort_current_compaction()
             if is_out_of_disk_space(error):
                 return False
             self._refused.add(segment.sequence)
             raise StorageError(f"cannot pack {segment.path}: {error}") from error
         except StorageError:
-            self.discard()
+            self.abort_current_compaction()
             if segment not in self._store.damages:
                 self._refused.add(segment.sequence)
             raise
 
-    def discard(self) -> None:
+    def abort_current_compaction(self) -> None:
         """Stop compacting the current Raft log segment, if any, and delete the temporary file. This
         call blocks.
         """
@@ -149,7 +149,7 @@ class Packing:
         )
         last = min(applied, store.initial_state()[0].commit)
         first = store.first_index()
-        for segment, stop in reversed(store.closed_segments()):
+        for segment, stop in reversed(store.list_closed_segments()):
             if (
                 not segment.header.packed
                 and segment.file_bytes <= limit * (stop - segment.first_index)
@@ -161,7 +161,7 @@ class Packing:
                 return segment, stop
         return None
 
-    def _spare_bytes(self) -> int:
+    def _disk_budget_for_compaction(self) -> int:
         store = self._store
         spare, segment = store.unused_disk_budget_bytes, store.segment_bytes
         if store.preallocates or spare > 2 * segment:
@@ -177,10 +177,11 @@ class Packing:
         spare = store.segment_bytes + store.segment_bytes // FREE_SPACE_MARGIN_DIVISOR
         return not store.is_out_of_room and self._files.free_bytes(store.directory) >= spare + size
 
-    def _begin_packed_copy(self, segment: Segment, stop: int) -> bool:
+    def _begin_segment_compaction(self, segment: Segment, stop: int) -> bool:
         store, files = self._store, self._files
-        if self._spare_bytes() < 2 * self._block_bytes or not self._has_free_disk_space_for(
-            segment.file_bytes
+        if (
+            self._disk_budget_for_compaction() < 2 * self._block_bytes
+            or not self._has_free_disk_space_for(segment.file_bytes)
         ):
             return False
         # Encrypt the compacted Raft log segment if the original was encrypted, even if encryption
@@ -190,7 +191,7 @@ class Packing:
             segment.header, packed=True, key_id=key_id, transforms=bool(level or key_id)
         )
         self._fd = files.open(self._path, create=True)
-        writer = PackedWriter(
+        writer = CompactedSegmentWriter(
             files,
             self._fd,
             header,
@@ -206,9 +207,9 @@ class Packing:
 
     def _continue_packing_segment(self, copy: _SegmentPackingProgress) -> bool:
         store, writer = self._store, copy.writer
-        room = self._spare_bytes() - writer.size
+        room = self._disk_budget_for_compaction() - writer.size
         if room < 0 or not self._has_free_disk_space_for(0):
-            self.discard()
+            self.abort_current_compaction()
             return False
         if copy.segment.first_index < store.first_index():
             raise CompactedError
@@ -228,12 +229,12 @@ class Packing:
         # happen if the original was compressed and compression has since been turned off.
         if writer.size >= copy.segment.file_bytes:
             self._refused.add(copy.segment.sequence)
-        elif store.replace_segment(
+        elif store.replace_segment_file(
             copy.segment, self._path, header=copy.header, index=writer.index, stop=copy.stop
         ):
             fd, self._fd = self._fd, None
             assert fd is not None
             self._files.close(fd)
             self._files.sync_directory(store.directory)
-        self.discard()
+        self.abort_current_compaction()
         return True

@@ -27,36 +27,36 @@ from kingbus.pb import raft_pb2
 from kingbus.raft.types import ConfState, Entry, EntryType, HardState, Snapshot
 
 __all__ = [
-    "BODY_BYTES_MAX",
     "CRC_BYTES",
-    "ENTRY_TYPES",
-    "HEADER_BYTES",
+    "ENTRY_TYPES_BY_NUMBER",
+    "RECORD_BODY_BYTES_MAX",
+    "RECORD_HEADER_BYTES",
     "RECORD_HEADER_STRUCT",
     "LogStart",
     "RecordKind",
-    "SyncedMark",
+    "SyncMarkRecord",
     "conf_state_from_pb",
     "conf_state_to_pb",
+    "encode_control_record",
+    "encode_record_header",
     "encode_records_around_entry",
-    "pack_header",
-    "pack_record",
     "snapshot_from_pb",
     "snapshot_to_pb",
 ]
 
 RECORD_HEADER_STRUCT = struct.Struct("<IIIIBBHQQ")
-HEADER_BYTES = RECORD_HEADER_STRUCT.size
+RECORD_HEADER_BYTES = RECORD_HEADER_STRUCT.size
 CRC_BYTES = 4
 _CRC_STRUCT = struct.Struct("<I")
 _CHECKSUMMED_FIELDS_STRUCT = struct.Struct("<IIIBBHQQ")
 
-BODY_BYTES_MAX = 64 << 20
+RECORD_BODY_BYTES_MAX = 64 << 20
 """The maximum length of a record's body in a Raft log segment file; a greater length in a header
 means corruption. A real entry holds up to 16 MiB of MySQL packets plus their metadata, so the limit
 is generous.
 """
 
-ENTRY_TYPES = tuple(EntryType)
+ENTRY_TYPES_BY_NUMBER = tuple(EntryType)
 """The types of Raft log entries, indexed by the number (0, 1 or 2) that a record's header
 stores.
 """
@@ -75,7 +75,7 @@ class RecordKind(IntEnum):
     BLOCK = 6
 
 
-def pack_header(
+def encode_record_header(
     *,
     previous: int,
     body_crc: int,
@@ -96,12 +96,12 @@ def pack_header(
     return _CRC_STRUCT.pack(crc) + checked, crc
 
 
-def pack_record(kind: RecordKind, body: bytes, previous: int) -> tuple[bytes, int]:
+def encode_control_record(kind: RecordKind, body: bytes, previous: int) -> tuple[bytes, int]:
     """Encode the header and body of a Raft log record that is not a log entry, such as the hard
     state or a sync mark. Returns the bytes and the header's CRC, which the next record needs as
     `previous`.
     """
-    header, crc = pack_header(
+    header, crc = encode_record_header(
         previous=previous,
         body_crc=crc32(body),
         length=len(body),
@@ -116,7 +116,7 @@ def pack_record(kind: RecordKind, body: bytes, previous: int) -> tuple[bytes, in
 HARD_STATE_STRUCT = struct.Struct("<QQQ")
 
 
-def pack_hard_state(state: HardState) -> bytes:
+def encode_hard_state(state: HardState) -> bytes:
     """Encode Raft's term, vote and commit index as the body of a HARD_STATE record in a log segment
     file.
     """
@@ -163,7 +163,7 @@ SYNC_MARK_STRUCT = struct.Struct("<16sQQ")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SyncedMark:
+class SyncMarkRecord:
     """A sync mark: a record in the Raft log which says that its segment file had been synced to
     disk up to the offset `synced`.
 
@@ -183,7 +183,7 @@ class SyncedMark:
         return SYNC_MARK_STRUCT.pack(self.segment_id, self.position, self.synced)
 
     @classmethod
-    def unpack(cls, body: bytes) -> "SyncedMark":
+    def unpack(cls, body: bytes) -> "SyncMarkRecord":
         """Decode a sync mark, which says up to which offset a Raft log segment file was synced,
         from the body of a SYNCED record. Raises struct.error if the length is wrong.
         """
@@ -191,8 +191,8 @@ class SyncedMark:
         return cls(segment_id=segment_id, position=position, synced=synced)
 
 
-SYNC_MARK_RECORD_BYTES = HEADER_BYTES + SYNC_MARK_STRUCT.size
-HARD_STATE_BYTES = HEADER_BYTES + HARD_STATE_STRUCT.size
+SYNC_MARK_RECORD_BYTES = RECORD_HEADER_BYTES + SYNC_MARK_STRUCT.size
+HARD_STATE_RECORD_BYTES = RECORD_HEADER_BYTES + HARD_STATE_STRUCT.size
 
 _ENTRY_PREFIX_STRUCT = struct.Struct(
     f"<I{_CHECKSUMMED_FIELDS_STRUCT.size}s{SYNC_MARK_STRUCT.size}sI{_CHECKSUMMED_FIELDS_STRUCT.size}s"
@@ -223,7 +223,7 @@ def encode_records_around_entry(
 
     Returns the prefix (a record of the offset synced so far, and the entry's header), the suffix
     (Raft's hard state, if `state` is given), and the last record's CRC. The result equals that of
-    `pack_record` and `pack_header`, but takes half as many calls.
+    `encode_control_record` and `encode_record_header`, but takes half as many calls.
     """
     mark = SYNC_MARK_STRUCT.pack(segment_id, position, synced)
     of_mark = _CHECKSUMMED_FIELDS_STRUCT.pack(

@@ -20,31 +20,31 @@ from kingbus.crc import crc32
 from kingbus.errors import REPLACE_MEMBER_ADVICE
 from kingbus.raft.types import Entry, HardState
 from kingbus.security.secrets import NONCE_BYTES
-from kingbus.storage.at_rest import LENGTH_BYTES, Keyring
+from kingbus.storage.at_rest import LENGTH_PREFIX_BYTES, LogEncryptionKeyring
 from kingbus.storage.block import MetadataLengthFunction
-from kingbus.storage.block_reader import read_block
+from kingbus.storage.block_reader import read_and_verify_entry_block
 from kingbus.storage.crash_scan import (
     check_for_torn_write,
-    find_log,
+    find_log_segment_chain,
     get_synced_offset_from_idle_mark,
     scan_last_segment,
 )
 from kingbus.storage.errors import CorruptRecordError, StorageError
-from kingbus.storage.files import FileSystem, LocalFileSystem, write_all
+from kingbus.storage.files import FileSystem, LocalFileSystem, write_all_buffers
 from kingbus.storage.layout import LOCK_FILE
-from kingbus.storage.packed_writer import PackedWriter
+from kingbus.storage.packed_writer import CompactedSegmentWriter
 from kingbus.storage.record import (
-    BODY_BYTES_MAX,
     CRC_BYTES,
-    ENTRY_TYPES,
-    HEADER_BYTES,
+    ENTRY_TYPES_BY_NUMBER,
+    RECORD_BODY_BYTES_MAX,
+    RECORD_HEADER_BYTES,
     RECORD_HEADER_STRUCT,
     SYNC_MARK_RECORD_BYTES,
     RecordKind,
-    SyncedMark,
-    pack_hard_state,
-    pack_header,
-    pack_record,
+    SyncMarkRecord,
+    encode_control_record,
+    encode_hard_state,
+    encode_record_header,
 )
 from kingbus.storage.repair_source import FetchEntriesFunction, RepairEntryProvider
 from kingbus.storage.replay import SegmentScanner, read_idle_sync_mark
@@ -53,16 +53,21 @@ from kingbus.storage.segment import (
     SYNC_MARK_FILE,
     Segment,
     SegmentHeader,
-    SegmentIndex,
+    SegmentOffsetIndex,
+    encode_segment_footer,
     is_segment_complete,
-    pack_footer,
-    parse_segment_sequence,
-    read_footer,
-    read_header,
-    try_correct_header,
+    parse_segment_sequence_number,
+    read_segment_footer,
+    read_segment_header,
+    try_fix_one_byte_in_header,
 )
 
-__all__ = ["CannotRepairError", "RepairResult", "SegmentRepair", "repair_log"]
+__all__ = [
+    "ClosedSegmentRepairer",
+    "RepairResult",
+    "UnrepairableRecordError",
+    "repair_stopped_node_log",
+]
 
 PADDING_RECORD_BYTES_MAX = 32 << 20
 ENTRIES_PER_FETCH = 256
@@ -73,7 +78,7 @@ chance.
 """
 
 
-class CannotRepairError(CorruptRecordError):
+class UnrepairableRecordError(CorruptRecordError):
     """Raised if a damaged Raft log record cannot be repaired, because nothing that was rebuilt from
     another node's entries can be proven to equal the original.
     """
@@ -92,12 +97,12 @@ class RepairResult:
     entries: int = 0
 
 
-def repair_log(
+def repair_stopped_node_log(
     directory: Path,
     fetch: FetchEntriesFunction,
     *,
     files: FileSystem | None = None,
-    keys: Keyring | None = None,
+    keys: LogEncryptionKeyring | None = None,
     head_bytes: MetadataLengthFunction = len,
 ) -> Iterator[RepairResult]:
     """Repair the damaged Raft log of a stopped node with entries that `fetch` gets from another
@@ -106,21 +111,23 @@ def repair_log(
     This call blocks. It is safe to interrupt at any step and to repeat. `head_bytes` gives the
     length of an entry's leading metadata, which is needed to rebuild a compacted segment.
 
-    Raises DirectoryInUseError, CannotRepairError, CorruptRecordError if a segment or its initial
-    records are lost, MissingEncryptionKeyError if data must be encrypted with a key that is not in
-    `keys`, and the errors of `fetch`.
+    Raises DirectoryInUseError, UnrepairableRecordError, CorruptRecordError if a segment or its
+    initial records are lost, MissingEncryptionKeyError if data must be encrypted with a key that is
+    not in `keys`, and the errors of `fetch`.
     """
-    source = RepairEntryProvider(fetch=fetch, keys=keys or Keyring(), head_bytes=head_bytes)
+    source = RepairEntryProvider(
+        fetch=fetch, keys=keys or LogEncryptionKeyring(), head_bytes=head_bytes
+    )
     files = files or LocalFileSystem()
     lock = files.lock(directory / LOCK_FILE)
     try:
         if REPAIR_TEMP_FILE in files.names(directory):
             files.unlink(directory / REPAIR_TEMP_FILE)
-        yield from _repair_headers(files, directory)
+        yield from _repair_segment_headers(files, directory)
         # Repair the newest segment file first, because it records the Raft log's first index, which
         # determines which older files belong to the log.
         yield from _repair_last_segment(files, directory, source)
-        found = find_log(files, directory)
+        found = find_log_segment_chain(files, directory)
         if found is None:
             raise StorageError(f"{directory} holds no log")
         source = replace(source, start=found.last_segment_scan.log_start)
@@ -133,7 +140,7 @@ def repair_log(
         files.unlock(lock)
 
 
-def _repair_headers(files: FileSystem, directory: Path) -> Iterator[RepairResult]:
+def _repair_segment_headers(files: FileSystem, directory: Path) -> Iterator[RepairResult]:
     """Repair each Raft log segment file in `directory` whose header has exactly one damaged byte,
     and yield the repairs.
 
@@ -141,13 +148,13 @@ def _repair_headers(files: FileSystem, directory: Path) -> Iterator[RepairResult
     wrong byte.
     """
     for path in (
-        directory / name for name in files.names(directory) if parse_segment_sequence(name)
+        directory / name for name in files.names(directory) if parse_segment_sequence_number(name)
     ):
         fd = files.open(path, write=True)
         try:
-            read_header(files, fd, path)
+            read_segment_header(files, fd, path)
         except StorageError:
-            if header := try_correct_header(files, fd):
+            if header := try_fix_one_byte_in_header(files, fd):
                 _write_durably(files, fd, header, 0)
                 yield RepairResult(path=path, what="the segment file's damaged header was restored")
         finally:
@@ -159,17 +166,17 @@ def _repair_closed_segment(
 ) -> RepairResult | None:
     fd = files.open(segment.path, write=True)
     try:
-        repair = SegmentRepair(files, fd, segment, after, source)
+        repair = ClosedSegmentRepairer(files, fd, segment, after, source)
         if not repair.repair_in_place():
-            repair.rewrite(lambda new, _: files.rename(new, segment.path))
+            repair.rewrite_and_install_segment(lambda new, _: files.rename(new, segment.path))
         return repair.done
     finally:
         files.close(fd)
 
 
-class SegmentRepair:
+class ClosedSegmentRepairer:
     """Repairs one closed segment file of the Raft log with entries from another node. Call
-    `repair_in_place` first, and then `rewrite` if damage remains.
+    `repair_in_place` first, and then `rewrite_and_install_segment` if damage remains.
 
     Both methods block, and raise OSError and the errors of `source`. `fault` is the last damage
     found in the records, and `done` is the last repair made.
@@ -189,7 +196,7 @@ class SegmentRepair:
         self._after = after
         self._source = source
         self._replay = SegmentScanner(files, fd, segment.path, segment.header)
-        self._footer = footer = read_footer(files, fd)
+        self._footer = footer = read_segment_footer(files, fd)
         self._index = (
             footer[0]
             if footer and is_segment_complete(segment.header, *footer, after)
@@ -245,14 +252,16 @@ class SegmentRepair:
         if first >= self._after.first_index:
             return []
         if not self._segment.header.packed:
-            return list(self._fetch_from_peer(first, first + 1))
+            return list(self._fetch_entries_from_peer(first, first + 1))
         return (
-            list(self._fetch_from_peer(first, self._index.locate(first).stop))
+            list(self._fetch_entries_from_peer(first, self._index.locate(first).stop))
             if self._index
             else []
         )
 
-    def rewrite(self, install: Callable[[Path, SegmentIndex], None]) -> None:
+    def rewrite_and_install_segment(
+        self, install: Callable[[Path, SegmentOffsetIndex], None]
+    ) -> None:
         """Write a repaired copy of the corrupt Raft log segment to a temporary file, sync it, and
         call `install` with the file's path and offset index to rename it over the original.
         """
@@ -261,9 +270,9 @@ class SegmentRepair:
         try:
             install(
                 path,
-                self._rewrite_blocks(fd)
+                self._rewrite_compacted_segment(fd)
                 if self._segment.header.packed
-                else self._rewrite_records(fd),
+                else self._rewrite_uncompacted_segment(fd),
             )
         except BaseException:
             with suppress(FileNotFoundError):
@@ -283,7 +292,7 @@ class SegmentRepair:
     def _record_repair(self, what: str) -> None:
         self.done = RepairResult(path=self._segment.path, what=what, entries=self._taken)
 
-    def _rewrite_blocks(self, fd: int) -> SegmentIndex:
+    def _rewrite_compacted_segment(self, fd: int) -> SegmentOffsetIndex:
         files, segment, source = self._files, self._segment, self._source
         header, known = segment.header, self._index or self._replay.index
         if header.key_id:
@@ -292,7 +301,7 @@ class SegmentRepair:
         # blocks in either case. That costs little for an encrypted segment, whose blocks must be
         # read whole anyway.
         level = int(header.transforms)
-        writer = PackedWriter(
+        writer = CompactedSegmentWriter(
             files, fd, header, keys=source.keys, level=level, head_bytes=source.head_bytes
         )
         at = header.first_index
@@ -302,38 +311,45 @@ class SegmentRepair:
                 run = known.locate(at)
                 stop = min(stop, run.stop)
                 with suppress(CorruptRecordError):
-                    writer.append_encoded_block(*read_block(files, self._fd, segment.path, run)[:3])
+                    writer.append_encoded_block(
+                        *read_and_verify_entry_block(files, self._fd, segment.path, run)[:3]
+                    )
                     at = stop
-            writer.add(self._fetch_from_peer(at, stop))
+            writer.add(self._fetch_entries_from_peer(at, stop))
             self._taken += stop - at
             at = stop
         writer.finish()
-        self._check_terms(writer.index)
+        self._require_consistent_segment_terms(writer.index)
         return writer.index
 
-    def _rewrite_records(self, fd: int) -> SegmentIndex:
+    def _rewrite_uncompacted_segment(self, fd: int) -> SegmentOffsetIndex:
         """Write a repaired copy of an uncompacted Raft log segment to `fd`, and return its offset
         index. The copy is padded to the original length, because the next segment's header records
         that length.
         """
         files, end = self._files, self._after.previous_end
         header, previous = self._segment.header.pack()
-        at, index = write_all(files, fd, [header], 0), SegmentIndex(self._segment.first_index)
+        at, index = (
+            write_all_buffers(files, fd, [header], 0),
+            SegmentOffsetIndex(self._segment.first_index),
+        )
 
         def put(entry: Entry, body: bytes, flags: int) -> None:
             nonlocal at, previous
             index.add(entry.index, entry.term, at)
-            head, previous = _record_header(RecordKind.ENTRY, entry, body, flags, previous)
-            at = write_all(files, fd, [head, body], at)
+            head, previous = _encode_entry_record_header(
+                RecordKind.ENTRY, entry, body, flags, previous
+            )
+            at = write_all_buffers(files, fd, [head, body], at)
 
-        for entry, body, flags in self._entries_with_bodies():
-            room = end - at - HEADER_BYTES - len(body)
-            while entry.index == self._after.first_index - 1 and room >= HEADER_BYTES:
+        for entry, body, flags in self._iter_intact_or_fetched_entries():
+            room = end - at - RECORD_HEADER_BYTES - len(body)
+            while entry.index == self._after.first_index - 1 and room >= RECORD_HEADER_BYTES:
                 # Pad the file to its original length with a dummy entry. The dummy has the same
                 # index as the real last entry, which follows and so overwrites the dummy in the
                 # Raft log.
                 size = room if room <= PADDING_RECORD_BYTES_MAX else PADDING_RECORD_BYTES_MAX // 2
-                put(Entry(entry.term, entry.index), bytes(size - HEADER_BYTES), 0)
+                put(Entry(entry.term, entry.index), bytes(size - RECORD_HEADER_BYTES), 0)
                 room -= size
             put(entry, body, flags)
         if at != end:
@@ -341,31 +357,33 @@ class SegmentRepair:
                 f"the rebuilt Raft log segment ends at byte {at}, but the next segment's header "
                 f"expects it to end at byte {end}"
             )
-        self._check_terms(index)
+        self._require_consistent_segment_terms(index)
         _write_footer(files, fd, index, end, previous)
         return index
 
-    def _entries_with_bodies(self) -> Iterator[tuple[Entry, bytes, int]]:
+    def _iter_intact_or_fetched_entries(self) -> Iterator[tuple[Entry, bytes, int]]:
         """Yield (entry, stored bytes, encoding flags) for every Raft log entry of the corrupt
         segment file, in order. Intact entries come from the file, and damaged ones are fetched from
         another node.
         """
         at, stop = self._segment.first_index, self._after.first_index
-        for found in _intact_entries(self._files, self._fd, self._index):
+        for found in _iter_intact_entries(self._files, self._fd, self._index):
             if at <= found[0].index < stop:
-                yield from self._peer_entries_with_bodies(at, found[0].index)
+                yield from self._fetch_and_encode_peer_entries(at, found[0].index)
                 yield found
                 at = found[0].index + 1
-        yield from self._peer_entries_with_bodies(at, stop)
+        yield from self._fetch_and_encode_peer_entries(at, stop)
 
-    def _peer_entries_with_bodies(self, lo: int, hi: int) -> Iterator[tuple[Entry, bytes, int]]:
-        for entry in self._fetch_from_peer(lo, hi):
+    def _fetch_and_encode_peer_entries(
+        self, lo: int, hi: int
+    ) -> Iterator[tuple[Entry, bytes, int]]:
+        for entry in self._fetch_entries_from_peer(lo, hi):
             nonce = self._files.random_bytes(NONCE_BYTES)
             bodies = self._source.iter_possible_record_bodies(self._segment, [entry], nonce)
             self._taken += 1
             yield entry, *min(bodies, key=lambda each: len(each[0]))
 
-    def _fetch_from_peer(self, lo: int, hi: int) -> Iterator[Entry]:
+    def _fetch_entries_from_peer(self, lo: int, hi: int) -> Iterator[Entry]:
         """Yield Raft log entries `lo` to `hi` - 1, fetched from another node. Entries that are
         already purged are yielded as empty placeholders.
         """
@@ -379,10 +397,10 @@ class SegmentRepair:
                 raise self._make_cannot_repair_error(
                     f"the Raft log cannot be repaired, because the peer did not send entry {lo}"
                 )
-            yield from map(self._check_entry_term, entries)
+            yield from map(self._require_matching_entry_term, entries)
             lo += len(entries)
 
-    def _check_entry_term(self, entry: Entry) -> Entry:
+    def _require_matching_entry_term(self, entry: Entry) -> Entry:
         if self._index is not None and entry.term != self._index.term(entry.index):
             raise self._make_cannot_repair_error(
                 f"Raft log entry {entry.index} has term {entry.term} on the other node, but had "
@@ -390,7 +408,7 @@ class SegmentRepair:
             )
         return entry
 
-    def _check_terms(self, index: SegmentIndex) -> None:
+    def _require_consistent_segment_terms(self, index: SegmentOffsetIndex) -> None:
         terms = [self._segment.header.previous_term, *index.terms]
         if terms != sorted(terms) or terms[-1] != self._after.previous_term:
             raise self._make_cannot_repair_error(
@@ -398,12 +416,14 @@ class SegmentRepair:
                 "this segment file"
             )
 
-    def _make_cannot_repair_error(self, what: str) -> CannotRepairError:
-        return CannotRepairError(self._segment.path, self._replay.end, what)
+    def _make_cannot_repair_error(self, what: str) -> UnrepairableRecordError:
+        return UnrepairableRecordError(self._segment.path, self._replay.end, what)
 
 
-def _write_footer(files: FileSystem, fd: int, index: SegmentIndex, end: int, previous: int) -> None:
-    _write_durably(files, fd, pack_footer(index, end, previous), end, is_last=True)
+def _write_footer(
+    files: FileSystem, fd: int, index: SegmentOffsetIndex, end: int, previous: int
+) -> None:
+    _write_durably(files, fd, encode_segment_footer(index, end, previous), end, is_last=True)
 
 
 def _write_durably(
@@ -415,20 +435,20 @@ def _write_durably(
     that is only in the page cache.
     """
     before = files.pread(fd, len(data), at)
-    end = write_all(files, fd, [data], at)
+    end = write_all_buffers(files, fd, [data], at)
     if is_last:
         files.truncate(fd, end)
     try:
         files.fsync(fd)
     except OSError:
-        write_all(files, fd, [before.ljust(len(data), b"\0")], at)
+        write_all_buffers(files, fd, [before.ljust(len(data), b"\0")], at)
         raise
 
 
-def _record_header(
+def _encode_entry_record_header(
     kind: RecordKind, first: Entry, body: bytes, flags: int, previous: int
 ) -> tuple[bytes, int]:
-    return pack_header(
+    return encode_record_header(
         previous=previous,
         body_crc=crc32(body),
         length=len(body),
@@ -440,8 +460,8 @@ def _record_header(
     )
 
 
-def _intact_entries(
-    files: FileSystem, fd: int, index: SegmentIndex | None
+def _iter_intact_entries(
+    files: FileSystem, fd: int, index: SegmentOffsetIndex | None
 ) -> Iterator[tuple[Entry, bytes, int]]:
     """Yield the Raft log entries that are still intact in a damaged segment file, each as (`Entry`
     without data, stored body, encoding flags).
@@ -458,8 +478,8 @@ def _intact_entries(
         end = index.offsets[number + 1] if more else size
         stop = index.points[number + 1] if more else index.last_index + 1
         at = begin
-        while at + HEADER_BYTES <= end:
-            header = files.pread(fd, HEADER_BYTES, at)
+        while at + RECORD_HEADER_BYTES <= end:
+            header = files.pread(fd, RECORD_HEADER_BYTES, at)
             if not _read_record_kind(header):
                 # This record's header is damaged, so its length is unknown. Continue at the next
                 # record offset that is listed in the segment file's index.
@@ -467,18 +487,18 @@ def _intact_entries(
             _, _, body_crc, length, kind, entry_type, flags, found, term = (
                 RECORD_HEADER_STRUCT.unpack(header)
             )
-            if length > BODY_BYTES_MAX or kind == RecordKind.INDEX:
+            if length > RECORD_BODY_BYTES_MAX or kind == RecordKind.INDEX:
                 break
             if (
                 kind == RecordKind.ENTRY
-                and entry_type < len(ENTRY_TYPES)
+                and entry_type < len(ENTRY_TYPES_BY_NUMBER)
                 and index.first_index <= found < stop
                 and index.term(found) == term
             ):
-                body = files.pread(fd, length, at + HEADER_BYTES)
+                body = files.pread(fd, length, at + RECORD_HEADER_BYTES)
                 if len(body) == length and crc32(body) == body_crc:
-                    yield Entry(term, found, ENTRY_TYPES[entry_type]), body, flags
-            at += HEADER_BYTES + length
+                    yield Entry(term, found, ENTRY_TYPES_BY_NUMBER[entry_type]), body, flags
+            at += RECORD_HEADER_BYTES + length
 
 
 def _repair_last_segment(
@@ -532,7 +552,7 @@ class _DamagedRecordRebuilder:
 
     def rebuild_in_last_segment(self) -> tuple[str, bytes, int]:
         """Rebuild the first damaged record of the Raft log's newest segment file. Raises
-        CannotRepairError if no guess matches the surviving checksums.
+        UnrepairableRecordError if no guess matches the surviving checksums.
 
         Returns a description of the record, its bytes, and how many entries were fetched from
         another node.
@@ -545,7 +565,7 @@ class _DamagedRecordRebuilder:
         ):
             return found
         fault = self._replay.fault or "zeros where a record should be"
-        raise CannotRepairError(
+        raise UnrepairableRecordError(
             self._segment.path,
             self._at,
             f"{fault}; the record cannot be repaired, because no rebuilt version matches the "
@@ -567,7 +587,7 @@ class _DamagedRecordRebuilder:
             else (self._guess_sync_mark_records(), self._guess_hard_state_records())
         )
         return self._find_matching_rebuilt_record(*own) or self._find_matching_rebuilt_record(
-            self._candidates_for_entries(entries())
+            self._iter_candidate_entry_records(entries())
         )
 
     def _find_matching_rebuilt_record(
@@ -589,8 +609,8 @@ class _DamagedRecordRebuilder:
         file says that the log ends right after this record.
         """
         end = self._at + len(record)
-        header = self._files.pread(self._fd, HEADER_BYTES, end)
-        if len(header) == HEADER_BYTES:
+        header = self._files.pread(self._fd, RECORD_HEADER_BYTES, end)
+        if len(header) == RECORD_HEADER_BYTES:
             found_crc, previous, *_ = RECORD_HEADER_STRUCT.unpack(header)
             if crc32(header[CRC_BYTES:]) == found_crc and previous == crc:
                 return True
@@ -598,8 +618,8 @@ class _DamagedRecordRebuilder:
                 return False
         # Accept the rebuilt record if its header equals the header on disk. A header contains the
         # checksum of the body, so the rebuilt body must be right too.
-        own = self._files.pread(self._fd, HEADER_BYTES, self._at)
-        if len(own) == HEADER_BYTES and own == record[:HEADER_BYTES]:
+        own = self._files.pread(self._fd, RECORD_HEADER_BYTES, self._at)
+        if len(own) == RECORD_HEADER_BYTES and own == record[:RECORD_HEADER_BYTES]:
             return True
         return _idle_sync_mark_has_offset(self._files, self._segment, end)
 
@@ -610,9 +630,9 @@ class _DamagedRecordRebuilder:
         # A sync mark stores an earlier record boundary of the segment file. Listing all boundaries
         # as guesses is slow, so do that only if the damaged record has a sync mark's type or
         # length.
-        around = self._files.pread(self._fd, SYNC_MARK_RECORD_BYTES + HEADER_BYTES, self._at)
+        around = self._files.pread(self._fd, SYNC_MARK_RECORD_BYTES + RECORD_HEADER_BYTES, self._at)
         is_mark = _read_record_kind(
-            around[:HEADER_BYTES]
+            around[:RECORD_HEADER_BYTES]
         ) == RecordKind.SYNCED or _read_record_kind(around[SYNC_MARK_RECORD_BYTES:])
         begin = self._segment.header.size
         ends = (
@@ -621,10 +641,10 @@ class _DamagedRecordRebuilder:
             else [self._at]
         )
         for synced in ends:
-            mark = SyncedMark(
+            mark = SyncMarkRecord(
                 segment_id=self._segment.header.segment_id, position=self._at, synced=synced
             )
-            record, crc = pack_record(RecordKind.SYNCED, mark.pack(), self._previous)
+            record, crc = encode_control_record(RecordKind.SYNCED, mark.pack(), self._previous)
             yield "a mark", record, crc, 0
 
     def _guess_hard_state_records(self) -> Iterator[tuple[str, bytes, int, int]]:
@@ -632,15 +652,15 @@ class _DamagedRecordRebuilder:
         terms = {known.term, max(known.term, index.last_term)}
         stop = min(index.last_index, known.commit + COMMIT_INDEX_GUESSES_MAX) + 1
         for term, vote, commit in product(terms, {known.vote, 0}, range(known.commit, stop)):
-            body = pack_hard_state(HardState(term, vote, commit))
-            record, crc = pack_record(RecordKind.HARD_STATE, body, self._previous)
+            body = encode_hard_state(HardState(term, vote, commit))
+            record, crc = encode_control_record(RecordKind.HARD_STATE, body, self._previous)
             yield "a hard state", record, crc, 0
 
     def _guess_log_start_records(self) -> Iterator[tuple[str, bytes, int, int]]:
         """Yield guesses for a damaged LOG_START record, in which a purge stored the Raft log's new
         first index. Only indexes within the oldest segment file are tried.
         """
-        known, (oldest, stop) = self._replay.log_start, self._oldest_segment()
+        known, (oldest, stop) = self._replay.log_start, self._get_log_start_guess_bounds()
         last_term = self._replay.index.last_term
         tried = 0
         for index in range(max(oldest.first_index - 1, known.index), stop):
@@ -652,22 +672,26 @@ class _DamagedRecordRebuilder:
                 if tried > COMMIT_INDEX_GUESSES_MAX:
                     return
                 start = replace(known, index=index, term=term)
-                record, crc = pack_record(RecordKind.LOG_START, start.pack(), self._previous)
+                record, crc = encode_control_record(
+                    RecordKind.LOG_START, start.pack(), self._previous
+                )
                 yield "the record of the start of the Raft log", record, crc, 0
 
-    def _oldest_segment(self) -> tuple[SegmentHeader, int]:
+    def _get_log_start_guess_bounds(self) -> tuple[SegmentHeader, int]:
         """Return the header of the oldest Raft log segment file, and the index below which the
         log's start must lie. The two bound the guesses for a damaged record of the log's start.
         """
         files, directory = self._files, self._segment.path.parent
         names = [
-            name for name in files.names(directory) if parse_segment_sequence(name) is not None
+            name
+            for name in files.names(directory)
+            if parse_segment_sequence_number(name) is not None
         ]
         headers = []
         for name in names[:2]:
             fd = files.open(directory / name)
             try:
-                headers.append(read_header(files, fd, directory / name))
+                headers.append(read_segment_header(files, fd, directory / name))
             finally:
                 files.close(fd)
         stop = headers[1].first_index - 1 if len(headers) > 1 else self._replay.index.last_index + 1
@@ -683,9 +707,9 @@ class _DamagedRecordRebuilder:
         for number in range(stop - 1, first - 1, -1):
             for entry in self._source.fetch(number, number + 1):
                 if entry.index == number:
-                    yield from self._candidates_for_entries([entry])
+                    yield from self._iter_candidate_entry_records([entry])
 
-    def _candidates_for_entries(
+    def _iter_candidate_entry_records(
         self, entries: list[Entry]
     ) -> Iterator[tuple[str, bytes, int, int]]:
         if not entries:
@@ -696,11 +720,13 @@ class _DamagedRecordRebuilder:
         # Encrypt the rebuilt record with the damaged record's nonce, to reproduce the same bytes.
         # Reusing the nonce is safe, because the result is written only if it equals the original
         # ciphertext.
-        nonce = self._files.pread(self._fd, NONCE_BYTES, self._at + HEADER_BYTES + LENGTH_BYTES)
+        nonce = self._files.pread(
+            self._fd, NONCE_BYTES, self._at + RECORD_HEADER_BYTES + LENGTH_PREFIX_BYTES
+        )
         for body, flags in self._source.iter_possible_record_bodies(
             self._segment, entries, nonce.ljust(NONCE_BYTES)
         ):
-            header, crc = _record_header(kind, first, body, flags, self._previous)
+            header, crc = _encode_entry_record_header(kind, first, body, flags, self._previous)
             yield what, header + body, crc, len(entries)
 
 
@@ -709,7 +735,7 @@ def _read_record_kind(header: bytes) -> int:
     if the header is truncated or its checksum is wrong.
     """
     if (
-        len(header) < HEADER_BYTES
+        len(header) < RECORD_HEADER_BYTES
         or crc32(header[CRC_BYTES:]) != RECORD_HEADER_STRUCT.unpack(header)[0]
     ):
         return 0
@@ -730,8 +756,8 @@ def _list_record_boundaries(files: FileSystem, fd: int, begin: int, end: int) ->
     at = begin
     while at <= end:
         found.append(at)
-        header = files.pread(fd, HEADER_BYTES, at)
-        if len(header) < HEADER_BYTES:
+        header = files.pread(fd, RECORD_HEADER_BYTES, at)
+        if len(header) < RECORD_HEADER_BYTES:
             break
-        at += HEADER_BYTES + RECORD_HEADER_STRUCT.unpack(header)[3]
+        at += RECORD_HEADER_BYTES + RECORD_HEADER_STRUCT.unpack(header)[3]
     return found[::-1]

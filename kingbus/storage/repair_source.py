@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from kingbus.raft.types import Entry, EntryType
-from kingbus.storage.at_rest import EntryEncoder, Keyring, LogEncodingSettings
-from kingbus.storage.block import MetadataLengthFunction, pack_block
+from kingbus.storage.at_rest import EntryEncoder, LogEncodingSettings, LogEncryptionKeyring
+from kingbus.storage.block import MetadataLengthFunction, encode_entry_block
 from kingbus.storage.record import LogStart
 from kingbus.storage.segment import Segment
 
@@ -32,7 +32,7 @@ class RepairEntryProvider:
     """
 
     fetch: FetchEntriesFunction
-    keys: Keyring
+    keys: LogEncryptionKeyring
     head_bytes: MetadataLengthFunction
     level: int = 0
     start: LogStart = field(default_factory=LogStart)
@@ -50,15 +50,15 @@ class RepairEntryProvider:
         header, one, cipher = segment.header, entries[0], None
         if header.key_id:
             self.keys.require_key(header.key_id, segment.path)
-            cipher = self.keys.cipher(header.key_id, header.segment_id)
+            cipher = self.keys.get_segment_cipher(header.key_id, header.segment_id)
         key = next((key for key in self.keys if key.key_id == header.key_id), None)
         for level in (
             dict.fromkeys((self.level, *COMMON_ZSTD_LEVELS)) if header.transforms else (0,)
         ):
             if header.packed:
-                yield pack_block(entries, self.head_bytes, level=level, cipher=cipher, nonce=nonce)[
-                    1:
-                ]
+                yield encode_entry_block(
+                    entries, self.head_bytes, level=level, cipher=cipher, nonce=nonce
+                )[1:]
                 continue
             packer = EntryEncoder(
                 LogEncodingSettings(level=level, key=key), self.keys, lambda _: nonce

@@ -2,9 +2,9 @@
 consecutive entries at a known offset.
 
 A scan accepts records as long as their checksums, their link to the previous record, and the order
-of indexes and terms are valid. So it stops at the end of the log or at corruption. `examine_tail`
-tells the two apart: if a later record says that the file was synced beyond that offset, data was
-lost.
+of indexes and terms are valid. So it stops at the end of the log or at corruption.
+`examine_tail_after_valid_records` tells the two apart: if a later record says that the file was
+synced beyond that offset, data was lost.
 """
 
 import struct
@@ -17,44 +17,44 @@ from google.protobuf.message import DecodeError
 from kingbus.crc import crc32
 from kingbus.raft.types import Entry, HardState, encoded_size
 from kingbus.storage.at_rest import (
-    KNOWN_ENCODING_FLAGS,
-    LENGTH_BYTES,
+    LENGTH_PREFIX_BYTES,
     RECORD_FLAG_ENCRYPTED,
-    Keyring,
+    SUPPORTED_ENCODING_FLAGS_MASK,
+    LogEncryptionKeyring,
     decode_record_body,
     read_original_length,
 )
 from kingbus.storage.block import (
     BlockEntryRange,
     DecodedEntryBlock,
-    decode_block,
+    decode_entry_block,
     read_block_entry_count,
 )
 from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.files import FileSystem
 from kingbus.storage.record import (
-    BODY_BYTES_MAX,
     CRC_BYTES,
     ENTRY_RECORD_KIND,
-    ENTRY_TYPES,
+    ENTRY_TYPES_BY_NUMBER,
     HARD_STATE_RECORD_KIND,
     HARD_STATE_STRUCT,
-    HEADER_BYTES,
+    RECORD_BODY_BYTES_MAX,
+    RECORD_HEADER_BYTES,
     RECORD_HEADER_STRUCT,
     SYNC_MARK_RECORD_BYTES,
     SYNC_MARK_RECORD_KIND,
     SYNC_MARK_STRUCT,
     LogStart,
     RecordKind,
-    SyncedMark,
+    SyncMarkRecord,
 )
-from kingbus.storage.segment import EntryRunLocation, SegmentHeader, SegmentIndex
+from kingbus.storage.segment import EntryRunLocation, SegmentHeader, SegmentOffsetIndex
 
 __all__ = [
-    "EntryReader",
     "SegmentScanner",
     "SegmentTail",
-    "examine_tail",
+    "SizeLimitedEntryCollector",
+    "examine_tail_after_valid_records",
     "read_idle_sync_mark",
 ]
 
@@ -62,7 +62,7 @@ SCAN_READ_BYTES = 1 << 20
 """The size in bytes of each read while a Raft log segment file is scanned: large enough to be fast,
 and small compared with a node's memory.
 """
-ENTRY_READ_BYTES = 64 << 10
+ENTRY_READ_CHUNK_BYTES = 64 << 10
 """Raft log entries are read from a segment file in chunks of this many bytes. The size matches the
 segment's index, which stores one entry offset for about every 64 KiB.
 """
@@ -89,14 +89,14 @@ class SegmentScanner:
         path: Path,
         header: SegmentHeader,
         *,
-        keys: Keyring | None = None,
+        keys: LogEncryptionKeyring | None = None,
     ) -> None:
         self._files = files
         self._fd = fd
         self._path = path
         self._header = header
         self._size = files.size(fd)
-        self.index = SegmentIndex(header.first_index)
+        self.index = SegmentOffsetIndex(header.first_index)
         self._state = (0, 0, 0)
         self.log_start = LogStart()
         # The file offset just after the segment's first hard state record (Raft's term, vote and
@@ -150,7 +150,7 @@ class SegmentScanner:
         """
         self.fault, self._stopped, self._size = "", False, self._files.size(self._fd)
 
-    def _stop_scan(self, fault: str) -> None:
+    def _stop_scan_with_fault(self, fault: str) -> None:
         self.fault = fault
         self._stopped = True
 
@@ -162,9 +162,9 @@ class SegmentScanner:
         start = self.end
         at, limit, is_packed = 0, len(block), self._header.packed
         while not self._stopped:
-            if limit - at < HEADER_BYTES:
+            if limit - at < RECORD_HEADER_BYTES:
                 if start + limit >= self._size:
-                    self._stop_scan(
+                    self._stop_scan_with_fault(
                         ""
                         if not any(view[at:])
                         else "the segment file ends in the middle of a record"
@@ -181,29 +181,31 @@ class SegmentScanner:
                 index,
                 term,
             ) = RECORD_HEADER_STRUCT.unpack_from(view, at)
-            header = block[at + CRC_BYTES : at + HEADER_BYTES]
+            header = block[at + CRC_BYTES : at + RECORD_HEADER_BYTES]
             if crc32(header) != crc:
                 zeros = not crc and not any(header)
-                self._stop_scan(
+                self._stop_scan_with_fault(
                     "" if zeros else "the checksum of a Raft log record's header is wrong"
                 )
                 break
             if previous != self.previous:
-                self._stop_scan(
+                self._stop_scan_with_fault(
                     "the segment file has an older record here, whose checksum does not link to "
                     "the previous one"
                 )
                 break
-            stop = at + HEADER_BYTES + length
-            if length > BODY_BYTES_MAX or start + stop > self._size:
-                self._stop_scan(f"a Raft log record has the invalid length of {length} bytes")
+            stop = at + RECORD_HEADER_BYTES + length
+            if length > RECORD_BODY_BYTES_MAX or start + stop > self._size:
+                self._stop_scan_with_fault(
+                    f"a Raft log record has the invalid length of {length} bytes"
+                )
                 break
             if stop > limit:
-                self._need = HEADER_BYTES + length
+                self._need = RECORD_HEADER_BYTES + length
                 break
-            body = view[at + HEADER_BYTES : stop]
+            body = view[at + RECORD_HEADER_BYTES : stop]
             if crc32(body) != body_crc:
-                self._stop_scan(
+                self._stop_scan_with_fault(
                     "the record's body does not verify against its checksum in the Raft log"
                 )
                 break
@@ -232,7 +234,7 @@ class SegmentScanner:
         last, key_id, keys = self.index.last_index, self._header.key_id, self._keys
         try:
             count = read_block_entry_count(body)
-            if kind != RecordKind.BLOCK or entry_type >= len(ENTRY_TYPES):
+            if kind != RecordKind.BLOCK or entry_type >= len(ENTRY_TYPES_BY_NUMBER):
                 raise ValueError(
                     f"the record has kind {kind} and entry type {entry_type}, which is not a "
                     "valid block of entries"
@@ -245,15 +247,22 @@ class SegmentScanner:
             if keys is not None and key_id and key_id not in keys:
                 self.unopened += count
             elif keys is not None:
-                cipher = keys.cipher(key_id, self._header.segment_id) if key_id else None
-                place = BlockEntryRange(
-                    first=first, count=count, term=term, entry_type=ENTRY_TYPES[entry_type]
+                cipher = (
+                    keys.get_segment_cipher(key_id, self._header.segment_id) if key_id else None
                 )
-                decode_block(body, flags, cipher, place).data(first, first)
+                place = BlockEntryRange(
+                    first=first,
+                    count=count,
+                    term=term,
+                    entry_type=ENTRY_TYPES_BY_NUMBER[entry_type],
+                )
+                decode_entry_block(body, flags, cipher, place).data(first, first)
         except ValueError as error:
-            self._stop_scan(f"the block that begins at Raft log entry {first} is invalid: {error}")
+            self._stop_scan_with_fault(
+                f"the block that begins at Raft log entry {first} is invalid: {error}"
+            )
             return False
-        self.index.add_block(first, count, term, offset)
+        self.index.add_block_offset(first, count, term, offset)
         self._last_term = term
         self.entries += count
         return True
@@ -265,8 +274,8 @@ class SegmentScanner:
         scan with the reason. An entry whose encryption key is unknown counts as valid.
         """
         key_id, cipher = self._header.key_id, None
-        if flags & ~KNOWN_ENCODING_FLAGS or (flags & RECORD_FLAG_ENCRYPTED and not key_id):
-            self._stop_scan(
+        if flags & ~SUPPORTED_ENCODING_FLAGS_MASK or (flags & RECORD_FLAG_ENCRYPTED and not key_id):
+            self._stop_scan_with_fault(
                 f"a Raft log entry is stored in the unknown format {flags:#x} (compression and "
                 "encryption flags)"
             )
@@ -277,11 +286,11 @@ class SegmentScanner:
             if key_id not in self._keys:
                 self.unopened += 1
                 return True
-            cipher = self._keys.cipher(key_id, self._header.segment_id)
+            cipher = self._keys.get_segment_cipher(key_id, self._header.segment_id)
         try:
             decode_record_body(body, flags, cipher, index=index, term=term, entry_type=entry_type)
         except ValueError as error:
-            self._stop_scan(f"entry {index}: {error}")
+            self._stop_scan_with_fault(f"entry {index}: {error}")
             return False
         return True
 
@@ -293,13 +302,13 @@ class SegmentScanner:
         else:
             before = self._last_term
         if not self._header.first_index <= index <= last + 1 or term < before:
-            self._stop_scan(
+            self._stop_scan_with_fault(
                 f"Raft log entry {index} of term {term} cannot follow entry {last} of term "
                 f"{self._last_term}"
             )
             return False
-        if entry_type >= len(ENTRY_TYPES):
-            self._stop_scan(f"a Raft log entry has the unknown type {entry_type}")
+        if entry_type >= len(ENTRY_TYPES_BY_NUMBER):
+            self._stop_scan_with_fault(f"a Raft log entry has the unknown type {entry_type}")
             return False
         self.index.add(index, term, offset)
         self._last_term = term
@@ -313,30 +322,32 @@ class SegmentScanner:
             if kind == SYNC_MARK_RECORD_KIND:
                 segment_id, position, synced = SYNC_MARK_STRUCT.unpack(body)
                 if position != offset or segment_id != self._header.segment_id:
-                    self._stop_scan(
+                    self._stop_scan_with_fault(
                         "a sync mark in the Raft log belongs to another segment file or offset"
                     )
                     return False
                 self.synced = max(self.synced, synced)
             elif kind == HARD_STATE_RECORD_KIND:
-                self._accept_hard_state(HARD_STATE_STRUCT.unpack(body))
-                self.head_end = self.head_end or offset + HEADER_BYTES + len(body)
+                self._validate_and_store_hard_state(HARD_STATE_STRUCT.unpack(body))
+                self.head_end = self.head_end or offset + RECORD_HEADER_BYTES + len(body)
             elif kind == RecordKind.LOG_START:
                 self.log_start = LogStart.unpack(bytes(body))
             elif kind == RecordKind.INDEX:
-                SegmentIndex.decode(bytes(body))
+                SegmentOffsetIndex.decode(bytes(body))
                 self.closed = True
-                self._stop_scan("")
+                self._stop_scan_with_fault("")
                 return False
             else:
-                self._stop_scan(f"a Raft log record has the unknown kind {kind}")
+                self._stop_scan_with_fault(f"a Raft log record has the unknown kind {kind}")
                 return False
         except (struct.error, DecodeError, ValueError) as error:
-            self._stop_scan(f"a Raft log record of kind {kind} cannot be decoded: {error}")
+            self._stop_scan_with_fault(
+                f"a Raft log record of kind {kind} cannot be decoded: {error}"
+            )
             return False
         return True
 
-    def _accept_hard_state(self, state: tuple[int, int, int]) -> None:
+    def _validate_and_store_hard_state(self, state: tuple[int, int, int]) -> None:
         if state[0] < self._state[0]:
             raise ValueError(f"term {state[0]} after {self._state[0]}")
         self._state = state
@@ -354,7 +365,9 @@ class SegmentTail:
     bytes: int
 
 
-def examine_tail(files: FileSystem, fd: int, header: SegmentHeader, end: int) -> SegmentTail:
+def examine_tail_after_valid_records(
+    files: FileSystem, fd: int, header: SegmentHeader, end: int
+) -> SegmentTail:
     """Examine the part of a Raft log segment file after `end`, where the valid records stop.
     Returns how far nonzero bytes reach, and the highest offset that any record there reports as
     synced. From these, the caller tells an interrupted write from corruption.
@@ -372,7 +385,7 @@ def examine_tail(files: FileSystem, fd: int, header: SegmentHeader, end: int) ->
             reach = position + len(block.rstrip(b"\0")) - end
         at = -1 if is_empty else block.find(header.segment_id)
         while at >= 0:
-            mark = _parse_sync_mark_at(block, at - HEADER_BYTES, position, header)
+            mark = _parse_sync_mark_at(block, at - RECORD_HEADER_BYTES, position, header)
             if mark is not None:
                 synced = max(synced, mark.synced)
             at = block.find(header.segment_id, at + 1)
@@ -384,7 +397,7 @@ def examine_tail(files: FileSystem, fd: int, header: SegmentHeader, end: int) ->
     return SegmentTail(synced_offset=synced, bytes=reach)
 
 
-def read_idle_sync_mark(files: FileSystem, path: Path) -> SyncedMark | None:
+def read_idle_sync_mark(files: FileSystem, path: Path) -> SyncMarkRecord | None:
     """Read the separate file that records how far the Raft log was synced when the log was last
     idle.
 
@@ -403,29 +416,29 @@ def read_idle_sync_mark(files: FileSystem, path: Path) -> SyncedMark | None:
 
 def _parse_sync_mark_at(
     block: bytes, at: int, position: int, header: SegmentHeader
-) -> SyncedMark | None:
+) -> SyncMarkRecord | None:
     mark = _parse_sync_mark(block[max(at, 0) : max(at + SYNC_MARK_RECORD_BYTES, 0)])
     if mark is None or (mark.segment_id, mark.position) != (header.segment_id, position + at):
         return None
     return mark
 
 
-def _parse_sync_mark(record: bytes) -> SyncedMark | None:
+def _parse_sync_mark(record: bytes) -> SyncMarkRecord | None:
     if len(record) != SYNC_MARK_RECORD_BYTES:
         return None
     crc, _, body_crc, length, kind, *_ = RECORD_HEADER_STRUCT.unpack_from(record)
-    body = record[HEADER_BYTES:]
+    body = record[RECORD_HEADER_BYTES:]
     if (
         kind != RecordKind.SYNCED
         or length != len(body)
-        or crc32(record[CRC_BYTES:HEADER_BYTES]) != crc
+        or crc32(record[CRC_BYTES:RECORD_HEADER_BYTES]) != crc
         or crc32(body) != body_crc
     ):
         return None
-    return SyncedMark.unpack(body)
+    return SyncMarkRecord.unpack(body)
 
 
-class EntryReader:
+class SizeLimitedEntryCollector:
     """Collects Raft log entries from segment files until their total size reaches `max_size`, but
     always at least one entry.
 
@@ -434,10 +447,12 @@ class EntryReader:
     MissingEncryptionKeyError.
     """
 
-    def __init__(self, files: FileSystem, max_size: int, *, keys: Keyring | None = None) -> None:
+    def __init__(
+        self, files: FileSystem, max_size: int, *, keys: LogEncryptionKeyring | None = None
+    ) -> None:
         self._files = files
         self._left = max_size
-        self._keys = keys if keys is not None else Keyring()
+        self._keys = keys if keys is not None else LogEncryptionKeyring()
         self.entries: list[Entry] = []
         self.ends: list[int] = []
         """For each Raft log entry that was read, the offset in the segment file at which its data
@@ -446,7 +461,7 @@ class EntryReader:
         """
         self.full = False
 
-    def collect_from_block(
+    def collect_entries_from_block(
         self, block: DecodedEntryBlock, path: Path, run: EntryRunLocation, *, lo: int, hi: int
     ) -> None:
         """Add Raft log entries `lo` to `hi` - 1 from a decoded block of a compacted segment to
@@ -466,7 +481,7 @@ class EntryReader:
             entries.append(Entry(term, index, entry_type, data, crc32(data)))
             self.ends += (0,)
 
-    def read_run(
+    def collect_entries_from_file(
         self, fd: int, path: Path, header: SegmentHeader, run: EntryRunLocation, *, lo: int, hi: int
     ) -> None:
         """Read Raft log entries `lo` to `hi` - 1 from an uncompacted segment file into `entries`,
@@ -475,29 +490,29 @@ class EntryReader:
         """
         offset, at, expected = run.offset, 0, run.first
         block = self._files.pread(
-            fd, HEADER_BYTES if run.is_single_large_entry else ENTRY_READ_BYTES, offset
+            fd, RECORD_HEADER_BYTES if run.is_single_large_entry else ENTRY_READ_CHUNK_BYTES, offset
         )
         while expected < hi:
-            if len(block) - at < HEADER_BYTES:
+            if len(block) - at < RECORD_HEADER_BYTES:
                 offset += at
                 at = 0
-                block = self._files.pread(fd, ENTRY_READ_BYTES, offset)
-                if len(block) < HEADER_BYTES:
+                block = self._files.pread(fd, ENTRY_READ_CHUNK_BYTES, offset)
+                if len(block) < RECORD_HEADER_BYTES:
                     raise CorruptRecordError(
                         path, offset, f"the segment file ends before Raft log entry {expected}"
                     )
             crc, _, body_crc, length, kind, entry_type, flags, index, term = (
                 RECORD_HEADER_STRUCT.unpack_from(block, at)
             )
-            if crc32(block[at + CRC_BYTES : at + HEADER_BYTES]) != crc:
+            if crc32(block[at + CRC_BYTES : at + RECORD_HEADER_BYTES]) != crc:
                 raise CorruptRecordError(
                     path, offset + at, "the checksum of a Raft log record's header is wrong"
                 )
-            start = at + HEADER_BYTES
+            start = at + RECORD_HEADER_BYTES
             if kind != RecordKind.ENTRY:
                 at = start + length
                 continue
-            if index != expected or entry_type >= len(ENTRY_TYPES):
+            if index != expected or entry_type >= len(ENTRY_TYPES_BY_NUMBER):
                 raise CorruptRecordError(
                     path,
                     offset + at,
@@ -507,7 +522,9 @@ class EntryReader:
             if index < lo:
                 at = start + length
                 continue
-            size = length if not flags else self._data_length(fd, block, start, offset)
+            size = (
+                length if not flags else self._read_decoded_entry_length(fd, block, start, offset)
+            )
             self._left -= encoded_size(term, index, entry_type, size)
             if self._left < 0 and self.entries:
                 self.full = True
@@ -526,18 +543,20 @@ class EntryReader:
             if flags:
                 place = (header, path, offset + at)
                 data, body_crc = self._decode_entry(place, data, flags, index, term, entry_type)
-            self.entries.append(Entry(term, index, ENTRY_TYPES[entry_type], data, body_crc))
+            self.entries.append(
+                Entry(term, index, ENTRY_TYPES_BY_NUMBER[entry_type], data, body_crc)
+            )
             at = start + length
             self.ends += (0 if flags else offset + at,)
 
-    def _data_length(self, fd: int, block: bytes, start: int, offset: int) -> int:
+    def _read_decoded_entry_length(self, fd: int, block: bytes, start: int, offset: int) -> int:
         """Return the size that a compressed or encrypted Raft log entry has after decoding, because
         that size is what counts against this reader's size limit.
         """
-        length_field = block[start : start + LENGTH_BYTES]
-        if len(length_field) < LENGTH_BYTES:
-            length_field = self._files.pread(fd, LENGTH_BYTES, offset + start)
-        return read_original_length(length_field.ljust(LENGTH_BYTES, b"\0"))
+        length_field = block[start : start + LENGTH_PREFIX_BYTES]
+        if len(length_field) < LENGTH_PREFIX_BYTES:
+            length_field = self._files.pread(fd, LENGTH_PREFIX_BYTES, offset + start)
+        return read_original_length(length_field.ljust(LENGTH_PREFIX_BYTES, b"\0"))
 
     def _decode_entry(
         self,
@@ -557,7 +576,7 @@ class EntryReader:
             if not header.key_id:
                 raise CorruptRecordError(path, offset, "a sealed entry in a segment without a key")
             self._keys.require_key(header.key_id, path)
-            cipher = self._keys.cipher(header.key_id, header.segment_id)
+            cipher = self._keys.get_segment_cipher(header.key_id, header.segment_id)
         try:
             return decode_record_body(
                 stored, flags, cipher, index=index, term=term, entry_type=entry_type

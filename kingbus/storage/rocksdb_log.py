@@ -15,14 +15,14 @@ from typing import Final
 
 from kingbus.storage.errors import CorruptRecordError
 
-__all__ = ["check_rocksdb_logs"]
+__all__ = ["reject_logs_that_hang_rocksdb"]
 
-_BLOCK_BYTES: Final = 32 << 10
+_ROCKSDB_LOG_BLOCK_BYTES: Final = 32 << 10
 _RECORD_HEADER_STRUCT = struct.Struct("<IHB")
 _RECYCLED_RECORD_TYPES: Final = frozenset({5, 6, 7, 8, 11})
 
 
-def check_rocksdb_logs(directory: Path) -> None:
+def reject_logs_that_hang_rocksdb(directory: Path) -> None:
     """Before RocksDB opens the database in `directory`, scan its MANIFEST and write-ahead log files
     for a damaged record type that would make RocksDB hang. Raises CorruptRecordError if there is
     one, and OSError. This call blocks.
@@ -30,12 +30,12 @@ def check_rocksdb_logs(directory: Path) -> None:
     for path in (*directory.glob("MANIFEST-*"), *directory.glob("*.log")):
         with path.open("rb") as opened:
             begin = 0
-            while block := opened.read(_BLOCK_BYTES):
-                _check_log_block(path, begin, block)
+            while block := opened.read(_ROCKSDB_LOG_BLOCK_BYTES):
+                _reject_recycled_record_types(path, begin, block)
                 begin += len(block)
 
 
-def _check_log_block(path: Path, begin: int, block: bytes) -> None:
+def _reject_recycled_record_types(path: Path, begin: int, block: bytes) -> None:
     at = 0
     while at + _RECORD_HEADER_STRUCT.size <= len(block):
         _, length, kind = _RECORD_HEADER_STRUCT.unpack_from(block, at)

@@ -26,15 +26,20 @@ from itertools import product
 from pathlib import Path
 
 from kingbus.crc import crc32
-from kingbus.storage.errors import CorruptRecordError, NewerFormatError
+from kingbus.storage.errors import CorruptRecordError, NewerDataFormatError
 from kingbus.storage.files import FileSystem, ReplacedSegmentHandle
-from kingbus.storage.record import HEADER_BYTES, RECORD_HEADER_STRUCT, RecordKind, pack_record
+from kingbus.storage.record import (
+    RECORD_HEADER_BYTES,
+    RECORD_HEADER_STRUCT,
+    RecordKind,
+    encode_control_record,
+)
 
 __all__ = [
+    "COMPACTED_SEGMENT_FORMAT_VERSION",
+    "COMPACTION_TEMP_FILE",
     "ENCODED_SEGMENT_FORMAT_VERSION",
-    "FORMAT_VERSION",
-    "PACKED_FORMAT_VERSION",
-    "PACKING_TEMP_FILE",
+    "PLAIN_SEGMENT_FORMAT_VERSION",
     "PREALLOCATED_SEGMENT_FILE",
     "REPAIR_TEMP_FILE",
     "SEGMENT_HEADER_BYTES",
@@ -42,23 +47,23 @@ __all__ = [
     "EntryRunLocation",
     "Segment",
     "SegmentHeader",
-    "SegmentIndex",
+    "SegmentOffsetIndex",
+    "encode_segment_footer",
+    "format_segment_file_name",
     "is_segment_complete",
-    "pack_footer",
-    "parse_segment_sequence",
-    "read_footer",
-    "read_header",
-    "segment_name",
-    "try_correct_header",
+    "parse_segment_sequence_number",
+    "read_segment_footer",
+    "read_segment_header",
+    "try_fix_one_byte_in_header",
 ]
 
-FORMAT_VERSION = 1
+PLAIN_SEGMENT_FORMAT_VERSION = 1
 ENCODED_SEGMENT_FORMAT_VERSION = 2
 """The format version of Raft log segment files that may contain compressed or encrypted entries.
 The separate version makes an older kingbus refuse such files instead of misreading their bytes as
 plain data.
 """
-PACKED_FORMAT_VERSION = 3
+COMPACTED_SEGMENT_FORMAT_VERSION = 3
 """The format version of compacted (packed) Raft log segment files, which store their entries in
 blocks instead of one record for each entry.
 """
@@ -67,7 +72,7 @@ _COPIED_SEGMENT_FLAG = 0x100
 another node. In place of its own length, such a header stores the original header's checksum, to
 which the file's first record is linked.
 """
-PACKING_TEMP_FILE = "packing.segment"
+COMPACTION_TEMP_FILE = "packing.segment"
 """The name of the temporary file into which a Raft log segment is compacted, before the file is
 renamed over the original.
 """
@@ -83,9 +88,9 @@ last idle. After a crash, this helps to tell corruption from an interrupted writ
 """
 
 POINT_BYTES = 64 << 10
-INDEX_POINT_SPACING_ENTRIES = 128
+INDEXED_OFFSET_SPACING_ENTRIES = 128
 
-_MAGIC = b"KINGBSEG"
+_SEGMENT_FILE_MAGIC = b"KINGBSEG"
 _SEGMENT_HEADER_STRUCT = struct.Struct("<8sIIQQQQQQQ16s")
 _CRC_STRUCT = struct.Struct("<I")
 SEGMENT_HEADER_BYTES = _SEGMENT_HEADER_STRUCT.size + _CRC_STRUCT.size
@@ -94,21 +99,23 @@ Later versions have longer headers.
 """
 _KEY_ID_STRUCT = struct.Struct("<8s")
 _ENCODING_FLAG_STRUCT = struct.Struct("<?3x")
-_HEADER_BYTES = {
-    FORMAT_VERSION: SEGMENT_HEADER_BYTES,
+_HEADER_BYTES_BY_VERSION = {
+    PLAIN_SEGMENT_FORMAT_VERSION: SEGMENT_HEADER_BYTES,
     ENCODED_SEGMENT_FORMAT_VERSION: SEGMENT_HEADER_BYTES + _KEY_ID_STRUCT.size,
-    PACKED_FORMAT_VERSION: SEGMENT_HEADER_BYTES + _KEY_ID_STRUCT.size + _ENCODING_FLAG_STRUCT.size,
+    COMPACTED_SEGMENT_FORMAT_VERSION: SEGMENT_HEADER_BYTES
+    + _KEY_ID_STRUCT.size
+    + _ENCODING_FLAG_STRUCT.size,
 }
 
 
-def segment_name(sequence: int, first_index: int) -> str:
+def format_segment_file_name(sequence: int, first_index: int) -> str:
     """Return the name of a Raft log segment file, built from its sequence number and its first
     entry's index. Both are zero-padded, so that the names sort in order of creation.
     """
     return f"{sequence:010d}-{first_index:020d}.segment"
 
 
-def parse_segment_sequence(name: str) -> int | None:
+def parse_segment_sequence_number(name: str) -> int | None:
     """Return the sequence number in the name of a Raft log segment file, such as 2 for
     `0000000002-00000000000000004711.segment`, or None for any other file name.
     """
@@ -153,15 +160,15 @@ class SegmentHeader:
         entries, 2 if entries may be compressed or encrypted, and 3 for a compacted file.
         """
         if self.packed:
-            return PACKED_FORMAT_VERSION
-        return ENCODED_SEGMENT_FORMAT_VERSION if self.transforms else FORMAT_VERSION
+            return COMPACTED_SEGMENT_FORMAT_VERSION
+        return ENCODED_SEGMENT_FORMAT_VERSION if self.transforms else PLAIN_SEGMENT_FORMAT_VERSION
 
     @property
     def size(self) -> int:
         """The length in bytes of this Raft log segment file's header, which is also the offset of
         the file's first record.
         """
-        return _HEADER_BYTES[self.version]
+        return _HEADER_BYTES_BY_VERSION[self.version]
 
     def pack(self) -> tuple[bytes, int]:
         """Encode this header of a Raft log segment file. Returns the bytes, and the checksum that
@@ -169,7 +176,7 @@ class SegmentHeader:
         """
         start = self.chain_start
         fixed = _SEGMENT_HEADER_STRUCT.pack(
-            _MAGIC,
+            _SEGMENT_FILE_MAGIC,
             self.version if start is None else self.version | _COPIED_SEGMENT_FLAG,
             self.size if start is None else start,
             self.cluster_id,
@@ -196,15 +203,15 @@ class SegmentHeader:
         return self.pack()[1]
 
 
-def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
+def read_segment_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
     """Read and verify the header of a Raft log segment file.
 
     Raises CorruptRecordError if the header is invalid; an interrupted write cannot be the cause,
-    because the header is synced before the file gets its name. Raises NewerFormatError if a newer
-    kingbus version wrote the file.
+    because the header is synced before the file gets its name. Raises NewerDataFormatError if a
+    newer kingbus version wrote the file.
     """
-    data = files.pread(fd, _HEADER_BYTES[PACKED_FORMAT_VERSION], 0)
-    if len(data) < SEGMENT_HEADER_BYTES or data[:8] != _MAGIC:
+    data = files.pread(fd, _HEADER_BYTES_BY_VERSION[COMPACTED_SEGMENT_FORMAT_VERSION], 0)
+    if len(data) < SEGMENT_HEADER_BYTES or data[:8] != _SEGMENT_FILE_MAGIC:
         raise CorruptRecordError(path, 0, "this is not a segment of a kingbus log")
     (
         _,
@@ -220,12 +227,12 @@ def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
         segment_id,
     ) = _SEGMENT_HEADER_STRUCT.unpack_from(data)
     is_copied, version = version & _COPIED_SEGMENT_FLAG, version & ~_COPIED_SEGMENT_FLAG
-    if version > PACKED_FORMAT_VERSION:
-        raise NewerFormatError(
+    if version > COMPACTED_SEGMENT_FORMAT_VERSION:
+        raise NewerDataFormatError(
             f"the Raft log segment {path} has format version {version}; this version knows up to "
-            f"format version {PACKED_FORMAT_VERSION}"
+            f"format version {COMPACTED_SEGMENT_FORMAT_VERSION}"
         )
-    summed = _HEADER_BYTES.get(version, SEGMENT_HEADER_BYTES) - _CRC_STRUCT.size
+    summed = _HEADER_BYTES_BY_VERSION.get(version, SEGMENT_HEADER_BYTES) - _CRC_STRUCT.size
     if (
         len(data) < summed + _CRC_STRUCT.size
         or crc32(data[:summed]) != _CRC_STRUCT.unpack_from(data, summed)[0]
@@ -233,10 +240,13 @@ def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
         raise CorruptRecordError(path, 0, "the checksum of the segment file's header is wrong")
     key_id: bytes = (
         _KEY_ID_STRUCT.unpack_from(data, _SEGMENT_HEADER_STRUCT.size)[0]
-        if version > FORMAT_VERSION
+        if version > PLAIN_SEGMENT_FORMAT_VERSION
         else b""
     )
-    transforms, packed = version == ENCODED_SEGMENT_FORMAT_VERSION, version == PACKED_FORMAT_VERSION
+    transforms, packed = (
+        version == ENCODED_SEGMENT_FORMAT_VERSION,
+        version == COMPACTED_SEGMENT_FORMAT_VERSION,
+    )
     if packed:
         (transforms,) = _ENCODING_FLAG_STRUCT.unpack_from(
             data, _SEGMENT_HEADER_STRUCT.size + _KEY_ID_STRUCT.size
@@ -255,28 +265,32 @@ def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
         packed=packed,
         chain_start=chain_start if is_copied else None,
     )
-    if path.name != segment_name(sequence, first_index):
+    if path.name != format_segment_file_name(sequence, first_index):
         raise CorruptRecordError(
             path,
             0,
             "the segment file's name does not match its content: it has the header of "
-            f"{segment_name(sequence, first_index)}",
+            f"{format_segment_file_name(sequence, first_index)}",
         )
     return header
 
 
-def try_correct_header(files: FileSystem, fd: int) -> bytes | None:
+def try_fix_one_byte_in_header(files: FileSystem, fd: int) -> bytes | None:
     """Try to fix a Raft log segment file's header in which one byte is damaged, by testing every
     single-byte change against the header's CRC. Returns the corrected header without writing it, or
     None.
     """
-    for size in set(_HEADER_BYTES.values()):
+    for size in set(_HEADER_BYTES_BY_VERSION.values()):
         found = files.pread(fd, size, 0).ljust(size)
         for at, value in product(range(size), range(256)):
             data = found[:at] + bytes([value]) + found[at + 1 :]
             if _CRC_STRUCT.pack(crc32(data[: -_CRC_STRUCT.size])) == data[-_CRC_STRUCT.size :]:
                 version = _SEGMENT_HEADER_STRUCT.unpack_from(data)[1] & ~_COPIED_SEGMENT_FLAG
-                return data if data != found and _HEADER_BYTES.get(version) == size else None
+                return (
+                    data
+                    if data != found and _HEADER_BYTES_BY_VERSION.get(version) == size
+                    else None
+                )
     return None
 
 
@@ -295,7 +309,7 @@ class EntryRunLocation:
     is_single_large_entry: bool
 
 
-class SegmentIndex:
+class SegmentOffsetIndex:
     """A sparse index from Raft log entries to their offsets in one segment file.
 
     Only some entries, the points, have their offset recorded. Entries are consecutive from one
@@ -334,18 +348,19 @@ class SegmentIndex:
         self._last_point_offset = -POINT_BYTES
         self._since_point = 0
 
-    def new_empty_continuation(self) -> "SegmentIndex":
+    def new_empty_continuation(self) -> "SegmentOffsetIndex":
         """Return an empty offset index that continues where this segment index ends. A write
-        collects its entries there, unseen by readers, and `merge` then adds them to this index.
+        collects its entries there, unseen by readers, and `merge_newer_offsets` then adds them to
+        this index.
         """
-        tail = SegmentIndex(self.first_index)
+        tail = SegmentOffsetIndex(self.first_index)
         tail.last_index = self.last_index
         tail.last_term = self.last_term
         tail._last_point_offset = self._last_point_offset
         tail._since_point = self._since_point
         return tail
 
-    def copy(self) -> "SegmentIndex":
+    def copy(self) -> "SegmentOffsetIndex":
         """Return an independent copy of this index."""
         other = self.new_empty_continuation()
         other.cut = self.cut
@@ -365,12 +380,12 @@ class SegmentIndex:
         assert replaces or index == self.last_index + 1, (index, self.last_index)
         assert index >= self.first_index, (index, self.first_index)
         if replaces:
-            self._drop_points_from(index)
+            self._drop_offsets_from_index(index)
             self.cut = index if self.cut is None else min(self.cut, index)
         if (
             replaces
             or offset - self._last_point_offset >= POINT_BYTES
-            or self._since_point >= INDEX_POINT_SPACING_ENTRIES
+            or self._since_point >= INDEXED_OFFSET_SPACING_ENTRIES
         ):
             self.points.append(index)
             self.offsets.append(offset)
@@ -383,7 +398,7 @@ class SegmentIndex:
             self.last_term = term
         self.last_index = index
 
-    def add_block(self, first: int, count: int, term: int, offset: int) -> None:
+    def add_block_offset(self, first: int, count: int, term: int, offset: int) -> None:
         """Add a block of a compacted Raft log segment to this offset index. The block lies at the
         file offset `offset`, and holds `count` entries of one `term`, starting with the log index
         `first`.
@@ -391,16 +406,16 @@ class SegmentIndex:
         assert first == self.last_index + 1, (first, self.last_index)
         # Make `add` record this block's file offset. `add` normally indexes only every 128th entry,
         # but readers need the offset of every block.
-        self._since_point = INDEX_POINT_SPACING_ENTRIES
+        self._since_point = INDEXED_OFFSET_SPACING_ENTRIES
         self.add(first, term, offset)
         self.last_index += count - 1
 
-    def merge(self, tail: "SegmentIndex") -> None:
+    def merge_newer_offsets(self, tail: "SegmentOffsetIndex") -> None:
         """Add the file offsets and terms of newly written Raft log entries to this segment's index.
         `tail` is the separate index in which the write has collected them.
         """
         if tail.cut is not None:
-            self._drop_points_from(tail.cut)
+            self._drop_offsets_from_index(tail.cut)
         self.points.extend(tail.points)
         self.offsets.extend(tail.offsets)
         self.term_starts.extend(tail.term_starts)
@@ -410,7 +425,7 @@ class SegmentIndex:
         self._last_point_offset = tail._last_point_offset  # noqa: SLF001 - same class
         self._since_point = tail._since_point  # noqa: SLF001 - same class
 
-    def find_truncation_point(self, stop: int) -> "tuple[SegmentIndex, int] | None":
+    def find_truncation_point(self, stop: int) -> "tuple[SegmentOffsetIndex, int] | None":
         """Find a file offset at which this Raft log segment can be truncated while keeping all
         entries below the index `stop`.
 
@@ -423,12 +438,12 @@ class SegmentIndex:
             # offset may be overwritten entries, which would become part of the log again.
             if point not in self.term_starts:
                 other = self.copy()
-                other._drop_points_from(point)  # noqa: SLF001 - same class
+                other._drop_offsets_from_index(point)  # noqa: SLF001 - same class
                 other.last_index, other.last_term = point - 1, other.terms[-1]
                 return other, self.offsets[at]
         return None
 
-    def _drop_points_from(self, index: int) -> None:
+    def _drop_offsets_from_index(self, index: int) -> None:
         while self.points and self.points[-1] >= index:
             self.points.pop()
             self.offsets.pop()
@@ -473,7 +488,7 @@ class SegmentIndex:
         return counts + b"".join(_to_little_endian(values).tobytes() for values in arrays)
 
     @classmethod
-    def decode(cls, body: bytes) -> "SegmentIndex":
+    def decode(cls, body: bytes) -> "SegmentOffsetIndex":
         """Decode the index of Raft log entry offsets and terms from the INDEX record at the end of
         a closed segment file. Raises ValueError if `body` has the wrong length.
         """
@@ -498,7 +513,7 @@ class SegmentIndex:
         return index
 
     def __eq__(self, other: object) -> bool:
-        if not isinstance(other, SegmentIndex):
+        if not isinstance(other, SegmentOffsetIndex):
             return NotImplemented
         return self.encode() == other.encode()
 
@@ -528,7 +543,7 @@ class Segment:
 
     path: Path
     header: SegmentHeader
-    index: SegmentIndex | None = None
+    index: SegmentOffsetIndex | None = None
     end: int = 0
     file_bytes: int = 0
     rebuilt: bool = False
@@ -548,7 +563,7 @@ class Segment:
 
 
 def is_segment_complete(
-    header: SegmentHeader, index: SegmentIndex, end: int, after: SegmentHeader
+    header: SegmentHeader, index: SegmentOffsetIndex, end: int, after: SegmentHeader
 ) -> bool:
     """Return whether the records found in a closed Raft log segment reach as far as the next
     segment's header, `after`, says they must. `index` and `end` describe the records that were
@@ -563,22 +578,22 @@ _TRAILER_STRUCT = struct.Struct("<QI8s")
 _TRAILER_MAGIC = b"KINGBIDX"
 
 
-def pack_footer(index: SegmentIndex, offset: int, previous: int) -> bytes:
+def encode_segment_footer(index: SegmentOffsetIndex, offset: int, previous: int) -> bytes:
     """Encode the footer that closes a Raft log segment file whose records end at `offset`: the
     index of entry offsets, and a fixed-size trailer that points to that index. `previous` is the
     last record's CRC.
     """
-    record, _ = pack_record(RecordKind.INDEX, index.encode(), previous)
+    record, _ = encode_control_record(RecordKind.INDEX, index.encode(), previous)
     place = offset.to_bytes(8, "little")
     return record + _TRAILER_STRUCT.pack(offset, crc32(place), _TRAILER_MAGIC)
 
 
-def read_footer(files: FileSystem, fd: int) -> tuple[SegmentIndex, int] | None:
+def read_segment_footer(files: FileSystem, fd: int) -> tuple[SegmentOffsetIndex, int] | None:
     """Read the footer of a closed Raft log segment file, and return the index of entry offsets and
     the offset at which the file's records end. Returns None if the footer is missing or damaged.
     """
     size = files.size(fd)
-    if size < SEGMENT_HEADER_BYTES + HEADER_BYTES + _TRAILER_STRUCT.size:
+    if size < SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES + _TRAILER_STRUCT.size:
         return None
     offset, crc, magic = _TRAILER_STRUCT.unpack(
         files.pread(fd, _TRAILER_STRUCT.size, size - _TRAILER_STRUCT.size)
@@ -586,18 +601,18 @@ def read_footer(files: FileSystem, fd: int) -> tuple[SegmentIndex, int] | None:
     if magic != _TRAILER_MAGIC or crc32(offset.to_bytes(8, "little")) != crc:
         return None
     record = files.pread(fd, size - _TRAILER_STRUCT.size - offset, offset)
-    if len(record) < HEADER_BYTES:
+    if len(record) < RECORD_HEADER_BYTES:
         return None
     record_crc, _, body_crc, length, kind, *_ = RECORD_HEADER_STRUCT.unpack_from(record)
-    body = record[HEADER_BYTES:]
+    body = record[RECORD_HEADER_BYTES:]
     if (
         kind != RecordKind.INDEX
         or length != len(body)
-        or crc32(record[4:HEADER_BYTES]) != record_crc
+        or crc32(record[4:RECORD_HEADER_BYTES]) != record_crc
         or crc32(body) != body_crc
     ):
         return None
     try:
-        return SegmentIndex.decode(body), offset
+        return SegmentOffsetIndex.decode(body), offset
     except ValueError:
         return None

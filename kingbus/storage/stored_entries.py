@@ -18,22 +18,22 @@ from threading import Lock
 
 from kingbus.raft.storage import CompactedError, UnavailableError
 from kingbus.raft.types import NO_LIMIT, Entry
-from kingbus.storage.at_rest import BytesLike, Keyring
-from kingbus.storage.block_reader import BlockReader, read_unverified_block_payloads
+from kingbus.storage.at_rest import BytesLike, LogEncryptionKeyring
+from kingbus.storage.block_reader import CachingEntryBlockReader, read_unverified_block_payloads
 from kingbus.storage.cache import EntryCache
 from kingbus.storage.checked import VerifiedEntryRanges
 from kingbus.storage.damage import DamagedSegmentTracker
 from kingbus.storage.errors import CorruptRecordError, StorageError
-from kingbus.storage.files import DescriptorPool, FileSystem, ReplacedSegmentHandle
+from kingbus.storage.files import FileSystem, ReadOnlyDescriptorPool, ReplacedSegmentHandle
 from kingbus.storage.record import LogStart
-from kingbus.storage.replay import EntryReader, SegmentScanner
+from kingbus.storage.replay import SegmentScanner, SizeLimitedEntryCollector
 from kingbus.storage.segment import (
     EntryRunLocation,
     Segment,
     SegmentHeader,
-    SegmentIndex,
+    SegmentOffsetIndex,
     is_segment_complete,
-    read_footer,
+    read_segment_footer,
 )
 from kingbus.storage.stored_entry import EntryFileLocation
 from kingbus.storage.tails import Int64Array, read_payloads_from_file
@@ -46,11 +46,11 @@ ENTRY_RUN_READ_BYTES_MAX = 1 << 20
 
 
 class RaftLogReader:
-    """Finds and reads Raft log entries in the segment files. `LogStore` extends this class with
+    """Finds and reads Raft log entries in the segment files. `RaftLogStore` extends this class with
     writing.
     """
 
-    def __init__(self, *, files: FileSystem, cache_bytes: int, keys: Keyring) -> None:
+    def __init__(self, *, files: FileSystem, cache_bytes: int, keys: LogEncryptionKeyring) -> None:
         self._files = files
         self.keys = keys
         self._lock = Lock()
@@ -61,10 +61,10 @@ class RaftLogReader:
         self._closed_bytes = 0
         self._active_bytes = 0
         self._loaded: OrderedDict[int, Segment] = OrderedDict()
-        self._pool = DescriptorPool(files)
+        self._pool = ReadOnlyDescriptorPool(files)
         self._cache = EntryCache(cache_bytes)
         self._checked = VerifiedEntryRanges()
-        self._blocks = BlockReader(files)
+        self._blocks = CachingEntryBlockReader(files)
         # Held while a Raft log segment file is replaced, deleted or opened by name, so that these
         # operations cannot interleave.
         self._naming = Lock()
@@ -125,7 +125,7 @@ class RaftLogReader:
         """
         return self._log_start
 
-    def closed_segments(self) -> list[tuple[Segment, int]]:
+    def list_closed_segments(self) -> list[tuple[Segment, int]]:
         """Return the Raft log's segment files that are no longer written to, oldest first, each
         paired with the log index at which the next file begins.
         """
@@ -168,7 +168,7 @@ class RaftLogReader:
             if segment.path.name == path.name:
                 self.damages.record_damage(segment)
 
-    def check_headers_and_footers(self, lo: int = 0, hi: int = NO_LIMIT) -> None:
+    def verify_segment_headers_and_footers(self, lo: int = 0, hi: int = NO_LIMIT) -> None:
         """Verify on disk the header and footer of each Raft log segment file that begins at a log
         index from `lo` to `hi` - 1, and report any damaged file for repair.
 
@@ -186,11 +186,11 @@ class RaftLogReader:
                 # Stat the segment file by its path, to detect a file that was deleted from the
                 # directory. Reading through an already open descriptor would still succeed.
                 self._files.file_bytes(segment.path)
-                has_end = segment is segments[-1] or read_footer(self._files, fd)
+                has_end = segment is segments[-1] or read_segment_footer(self._files, fd)
                 if not has_end or self._files.pread(fd, len(header), 0) != header:
                     self.damages.record_damage(segment)
 
-    def forget_verified_entries(self) -> None:
+    def reset_checksum_verification(self) -> None:
         """Forget which Raft log entries have had their checksums verified, so that each entry is
         read and verified again before it may be sent to a replica with `sendfile`.
         """
@@ -229,15 +229,15 @@ class RaftLogReader:
         # If this read has already hit corruption, fail again without touching the disk. Raft
         # retries the same read at every commit until the damage is repaired.
         with self.damages.fail_fast_if_damaged(lo):
-            return self.read_until_damage(lo, hi, max_size)
+            return self.read_entries_until_damage(lo, hi, max_size)
 
-    def read_until_damage(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
+    def read_entries_until_damage(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
         """Read Raft log entries `lo` to `hi` - 1 from disk, up to `max_bytes`, but stop before the
         first damaged entry. Raises CorruptRecordError only if entry `lo` itself is damaged.
         """
-        reader = EntryReader(self._files, max_bytes, keys=self.keys)
+        reader = SizeLimitedEntryCollector(self._files, max_bytes, keys=self.keys)
         try:
-            self._read_into(reader, lo, hi)
+            self._read_entries_into_reader(reader, lo, hi)
         except CorruptRecordError:
             if not reader.entries:
                 raise
@@ -247,7 +247,7 @@ class RaftLogReader:
         """Return the Raft log entries `lo` to `hi` - 1, up to `max_size` bytes, from the memory
         cache, or None unless all of them are cached. Call this only on the event loop.
         """
-        self._check_range(lo, hi)
+        self._require_index_range_in_log(lo, hi)
         if lo >= hi:
             return []
         return self._cache.get(lo, hi, max_size)
@@ -269,39 +269,43 @@ class RaftLogReader:
         A caller that reads a whole segment this way always starts at a known offset, and never has
         to skip over records.
         """
-        run = self._locate_entry_run(self._segment_at(lo)[0], lo)[2]
+        run = self._locate_entry_in_segment(self._find_segment_containing(lo)[0], lo)[2]
         return self.read(lo, min(hi, run.stop), ENTRY_RUN_READ_BYTES_MAX)
 
-    def read_with_offsets(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]:
+    def read_entries_with_end_offsets(
+        self, lo: int, hi: int, max_bytes: int
+    ) -> tuple[list[Entry], list[int]]:
         """Read Raft log entries from disk like `read`, and also return the file offset at which
-        each entry's data ends. With these offsets, `read_tails` can later read just the entries'
-        payloads.
+        each entry's data ends. With these offsets, `read_entry_payloads` can later read just the
+        entries' payloads.
         """
         reader = self._read(lo, hi, max_bytes)
         return reader.entries, reader.ends
 
-    def read_tails(
+    def read_entry_payloads(
         self, indexes: Int64Array, lengths: Int64Array, places: Int64Array
     ) -> bytes | None:
         """Read the payloads (the MySQL packets at the end) of the Raft log entries at the ascending
         `indexes`, and return them concatenated.
 
         `lengths` are the sizes of the whole payloads. `places` are the file offsets at which the
-        entries end, from `read_with_offsets`; a compacted segment needs no offsets. No checksum is
-        verified, and the bytes are wrong if a length is wrong or a segment was rewritten since the
-        offsets were taken. Returns None if the caller must use `read` instead. This call blocks, is
-        thread-safe, and raises like `read`.
+        entries end, from `read_entries_with_end_offsets`; a compacted segment needs no offsets. No
+        checksum is verified, and the bytes are wrong if a length is wrong or a segment was
+        rewritten since the offsets were taken. Returns None if the caller must use `read` instead.
+        This call blocks, is thread-safe, and raises like `read`.
         """
         parts: list[BytesLike] = []
         first = 0
         while first < len(indexes):
-            segment, stop_index = self._segment_at(int(indexes[first]))
+            segment, stop_index = self._find_segment_containing(int(indexes[first]))
             own = slice(first, int(indexes.searchsorted(stop_index)))
             with self._lock:
                 header, former = segment.header, segment.replaced_file_handle
             with self._borrow_descriptor(segment, former) as fd:
                 if header.packed:
-                    found = self._read_packed_tails(segment, fd, indexes[own], lengths[own])
+                    found = self._read_compacted_entry_payloads(
+                        segment, fd, indexes[own], lengths[own]
+                    )
                 elif (places[own] >= lengths[own]).all():
                     found = list(
                         read_payloads_from_file(self._files, fd, places[own], lengths[own])
@@ -313,7 +317,7 @@ class RaftLogReader:
             parts, first = parts + found, own.stop
         return b"".join(parts)
 
-    def _read_packed_tails(
+    def _read_compacted_entry_payloads(
         self, segment: Segment, fd: int, indexes: Int64Array, lengths: Int64Array
     ) -> list[BytesLike] | None:
         header, blocks = segment.header, self._get_segment_index(segment)
@@ -345,29 +349,33 @@ class RaftLogReader:
             first = stop
         return parts
 
-    def _read(self, lo: int, hi: int, max_bytes: int) -> EntryReader:
-        return self._read_into(EntryReader(self._files, max_bytes, keys=self.keys), lo, hi)
+    def _read(self, lo: int, hi: int, max_bytes: int) -> SizeLimitedEntryCollector:
+        return self._read_entries_into_reader(
+            SizeLimitedEntryCollector(self._files, max_bytes, keys=self.keys), lo, hi
+        )
 
-    def _read_into(self, reader: EntryReader, lo: int, hi: int) -> EntryReader:
-        self._check_range(lo, hi)
+    def _read_entries_into_reader(
+        self, reader: SizeLimitedEntryCollector, lo: int, hi: int
+    ) -> SizeLimitedEntryCollector:
+        self._require_index_range_in_log(lo, hi)
         at = lo
         while at < hi and not reader.full:
-            segment, stop = self._segment_at(at)
-            header, former, run = self._locate_entry_run(segment, at)
+            segment, stop = self._find_segment_containing(at)
+            header, former, run = self._locate_entry_in_segment(segment, at)
             stop = min(hi, stop, run.stop)
             with self._borrow_descriptor(segment, former) as fd:
                 if header.packed:
                     block = self._blocks.read(fd, segment.path, header, run, self.keys)
-                    reader.collect_from_block(block, segment.path, run, lo=at, hi=stop)
+                    reader.collect_entries_from_block(block, segment.path, run, lo=at, hi=stop)
                 else:
-                    reader.read_run(fd, segment.path, header, run, lo=at, hi=stop)
+                    reader.collect_entries_from_file(fd, segment.path, header, run, lo=at, hi=stop)
             at = stop
         if reader.entries:
             with self._lock:
                 self._checked.add(reader.entries[0].index, reader.entries[-1].index + 1)
         return reader
 
-    def _locate_entry_run(
+    def _locate_entry_in_segment(
         self, segment: Segment, at: int
     ) -> tuple[SegmentHeader, ReplacedSegmentHandle, EntryRunLocation]:
         """Return the segment header, the file handle and the file offset for reading Raft log entry
@@ -399,7 +407,7 @@ class RaftLogReader:
             if index not in self._checked:
                 return None
         try:
-            segment, _ = self._segment_at(index)
+            segment, _ = self._find_segment_containing(index)
         except (CompactedError, UnavailableError):
             return None
         with self._lock:
@@ -423,8 +431,14 @@ class RaftLogReader:
             index=index,
         )
 
-    def replace_segment(
-        self, segment: Segment, new: Path, *, header: SegmentHeader, index: SegmentIndex, stop: int
+    def replace_segment_file(
+        self,
+        segment: Segment,
+        new: Path,
+        *,
+        header: SegmentHeader,
+        index: SegmentOffsetIndex,
+        stop: int,
     ) -> bool:
         """Replace a Raft log segment file with its compacted or repaired version, by renaming the
         synced file `new` over it. `stop` is the log index at which the next segment begins.
@@ -435,7 +449,7 @@ class RaftLogReader:
         """
         size = self._files.file_bytes(new)
         with self._naming:
-            if (segment, stop) not in self.closed_segments():
+            if (segment, stop) not in self.list_closed_segments():
                 return False
             # Keep the old segment file open for readers that still have offsets into that file. The
             # file is closed when its last reader finishes or, without readers, when this method
@@ -478,7 +492,7 @@ class RaftLogReader:
             if segment.index is not None and segment.sequence not in self._loaded:
                 self._cache_segment_index(segment)
 
-    def _segment_at(self, index: int) -> tuple[Segment, int]:
+    def _find_segment_containing(self, index: int) -> tuple[Segment, int]:
         """Return the segment file that contains Raft log entry `index`, and the first log index
         after that file. Raises CompactedError or UnavailableError if the entry is not in the log.
         """
@@ -491,7 +505,7 @@ class RaftLogReader:
             stop = self._starts[at + 1] if at + 1 < len(self._starts) else self._last_index + 1
             return self._segments[at], stop
 
-    def _check_range(self, lo: int, hi: int) -> None:
+    def _require_index_range_in_log(self, lo: int, hi: int) -> None:
         if lo <= self._log_start.index:
             raise CompactedError
         if hi > self._last_index + 1:
@@ -507,7 +521,7 @@ class RaftLogReader:
         """
         try:
             with self._pool.borrow_descriptor(segment.path) as fd:
-                yield former.choose_descriptor(fd)
+                yield former.choose_read_descriptor(fd)
         except CorruptRecordError as error:
             self.damages.record_damage(segment, error)
             raise
@@ -522,7 +536,7 @@ class RaftLogReader:
             self.damages.record_damage(segment, damage)
             raise damage from None
 
-    def _get_segment_index(self, segment: Segment) -> SegmentIndex:
+    def _get_segment_index(self, segment: Segment) -> SegmentOffsetIndex:
         """Return the index from Raft log entries to file offsets for a segment file. The index
         comes from the memory cache, else from the file's footer, else (if the footer is damaged)
         from a scan of the whole file.
@@ -544,7 +558,7 @@ class RaftLogReader:
             self._borrow_descriptor(segment, former) as fd,
             self.damages.fail_fast_if_damaged(segment),
         ):
-            found = read_footer(self._files, fd)
+            found = read_segment_footer(self._files, fd)
             rebuilt = found is None or not is_segment_complete(header, *found, after)
             if found is None or rebuilt:
                 replay = SegmentScanner(self._files, fd, segment.path, header).run()

@@ -15,11 +15,11 @@ from typing import Final
 
 from kingbus.crc import crc32
 from kingbus.storage.errors import CorruptRecordError
-from kingbus.storage.files import DescriptorPool, FileSystem, ReplacedSegmentHandle
+from kingbus.storage.files import FileSystem, ReadOnlyDescriptorPool, ReplacedSegmentHandle
 from kingbus.storage.record import (
-    BODY_BYTES_MAX,
     CRC_BYTES,
-    HEADER_BYTES,
+    RECORD_BODY_BYTES_MAX,
+    RECORD_HEADER_BYTES,
     RECORD_HEADER_STRUCT,
     RecordKind,
 )
@@ -40,7 +40,7 @@ class EntryFileLocation:
     """
 
     files: FileSystem
-    descriptors: DescriptorPool
+    descriptors: ReadOnlyDescriptorPool
     path: Path
     replaced_file_handle: ReplacedSegmentHandle
     first: int
@@ -58,10 +58,10 @@ class EntryFileLocation:
         not at its expected location.
         """
         with self.descriptors.borrow_descriptor(self.path, may_open=may_block) as named:
-            fd = self.replaced_file_handle.choose_descriptor(named)
-            yield fd, *self._find_entry_data(fd, may_block=may_block)
+            fd = self.replaced_file_handle.choose_read_descriptor(named)
+            yield fd, *self._find_data_offset_and_length(fd, may_block=may_block)
 
-    def _find_entry_data(self, fd: int, *, may_block: bool) -> tuple[int, int]:
+    def _find_data_offset_and_length(self, fd: int, *, may_block: bool) -> tuple[int, int]:
         offset, expected = self.offset, self.first
         for _ in range(SEARCHED_RECORDS_MAX):
             kind, flags, index, length = self._read_record_header(fd, offset, may_block=may_block)
@@ -81,9 +81,9 @@ class EntryFileLocation:
                             f"Raft log entry {index} is compressed or sealed (encrypted), "
                             "although its segment file should hold only plain entries",
                         )
-                    return offset + HEADER_BYTES, length
+                    return offset + RECORD_HEADER_BYTES, length
                 expected += 1
-            offset += HEADER_BYTES + length
+            offset += RECORD_HEADER_BYTES + length
         raise CorruptRecordError(
             self.path,
             self.offset,
@@ -95,20 +95,20 @@ class EntryFileLocation:
         self, fd: int, offset: int, *, may_block: bool
     ) -> tuple[int, int, int, int]:
         read = self.files.pread if may_block else self.files.pread_if_cached
-        header = read(fd, HEADER_BYTES, offset)
+        header = read(fd, RECORD_HEADER_BYTES, offset)
         if header is None:
             raise BlockingIOError(
                 f"the needed part of {self.path} is not in memory (the page cache), so reading it "
                 "would block"
             )
-        if len(header) < HEADER_BYTES:
+        if len(header) < RECORD_HEADER_BYTES:
             raise CorruptRecordError(
                 self.path,
                 offset,
                 f"the segment file ends where Raft log entry {self.index} should be",
             )
         crc, _, _, length, kind, _, flags, index, _ = RECORD_HEADER_STRUCT.unpack(header)
-        if crc32(header[CRC_BYTES:]) != crc or length > BODY_BYTES_MAX:
+        if crc32(header[CRC_BYTES:]) != crc or length > RECORD_BODY_BYTES_MAX:
             raise CorruptRecordError(
                 self.path, offset, "the checksum or length in a Raft log record's header is wrong"
             )

@@ -14,10 +14,10 @@ from kingbus.storage.files import (
     FileSystem,
     open_descriptor,
     remove_tree,
-    write_all,
+    write_all_buffers,
     write_and_sync_new_file,
 )
-from kingbus.storage.layout import PENDING_OPERATIONS_FILE
+from kingbus.storage.layout import PENDING_FILE_OPERATIONS_FILE
 
 
 class AtomicFileChanges:
@@ -31,25 +31,25 @@ class AtomicFileChanges:
         self._writes: list[tuple[str, int, str, bool]] = []
         self._removals: list[str] = []
 
-    def move(self, source: Path, target: Path) -> None:
+    def add_rename(self, source: Path, target: Path) -> None:
         """Add a rename of `source` to `target`, replacing any existing target, to the changes that
         `apply_changes` carries out. The content of `source` must already be synced.
         """
-        self._moves.append((self._name(source), self._name(target)))
+        self._moves.append((self._format_relative_path(source), self._format_relative_path(target)))
 
     def write(self, path: Path, offset: int, data: bytes, *, is_end: bool = False) -> None:
         """Add a write of `data` at `offset` in the file `path` to the changes that `apply_changes`
         carries out. With `is_end`, the file is truncated after the data.
         """
-        self._writes.append((self._name(path), offset, data.hex(), is_end))
+        self._writes.append((self._format_relative_path(path), offset, data.hex(), is_end))
 
     def remove(self, path: Path) -> None:
         """Add the removal of a file or directory to the changes that `apply_changes` carries
         out.
         """
-        self._removals.append(self._name(path))
+        self._removals.append(self._format_relative_path(path))
 
-    def _name(self, path: Path) -> str:
+    def _format_relative_path(self, path: Path) -> str:
         return str(path.relative_to(self._root))
 
     def apply_changes(self, files: FileSystem) -> None:
@@ -57,12 +57,14 @@ class AtomicFileChanges:
         file so that a restart can finish them. This call blocks, and raises OSError.
         """
         root = self._root
-        _sync_parents(files, [root / source for source, _ in self._moves])
+        _sync_parent_directories(files, [root / source for source, _ in self._moves])
         changes = json.dumps([self._moves, self._writes, self._removals])
         write_and_sync_new_file(
-            files, root / f"{PENDING_OPERATIONS_FILE}.new", zlib.compress(changes.encode())
+            files, root / f"{PENDING_FILE_OPERATIONS_FILE}.new", zlib.compress(changes.encode())
         )
-        files.rename(root / f"{PENDING_OPERATIONS_FILE}.new", root / PENDING_OPERATIONS_FILE)
+        files.rename(
+            root / f"{PENDING_FILE_OPERATIONS_FILE}.new", root / PENDING_FILE_OPERATIONS_FILE
+        )
         finish_atomic_file_changes(files, root)
 
 
@@ -72,7 +74,7 @@ def finish_atomic_file_changes(files: FileSystem, root: Path) -> None:
 
     Raises OSError or CorruptRecordError.
     """
-    listing = root / PENDING_OPERATIONS_FILE
+    listing = root / PENDING_FILE_OPERATIONS_FILE
     try:
         moves, writes, removals = json.loads(zlib.decompress(listing.read_bytes()))
     except FileNotFoundError:
@@ -89,21 +91,23 @@ def finish_atomic_file_changes(files: FileSystem, root: Path) -> None:
             remove_tree(files, target)
         if source.exists():
             files.rename(source, target)
-    _sync_parents(files, [target for _, target in moves] + [source for source, _ in moves])
+    _sync_parent_directories(
+        files, [target for _, target in moves] + [source for source, _ in moves]
+    )
     for name, offset, data, is_end in writes:
         with open_descriptor(files, root / name, write=True) as fd:
-            end = write_all(files, fd, [bytes.fromhex(data)], offset)
+            end = write_all_buffers(files, fd, [bytes.fromhex(data)], offset)
             if is_end:
                 files.truncate(fd, end)
             files.fsync(fd)
     for name in removals:
         remove_tree(files, root / name)
-    _sync_parents(files, [root / name for name in removals])
+    _sync_parent_directories(files, [root / name for name in removals])
     files.unlink(listing)
     files.sync_directory(root)
 
 
-def _sync_parents(files: FileSystem, paths: list[Path]) -> None:
+def _sync_parent_directories(files: FileSystem, paths: list[Path]) -> None:
     for parent in dict.fromkeys(path.parent for path in paths):
         if parent.exists():
             files.sync_directory(parent)

@@ -20,7 +20,7 @@ MERGED_READ_GAP_BYTES_MAX: Final = 32 << 10
 """The payloads of two Raft log entries are fetched with one read if at most this many bytes lie
 between them in the file. Reading those extra bytes costs no more than a second system call.
 """
-TARGET_READ_BYTES: Final = 512 << 10
+PAYLOAD_READ_CHUNK_BYTES: Final = 512 << 10
 """The payloads of small Raft log entries are read from disk in chunks of about this size. A chunk
 this small stays in the CPU cache while the payloads are copied out of it.
 """
@@ -40,7 +40,7 @@ def read_payloads_from_file(
     is_apart = (
         (gaps < 0)
         | (gaps > MERGED_READ_GAP_BYTES_MAX)
-        | (np.diff((starts - starts[0]) // TARGET_READ_BYTES) > 0)
+        | (np.diff((starts - starts[0]) // PAYLOAD_READ_CHUNK_BYTES) > 0)
     )
     breaks = (np.flatnonzero(is_apart) + 1).tolist()
     for first, stop in zip([0, *breaks], [*breaks, len(ends)], strict=True):

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from kingbus.storage.at_rest import Keyring
-from kingbus.storage.crash_scan import check_for_torn_write, find_log
+from kingbus.storage.at_rest import LogEncryptionKeyring
+from kingbus.storage.crash_scan import check_for_torn_write, find_log_segment_chain
 from kingbus.storage.errors import CorruptRecordError, StorageError
 from kingbus.storage.files import FileSystem, LocalFileSystem
 from kingbus.storage.layout import LOCK_FILE
@@ -20,34 +20,34 @@ from kingbus.storage.replay import SegmentScanner
 from kingbus.storage.segment import (
     Segment,
     is_segment_complete,
-    parse_segment_sequence,
-    read_footer,
+    parse_segment_sequence_number,
+    read_segment_footer,
 )
 
-__all__ = ["VerifyProgress", "verify_log"]
+__all__ = ["VerifyProgress", "verify_raft_log_records"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifyProgress:
     """One progress report while a stopped node's Raft log is checked for corruption.
 
-    `problem` is the first damage found, after which there are no more reports. `tail_bytes`, in the
-    last report, counts the harmless bytes that an interrupted write left after the log's end.
-    `unopened` counts the entries that could not be decrypted because their key was not given.
+    `problem` is the first damage found, after which there are no more reports. `torn_tail_bytes`,
+    in the last report, counts the harmless bytes that an interrupted write left after the log's
+    end. `unopened` counts the entries that could not be decrypted because their key was not given.
     """
 
     path: Path
-    done_bytes: int
+    verified_bytes: int
     total_bytes: int
     entries: int
     last_index: int
-    tail_bytes: int = 0
+    torn_tail_bytes: int = 0
     unopened: int = 0
     problem: StorageError | None = None
 
 
-def verify_log(
-    directory: Path, *, files: FileSystem | None = None, keys: Keyring | None = None
+def verify_raft_log_records(
+    directory: Path, *, files: FileSystem | None = None, keys: LogEncryptionKeyring | None = None
 ) -> Iterator[VerifyProgress]:
     """Check every record of the Raft log in `directory` for corruption, and yield a progress report
     after each MiB. This call blocks.
@@ -60,20 +60,24 @@ def verify_log(
         names = files.names(directory)
     except OSError as error:
         raise StorageError(f"cannot read the log in {directory}: {error}") from error
-    if not any(parse_segment_sequence(name) is not None for name in names):
+    if not any(parse_segment_sequence_number(name) is not None for name in names):
         raise StorageError(f"{directory} holds no log")
     lock = files.lock(directory / LOCK_FILE)
     try:
-        yield from _verify_segments(files, directory, keys if keys is not None else Keyring())
+        yield from _verify_segments(
+            files, directory, keys if keys is not None else LogEncryptionKeyring()
+        )
     finally:
         files.unlock(lock)
 
 
-def _verify_segments(files: FileSystem, directory: Path, keys: Keyring) -> Iterator[VerifyProgress]:
+def _verify_segments(
+    files: FileSystem, directory: Path, keys: LogEncryptionKeyring
+) -> Iterator[VerifyProgress]:
     done = entries = last_index = unopened = 0
     path, total, tail_bytes = directory, 0, 0
     try:
-        found = find_log(files, directory)
+        found = find_log_segment_chain(files, directory)
         assert found is not None
         total = sum(segment.file_bytes for segment in found.segments)
         for position, segment in enumerate(found.segments):
@@ -85,12 +89,12 @@ def _verify_segments(files: FileSystem, directory: Path, keys: Keyring) -> Itera
                 for reached in replay.steps():
                     yield VerifyProgress(
                         path=path,
-                        done_bytes=done + reached,
+                        verified_bytes=done + reached,
                         total_bytes=total,
                         entries=entries + replay.entries,
                         last_index=replay.index.last_index,
                     )
-                tail_bytes = _check_segment_end(
+                tail_bytes = _verify_end_and_count_torn_bytes(
                     files, fd, segment, replay, after[0] if after else None
                 )
             finally:
@@ -102,7 +106,7 @@ def _verify_segments(files: FileSystem, directory: Path, keys: Keyring) -> Itera
     except StorageError as problem:
         yield VerifyProgress(
             path=path,
-            done_bytes=done,
+            verified_bytes=done,
             total_bytes=total,
             entries=entries,
             last_index=last_index,
@@ -111,16 +115,16 @@ def _verify_segments(files: FileSystem, directory: Path, keys: Keyring) -> Itera
         return
     yield VerifyProgress(
         path=path,
-        done_bytes=total,
+        verified_bytes=total,
         total_bytes=total,
         entries=entries,
         last_index=last_index,
-        tail_bytes=tail_bytes,
+        torn_tail_bytes=tail_bytes,
         unopened=unopened,
     )
 
 
-def _check_segment_end(
+def _verify_end_and_count_torn_bytes(
     files: FileSystem, fd: int, segment: Segment, replay: SegmentScanner, after: Segment | None
 ) -> int:
     """Check that a scanned Raft log segment file ends correctly, and raise CorruptRecordError if
@@ -131,11 +135,11 @@ def _check_segment_end(
     """
     if after is None:
         tail = check_for_torn_write(files, fd, segment, replay)
-        return tail.cut_bytes if tail is not None else 0
+        return tail.invalid_bytes if tail is not None else 0
     path = segment.path
     if not is_segment_complete(segment.header, replay.index, replay.end, after.header):
         raise CorruptRecordError(path, replay.end, replay.fault or "zeros where a record should be")
-    if read_footer(files, fd) != (replay.index, replay.end):
+    if read_segment_footer(files, fd) != (replay.index, replay.end):
         raise CorruptRecordError(
             path,
             replay.end,

@@ -12,7 +12,7 @@ zeros were written, and the file format is unchanged.
 import sys
 from typing import Final
 
-from kingbus.storage.files import FileSystem, is_out_of_disk_space, write_all
+from kingbus.storage.files import FileSystem, is_out_of_disk_space, write_all_buffers
 
 __all__ = ["SegmentZeroFiller"]
 
@@ -40,8 +40,8 @@ class SegmentZeroFiller:
     """Fills the Raft log's current segment file with zeros ahead of the log's end, so that later
     syncs need not wait for the file system's journal. Does nothing unless `is_enabled`.
 
-    Only the `Appender` uses this object, in its writing thread, between a write and its sync. The
-    zeros begin where that write ended, so they cannot overwrite a record of the log.
+    Only the `RaftLogAppender` uses this object, in its writing thread, between a write and its
+    sync. The zeros begin where that write ended, so they cannot overwrite a record of the log.
     """
 
     def __init__(self, files: FileSystem, *, segment_bytes: int, is_enabled: bool) -> None:
@@ -55,9 +55,9 @@ class SegmentZeroFiller:
         """The file offset up to which the Raft log's current segment is filled with zeros. After a
         write that ends beyond this offset, the writer must call `extend` before it syncs.
         """
-        self.begin_segment()
+        self.reset_for_new_segment()
 
-    def begin_segment(self) -> None:
+    def reset_for_new_segment(self) -> None:
         """Start over for a new Raft log segment file, which has not been pre-filled with zeros yet,
         so that the next write triggers the filling.
         """
@@ -83,7 +83,7 @@ class SegmentZeroFiller:
         length = max(0, min(self.due_after, self._files.size(fd)) - end)
         self._files.cache_in_small_pages(fd, end, length)
         try:
-            write_all(self._files, fd, [_ZEROS[:length]], end)
+            write_all_buffers(self._files, fd, [_ZEROS[:length]], end)
         except OSError as error:
             if not is_out_of_disk_space(error):
                 raise

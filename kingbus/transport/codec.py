@@ -69,7 +69,7 @@ _RETAINED_BUFFER_BYTES_MAX = 4 << 20
 _FREE_BUFFER_BYTES_MIN = 64 << 10
 # Outgoing byte buffers smaller than this are concatenated before `sendmsg`, because copying them is
 # cheaper than passing each one to the kernel separately.
-_JOINED_BUFFER_BYTES_MAX = 4 << 10
+_CONCATENATED_BUFFER_BYTES_MAX = 4 << 10
 
 Buffer = bytes | bytearray | memoryview
 P = TypeVar("P", bound=ProtobufMessage)
@@ -90,7 +90,7 @@ class FrameType(IntEnum):
 
 
 _FRAME_TYPES_BY_NUMBER = {kind.value: kind for kind in FrameType}
-_MESSAGE_TYPES = {kind.value: kind for kind in MessageType}
+_MESSAGE_TYPES_BY_NUMBER = {kind.value: kind for kind in MessageType}
 _MESSAGE_FRAME_NUMBER = FrameType.MESSAGE.value
 _MESSAGE_HEAD_BYTES, _CHECKED_BYTES = _MESSAGE_PREFIX_STRUCT.size, _LENGTH_AND_TYPE_STRUCT.size
 _FAST_PATH_MESSAGE_TYPES = {
@@ -102,7 +102,7 @@ _FAST_PATH_MESSAGE_TYPES = {
         MessageType.HEARTBEAT_RESP,
     )
 }
-_ENTRY_TYPES = {kind.value: kind for kind in EntryType}
+_ENTRY_TYPES_BY_NUMBER = {kind.value: kind for kind in EntryType}
 
 HELLO_LIMITS = {FrameType.HELLO: HELLO_BYTES_MAX, FrameType.HELLO_REPLY: HELLO_BYTES_MAX}
 """The frame types that another node may send during the connection handshake, each with its maximum
@@ -188,12 +188,12 @@ class FrameBuffer:
         if pending < FRAME_HEADER_BYTES:
             self._needed = FRAME_HEADER_BYTES
             if pending:
-                self._check_partial_header_type(pending)
+                self._reject_unknown_frame_type_early(pending)
             return None
         length, number, checksum = _FRAME_HEADER_STRUCT.unpack_from(self._data, self._start)
         if number not in self.limits:
             raise FrameError(
-                self._describe_unexpected(
+                self._describe_unexpected_peer_data(
                     f"the peer sent a frame of type {number}, which is not expected on this "
                     "connection"
                 )
@@ -202,7 +202,7 @@ class FrameBuffer:
         limit = self.limits[kind]
         if length > limit:
             text = f"{kind.name} frame of {length} bytes, at most {limit} are allowed"
-            raise FrameError(self._describe_unexpected(text))
+            raise FrameError(self._describe_unexpected_peer_data(text))
         self._needed = FRAME_HEADER_BYTES + length
         if pending < self._needed:
             return None
@@ -216,18 +216,18 @@ class FrameBuffer:
         self._needed = FRAME_HEADER_BYTES
         return Frame(kind, body)
 
-    def _check_partial_header_type(self, pending: int) -> None:
+    def _reject_unknown_frame_type_early(self, pending: int) -> None:
         # Check the frame type before the whole header has arrived, because a client that speaks
         # another protocol may send a few bytes and then wait for an answer forever.
         if pending > 4 and self._data[self._start + 4] not in _FRAME_TYPES_BY_NUMBER:
             number = self._data[self._start + 4]
             raise FrameError(
-                self._describe_unexpected(
+                self._describe_unexpected_peer_data(
                     f"frame type {number} is unknown in the protocol between kingbus nodes"
                 )
             )
 
-    def _describe_unexpected(self, text: str) -> str:
+    def _describe_unexpected_peer_data(self, text: str) -> str:
         first = bytes(self._data[self._start : min(self._end, self._start + 8)])
         if first[:4] in {b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"OPTI", b"PRI "}:
             return "an HTTP client connected to the peer port"
@@ -332,7 +332,7 @@ def decode_message(body: memoryview) -> Message:
         )
     header = parse_body(raft_pb2.Message(), body[_LENGTH_STRUCT.size : head_end])
     try:
-        kind = _MESSAGE_TYPES[header.type]
+        kind = _MESSAGE_TYPES_BY_NUMBER[header.type]
     except KeyError:
         raise FrameError(
             f"the peer sent a Raft message whose type {header.type} is unknown"
@@ -435,7 +435,7 @@ def _decode_entries(header: raft_pb2.Message, payload: memoryview) -> list[Entry
                 "checksum mismatch"
             )
         try:
-            kind = _ENTRY_TYPES[described.type]
+            kind = _ENTRY_TYPES_BY_NUMBER[described.type]
         except KeyError:
             raise FrameError(f"entry {index}: type {described.type} is unknown") from None
         entries.append(Entry(described.term, index, kind, data, described.checksum))
@@ -454,7 +454,7 @@ def gather(buffers: Iterable[Buffer]) -> list[Buffer]:
     gathered: list[Buffer] = []
     small: bytearray | None = None
     for buffer in buffers:
-        if len(buffer) >= _JOINED_BUFFER_BYTES_MAX:
+        if len(buffer) >= _CONCATENATED_BUFFER_BYTES_MAX:
             gathered.append(buffer)
             small = None
         elif small is not None:

@@ -216,13 +216,13 @@ async def dial(
     except UnicodeError:
         raise PeerUnreachableError(f"{url}: {INVALID_HOST_MESSAGE}") from None
     except (OSError, trio.BrokenResourceError) as error:
-        is_down = isinstance(_innermost_error(error), ConnectionRefusedError)
+        is_down = isinstance(_unwrap_innermost_error(error), ConnectionRefusedError)
         raise PeerUnreachableError(
             f"{url}: {_describe_connect_error(error)}", is_down=is_down
         ) from None
 
 
-def _innermost_error(error: BaseException) -> BaseException:
+def _unwrap_innermost_error(error: BaseException) -> BaseException:
     inner = error.__cause__ or error
     while isinstance(inner, BaseExceptionGroup):
         inner = inner.exceptions[0]
@@ -230,7 +230,7 @@ def _innermost_error(error: BaseException) -> BaseException:
 
 
 def _describe_connect_error(error: BaseException) -> str:
-    inner = _innermost_error(error)
+    inner = _unwrap_innermost_error(error)
     text = getattr(inner, "strerror", None) or str(inner) or type(inner).__name__
     # Strip trio's prefix "Error connecting to (host, port): ", because the caller's message already
     # names the address.

@@ -129,10 +129,10 @@ def judge(hello: peer_pb2.Hello, *, member_id: int, cluster: Cluster) -> Verdict
         return Verdict(
             code=Refusal.REMOVED, reason=f"member {hello.sender:x} was removed from the cluster"
         )
-    return _check_hello_sender(hello, lane, cluster)
+    return _decide_if_sender_may_connect(hello, lane, cluster)
 
 
-def _check_hello_sender(hello: peer_pb2.Hello, lane: Lane, cluster: Cluster) -> Verdict:
+def _decide_if_sender_may_connect(hello: peer_pb2.Hello, lane: Lane, cluster: Cluster) -> Verdict:
     if hello.cluster_id and hello.sender in cluster:
         return Verdict(lane=lane, is_member=True)
     if lane is Lane.CALL:
@@ -141,7 +141,7 @@ def _check_hello_sender(hello: peer_pb2.Hello, lane: Lane, cluster: Cluster) -> 
         return Verdict(
             code=Refusal.UNKNOWN, reason=f"member {hello.sender:x} is not in the cluster"
         )
-    urls = _valid_peer_urls(hello)
+    urls = _extract_valid_peer_urls(hello)
     if not urls:
         return Verdict(
             code=Refusal.UNKNOWN,
@@ -151,7 +151,7 @@ def _check_hello_sender(hello: peer_pb2.Hello, lane: Lane, cluster: Cluster) -> 
     return Verdict(lane=lane, is_member=True, is_remote=True, peer_urls=urls)
 
 
-def _valid_peer_urls(hello: peer_pb2.Hello) -> tuple[str, ...]:
+def _extract_valid_peer_urls(hello: peer_pb2.Hello) -> tuple[str, ...]:
     found = []
     for url in hello.peer_urls[:PEER_URLS_MAX]:
         try:

@@ -34,7 +34,7 @@ uses this many connections in parallel.
 
 
 @dataclass(slots=True, eq=False)
-class _KeptConnection:
+class _PooledConnection:
     connection: Connection
     is_taken: bool = False
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
@@ -50,7 +50,7 @@ class KeptConnections:
 
     def __init__(self) -> None:
         self.nursery: trio.Nursery | None = None
-        self._kept: dict[int, list[_KeptConnection]] = {}
+        self._kept: dict[int, list[_PooledConnection]] = {}
         self._renewals = 0
 
     def __len__(self) -> int:
@@ -70,9 +70,9 @@ class KeptConnections:
             return False
         if len(self._kept.get(member_id, ())) >= CONNECTIONS_MAX:
             return False
-        kept = _KeptConnection(connection)
+        kept = _PooledConnection(connection)
         self._kept.setdefault(member_id, []).append(kept)
-        self.nursery.start_soon(self._close_when_idle, member_id, kept)
+        self.nursery.start_soon(self._close_connection_when_idle, member_id, kept)
         return True
 
     async def call(
@@ -87,7 +87,7 @@ class KeptConnections:
         if member_id not in self._kept:
             return None
         kept = self._kept[member_id][-1]
-        self._forget_connection(member_id, kept)
+        self._remove_connection_from_pool(member_id, kept)
         kept.is_taken, is_kept = True, False
         kept.scope.cancel()
         keep = self.keep_for(member_id)
@@ -114,13 +114,13 @@ class KeptConnections:
             kept.scope.cancel()
         self._kept.clear()
 
-    def _forget_connection(self, member_id: int, kept: _KeptConnection) -> None:
+    def _remove_connection_from_pool(self, member_id: int, kept: _PooledConnection) -> None:
         if kept in self._kept.get(member_id, ()):
             self._kept[member_id].remove(kept)
             if not self._kept[member_id]:
                 del self._kept[member_id]
 
-    async def _close_when_idle(self, member_id: int, kept: _KeptConnection) -> None:
+    async def _close_connection_when_idle(self, member_id: int, kept: _PooledConnection) -> None:
         """Watch a pooled connection to another member, and close the connection after
         `IDLE_SECONDS_MAX` without use, or as soon as the member closes it or sends unexpected data.
         """
@@ -131,5 +131,5 @@ class KeptConnections:
                 await kept.connection.wait_readable()
         finally:
             if not kept.is_taken:
-                self._forget_connection(member_id, kept)
+                self._remove_connection_from_pool(member_id, kept)
                 await kept.connection.aclose()

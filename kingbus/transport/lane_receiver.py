@@ -58,8 +58,8 @@ class LaneReceiver:
         self._link = link
         self._peers = peers
         self._buffer = FrameBuffer(APPEND_LIMITS if lane is Lane.APPEND else URGENT_LIMITS)
-        # The number of bytes that the fast path `_read_tls_record` could not decode as a single
-        # Raft message, and has left in the receive buffer for the general decoder.
+        # The number of bytes that the fast path `_read_and_dispatch_tls_record` could not decode as
+        # a single Raft message, and has left in the receive buffer for the general decoder.
         self._undecoded = 0
         self._clock = trio.lowlevel.current_clock().current_time
         self._silence = link.timings.read
@@ -80,8 +80,10 @@ class LaneReceiver:
                     # This read may deliver a message without checking that Raft's queue of incoming
                     # messages has room. That is safe because the read runs only when the event loop
                     # is idle, and so has emptied that queue.
-                    if await idle_reads.wait_readable(tls.socket.fileno(), self._read_tls_record):
-                        self._read_tls_record()
+                    if await idle_reads.wait_readable(
+                        tls.socket.fileno(), self._read_and_dispatch_tls_record
+                    ):
+                        self._read_and_dispatch_tls_record()
                     count, self._undecoded = self._undecoded, 0
                 elif not (count := await self._connection.receive_into(buffer.space())):
                     if buffer.pending_bytes:
@@ -90,7 +92,7 @@ class LaneReceiver:
                             "received"
                         )
                     return
-                if count and not await self._handle_received_frames(count):
+                if count and not await self._dispatch_received_frames(count):
                     continue
                 if self._lane is Lane.APPEND:
                     await self._link.events.wait_room()
@@ -98,7 +100,7 @@ class LaneReceiver:
                         self._extend_read_deadline(now)
         raise trio.TooSlowError
 
-    def _read_tls_record(self) -> bool:
+    def _read_and_dispatch_tls_record(self) -> bool:
         """Read one TLS record from the peer, and pass it to Raft at once if it holds a single
         common message: a small append, a heartbeat, or the response to either.
 
@@ -116,7 +118,7 @@ class LaneReceiver:
         self._deliver_messages([message])
         return tls.is_empty
 
-    async def _handle_received_frames(self, count: int) -> bool:
+    async def _dispatch_received_frames(self, count: int) -> bool:
         """Process `count` newly received bytes from the peer: pass complete Raft messages on, and
         answer liveness probes. Returns whether any Raft message was passed on.
         """
@@ -131,7 +133,7 @@ class LaneReceiver:
                 probes.append(frame)
         self._deliver_messages(messages)
         for frame in probes:
-            await self._answer_probe(frame)
+            await self._answer_liveness_probe(frame)
         return bool(messages)
 
     def _deliver_messages(self, messages: Sequence[Message]) -> None:
@@ -152,7 +154,7 @@ class LaneReceiver:
     def _extend_read_deadline(self, now: float) -> None:
         self._deadline = self._scope.deadline = now + self._silence * _READ_TIMEOUT_SLACK_FACTOR
 
-    async def _answer_probe(self, frame: Frame) -> None:
+    async def _answer_liveness_probe(self, frame: Frame) -> None:
         probe = parse_body(peer_pb2.Probe(), frame.body)
         reply = peer_pb2.ProbeReply(
             number=probe.number, sent_ns=probe.sent_ns, replied_ns=self._link.wall_ns()

@@ -83,7 +83,7 @@ class Methods:
         if not caller and not method.strangers:
             return peer_pb2.CallReply(status=403, message=f"{call.method}: only for members")
         check = self.check_newcomer if caller and not verdict.is_member else None
-        reply = await _run_call_handler(method.handler, call, caller, check)
+        reply = await _run_rpc_handler(method.handler, call, caller, check)
         if reply.status == 200 and method.is_secret:
             write = _log.info if connection.is_encrypted else _log.warning
             write(
@@ -95,7 +95,7 @@ class Methods:
         return reply
 
 
-async def _run_call_handler(
+async def _run_rpc_handler(
     handler: CallHandler, call: peer_pb2.Call, caller: int, check: NewcomerCheck | None
 ) -> peer_pb2.CallReply:
     try:

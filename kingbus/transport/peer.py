@@ -16,7 +16,7 @@ from typing import Protocol
 import trio
 
 from kingbus import metrics
-from kingbus.backoff import Backoff
+from kingbus.backoff import ExponentialBackoff
 from kingbus.log import Logger
 from kingbus.pb import peer_pb2
 from kingbus.raft.types import Message, MessageType
@@ -61,7 +61,7 @@ reconnecting. That is enough to open a new TLS connection across a continent.
 """
 CLOCK_DIFFERENCE_WARNED_SECONDS = 1.0
 COMPLAINTS_REMEMBERED_MAX = 64
-_PROBE_REPLY_LIMITS = {FrameType.PROBE_REPLY: 256}
+_PROBE_REPLY_FRAME_SIZE_LIMITS = {FrameType.PROBE_REPLY: 256}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -195,7 +195,7 @@ class Link:
 
 
 @dataclass(slots=True)
-class _PendingProbes:
+class _UnansweredLivenessProbes:
     """The liveness probes that were sent to a peer and are not answered yet. `sent` maps each
     probe's number to its send time.
     """
@@ -212,7 +212,7 @@ class _PendingProbes:
         return min(self.sent.values(), default=None)
 
 
-_ConnectionTask = Callable[[Connection, _PendingProbes], Awaitable[None]]
+_ConnectionTask = Callable[[Connection, _UnansweredLivenessProbes], Awaitable[None]]
 
 
 class LaneSender:
@@ -273,7 +273,7 @@ class LaneSender:
         Raft messages until the connection fails, pause, and connect again.
         """
         timings = self._link.timings
-        backoff = Backoff(2 * timings.back_off_first, timings.back_off_max)
+        backoff = ExponentialBackoff(2 * timings.back_off_first, timings.back_off_max)
         while True:
             renewals, longest = self._link.renewals, timings.back_off_max
             url = self._peer.next_url()
@@ -294,7 +294,7 @@ class LaneSender:
                 await self._run_until_disconnected(connection)
                 if trio.current_time() >= lasts_at:
                     longest = REDIAL_SECONDS
-            await self._pause_before_redial(min(longest, delay))
+            await self._pause_before_reconnect(min(longest, delay))
 
     async def _connect(self, url: str) -> Connection:
         timings = self._link.timings
@@ -314,10 +314,10 @@ class LaneSender:
         connection ends. Then record and log why the connection ended.
         """
         reasons: list[BaseException] = []
-        self._set_connected(connected=True)
+        self._update_connection_state(connected=True)
         try:
             async with trio.open_nursery() as nursery:
-                probes = _PendingProbes()
+                probes = _UnansweredLivenessProbes()
                 if connection.doubt is None:
                     self._unproven = nursery.cancel_scope
 
@@ -332,12 +332,12 @@ class LaneSender:
                 nursery.start_soon(guarded, self._send_messages_and_probes)
         finally:
             self._unproven, self._idle, self._unsent = None, None, b""
-            self._set_connected(connected=False)
+            self._update_connection_state(connected=False)
             await connection.aclose()
         self._report_lost_connection(reasons[0] if reasons else None)
 
     async def _send_messages_and_probes(
-        self, connection: Connection, probes: _PendingProbes
+        self, connection: Connection, probes: _UnansweredLivenessProbes
     ) -> None:
         timings = self._link.timings
         probe_at = trio.current_time()
@@ -352,7 +352,7 @@ class LaneSender:
                 oldest = probes.oldest()
                 if oldest is not None and now - oldest > timings.read:
                     raise PeerUnreachableError(f"no answer to a probe in {timings.read:g} s")
-                buffers.append(self._encode_probe(probes.begin(now)))
+                buffers.append(self._encode_liveness_probe(probes.begin(now)))
                 probe_at = now + timings.probe
             taken = self.queue.take(SEND_BYTES)
             self._in_flight = [*self._in_flight, *taken]
@@ -364,12 +364,14 @@ class LaneSender:
             # lost, but Raft resends whatever is not acknowledged.
             self._in_flight = ()
 
-    def _encode_probe(self, number: int) -> bytes:
+    def _encode_liveness_probe(self, number: int) -> bytes:
         probe = peer_pb2.Probe(number=number, sent_ns=self._link.wall_ns())
         return encode_frame(FrameType.PROBE, probe)
 
-    async def _read_probe_replies(self, connection: Connection, probes: _PendingProbes) -> None:
-        buffer = FrameBuffer(_PROBE_REPLY_LIMITS)
+    async def _read_probe_replies(
+        self, connection: Connection, probes: _UnansweredLivenessProbes
+    ) -> None:
+        buffer = FrameBuffer(_PROBE_REPLY_FRAME_SIZE_LIMITS)
         while True:
             count = await connection.receive_into(buffer.space())
             if count == 0:
@@ -384,7 +386,7 @@ class LaneSender:
                     )
                 self._peer.measured(self._lane, reply, trio.current_time() - sent)
 
-    async def _pause_before_redial(self, longest: float) -> None:
+    async def _pause_before_reconnect(self, longest: float) -> None:
         """Wait at most `longest` seconds before the next attempt to connect to the other node. The
         wait ends early if `wake` is called, for example because that node has connected to this
         one.
@@ -397,7 +399,7 @@ class LaneSender:
             await self._rested.wait()
         self._resting = False
 
-    def _set_connected(self, *, connected: bool) -> None:
+    def _update_connection_state(self, *, connected: bool) -> None:
         self.connected = connected
         self._peer.connection_changed()
 
@@ -557,7 +559,7 @@ class Peer:
         were dropped instead of sent.
         """
         self.facts.dropped += count
-        metrics.PEER_DROPPED.labels(self.name).inc(count)
+        metrics.PEER_MESSAGES_DROPPED_TOTAL.labels(self.name).inc(count)
 
     def heard(self, now: float, *, connecting: bool = False) -> None:
         """Record that the other node was heard from at the time `now`. If that node has just opened

@@ -13,7 +13,7 @@ import trio
 
 from kingbus.membership.cluster import Cluster
 from kingbus.pb import peer_pb2
-from kingbus.security.authority import MEMBER_ROLE, MemberCertificateIdentity
+from kingbus.security.authority import MEMBER_ORGANIZATIONAL_UNIT, MemberCertificateIdentity
 from kingbus.transport.connection import Connection, Dial, accept_tls, dial
 from kingbus.transport.hello import Lane, Refusal, Verdict
 
@@ -101,12 +101,12 @@ def judge_identity(
     Returns `verdict`, the decision so far, or a refusal. `identity` is the certificate's subject,
     or None for a certificate that names no member, such as a client's certificate.
     """
-    if identity is None or identity.role != MEMBER_ROLE:
-        return _refusal_verdict(
+    if identity is None or identity.role != MEMBER_ORGANIZATIONAL_UNIT:
+        return _make_refusal_verdict(
             "the connecting node's TLS certificate is not a member's certificate"
         )
     if cluster.cluster_id and identity.cluster_id != cluster.cluster_id:
-        return _refusal_verdict(
+        return _make_refusal_verdict(
             f"the connecting node's TLS certificate is of cluster {identity.cluster_id:x}, but "
             f"this is a member of {cluster.cluster_id:x}"
         )
@@ -116,7 +116,7 @@ def judge_identity(
             reason=f"member {identity.member_id:x} was removed from the cluster",
         )
     if verdict.is_member and hello.sender != identity.member_id:
-        return _refusal_verdict(
+        return _make_refusal_verdict(
             f"the connecting node's TLS certificate is of member {identity.member_id:x}, but the "
             f"node claims to be {hello.sender:x}"
         )
@@ -138,7 +138,7 @@ def judge_unproven(
     refused.
     """
     if not is_encrypted:
-        return _refusal_verdict(
+        return _make_refusal_verdict(
             "this cluster uses TLS between its members, but the peer connected without TLS",
             code=Refusal.PLAIN,
         )
@@ -146,7 +146,7 @@ def judge_unproven(
         return verdict
     if verdict.lane is Lane.CALL and hello.sender in newcomers:
         return Verdict(lane=Lane.CALL, is_newcomer=True)
-    return _refusal_verdict(f"member {hello.sender:x} {NO_CERTIFICATE}")
+    return _make_refusal_verdict(f"member {hello.sender:x} {NO_CERTIFICATE}")
 
 
 def doubt_receiver(hello: peer_pb2.Hello, identity: MemberCertificateIdentity | None) -> str:
@@ -156,7 +156,7 @@ def doubt_receiver(hello: peer_pb2.Hello, identity: MemberCertificateIdentity | 
     The intended ids are those in `hello`, this node's handshake message. An id of 0 there is
     unknown, and matches anything.
     """
-    if identity is None or identity.role != MEMBER_ROLE:
+    if identity is None or identity.role != MEMBER_ORGANIZATIONAL_UNIT:
         return "the TLS certificate of the server at that peer URL is not a member's certificate"
     if hello.cluster_id and identity.cluster_id != hello.cluster_id:
         return (
@@ -171,5 +171,5 @@ def doubt_receiver(hello: peer_pb2.Hello, identity: MemberCertificateIdentity | 
     return ""
 
 
-def _refusal_verdict(reason: str, *, code: str = Refusal.CERTIFICATE) -> Verdict:
+def _make_refusal_verdict(reason: str, *, code: str = Refusal.CERTIFICATE) -> Verdict:
     return Verdict(code=code, reason=reason)

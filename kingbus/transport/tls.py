@@ -39,7 +39,7 @@ RECEIVE_BYTES_MAX: Final = 256 << 10
 """The size up to which a TLS connection's receive buffer grows. The buffer starts smaller, and
 doubles whenever one `recv` call fills it.
 """
-_ALERT_LINGER_SECONDS: Final = 1.0
+_CLOSE_WAIT_AFTER_ALERT_SECONDS: Final = 1.0
 _TLS_SIGNATURE_BYTES: Final = 3
 _TLS_RECORD_BYTES_MAX: Final = 16 << 10
 
@@ -54,13 +54,13 @@ _ALERT_EXPLANATIONS: Final = {
 """Maps each TLS alert with which another node rejects this node's certificate to an explanation for
 the log.
 """
-_UNTRUSTED_AUTHORITY: Final = "its authority is not trusted here"
+_UNTRUSTED_AUTHORITY_TEXT: Final = "its authority is not trusted here"
 _VERIFY_ERROR_EXPLANATIONS: Final = {
     9: "it is not valid yet; compare the clocks",
     10: "it has expired; compare the clocks",
-    18: _UNTRUSTED_AUTHORITY,
-    19: _UNTRUSTED_AUTHORITY,
-    20: _UNTRUSTED_AUTHORITY,
+    18: _UNTRUSTED_AUTHORITY_TEXT,
+    19: _UNTRUSTED_AUTHORITY_TEXT,
+    20: _UNTRUSTED_AUTHORITY_TEXT,
 }
 """Maps OpenSSL's error numbers for a failed certificate check (X509_V_ERR_...) to explanations for
 the log.
@@ -167,7 +167,7 @@ class TlsStream(trio.abc.Stream):
         try:
             await made._perform_handshake()
         except ssl.SSLError as error:
-            await made._close_after_alert()
+            await made._send_alert_and_await_close()
             raise TlsError(explained(error), is_silent=_is_connection_closed_error(error)) from None
         except (ConnectionResetError, BrokenPipeError):
             await made.aclose()
@@ -185,16 +185,16 @@ class TlsStream(trio.abc.Stream):
             try:
                 self._tls.do_handshake()
             except ssl.SSLWantReadError:
-                await self._send_tls_messages()
+                await self._send_pending_handshake_data()
                 await trio.lowlevel.wait_readable(self.socket)
                 with suppress(BlockingIOError):
                     if not self._feed_socket_data_to_openssl():
                         self._came.write_eof()
             else:
-                await self._send_tls_messages()
+                await self._send_pending_handshake_data()
                 return
 
-    async def _send_tls_messages(self) -> None:
+    async def _send_pending_handshake_data(self) -> None:
         """Send the handshake messages and alerts that OpenSSL has produced."""
         own = self._leaves.read()
         while own:
@@ -202,14 +202,14 @@ class TlsStream(trio.abc.Stream):
             with suppress(BlockingIOError):
                 own = own[self.socket.send(own) :]
 
-    async def _close_after_alert(self) -> None:
+    async def _send_alert_and_await_close(self) -> None:
         """After a failed TLS handshake, send the alert that tells the other side why, and wait up
         to a second for that side to close first. Closing at once could reset the connection and
         discard the alert.
         """
         try:
-            with trio.move_on_after(_ALERT_LINGER_SECONDS), suppress(OSError):
-                await self._send_tls_messages()
+            with trio.move_on_after(_CLOSE_WAIT_AFTER_ALERT_SECONDS), suppress(OSError):
+                await self._send_pending_handshake_data()
                 self.socket.shutdown(socket.SHUT_WR)
                 while True:
                     await trio.lowlevel.wait_readable(self.socket)
@@ -252,7 +252,7 @@ class TlsStream(trio.abc.Stream):
         except (BlockingIOError, ssl.SSLWantReadError):
             return b""
         except ssl.SSLError as error:
-            self._send_alert()
+            self._try_send_tls_alert()
             raise TlsError(explained(error)) from None
         self._has_ended = not record
         self.is_empty = self._is_drained and not (self._has_ended or self._came.pending)
@@ -293,7 +293,7 @@ class TlsStream(trio.abc.Stream):
         except BlockingIOError:
             self._is_drained = self.is_empty = True
         except ssl.SSLError as error:
-            self._send_alert()
+            self._try_send_tls_alert()
             raise TlsError(explained(error)) from None
         return count
 
@@ -310,7 +310,7 @@ class TlsStream(trio.abc.Stream):
             self._received = memoryview(bytearray(2 * received))
         return received
 
-    def _send_alert(self) -> None:
+    def _try_send_tls_alert(self) -> None:
         """After a TLS error, try to send OpenSSL's alert, which tells the other side why the
         connection is being closed. The alert is skipped if sending would block or other data is
         still unsent.

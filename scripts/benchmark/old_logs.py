@@ -9,12 +9,12 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from kingbus.state.command import head_bytes
 from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey
 from kingbus.storage.directory import NodeIdentity
-from kingbus.storage.log import LogStore
-from kingbus.storage.packing import Packing
+from kingbus.storage.log import RaftLogStore
+from kingbus.storage.packing import SegmentCompactor
 from scripts.benchmark.committed_logs import SETTLE_SECONDS_MAX, wait_settled
 from scripts.benchmark.large_row import SEMI_SYNC
 from scripts.benchmark.runs import say
@@ -132,20 +132,20 @@ def _pull(cluster: KingbusCluster, source: MySQLServer) -> None:
 def _pack(data_dir: Path, *, is_sealed: bool) -> None:
     """Pack as a node does, which seals too, but without its rests."""
     identity = NodeIdentity.decode((data_dir / "identity.json").read_bytes())
-    log = LogStore.open(
+    log = RaftLogStore.open(
         data_dir / "log",
         segment_bytes=_SEGMENT_BYTES,
         reserve_bytes=_RESERVE_BYTES,
         cluster_id=identity.cluster_id,
         member_id=identity.member_id,
         at_rest=LogEncodingSettings(
-            key=LogEncryptionKey.of(ClusterSecret.from_key_bytes(_KEY)) if is_sealed else None
+            key=LogEncryptionKey.of(ClusterKeyring.from_key_bytes(_KEY)) if is_sealed else None
         ),
     )
     with closing(log):
-        packing = Packing(log, head_bytes)
+        packing = SegmentCompactor(log, head_bytes)
         while packing.step(log.last_index()):
             pass
-        for segment, _ in log.closed_segments():
+        for segment, _ in log.list_closed_segments():
             is_plain = segment.header.packed and not segment.header.key_id
             assert not (is_sealed and is_plain), f"{segment.path} was packed too early to be sealed"

@@ -20,7 +20,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from scripts.runner import environment
 from scripts.runner.summary import conclude
 from tests.support import workload
@@ -67,7 +67,7 @@ def _run(given: argparse.Namespace, directory: Path, stack: ExitStack) -> int:
     workload.make_tables(source)
     archive: dict[str, object] = {"to": str(place), "open-every": f"{given.open_every}s"}
     if given.encrypt:
-        ClusterSecret.generate().store(key_file := directory / "archive.key")
+        ClusterKeyring.generate_random_key().store(key_file := directory / "archive.key")
         archive["encrypt"] = {"key-file": str(key_file)}
     cluster = KingbusCluster(directory / "cluster", settings={"archive": archive})
     configure(cluster, source, directory)

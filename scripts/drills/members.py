@@ -28,7 +28,7 @@ from pathlib import Path
 
 import httpx
 
-from kingbus.storage.layout import COPY_DIRECTORY, PENDING_OPERATIONS_FILE
+from kingbus.storage.layout import COPY_STAGING_DIRECTORY, PENDING_FILE_OPERATIONS_FILE
 from scripts.benchmark.committed_logs import wait_settled
 from scripts.benchmark.large_row import SEMI_SYNC, semi_sync_status, wait_for_relay
 from scripts.benchmark.workloads import make_source, make_tables
@@ -144,13 +144,13 @@ def _fill(source: MySQLServer, cluster: KingbusCluster) -> None:
 
 def _kill_at_steps(cluster: KingbusCluster, node: KingbusNode, size: int) -> None:
     """The steps are seen from outside, so a fast copy may get past one."""
-    staging = node.data_dir / COPY_DIRECTORY
+    staging = node.data_dir / COPY_STAGING_DIRECTORY
     steps: list[tuple[str, bool, Callable[[], bool]]] = [
         ("as the copy begins", True, lambda: bool(_DONOR.search(node.output()))),
         ("after a quarter", False, lambda: _taken(staging) > size // 4),
         ("after half", True, lambda: _taken(staging) > size // 2),
         ("after three quarters", False, lambda: _taken(staging) > 3 * size // 4),
-        ("as it installs", False, (node.data_dir / PENDING_OPERATIONS_FILE).exists),
+        ("as it installs", False, (node.data_dir / PENDING_FILE_OPERATIONS_FILE).exists),
     ]
 
     def is_due(is_reached: Callable[[], bool]) -> bool:

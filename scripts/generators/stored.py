@@ -13,9 +13,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from kingbus.storage.files import LocalFileSystem, open_descriptor
-from kingbus.storage.segment import SegmentHeader, read_header
+from kingbus.storage.segment import SegmentHeader, read_segment_header
 from scripts.generators.released import clean_commit
 from scripts.runner import environment
 from tests.support import log_forms, processes, servers, workload
@@ -70,7 +70,7 @@ class Site:
 
     def new_key(self, name: str) -> str:
         path = self.node.directory / name
-        ClusterSecret.generate().store(path)
+        ClusterKeyring.generate_random_key().store(path)
         return str(path)
 
     def run(self, command: str) -> None:
@@ -108,7 +108,7 @@ class Site:
         files, headers = LocalFileSystem(), []
         for path in sorted(self.node.data_dir.glob("log/*-*.segment")):
             with open_descriptor(files, path) as fd:
-                headers.append(read_header(files, fd, path))
+                headers.append(read_segment_header(files, fd, path))
         return headers
 
     def file_names(self) -> list[str]:

@@ -16,7 +16,7 @@ from random import Random
 
 from kingbus.pb.record_pb2 import BatchRow, FileRow
 from kingbus.raft.types import Entry, EntryType, HardState
-from kingbus.storage.log import LogStore, LogWrite
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 
 SMALL = 400
@@ -30,11 +30,13 @@ def timed(function: Callable[[], None], count: int) -> float:
 
 
 def measure_log(directory: Path, mib: int) -> None:
-    def open_log() -> LogStore:
-        return LogStore.open(directory, segment_bytes=256 << 20, reserve_bytes=20 << 30)
+    def open_log() -> RaftLogStore:
+        return RaftLogStore.open(directory, segment_bytes=256 << 20, reserve_bytes=20 << 30)
 
     def put(entries: list[Entry]) -> None:
-        write = LogWrite(entries=entries, hard_state=HardState(1, 1, entries[0].index - 1))
+        write = RaftLogWriteRequest(
+            entries=entries, hard_state=HardState(1, 1, entries[0].index - 1)
+        )
         log.write(write)
         log.publish(write)
 
@@ -73,7 +75,8 @@ def measure_log(directory: Path, mib: int) -> None:
     began = time.perf_counter()
     log = open_log()
     print(
-        f"opening {log.bytes_used >> 20:5d} MiB               {time.perf_counter() - began:10.2f} s"
+        f"opening {log.total_record_bytes >> 20:5d} MiB        "
+        f"       {time.perf_counter() - began:10.2f} s"
     )
     log.close()
 

@@ -10,7 +10,7 @@ from kingbus.health.table import (
     NODE_NOT_READY_ALERT,
     PROBLEM_KINDS_BY_CODE,
     SEMI_SYNC_OFF_ADVICE,
-    Alert,
+    PrometheusAlertRule,
 )
 
 HEAD = """\
@@ -28,9 +28,9 @@ _SEVERITY = '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ e
 _DESCRIPTION = "`kingbus doctor` names what is affected, and says what to do."
 
 
-def codes_by_alert() -> dict[Alert, list[str]]:
+def codes_by_alert() -> dict[PrometheusAlertRule, list[str]]:
     """The codes of the table, by their alert."""
-    found: dict[Alert, list[str]] = {}
+    found: dict[PrometheusAlertRule, list[str]] = {}
     for code, kind in PROBLEM_KINDS_BY_CODE.items():
         if kind.alert is not None:
             found.setdefault(kind.alert, []).append(code)
@@ -44,10 +44,10 @@ def rules() -> Iterator[dict[str, Any]]:
         yield _of_problems(alert, codes)
     for name, written in WRITTEN.items():
         if all(alert.name != name for alert in of_table):
-            yield _rule(Alert(name, written["for"]), written)
+            yield _rule(PrometheusAlertRule(name, written["for"]), written)
 
 
-def _of_problems(alert: Alert, codes: list[str]) -> dict[str, Any]:
+def _of_problems(alert: PrometheusAlertRule, codes: list[str]) -> dict[str, Any]:
     series = f'kingbus_problem{{code=~"{"|".join(codes)}"}} > 0'
     if alert != NODE_NOT_READY_ALERT:
         series += f"\n  unless on (job, instance) ({_CUT_OFF})"
@@ -76,7 +76,7 @@ def _of_problems(alert: Alert, codes: list[str]) -> dict[str, Any]:
     return _rule(alert, written | both)
 
 
-def _rule(alert: Alert, parts: dict[str, str]) -> dict[str, Any]:
+def _rule(alert: PrometheusAlertRule, parts: dict[str, str]) -> dict[str, Any]:
     text = parts["description"]
     if alert in {
         PROBLEM_KINDS_BY_CODE[code].alert

@@ -14,7 +14,7 @@ _CHAPTERS = {
 
 def with_table(page: str) -> str:
     """The page with the present table after its marker."""
-    rows = [(_linked(row.code), row.action, line(row.meaning)) for row in DECISION_TABLE_ROWS]
+    rows = [(_linked(row.code), row.action, line(row.description)) for row in DECISION_TABLE_ROWS]
     return with_generated(page, {"Decisions": table(("code", "action", "the server"), rows)})
 
 

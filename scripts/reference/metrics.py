@@ -28,7 +28,7 @@ def blocks() -> Iterator[str]:
             code(labels.get(family.name, ())),
             line(family.documentation),
         )
-        for family in metrics.REGISTRY.collect()
+        for family in metrics.PROMETHEUS_REGISTRY.collect()
         if family.name.startswith("kingbus_")
     ]
     yield table(("metric", "type", "labels", "meaning"), rows)

@@ -22,9 +22,9 @@ from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.state.command import head_bytes
 from kingbus.storage.at_rest import (
     PLAIN_LOG_ENCODING,
-    Keyring,
     LogEncodingSettings,
     LogEncryptionKey,
+    LogEncryptionKeyring,
 )
 from kingbus.storage.copy.donor import FileCopyDonor
 from kingbus.storage.copy.errors import DamagedCopyError, StaleCopyManifestError
@@ -32,12 +32,12 @@ from kingbus.storage.copy.install import free_space_for_copy, install_copied_fil
 from kingbus.storage.copy.staging import Staging
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import StorageError
-from kingbus.storage.log import LogStore
-from kingbus.storage.packing import Packing
-from kingbus.storage.repair import repair_log
-from kingbus.storage.snapshot_files import write_start_file
+from kingbus.storage.log import RaftLogStore
+from kingbus.storage.packing import SegmentCompactor
+from kingbus.storage.repair import repair_stopped_node_log
+from kingbus.storage.snapshot_files import write_log_start_snapshot_file
 from kingbus.storage.state_store import StateStore
-from kingbus.storage.verify import verify_log
+from kingbus.storage.verify import verify_raft_log_records
 from tests.damage.crashing_files import CrashingFiles
 from tests.damage.history import Apply, Cut, History, Step, Write
 from tests.damage.member import (
@@ -66,14 +66,14 @@ class Running:
     """The open files of a donor."""
 
     path: Path
-    log: LogStore
+    log: RaftLogStore
     database: StateStore
 
     def offer(self) -> closing[FileCopyDonor]:
         return closing(FileCopyDonor(self.path, self.log, self.database))
 
     def pack(self) -> None:
-        packing = Packing(self.log, head_bytes, block_bytes=BLOCK_BYTES)
+        packing = SegmentCompactor(self.log, head_bytes, block_bytes=BLOCK_BYTES)
         while packing.step(self.database.applied()):
             pass
 
@@ -83,7 +83,7 @@ def running(machine: Machine) -> Iterator[Running]:
     """Ends like a process that is killed, as far as the log is concerned."""
     with ExitStack() as stack:
         directory = stack.enter_context(DataDirectory.open_existing(machine.path))
-        database = stack.enter_context(closing(StateStore.open(directory.state_path)))
+        database = stack.enter_context(closing(StateStore.open(directory.rocksdb_path)))
         log = open_log(machine, directory)
         stack.callback(log.abandon)
         yield Running(path=machine.path, log=log, database=database)
@@ -101,7 +101,9 @@ def fetch(
             staging = stack.enter_context(closing(Staging(machine.path, donor.offer, log)))
             while (wanted := staging.next_range_to_fetch()) is not None:
                 before_read()
-                data = donor.read(wanted.name, wanted.offset, min(wanted.length, CHUNK_BYTES))
+                data = donor.read_file_range(
+                    wanted.name, wanted.offset, min(wanted.length, CHUNK_BYTES)
+                )
                 staging.write(wanted.name, wanted.offset, data)
                 fetched += len(data) if wanted.name.endswith(".segment") else 0
             assert staging.done_bytes == staging.total_bytes
@@ -164,9 +166,11 @@ class Members:
             return Verdict(outcome="wrong", reason=f"it has inherited a vote: {state}")
         if is_copied and (applied, state.commit) != (self.applied, self.applied):
             return Verdict(outcome="lost", reason=f"applied {applied} with {state}")
-        keys = Keyring(filter(None, [machine.at_rest.key]))
-        *_, report = verify_log(machine.path / "log", keys=keys)
-        if report.problem or list(repair_log(machine.path / "log", _no_peer, keys=keys)):
+        keys = LogEncryptionKeyring(filter(None, [machine.at_rest.key]))
+        *_, report = verify_raft_log_records(machine.path / "log", keys=keys)
+        if report.problem or list(
+            repair_stopped_node_log(machine.path / "log", _no_peer, keys=keys)
+        ):
             return Verdict(outcome="wrong", reason=f"it needs a repair: {report.problem}")
         return look(machine, self.history, promised)
 
@@ -196,11 +200,11 @@ def _known_up_to(steps: list[Step], commit: int, vote: int) -> list[Step]:
 def _keep_start(machine: Machine) -> None:
     with (
         DataDirectory.open_existing(machine.path) as directory,
-        closing(StateStore.open(directory.state_path)) as database,
+        closing(StateStore.open(directory.rocksdb_path)) as database,
         closing(open_log(machine, directory)) as log,
     ):
         relays = RelayStateMachine.load(database=database, log=log, runner=run_inline)
-        keep = partial(write_start_file, directory)
+        keep = partial(write_log_start_snapshot_file, directory)
         trio.run(
             RelaySnapshots(relays=relays, database=database, runner=run_inline, keep=keep).sync
         )

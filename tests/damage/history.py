@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.raft.types import Entry, EntryType, HardState
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.support.relay_logs import (
     UUID_A,
     BinlogFile,
@@ -135,7 +135,7 @@ class _Maker:
     def _file(self, number: int, size: int) -> None:
         history = self.history
         if number % 3 == 1:
-            session = self._add(encode(session_command(epoch=1)))
+            session = self._add(encode_command(session_command(epoch=1)))
             self.cutter = Cutter(session=session, epoch=1)
         previous = f"a:1-{self._number}" if self._number else ""
         file = BinlogFile(f"binlog.{number:06d}", UUID_A, gtids(previous))
@@ -147,7 +147,7 @@ class _Maker:
         first = 0
         for packets in _pieces(packets_of(file.events)):
             meta, raw = self.cutter.cut(file, packets)
-            index = self._add(encode(batch_command(meta), raw), self._shown(packets))
+            index = self._add(encode_command(batch_command(meta), raw), self._shown(packets))
             first = first or index
         self._firsts.append(first)
 
@@ -172,13 +172,13 @@ class _Maker:
                 steps.append(Idle())
             case 2:
                 self._elected()
-                session = self._add(encode(session_command(epoch=1)))
+                session = self._add(encode_command(session_command(epoch=1)))
                 self.cutter = Cutter(session=session, epoch=1)
             case 3:
                 steps.append(Pack())
             case 0:
                 first = self._firsts[number - 2]
-                self._add(encode(Command(purge=Purge(first_index=first))))
+                self._add(encode_command(Command(purge=Purge(first_index=first))))
                 self._flush(1)
                 steps.append(Apply(index=self.committed))
                 steps.append(Cut(first_index=first))

@@ -25,9 +25,12 @@ from kingbus.state.command import head_bytes
 from kingbus.storage.at_rest import PLAIN_LOG_ENCODING
 from kingbus.storage.directory import DataDirectory, NodeIdentity
 from kingbus.storage.files import FileSystem, LocalFileSystem
-from kingbus.storage.log import LogStore, LogWrite
-from kingbus.storage.packing import Packing
-from kingbus.storage.snapshot_files import finish_interrupted_snapshot, rebuild_database
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
+from kingbus.storage.packing import SegmentCompactor
+from kingbus.storage.snapshot_files import (
+    resume_snapshot_install,
+    seed_empty_database_from_snapshot,
+)
 from kingbus.storage.state_store import StateStore
 from tests.damage.history import Apply, Cut, History, Idle, Pack, Write
 from tests.simulation.nodes.disks import VolatileDatabase, VolatileImage
@@ -110,8 +113,8 @@ def live(
 ) -> None:
     """Until the history ends; `promised` is kept up to date for whoever ends it before."""
     with DataDirectory.open_or_create(machine.path) as directory:
-        directory.set_identity(machine.identity)
-        database = machine.database(directory.state_path)
+        directory.write_identity_file(machine.identity)
+        database = machine.database(directory.rocksdb_path)
         log = open_log(machine, directory)
         try:
             relay = RelayStateMachine.load(database=database, log=log, runner=run_inline)
@@ -126,8 +129,8 @@ def live(
             database.close()
 
 
-def open_log(machine: Machine, directory: DataDirectory) -> LogStore:
-    return LogStore.open(
+def open_log(machine: Machine, directory: DataDirectory) -> RaftLogStore:
+    return RaftLogStore.open(
         directory.log_path if isinstance(machine.files, LocalFileSystem) else Path("/log"),
         segment_bytes=machine.segment_bytes,
         reserve_bytes=RESERVE_BYTES,
@@ -139,11 +142,11 @@ def open_log(machine: Machine, directory: DataDirectory) -> LogStore:
 
 
 def _perform(
-    step: Any, log: LogStore, relay: RelayStateMachine, database: StateStore, promised: Promised
+    step: Any, log: RaftLogStore, relay: RelayStateMachine, database: StateStore, promised: Promised
 ) -> None:
     match step:
         case Write():
-            write = LogWrite(entries=step.entries, hard_state=step.hard_state)
+            write = RaftLogWriteRequest(entries=step.entries, hard_state=step.hard_state)
             # Drawn from the index, because every run of a history must do the same.
             writing = Writing(log, write, steady=Random(step.entries[0].index).random() < 0.7)
             writing.write()
@@ -159,12 +162,15 @@ def _perform(
         case Idle():
             log.note_idle()
         case Pack():
-            packing, before = Packing(log, head_bytes, block_bytes=BLOCK_BYTES), log.saved_bytes
+            packing, before = (
+                SegmentCompactor(log, head_bytes, block_bytes=BLOCK_BYTES),
+                log.saved_bytes,
+            )
             while log.saved_bytes == before and packing.step(promised.applied):
                 pass
 
 
-def _apply(log: LogStore, relay: RelayStateMachine, index: int) -> None:
+def _apply(log: RaftLogStore, relay: RelayStateMachine, index: int) -> None:
     while relay.applied_index < index:
         entries = log.read(relay.applied_index + 1, index + 1, READ_BYTES)
         members = {1: CLUSTER.to_record()} if entries[0].index == 1 else {}
@@ -208,18 +214,18 @@ def _look(machine: Machine, history: History, promised: Promised) -> Verdict:
             return Verdict(outcome="lost", reason="it would begin anew")
         if directory.identity != IDENTITY:
             return Verdict(outcome="lost", reason=f"another identity, {directory.identity}")
-        database = machine.database(directory.state_path)
+        database = machine.database(directory.rocksdb_path)
         try:
             if database.installing() is not None:
                 log = open_log(machine, directory)
-                finish_interrupted_snapshot(directory, database, log)
+                resume_snapshot_install(directory, database, log)
                 log.close()
             members = database.members()
             if members is not None and Cluster.from_record(members) != CLUSTER:
                 return Verdict(outcome="wrong", reason="another membership")
             log = open_log(machine, directory)
             try:
-                rebuild_database(directory, database, log)
+                seed_empty_database_from_snapshot(directory, database, log)
                 return _serve(log, database, history, promised)
             finally:
                 log.abandon()
@@ -227,7 +233,9 @@ def _look(machine: Machine, history: History, promised: Promised) -> Verdict:
             database.close()
 
 
-def _serve(log: LogStore, database: StateStore, history: History, promised: Promised) -> Verdict:
+def _serve(
+    log: RaftLogStore, database: StateStore, history: History, promised: Promised
+) -> Verdict:
     relay = RelayStateMachine.load(database=database, log=log, runner=run_inline)
     recorded, _ = log.initial_state()
     state = initial_hard_state(recorded, applied=relay.applied_index, log=log)
@@ -244,7 +252,7 @@ def _serve(log: LogStore, database: StateStore, history: History, promised: Prom
     return Verdict(outcome="up")
 
 
-def _lost(log: LogStore, state: HardState, promised: Promised) -> str:
+def _lost(log: RaftLogStore, state: HardState, promised: Promised) -> str:
     """What was acknowledged, voted or shown and is not there; a later write may be there too."""
     if (state.term, state.commit) < (promised.hard_state.term, promised.hard_state.commit):
         return f"hard state {state}, promised {promised.hard_state}"

@@ -7,9 +7,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.record import HEADER_BYTES, RecordKind
+from kingbus.storage.record import RECORD_HEADER_BYTES, RecordKind
 from kingbus.storage.replay import SegmentScanner
-from kingbus.storage.segment import parse_segment_sequence, read_footer, read_header
+from kingbus.storage.segment import (
+    parse_segment_sequence_number,
+    read_segment_footer,
+    read_segment_header,
+)
 
 SECTOR = 512
 
@@ -64,9 +68,9 @@ def segment_places(path: Path) -> dict[str, list[tuple[int, int]]]:
     fd = files.open(path)
     try:
         data = path.read_bytes()
-        header = read_header(files, fd, path)
+        header = read_segment_header(files, fd, path)
         replay = SegmentScanner(files, fd, path, header).run()
-        footer = read_footer(files, fd)
+        footer = read_segment_footer(files, fd)
     finally:
         files.close(fd)
     at = header.size
@@ -74,11 +78,11 @@ def segment_places(path: Path) -> dict[str, list[tuple[int, int]]]:
     while at < replay.end:
         length = int.from_bytes(data[at + 12 : at + 16], "little")
         name = RecordKind(data[at + 16]).name.lower()
-        places.setdefault(f"{name} header", []).append((at, at + HEADER_BYTES))
+        places.setdefault(f"{name} header", []).append((at, at + RECORD_HEADER_BYTES))
         if length:
-            end = at + HEADER_BYTES + length
-            places.setdefault(f"{name} body", []).append((at + HEADER_BYTES, end))
-        at += HEADER_BYTES + length
+            end = at + RECORD_HEADER_BYTES + length
+            places.setdefault(f"{name} body", []).append((at + RECORD_HEADER_BYTES, end))
+        at += RECORD_HEADER_BYTES + length
     if footer is not None:
         places["index"] = [(replay.end, len(data))]
     elif len(data) > replay.end:
@@ -94,7 +98,7 @@ def damages(directory: Path, *, seed: int, each: int, below: str = "") -> Iterat
             continue
         name = str(path.relative_to(directory))
         size = path.stat().st_size
-        if parse_segment_sequence(path.name) is not None:
+        if parse_segment_sequence_number(path.name) is not None:
             yield from _of_segment(path, name, rng, each)
             kind = "segment"
         elif path.parent.name == "state":

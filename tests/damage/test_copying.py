@@ -16,11 +16,11 @@ from kingbus.storage.copy.offer import CopyManifest, OfferedDatabaseFile
 from kingbus.storage.copy.staging import Staging
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import CorruptRecordError, DamagedDatabaseError
-from kingbus.storage.live_repair import repair_segment
-from kingbus.storage.log import LogWrite
-from kingbus.storage.repair import repair_log
+from kingbus.storage.live_repair import repair_segment_from_peer
+from kingbus.storage.log import RaftLogWriteRequest
+from kingbus.storage.repair import repair_stopped_node_log
 from kingbus.storage.state_store import StateDatabaseWrite
-from kingbus.storage.verify import verify_log
+from kingbus.storage.verify import verify_raft_log_records
 from tests.damage.copying import (
     CHUNK_BYTES,
     FORMS,
@@ -72,7 +72,7 @@ def test_log_copy_prefetches_files_in_the_order_they_are_read(members: Members) 
         fetched = []
         while (wanted := staging.next_range_to_fetch()) is not None:
             fetched.append(wanted)
-            staging.write(wanted.name, 0, donor.read(wanted.name, 0, wanted.length))
+            staging.write(wanted.name, 0, donor.read_file_range(wanted.name, 0, wanted.length))
 
     assert fetched == [each for each in announced if each and each.length]
 
@@ -182,16 +182,16 @@ def test_corrupt_segments_from_a_log_copy_can_be_repaired_from_a_peer(members: M
         def from_peer(lo: int, hi: int) -> list[Entry]:
             return node.log.read(lo, min(hi, node.log.last_index() + 1), 1 << 20)
 
-        assert list(repair_log(machine.path / "log", from_peer, keys=node.log.keys))
+        assert list(repair_stopped_node_log(machine.path / "log", from_peer, keys=node.log.keys))
     assert members.judge("new", machine).outcome == "up"
 
 
 def rewrite(node: Running, peer: Running, number: int) -> None:
     """Lose the records of a closed segment, and repair it."""
-    segment = node.log.closed_segments()[number][0]
+    segment = node.log.list_closed_segments()[number][0]
     with segment.path.open("r+b") as file:
         file.truncate(segment.header.size)
-    repair_segment(node.log, segment, lambda lo, hi: peer.log.read(lo, hi, 1 << 20), len)
+    repair_segment_from_peer(node.log, segment, lambda lo, hi: peer.log.read(lo, hi, 1 << 20), len)
 
 
 def test_log_copy_fails_on_a_corrupt_last_byte_in_a_previously_repaired_segment(
@@ -209,7 +209,7 @@ def test_log_copy_fails_on_a_corrupt_last_byte_in_a_previously_repaired_segment(
 def test_interrupted_log_copy_fetches_purged_entries_from_a_second_donor(members: Members) -> None:
     machine = members.clone("new")
     with running(members.clone("donor")) as node, running(members.clone("other")) as peer:
-        node.log.truncate_before(node.log.closed_segments()[1][1] - 1)
+        node.log.truncate_before(node.log.list_closed_segments()[1][1] - 1)
         rewrite(node, peer, 0)
         with node.offer() as donor, pytest.raises(StaleCopyManifestError):
             fetch(machine, donor, before_read=after_reads(5, donor.close))
@@ -234,7 +234,7 @@ def grow(node: Running, entries: list[Entry], last: int, rng: random.Random) -> 
     while (applied := node.database.applied()) < last:
         stop = min(last, applied + rng.randrange(1, 400))
         part = entries[applied : stop + rng.choice((0, 3))]
-        write = LogWrite(entries=part, hard_state=HardState(9, 5, stop))
+        write = RaftLogWriteRequest(entries=part, hard_state=HardState(9, 5, stop))
         node.log.write(write)
         node.log.publish(write)
         node.database.write(StateDatabaseWrite(applied=stop))
@@ -251,13 +251,13 @@ def test_resumed_log_copy_does_not_store_overlapping_segments_twice(
     for machine in (own, giver):
         machine.segment_bytes = rng.randrange(50 << 10, 90 << 10)
         with DataDirectory.open_or_create(machine.path) as directory:
-            directory.set_identity(IDENTITY)
+            directory.write_identity_file(IDENTITY)
     with running(own) as recipient, running(giver) as node:
         grow(recipient, entries, rng.randrange(1700, 3000), rng)
         grow(node, entries, 3500, rng)
         with node.offer() as donor, closing(Staging(own.path, donor.offer, recipient.log)) as copy:
             while wanted := copy.next_range_to_fetch():
-                data = donor.read(wanted.name, wanted.offset, wanted.length)
+                data = donor.read_file_range(wanted.name, wanted.offset, wanted.length)
                 copy.write(wanted.name, wanted.offset, data)
         grow(node, entries, 3900, rng)
         for each in (recipient, node)[: seed % 3]:
@@ -266,7 +266,7 @@ def test_resumed_log_copy_does_not_store_overlapping_segments_twice(
     with running(giver) as node, node.offer() as donor:
         assert fetch(own, donor) < 30_000 or seed % 3 == 2
 
-    *_, report = verify_log(own.path / "log")
+    *_, report = verify_raft_log_records(own.path / "log")
     assert report.problem is None
     assert report.entries < 3900 + 450
     with running(own) as recipient:

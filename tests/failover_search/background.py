@@ -9,7 +9,7 @@ from typing import Final
 
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.procedures.guard.witness import SemiSyncEvidence
-from kingbus.servers.semi_sync import SemiSync, unsafe_commits_problem
+from kingbus.servers.semi_sync import SemiSyncState, find_unacknowledged_commits_problem
 from kingbus.source.monitor import safety
 from kingbus.state.instances import record_source_writable
 from tests.failover_search import mysql, relay
@@ -90,15 +90,15 @@ def _polled(record: bytes, source: Server, *, asks: bool) -> bytes:
         choice.semi_sync.update(settings)
     if mysql.is_writable(source):
         record_source_writable(choice)
-        found = safety.assess_safety_when_async(
-            safety.CommitSafety.from_source_choice(choice), seconds_behind=0
+        found = safety.assess_async_commit_safety(
+            safety.FailoverCommitSafety.from_source_choice(choice), seconds_behind=0
         )
         if asks:
-            broken = unsafe_commits_problem(
-                choice.address, SemiSync(word="", settings=settings), others=0
+            broken = find_unacknowledged_commits_problem(
+                choice.address, SemiSyncState(word="", settings=settings), others=0
             )
-            found = safety.assess_safety_with_semi_sync(
-                safety.CommitSafety.from_source_choice(choice),
+            found = safety.assess_semi_sync_commit_safety(
+                safety.FailoverCommitSafety.from_source_choice(choice),
                 holds=not broken,
                 breach=broken,
                 has_caught_up=True,
@@ -118,12 +118,14 @@ def witness(world: World, guard: int, *, has_notice: bool = False) -> World:
         known = _settled(address, known.started if source in agent.unreachable else 0)
     elif world.reaches(guard, source):
         if world.servers[source].damage != "stranger":
-            known = known.after_poll(relay.facts(world, source), NOW, has_notice=has_notice)
+            known = known.updated_with_poll_result(
+                relay.facts(world, source), NOW, has_notice=has_notice
+            )
     elif source in agent.unreachable or world.is_relay_up:
         if known.safe_until == NOW:
             known = replace(known, safe_until=_AFTER_OUTAGE)
     else:
-        known = known.after_connection_refused(NOW)
+        known = known.updated_with_refused_connection(NOW)
     if not world.is_relay_up and 0 < known.safe_until < NOW:
         known = replace(known, safe_until=_BEFORE_OUTAGE)
     return world if known == agent.testimony else world.with_agent(guard, testimony=known)

@@ -153,7 +153,7 @@ def guard_death(world: World) -> Iterator[Step]:
     if agent.is_running:
         known = agent.testimony
         is_saved = not world.is_relay_up or bool(background.doubt(known))
-        saved = known if is_saved and known.must_survive_restart(NOW) else SemiSyncEvidence()
+        saved = known if is_saved and known.must_be_saved_to_disk(NOW) else SemiSyncEvidence()
         after = world.with_agent(
             guard, is_running=False, run=None, failed=frozenset(), testimony=saved
         )

@@ -7,13 +7,13 @@ from typing import Any
 
 from kingbus.procedures.guard.rule import Action, GuardAction
 from kingbus.procedures.shared import statements
-from kingbus.servers.semi_sync import SAFE_SETTINGS
+from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
 from kingbus.source.choice.fitness import PromotionAssessment, assess_promotion_fitness
 from kingbus.source.monitor.safety import note_unsafe
 from kingbus.state.instances import ROLE_REPLICA, DatabaseInstance, record_former_source_rejoined
 from kingbus.state.promotion import (
     PROMOTION_BEGUN,
-    PROMOTION_CALLING_OFF,
+    PROMOTION_CANCELLING,
     get_last_failover_time,
     get_unfinished_promotion,
 )
@@ -170,14 +170,14 @@ def _act(world: World, guard: int, action: Action) -> Outcome | None:
     record = relay.promotion_in(world.record)
     if action.action is not GuardAction.CALL_OFF or record is None:
         return None
-    if record.state == PROMOTION_CALLING_OFF:
+    if record.state == PROMOTION_CANCELLING:
         return "ends the call-off", promotions.restore(world, guard)
     candidate = ADDRESSES.index(record.candidate)
     is_reached = world.reaches(guard, candidate)
     may_be_at_work = world.is_locked(candidate) if is_reached else world.relay_reaches(candidate)
     if record.state != PROMOTION_BEGUN or may_be_at_work:
         return None
-    return "calls the promotion off", promotions.advance(world, PROMOTION_CALLING_OFF)
+    return "calls the promotion off", promotions.advance(world, PROMOTION_CANCELLING)
 
 
 def _perform(world: World, server: int, do: GuardAction) -> World:
@@ -191,7 +191,9 @@ def _perform(world: World, server: int, do: GuardAction) -> World:
             world = world.with_server(server, on=world.servers[server].on - {mysql.NO_PLUGIN})
             facts = relay.facts(world, server)
             return mysql.execute(
-                world, server, statements.enable_semi_sync_statements(facts, SAFE_SETTINGS)
+                world,
+                server,
+                statements.enable_semi_sync_statements(facts, LOSSLESS_SEMI_SYNC_SETTINGS),
             )
         case GuardAction.OPEN:
             return mysql.execute(world, server, statements.make_writable_statements(facts))

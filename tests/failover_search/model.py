@@ -20,7 +20,7 @@ from typing import Final
 
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.procedures.shared import statements
-from kingbus.servers.semi_sync import SAFE_SETTINGS
+from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
 from kingbus.state.instances import ROLE_REPLICA, ROLE_SOURCE
 from tests.failover_search import (
     background,
@@ -80,7 +80,9 @@ def first_state(scenario: Scenario) -> World:
         for server in SERVERS[1:]:
             world = mysql.execute(world, server, ["SET GLOBAL super_read_only = ON"])
     world = mysql.execute(
-        world, 0, statements.enable_semi_sync_statements(relay.facts(world, 0), SAFE_SETTINGS)
+        world,
+        0,
+        statements.enable_semi_sync_statements(relay.facts(world, 0), LOSSLESS_SEMI_SYNC_SETTINGS),
     )
     for server in SERVERS:
         world = sightings.report(world, server)

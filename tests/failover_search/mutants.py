@@ -67,7 +67,7 @@ def about_suspects() -> Iterator[Mutant]:
 
 
 def _note_changed_sighting(
-    changes: dict[str, Any], record: bytes, sighting: suspects.ServerObservation
+    changes: dict[str, Any], record: bytes, sighting: suspects.ServerDurabilityReport
 ) -> bytes:
     return note_sighting(record, replace(sighting, **changes))
 

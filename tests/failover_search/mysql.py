@@ -10,11 +10,11 @@ from typing import Any, Final, NamedTuple
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.shared import relay_users, statements
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.privileges import Grants
-from kingbus.servers.replica_status import NO_THREAD_ERROR, ReplicaStatus, ThreadError
-from kingbus.servers.semi_sync import SAFE_SETTINGS, SemiSync
+from kingbus.servers.replica_status import NO_THREAD_ERROR, ReplicaStatus, ReplicationThreadError
+from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS, SemiSyncState
 from kingbus.state.identity import derive_server_identity
 from tests.failover_search.world import (
     ADDRESSES,
@@ -40,8 +40,8 @@ _RESET: Final = re.compile(r"RESET PERSIST (?:IF EXISTS )?(?:rpl_semi_sync_[a-z]
 _CHANNELS: Final = {
     "running": ("Yes", NO_THREAD_ERROR),
     "stopped": ("No", NO_THREAD_ERROR),
-    "stuck": ("Connecting", ThreadError(2003, "cannot connect")),
-    "refused": ("Connecting", ThreadError(1045, "access denied")),
+    "stuck": ("Connecting", ReplicationThreadError(2003, "cannot connect")),
+    "refused": ("Connecting", ReplicationThreadError(1045, "access denied")),
 }
 
 Gtids = tuple[tuple[int, int], ...]
@@ -127,13 +127,17 @@ def has_waiting_commit(world: World, number: int) -> bool:
 
 def semi_sync_settings(server: Server) -> dict[str, str]:
     timeout = {"timeout": "10000"} if SHORT_TIMEOUT in server.on else {}
-    return SAFE_SETTINGS | timeout | {SEMI_SYNC: "ON" if SEMI_SYNC in server.on else "OFF"}
+    return (
+        LOSSLESS_SEMI_SYNC_SETTINGS
+        | timeout
+        | {SEMI_SYNC: "ON" if SEMI_SYNC in server.on else "OFF"}
+    )
 
 
 @cache
 def facts_of(seen: Appearance) -> DatabaseServerFacts:
     server, persisted = seen.server, dict(seen.server.persisted)
-    semi_sync = SemiSync(
+    semi_sync = SemiSyncState(
         word="master" if seen.is_mariadb else "source",
         settings=semi_sync_settings(server),
         is_waiting=SEMI_SYNC in server.on,
@@ -145,7 +149,7 @@ def facts_of(seen: Appearance) -> DatabaseServerFacts:
     executed = gtid_set(seen.executed, is_mariadb=seen.is_mariadb)
     return DatabaseServerFacts(
         address=ADDRESSES[seen.number],
-        dialect=Dialect.from_version_string(_VERSIONS[seen.is_mariadb]),
+        dialect=ReplicationSqlDialect.from_version_string(_VERSIONS[seen.is_mariadb]),
         version=_VERSIONS[seen.is_mariadb],
         uuid=identity(number, is_mariadb=seen.is_mariadb),
         server_id=number + 1,
@@ -222,12 +226,12 @@ def _after(server: Server, statement: str) -> Server:
     assert found, f"the model does not know the statement {statement}"
     scope, name, value = found.groups()
     if name == "timeout":
-        is_short = value != SAFE_SETTINGS["timeout"]
+        is_short = value != LOSSLESS_SEMI_SYNC_SETTINGS["timeout"]
         return server._replace(
             on=server.on | {SHORT_TIMEOUT} if is_short else server.on - {SHORT_TIMEOUT}
         )
-    if name in SAFE_SETTINGS:
-        assert value.strip("'") == SAFE_SETTINGS[name], statement
+    if name in LOSSLESS_SEMI_SYNC_SETTINGS:
+        assert value.strip("'") == LOSSLESS_SEMI_SYNC_SETTINGS[name], statement
         return server
     if scope == "PERSIST":
         persisted[name] = value == "ON"
@@ -258,7 +262,7 @@ def end_waiting_commits(world: World, number: int, outcome: str) -> World:
 
 def fence(world: World, number: int) -> World:
     """Disconnect the clients whose commits wait, and make the server read-only."""
-    dialect = Dialect.from_version_string(_VERSIONS[world.scenario.is_mariadb])
+    dialect = ReplicationSqlDialect.from_version_string(_VERSIONS[world.scenario.is_mariadb])
     world = end_waiting_commits(world, number, "unknown")
     return execute(world, number, [statements.fence(dialect)])
 

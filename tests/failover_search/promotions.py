@@ -10,17 +10,17 @@ from kingbus.admin.api.errors import ConflictError
 from kingbus.admin.failover import promotion_record
 from kingbus.procedures.promotion.scene import (
     PromotionObservations,
-    StepKind,
-    required_semi_sync,
+    PromotionStepKind,
+    semi_sync_settings_for_candidate,
 )
 from kingbus.procedures.shared import read_only, statements
-from kingbus.procedures.shared.observations import Reachability, SettingsBeforeFence
+from kingbus.procedures.shared.observations import OldSourceReachability, SettingsBeforeFence
 from kingbus.state.choice import REASON_FAILOVER, build_record_for_new_source
 from kingbus.state.instances import record_roles_after_source_change
 from kingbus.state.promotion import (
     PROMOTION_BEGUN,
-    PROMOTION_CALLED_OFF,
-    PROMOTION_CALLING_OFF,
+    PROMOTION_CANCELLED,
+    PROMOTION_CANCELLING,
     PROMOTION_DONE,
 )
 from tests.failover_search import mysql, relay, scenes, sightings
@@ -45,13 +45,13 @@ def take_step(world: World, agent: int) -> Outcome | None:
     run, last = _run_of(world, agent), relay.promotion_in(world.record)
     if run.record is not None:
         is_called_off = (
-            last is None or last.id != run.record.id or last.state == PROMOTION_CALLED_OFF
+            last is None or last.id != run.record.id or last.state == PROMOTION_CANCELLED
         )
         if is_called_off or (last is not None and last.state == PROMOTION_DONE):
             return "finds its promotion ended", _ended(world, agent, has_failed=is_called_off)
         if run.is_calling_off:
             return "ends the call-off", _ended(restore(world, agent), agent, has_failed=True)
-        if last is not None and last.state == PROMOTION_CALLING_OFF:
+        if last is not None and last.state == PROMOTION_CANCELLING:
             return give_up(world, agent, "the promotion was called off")
     if not world.reaches(agent, run.candidate):
         return None
@@ -100,7 +100,7 @@ def give_up(world: World, agent: int, why: str) -> Outcome:
             calling_off = world.with_agent(
                 agent, run=Run(run.candidate, run.record, is_calling_off=True)
             )
-            return text, advance(calling_off, PROMOTION_CALLING_OFF, promotion=run.record.id)
+            return text, advance(calling_off, PROMOTION_CANCELLING, promotion=run.record.id)
     return text, _ended(world, agent, has_failed=True)
 
 
@@ -128,14 +128,16 @@ def restore(world: World, agent: int) -> World:
             world = sightings.report(world, server)
             is_left = is_left or bool(sightings.suspect(world, server))
         if world.reaches(agent, server) and not is_left:
-            world = mysql.execute(world, server, statements.unfence_statements(facts, before))
+            world = mysql.execute(
+                world, server, statements.restore_read_only_settings_sql(facts, before)
+            )
             if "read_only" not in before.were_on:
                 world = relay.edit(world, server, awaits_opening=False)
     is_on = mysql.SEMI_SYNC in world.servers[candidate].on
     if world.reaches(agent, candidate) and is_on and not record.had_semi_sync:
         sql = statements.disable_semi_sync_statements(relay.facts(world, candidate))
         world = mysql.execute(world, candidate, sql)
-    return advance(world, PROMOTION_CALLED_OFF)
+    return advance(world, PROMOTION_CANCELLED)
 
 
 def _run_of(world: World, agent: int) -> Run:
@@ -153,7 +155,9 @@ def _ended(world: World, agent: int, *, has_failed: bool) -> World:
 
 def _begin(world: World, agent: int, scene: PromotionObservations) -> World:
     run, choice = _run_of(world, agent), relay.parsed(world.record)
-    is_silent = scene.old.state is None if scene.abandons else scene.old.reach is Reachability.LOST
+    is_silent = (
+        scene.old.state is None if scene.abandons else scene.old.reach is OldSourceReachability.LOST
+    )
     request = _beginning(
         candidate=scene.new.address,
         replaces=scene.relay.source,
@@ -175,42 +179,42 @@ def _begin(world: World, agent: int, scene: PromotionObservations) -> World:
 
 
 def _perform(
-    world: World, agent: int, kind: StepKind, scene: PromotionObservations
+    world: World, agent: int, kind: PromotionStepKind, scene: PromotionObservations
 ) -> Outcome | None:
     run, new = _run_of(world, agent), scene.new
     candidate = run.candidate
     if kind in {
-        StepKind.START,
-        StepKind.SEMI_SYNC,
+        PromotionStepKind.START,
+        PromotionStepKind.SEMI_SYNC,
     }:  # `next_step` asks about no other finished step
         world = world.with_agent(agent, run=run._replace(done=run.done | {kind}))
     match kind:
-        case StepKind.WAIT:
+        case PromotionStepKind.WAIT:
             return None
-        case StepKind.FENCE:
+        case PromotionStepKind.FENCE:
             return _fence(world, agent, scene)
-        case StepKind.CHANGE:
+        case PromotionStepKind.CHANGE:
             return _change(world, candidate, scene)
-        case StepKind.START | StepKind.ATTACH:
+        case PromotionStepKind.START | PromotionStepKind.ATTACH:
             world = world.with_server(candidate, channel="running", is_kept_stopped=False)
-        case StepKind.RELEASE:
+        case PromotionStepKind.RELEASE:
             world = mysql.execute(world, candidate, statements.disable_semi_sync_statements(new))
-        case StepKind.SEMI_SYNC:
-            required = required_semi_sync(scene)
+        case PromotionStepKind.SEMI_SYNC:
+            required = semi_sync_settings_for_candidate(scene)
             assert required is not None and new.semi_sync is not None
-            fitting = statements.candidate_settings(
+            fitting = statements.choose_new_source_semi_sync_settings(
                 required, new.semi_sync, is_pulled_from=scene.relay.is_changed
             )
             world = mysql.execute(
                 world, candidate, statements.enable_semi_sync_statements(new, fitting)
             )
-        case StepKind.DETACH if world.servers[candidate].damage == "hanging":
+        case PromotionStepKind.DETACH if world.servers[candidate].damage == "hanging":
             return give_up(world, agent, "STOP REPLICA hangs")
-        case StepKind.DETACH:
+        case PromotionStepKind.DETACH:
             world = world.with_server(candidate, channel="", lags=False, is_kept_stopped=False)
-        case StepKind.OPEN:
+        case PromotionStepKind.OPEN:
             world = mysql.execute(world, candidate, statements.make_writable_statements(new))
-        case StepKind.DONE:
+        case PromotionStepKind.DONE:
             world = advance(_ended(world, agent, has_failed=False), PROMOTION_DONE)
             world = relay.edit(world, candidate, started=new.started)
         case _:

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from kingbus.state.instances import ROLE_SEEDING
-from kingbus.state.promotion import PROMOTION_SWITCHED
+from kingbus.state.promotion import PROMOTION_SOURCE_SWITCHED
 from tests.failover_search import background, faults, mysql, promotions, relay
 from tests.failover_search.world import NAMES, OPERATOR, SERVERS, Step, World
 
@@ -66,7 +66,7 @@ def hanging_candidate(world: World) -> Iterator[Step]:
     """Keep the relay's new source from ever being opened, although that server answers."""
     source = relay.source_of(world)
     server = world.servers[source]
-    if relay.parsed(world.record).promotion.state == PROMOTION_SWITCHED and server.channel:
+    if relay.parsed(world.record).promotion.state == PROMOTION_SOURCE_SWITCHED and server.channel:
         after = world.with_server(source, damage="hanging")
         yield Step("", f"STOP REPLICA hangs at {NAMES[source]} from now on", after)
 

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from kingbus.admin.common import views
 from kingbus.admin.failover.promotion_record import MAINTENANCE_ON_TEXT
-from kingbus.admin.failover.reach import LOST_COMMITS_REASON
+from kingbus.admin.failover.reach import SOURCE_LACKS_TRANSACTIONS_REASON
 from kingbus.pb.command_pb2 import Promotion, SourceChoice, SourceConfig
 from kingbus.procedures.shared.observations import PromotionRecord, RelayState
 from kingbus.procedures.shared.record import parse_promotion_record
@@ -173,7 +173,7 @@ def view_of(key: ViewKey) -> Mapping[str, Any]:
     """Build the answer to a guard's report, as `admin.failover.guards` does."""
     record, asks, state, is_rolled_back = key
     choice = parsed(record)
-    is_paused = instances.in_maintenance(choice, NOW)
+    is_paused = instances.is_maintenance_in_effect(choice, NOW)
     return {
         "source": choice.address,
         "reach": "lost" if state == CLOSED else state,
@@ -185,7 +185,7 @@ def view_of(key: ViewKey) -> Mapping[str, Any]:
         else None,
         "seconds_since_failover": 0 if get_last_failover_time(choice) else None,
         "semi_sync": asks,
-        "lost_commits": LOST_COMMITS_REASON if is_rolled_back else "",
+        "lost_commits": SOURCE_LACKS_TRANSACTIONS_REASON if is_rolled_back else "",
         "maintenance_until": "later" if is_paused else None,
         "primary_evidence": primary_evidence(choice, ""),
     }

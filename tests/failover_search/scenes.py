@@ -6,13 +6,17 @@ from typing import NamedTuple
 
 from kingbus.procedures.promotion.scene import (
     PromotionObservations,
-    StepKind,
+    PromotionStepKind,
     has_old_source_lost_its_data,
     may_have_lacked_semi_sync,
 )
 from kingbus.procedures.promotion.steps import next_promotion_step
-from kingbus.procedures.shared.observations import OldSourceState, PromotionError, Reachability
-from kingbus.state.promotion import OPEN, PROMOTION_SWITCHED
+from kingbus.procedures.shared.observations import (
+    OldSourceReachability,
+    OldSourceState,
+    PromotionError,
+)
+from kingbus.state.promotion import OPEN, PROMOTION_SOURCE_SWITCHED
 from tests.failover_search import mysql, relay
 from tests.failover_search.world import ADDRESSES, Run
 
@@ -35,7 +39,7 @@ class Sight(NamedTuple):
 
 
 @cache
-def decide(sight: Sight, run: Run) -> tuple[PromotionObservations, Run, StepKind | str]:
+def decide(sight: Sight, run: Run) -> tuple[PromotionObservations, Run, PromotionStepKind | str]:
     """Return the scene, what the run now remembers, and its next step or its reason to give up."""
     scene, run = _observe(sight, run)
     if not scene.relay.is_changed and scene.relay.old_source_address != run.former:
@@ -62,12 +66,12 @@ def _observe(sight: Sight, run: Run) -> tuple[PromotionObservations, Run]:
     else:
         is_own = last and last.state in OPEN and last.candidate == ADDRESSES[run.candidate]
         is_cut_off = sight.by_guard or bool(last and is_own and last.is_cut_off)
-        if last and last.state == PROMOTION_SWITCHED and not state.is_changed:
+        if last and last.state == PROMOTION_SOURCE_SWITCHED and not state.is_changed:
             is_open = old.state and old.state.is_writable and not old.state.links
             is_free = old.state is not None and not sight.is_old_locked
             run = run._replace(abandons=not is_open and (sight.by_guard or is_free))
     if old.state is not None and is_cut_off and has_old_source_lost_its_data(state, old.state):
-        old = OldSourceState(reach=Reachability.GONE, address=old.address)
+        old = OldSourceState(reach=OldSourceReachability.GONE, address=old.address)
     if old.state is not None and run.was_unprotected is None:
         was = may_have_lacked_semi_sync(old.state, verified_start=sight.old_start)
         run = run._replace(was_unprotected=was)
@@ -91,10 +95,13 @@ def _old_source(sight: Sight) -> OldSourceState:
     address = ADDRESSES[sight.former]
     if sight.old is None:
         return OldSourceState(
-            reach=Reachability.HIDDEN if sight.is_old_heard else Reachability.LOST, address=address
+            reach=OldSourceReachability.HIDDEN
+            if sight.is_old_heard
+            else OldSourceReachability.LOST,
+            address=address,
         )
     if sight.old.server.damage == "stranger":
-        return OldSourceState(reach=Reachability.GONE, address=address)
+        return OldSourceState(reach=OldSourceReachability.GONE, address=address)
     return OldSourceState(
-        reach=Reachability.ANSWERS, address=address, state=mysql.facts_of(sight.old)
+        reach=OldSourceReachability.ANSWERS, address=address, state=mysql.facts_of(sight.old)
     )

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from functools import cache
 
-from kingbus.admin.failover.suspects import suspect_server_problem
+from kingbus.admin.failover.suspects import possible_row_loss_problem
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.procedures.shared.sightings import build_server_observation
 from kingbus.state import suspects
@@ -39,10 +39,10 @@ def report(world: World, server: int) -> World:
 @cache
 def _noted(rules: Rules, record: bytes, seen: mysql.Appearance) -> bytes:
     sighting = build_server_observation(mysql.facts_of(seen), OURS)
-    if suspects.needs_shutdown_check(
+    if suspects.needs_check_for_crash(
         suspects.find_server_record(relay.parsed(record), sighting.identity), sighting
     ):
-        shutdown: suspects.Shutdown = "crash" if seen.server.has_unseen_crash else "orderly"
+        shutdown: suspects.ShutdownKind = "crash" if seen.server.has_unseen_crash else "orderly"
         sighting = replace(sighting, shutdown=shutdown)
     return rules.note_sighting(record, sighting)
 
@@ -84,7 +84,7 @@ def reseeded(world: World, *, only_as_advised: bool = False) -> Iterator[Step]:
         return
     entries = relay.entries(world.record)
     for server, entry in enumerate(entries):
-        problem = suspect_server_problem(entry, entries)
+        problem = possible_row_loss_problem(entry, entries)
         if problem is None or not world.servers[server].is_up:
             continue
         if not only_as_advised or problem.action == format_source_reseeded_command(entry.identity):

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple, Self
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.procedures.guard import rule
 from kingbus.procedures.guard.witness import SemiSyncEvidence
-from kingbus.procedures.promotion.scene import StepKind
+from kingbus.procedures.promotion.scene import PromotionStepKind
 from kingbus.procedures.shared.observations import PromotionRecord
 from kingbus.state import instances, suspects
 
@@ -31,7 +31,7 @@ OTHER_START: Final = 3
 """Stands for a second earlier start, where two notes were about different ones."""
 
 
-def note_sighting(record: bytes, sighting: suspects.ServerObservation) -> bytes:
+def note_sighting(record: bytes, sighting: suspects.ServerDurabilityReport) -> bytes:
     """Apply the real function to a serialized record, and drop the counter of marks."""
     choice = SourceChoice.FromString(record)
     suspects.note_sighting(choice, sighting)
@@ -45,7 +45,7 @@ class Rules(NamedTuple):
 
     decide: Callable[..., rule.Action]
     tend: Callable[..., rule.GuardAction]
-    note_sighting: Callable[[bytes, suspects.ServerObservation], bytes] = note_sighting
+    note_sighting: Callable[[bytes, suspects.ServerDurabilityReport], bytes] = note_sighting
     stays_closed: Callable[[SourceChoice], bool] = instances.stays_closed
 
 
@@ -126,7 +126,7 @@ class Run(NamedTuple):
     candidate: int
     record: PromotionRecord | None = None
     former: str = ""
-    done: frozenset[StepKind] = frozenset()
+    done: frozenset[PromotionStepKind] = frozenset()
     abandons: bool = False
     was_unprotected: bool | None = None
     is_locked: bool = False

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import zstandard
 
-from kingbus.archive.catalogue import Catalogue
+from kingbus.archive.catalogue import ArchivedFileCatalogue
 from kingbus.archive.directory import DirectoryStore
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER
@@ -147,10 +147,10 @@ def test_replica_resumes_after_an_archive_directory_outage(
 
 def found_in(bucket: Path) -> dict[str, bytes]:
     """The files in an archive, as somebody finds them who has nothing else; and the GTIDs."""
-    catalogue = Catalogue(DirectoryStore(bucket, owner="test"))
+    catalogue = ArchivedFileCatalogue(DirectoryStore(bucket, owner="test"))
     catalogue.update_cache(catalogue.load())
     assert not catalogue.damaged
-    end = catalogue.recoverable_until()
+    end = catalogue.last_archived_position()
     assert end is not None
     return {"gtids": str(end.executed).encode()} | {
         file.row.served_name: b"".join(

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from tests.support import servers, workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
 from tests.support.committed_log import halt, store_as_committed
@@ -56,7 +56,7 @@ def test_members_serve_identical_binlogs_whether_or_not_they_compress_or_encrypt
     with another form. No row, nor the key, is in a file of the one that was always sealed.
     """
     key_file = tmp_path / "cluster.key"
-    secret = ClusterSecret.generate()
+    secret = ClusterKeyring.generate_random_key()
     secret.store(key_file)
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
@@ -117,7 +117,7 @@ def test_existing_raft_log_of_small_entries_is_compressed_in_the_background(
 ) -> None:
     """In the background and with the present settings; the node then sends what the source does."""
     key_file = tmp_path / "cluster.key"
-    ClusterSecret.generate().store(key_file)
+    ClusterKeyring.generate_random_key().store(key_file)
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
     cluster = world.cluster(count=1, segment_size="1MB", cluster_key_file=str(key_file))

@@ -44,10 +44,10 @@ def assert_nothing_stored(cluster: KingbusCluster) -> None:
             assert record is not None
             last = record.removed_channels.last_number
             assert last
-            assert store.named_channels() == []
+            assert store.list_non_default_channel_numbers() == []
             for number in range(1, last + 1):
                 assert not store.file_rows(number)
-                assert not store.batch_rows(number, 0, 1)
+                assert not store.read_batch_metadata_rows(number, 0, 1)
         finally:
             store.close()
 

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from kingbus.state.command import decode
-from kingbus.storage.log import LogStore
+from kingbus.state.command import decode_command
+from kingbus.storage.log import RaftLogStore
 from kingbus.storage.state_store import StateStore
 from tests.support import repeated_binlog
 from tests.support.cluster import KingbusNode
@@ -23,13 +23,13 @@ def stored_after(node: KingbusNode, position: int) -> list[tuple[Any, ...]]:
     """Batches, packets and rows, without what depends on the session or the moment."""
     found = []
     with (
-        closing(LogStore.open_for_reading(node.data_dir / "log")) as log,
+        closing(RaftLogStore.open_for_reading(node.data_dir / "log")) as log,
         closing(StateStore.open_for_reading(node.data_dir / "state")) as database,
     ):
-        for index, row in database.batch_rows(0, 1, 1000):
+        for index, row in database.read_batch_metadata_rows(0, 1, 1000):
             if row.start_position < position:
                 continue
-            command, packets = decode(log.read(index, index + 1, 1)[0].data)
+            command, packets = decode_command(log.read(index, index + 1, 1)[0].data)
             meta, unnumbered = command.event_batch, bytearray(packets)
             for place, offset in enumerate(memoryview(meta.packet_offsets).cast("I")):
                 assert unnumbered[offset + 3] == (meta.first_sequence + place) % 256

@@ -10,7 +10,7 @@ import pytest
 from kingbus.procedures.rejoin import own_log
 from kingbus.procedures.rejoin.comparison import executed_at
 from kingbus.procedures.rejoin.confirmation import reasons_commits_may_be_confirmed
-from kingbus.procedures.rejoin.sets import GtidSplit
+from kingbus.procedures.rejoin.sets import SharedAndUnreplicatedGtids
 from kingbus.security.secrets import Secret
 from kingbus.servers.look import look
 from kingbus.servers.server import OperatorAccount
@@ -57,7 +57,7 @@ def test_commit_counts_as_unacknowledged_only_if_the_source_crashed_awaiting_sem
             (server.stop if is_clean else server.kill9)()
         server.start()
         with closing(session), tempfile.TemporaryFile() as spool:
-            split = GtidSplit(
+            split = SharedAndUnreplicatedGtids(
                 shared_gtids=kept, unreplicated_gtids=executed_at(session).subtract(kept)
             )
             assert split.unreplicated_gtids

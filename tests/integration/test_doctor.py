@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kingbus.cli.doctor.replica_servers import REQUIRED_PRIVILEGES
-from kingbus.cli.status import fetch_report
+from kingbus.cli.status import fetch_cluster_health_report
 from kingbus.health.checks.examination import find_problems
 from kingbus.servers.privileges import WORKER_STATUS_PRIVILEGES
 from tests.support import workload
@@ -123,5 +123,7 @@ def test_binlog_retention_is_read_from_the_rds_configuration_procedure(
     cluster.wait_for_gtids(source.gtid_executed(), source)
     node.ask("PUT", "/binlog/syncer/stop")
     for seconds, is_found in ((600, False), (5400, True)):
-        findings = find_problems(fetch_report(node.admin_url, None), time.time() + seconds)
+        findings = find_problems(
+            fetch_cluster_health_report(node.admin_url, None), time.time() + seconds
+        )
         assert ("source-purges" in {each.code for each in findings}) is is_found

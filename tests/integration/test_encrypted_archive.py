@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, run_kingbus
 from tests.support.installations import Installation
@@ -29,7 +29,7 @@ def test_closed_and_open_binlogs_are_archived_encrypted(
     world: World, modern: Installation, kind: str
 ) -> None:
     (place := world.directory / "archive").mkdir()
-    (key := ClusterSecret.generate()).store(key_file := world.directory / "archive.key")
+    (key := ClusterKeyring.generate_random_key()).store(key_file := world.directory / "archive.key")
     to, options = str(place), {"open-every": "1s", "encrypt": {"key-file": str(key_file)}}
     with ExitStack() as stack:
         if kind == "s3":
@@ -63,7 +63,7 @@ def test_closed_and_open_binlogs_are_archived_encrypted(
         assert (plain / names[-2]).read_bytes() == original.read_bytes()
         assert MARKER.encode() in (plain / names[-1]).read_bytes()
 
-        ClusterSecret.generate().store(key_file)
+        ClusterKeyring.generate_random_key().store(key_file)
         for words in (
             ("config", "check", str(node.config_file)),
             ("archive", "verify", *config),
@@ -88,7 +88,7 @@ def test_losing_an_old_archive_key_affects_only_files_encrypted_with_that_key(
     world: World, modern: Installation
 ) -> None:
     (place := world.directory / "archive").mkdir()
-    old, new = ClusterSecret.generate(), ClusterSecret.generate()
+    old, new = ClusterKeyring.generate_random_key(), ClusterKeyring.generate_random_key()
     old.store(key_file := world.directory / "archive.key")
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
@@ -108,7 +108,7 @@ def test_losing_an_old_archive_key_affects_only_files_encrypted_with_that_key(
 
     early = archive_a_file()
     node.stop()
-    new.with_other_key(old).store(key_file)
+    new.with_decrypt_only_key(old).store(key_file)
     node.start()
     late = archive_a_file()
     *_, locked, readable, _ = source.binlog_files()
@@ -158,7 +158,7 @@ def test_members_that_cannot_encrypt_the_archive_are_reported_and_write_nothing(
 ) -> None:
     """One of 0.2.0 is named. Upgraded but without the key, it writes nothing as the leader."""
     (place := world.directory / "archive").mkdir()
-    ClusterSecret.generate().store(key_file := world.directory / "archive.key")
+    ClusterKeyring.generate_random_key().store(key_file := world.directory / "archive.key")
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
     clear = {"to": str(place), "open-every": "1s"}

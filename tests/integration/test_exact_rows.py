@@ -5,9 +5,9 @@ from collections.abc import Iterator
 import pytest
 
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType
+from kingbus.binlog.event_types import MYSQL_ROW_EVENT_TYPES, EventType
 from kingbus.rows.errors import NotReproducibleInSqlError, TableAlteredError
-from kingbus.rows.exact_rows import UNLOGGED_VALUE
+from kingbus.rows.exact_rows import UNLOGGED_COLUMN_LITERAL
 from tests.support import round_trips, servers
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80, Installation
 from tests.support.round_trips import Trips
@@ -74,11 +74,13 @@ def minimal_and_truncated_images(trips: Trips) -> None:
     trips.run("SET binlog_row_image = FULL")
     table, (rows,) = trips.decode(events)
     assert (rows.before, rows.after) == (
-        [["1", UNLOGGED_VALUE, UNLOGGED_VALUE]],
-        [[UNLOGGED_VALUE, UNLOGGED_VALUE, "4"]],
+        [["1", UNLOGGED_COLUMN_LITERAL, UNLOGGED_COLUMN_LITERAL]],
+        [[UNLOGGED_COLUMN_LITERAL, UNLOGGED_COLUMN_LITERAL, "4"]],
     )
     with pytest.raises(MalformedEventError):
-        table.decode_all([next(each for each in events if each[4] in ROW_EVENT_TYPES)[:-1]])
+        table.decode_row_events(
+            [next(each for each in events if each[4] in MYSQL_ROW_EVENT_TYPES)[:-1]]
+        )
 
 
 def partial_json(trips: Trips) -> None:

@@ -8,8 +8,8 @@ import httpx
 import pymysql
 import pytest
 
-from kingbus.procedures.shared.observations import Reachability
-from kingbus.procedures.shared.old_source import OldSource
+from kingbus.procedures.shared.observations import OldSourceReachability
+from kingbus.procedures.shared.old_source import OldSourceController
 from kingbus.security.secrets import Secret
 from kingbus.servers.login_policy import LoginPolicy
 from kingbus.servers.server import OperatorAccount
@@ -132,20 +132,20 @@ def test_guard_does_not_treat_a_tls_certificate_mismatch_as_a_dead_server(world:
     tls = ("ssl", f"ssl_ca={files.ca}", f"ssl_cert={files.cert}", f"ssl_key={files.key}")
     server = world.server(servers.mariadb(), "db1", server_id=1, extra=tls)
 
-    def reach(at: str, mode: str, ca: Path) -> Reachability:
+    def reach(at: str, mode: str, ca: Path) -> OldSourceReachability:
         policy = LoginPolicy(tls_mode=mode, ca_file=ca)
         twin = (
             OperatorAccount(ADMIN_USER, Secret(ADMIN_PASSWORD), policy)
             .create_server_connection(at)
             .create_second_connection()
         )
-        with closing(OldSource(twin, report=print)) as old:
-            return old.observe(candidate="").reach
+        with closing(OldSourceController(twin, report=print)) as old:
+            return old.fetch_server_state(candidate="").reach
 
     by_name = f"localhost:{server.port}"
-    assert reach(address(server), "verify-identity", files.ca) is Reachability.ANSWERS
-    assert reach(by_name, "verify-ca", files.ca) is Reachability.ANSWERS
-    assert reach(by_name, "verify-identity", files.ca) is Reachability.HIDDEN
-    assert reach(address(server), "verify-ca", other.ca) is Reachability.HIDDEN
+    assert reach(address(server), "verify-identity", files.ca) is OldSourceReachability.ANSWERS
+    assert reach(by_name, "verify-ca", files.ca) is OldSourceReachability.ANSWERS
+    assert reach(by_name, "verify-identity", files.ca) is OldSourceReachability.HIDDEN
+    assert reach(address(server), "verify-ca", other.ca) is OldSourceReachability.HIDDEN
     server.kill9()
-    assert reach(address(server), "verify-ca", files.ca) is Reachability.LOST
+    assert reach(address(server), "verify-ca", files.ca) is OldSourceReachability.LOST

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode
 from tests.support.installations import Installation, tool
@@ -35,7 +35,7 @@ def check(
     """The exit code, and each check by its name."""
     capsys.readouterr()
     url = f"mysql://{user}@{address(server)}"
-    code = invoke(["source", "check", url, "--json", *options])
+    code = run_cli_command(["source", "check", url, "--json", *options])
     told = json.loads(capsys.readouterr().out)
     assert told["fit"] == (code == 0)
     return code, {each["name"]: each for each in told["checks"]}
@@ -110,7 +110,9 @@ def test_source_check_reports_mariadb_privileges_and_settings(
     assert code == 0, found
     assert found["privileges"]["verdict"] == found["gtid_strict_mode"]["verdict"] == "ok"
     assert (found["version"]["verdict"], found["version"]["hint"]) == ("ok", "")
-    assert invoke(["source", "check", f"mariadb://{REPLICATION_USER}@{address(server)}"]) == 0
+    assert (
+        run_cli_command(["source", "check", f"mariadb://{REPLICATION_USER}@{address(server)}"]) == 0
+    )
     warnings = sum(each["verdict"] == "warning" for each in found.values())
     first = f"{address(server)} can be used as the source, with {warnings} warning"
     assert capsys.readouterr().out.startswith(first)
@@ -136,7 +138,9 @@ def test_failover_waits_for_a_lagging_replica_to_catch_up_before_switching(
     old, cluster = relayed(world, modern)
     node = cluster.leader()
     monkeypatch.setenv("KINGBUS_SOURCE_PASSWORD", LISTENER_PASSWORD)
-    assert invoke(["source", "check", f"mysql://{LISTENER_USER}@{node.listen_address}"]) == 0
+    assert (
+        run_cli_command(["source", "check", f"mysql://{LISTENER_USER}@{node.listen_address}"]) == 0
+    )
     late = world.server(modern, "late", server_id=2)
     attach(late, node)
     late.wait_for_gtids(old.gtid_executed())
@@ -230,7 +234,7 @@ def test_failover_command_keeps_waiting_when_the_contacted_node_dies(
 
     words = ["source", "failover", "--to", address(late), "--wait", "60s"]
     with ThreadPoolExecutor(1) as pool:
-        done = pool.submit(invoke, [*words, "--admin", node.admin_url])
+        done = pool.submit(run_cli_command, [*words, "--admin", node.admin_url])
         wait_for(lambda: "lacks 30" in capsys.readouterr().err, what="the command to wait")
         node.kill9()
         late.execute("START REPLICA SQL_THREAD")

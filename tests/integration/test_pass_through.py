@@ -16,9 +16,9 @@ from pymysqlreplication import BinLogStreamReader
 from pymysqlreplication.row_event import WriteRowsEvent
 
 from kingbus.mysql.constants import Command
-from kingbus.mysql.packet import encode_payload
+from kingbus.mysql.packet import frame_payload_as_packets
 from kingbus.mysql.raw_result import RawColumn
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.dialect import ReplicationSqlDialect
 from tests.support.installations import tool
 from tests.support.scenes.pass_through import (
     PASSWORD,
@@ -88,7 +88,9 @@ def test_query_results_use_the_clients_character_set_results(scene: Scene, name:
             rows(client, f"SET character_set_results = {name}")
         everywhere = (
             "SELECT 1 AS a, 'é' AS b, NULL AS c, @@character_set_results",
-            Dialect.from_version_string(direct.get_server_info()).binlog_status_statement,
+            ReplicationSqlDialect.from_version_string(
+                direct.get_server_info()
+            ).binlog_status_statement,
             "SHOW VARIABLES LIKE 'binlog_checksum'",
         )
         for sql in everywhere:
@@ -142,7 +144,7 @@ def test_pipelined_local_and_forwarded_queries_return_results_in_order(scene: Sc
     size = 17 << 20
     statements = f"SELECT REPEAT('x', {size})", "SHOW REPLICAS", "SELECT MIN(id) FROM t"
     with scene.connect(database="shop") as client:
-        packets = (encode_payload(b"\x03" + each.encode(), 0)[0] for each in statements)
+        packets = (frame_payload_as_packets(b"\x03" + each.encode(), 0)[0] for each in statements)
         client._write_bytes(b"".join(packets))
         for expected in ((("x" * size,),), (), ((1,),)):
             client._next_seq_id = 1

@@ -11,7 +11,7 @@ from pathlib import Path
 import pymysql
 import pytest
 
-from kingbus.procedures.shared.old_source import OldSource
+from kingbus.procedures.shared.old_source import OldSourceController
 from kingbus.security.secrets import Secret
 from kingbus.servers.server import OperatorAccount
 from tests.drills.estate.estates import linger
@@ -396,7 +396,7 @@ def test_fencing_the_source_does_not_report_a_killed_semi_sync_commit_as_success
         for session in followers[1:]:
             server.execute(f"KILL QUERY {session}")
         account = OperatorAccount(ADMIN_USER, Secret(ADMIN_PASSWORD))
-        old = OldSource(
+        old = OldSourceController(
             account.create_server_connection(f"{server.host}:{server.port}"), report=print
         )
         with contextlib.closing(old):

@@ -129,11 +129,11 @@ async def test_permanent_source_errors_such_as_a_wrong_password_give_a_one_sente
 
         async def refusal(config, password=REPLICATION_PASSWORD) -> str:
             with pytest.raises(SourceCheckError) as caught:
-                await pull.receiver.candidates.check_source(config, password)
+                await pull.receiver.candidates.find_usable_source_server(config, password)
             assert REPLICATION_PASSWORD not in caught.value.explain()
             return str(caught.value)
 
-        info = await pull.receiver.candidates.check_source(
+        info = await pull.receiver.candidates.find_usable_source_server(
             pull.config(source, tls="required"), REPLICATION_PASSWORD
         )
         assert info.server_uuid == source.server_uuid() and info.version.startswith("9.")
@@ -150,7 +150,9 @@ async def test_permanent_source_errors_such_as_a_wrong_password_give_a_one_sente
         # What passes by itself is no matter for an operator.
         await in_thread(source.execute, "SET GLOBAL offline_mode = ON")
         with pytest.raises(SourceCheckError, match="offline mode") as caught:
-            await pull.receiver.candidates.check_source(pull.config(source), REPLICATION_PASSWORD)
+            await pull.receiver.candidates.find_usable_source_server(
+                pull.config(source), REPLICATION_PASSWORD
+            )
         assert isinstance(caught.value.__cause__, SourceUnreachableError)
         await in_thread(source.execute, "SET GLOBAL offline_mode = OFF")
         own = pull.config(source, server_uuid=source.server_uuid())
@@ -188,14 +190,14 @@ async def test_permanent_source_errors_such_as_a_wrong_password_give_a_one_sente
         other = f"{UUID}:1"
         for statement in (f"SET gtid_next = '{other}'", "COMMIT", "SET gtid_next = AUTOMATIC"):
             await in_thread(source.execute, statement)
-        info = await pull.receiver.candidates.check_source(
+        info = await pull.receiver.candidates.find_usable_source_server(
             pull.config(source), REPLICATION_PASSWORD
         )
         assert info.unlogged == "log_replica_updates"
         await in_thread(source.execute, "RESET BINARY LOGS AND GTIDS")
         await in_thread(source.execute, f"GRANT REPLICATION CLIENT ON *.* TO {REPLICATION_USER}")
         for is_replica in (False, True):
-            info = await pull.receiver.candidates.check_source(
+            info = await pull.receiver.candidates.find_usable_source_server(
                 pull.config(source), REPLICATION_PASSWORD
             )
             assert bool(info.unlogged) == is_replica

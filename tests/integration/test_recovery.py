@@ -9,7 +9,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.recovery import checks
 from kingbus.procedures.recovery.target import RestoredServer
-from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
+from kingbus.procedures.recovery.target_status import RestoredServerError, RestoredServerStatus
 from kingbus.security.secrets import Secret
 from tests.drills.recovery.drills import (
     Drill,
@@ -115,7 +115,7 @@ def refused(
     return done.stderr
 
 
-def target_status(server: MySQLServer) -> TargetStatus:
+def target_status(server: MySQLServer) -> RestoredServerStatus:
     """What the command asks a restored server first."""
     address = Address(host="127.0.0.1", port=server.port)
     target = RestoredServer(address, user=ADMIN_USER, password=Secret(ADMIN_PASSWORD))
@@ -140,7 +140,7 @@ def test_recovery_from_a_promoted_mariadb_servers_backup_requires_explicit_backu
     facts = target_status(restored)
     assert facts.executed == GtidSet.parse("0-7-5")
     checks.check(facts, names_backup=True)
-    with pytest.raises(TargetError, match="may contain more than its gtid_slave_pos"):
+    with pytest.raises(RestoredServerError, match="may contain more than its gtid_slave_pos"):
         checks.check(facts, names_backup=False)
 
 
@@ -161,8 +161,8 @@ def test_recovery_ignores_leftover_binlogs_on_the_restored_server(
     assert restored.value("SELECT COUNT(*) FROM shop.orders") == 0
     assert facts.executed == end
     end.update(GtidSet.parse(f"{source.server_uuid()}:1-1000"))
-    with pytest.raises(TargetError, match="that are not in its backup"):
-        checks.check_matches_backup(facts, had, end=end, claimed=None)
+    with pytest.raises(RestoredServerError, match="that are not in its backup"):
+        checks.require_no_gtids_beyond_backup(facts, had, end=end, claimed=None)
 
 
 def test_mariadb_backup_is_rolled_forward_to_just_before_the_bad_transaction(world: World) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.replicas.dump.request import WAITING_FOR_SOURCE
+from kingbus.replicas.dump.request import STATE_WAITING_FOR_SOURCE
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode, run_kingbus
 from tests.support.installations import Installation
@@ -75,7 +75,7 @@ def test_replicas_ahead_of_the_relay_stay_connected_until_the_relay_catches_up(
             explain=replica.replica_errors,
         )
     states = [each["state"] for each in node.get("/binlog/server/status")["slaves"]]
-    assert states == [WAITING_FOR_SOURCE] * 2
+    assert states == [STATE_WAITING_FOR_SOURCE] * 2
 
     workload.small_transactions(source, 5)
     node.ask("PUT", "/binlog/syncer/start", {})

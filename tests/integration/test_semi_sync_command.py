@@ -9,7 +9,7 @@ import pytest
 from kingbus.procedures.shared import statements
 from kingbus.security.secrets import Secret
 from kingbus.servers.look import look
-from kingbus.servers.semi_sync import SAFE_SETTINGS
+from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
 from kingbus.servers.server import OperatorAccount
 from tests.support import servers
 from tests.support.cluster import run_kingbus
@@ -112,7 +112,7 @@ def test_semi_sync_off_unblocks_the_source_without_relay_credentials(
         )
     ) as server:
         server.execute_statements(
-            statements.enable_semi_sync_statements(look(server), SAFE_SETTINGS)
+            statements.enable_semi_sync_statements(look(server), LOSSLESS_SEMI_SYNC_SETTINGS)
         )
     logins = world.directory / "logins.json"
     logins.write_text("{")

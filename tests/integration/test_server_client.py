@@ -14,13 +14,13 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.recovery.target import RestoredServer
-from kingbus.procedures.recovery.target_status import TargetError
+from kingbus.procedures.recovery.target_status import RestoredServerError
 from kingbus.procedures.shared import rights
 from kingbus.security.secrets import Secret
-from kingbus.servers.client import Client
+from kingbus.servers.client import BlockingDatabaseClient
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
-from kingbus.servers.server import Server
+from kingbus.servers.server import AdminServerConnection
 from tests.support.installations import MARIADB, MYSQL_57, Installation
 from tests.support.privileges import create_user, grant_as_advised
 from tests.support.scenes import groups
@@ -43,7 +43,9 @@ def test_query_results_are_complete_despite_restrictive_global_settings(
     )
     address, password = Address(host="127.0.0.1", port=server.port), Secret("pw")
 
-    client = Client(str(address), user="ana", password=password, login_seconds=60, seconds=60)
+    client = BlockingDatabaseClient(
+        str(address), user="ana", password=password, login_seconds=60, seconds=60
+    )
     with contextlib.closing(client):
         assert client.ask(f'SELECT "a" AS v UNION SELECT @@{limit} > 0') == [{"v": "a"}, {"v": "0"}]
         # The list has the first 100 bytes of a statement, here those of the request itself.
@@ -53,7 +55,7 @@ def test_query_results_are_complete_despite_restrictive_global_settings(
 
     server.execute(f"SET GLOBAL {'slave' if is_mariadb else 'replica'}_exec_mode = IDEMPOTENT")
     with promoting(server.port, ADMIN_USER) as admin:
-        admin.ask(admin.dialect().attach("127.0.0.1", server.port, "ana", "pw", tls=True))
+        admin.ask(admin.get_sql_dialect().attach("127.0.0.1", server.port, "ana", "pw", tls=True))
         facts = look(admin)
         assert look(admin).started == facts.started > 0
     assert len(facts.skips) == 1 and facts.links[0].tls["SSL"] == "1"
@@ -64,7 +66,10 @@ def test_query_results_are_complete_despite_restrictive_global_settings(
             DatabaseServerFacts.from_json(facts.to_json() | {name: 0.5})
 
     target = RestoredServer(address, user="ana", password=password)
-    with contextlib.closing(target), pytest.raises(TargetError, match="binlog readers") as refusal:
+    with (
+        contextlib.closing(target),
+        pytest.raises(RestoredServerError, match="binlog readers") as refusal,
+    ):
         target.status()
     grant_as_advised(server, refusal.value.hint)
     with contextlib.closing(RestoredServer(address, user="ana", password=password)) as target:
@@ -84,10 +89,12 @@ def test_server_status_is_readable_with_skip_grant_tables(world: World) -> None:
         assert target.status().server_id == 5
 
 
-def promoting(port: int, user: str) -> "contextlib.closing[Server]":
+def promoting(port: int, user: str) -> "contextlib.closing[AdminServerConnection]":
     password = Secret(ADMIN_PASSWORD)
     address = f"127.0.0.1:{port}"
-    server = Server(address, user=user, password=password, login_seconds=60, seconds=60)
+    server = AdminServerConnection(
+        address, user=user, password=password, login_seconds=60, seconds=60
+    )
     return contextlib.closing(server)
 
 

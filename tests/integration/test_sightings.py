@@ -7,7 +7,7 @@ import pytest
 
 from kingbus.security.secrets import Secret
 from kingbus.servers.server import OperatorAccount
-from kingbus.servers.sighting import add_binlog_evidence, read_row_loss_signs
+from kingbus.servers.sighting import add_crash_evidence_from_binlogs, read_row_loss_risk_factors
 from tests.support import installations, servers
 from tests.support.scenes.failover import address
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER
@@ -33,9 +33,9 @@ def test_source_crash_is_detected_despite_later_binlog_rotations_and_a_clean_res
     def sighting(since):
         server.execute("FLUSH BINARY LOGS")
         with closing(account.create_server_connection(address(server))) as login:
-            return add_binlog_evidence(
+            return add_crash_evidence_from_binlogs(
                 login,
-                read_row_loss_signs(login, login.address).to_server_observation(),
+                read_row_loss_risk_factors(login, login.address).to_server_observation(),
                 since=since,
             )
 
@@ -61,9 +61,9 @@ def test_clean_shutdown_is_detected_after_reset_master(world: World):
 
     def sighting(since):
         with closing(account.create_server_connection(address(server))) as login:
-            return add_binlog_evidence(
+            return add_crash_evidence_from_binlogs(
                 login,
-                read_row_loss_signs(login, login.address).to_server_observation(),
+                read_row_loss_risk_factors(login, login.address).to_server_observation(),
                 since=since,
             )
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from tests.support import workload
 from tests.support.call_counts import BUDGETS, count_calls, report
 from tests.support.certificates import certificate
@@ -72,7 +72,7 @@ def test_commit_fast_path_is_used_with_encryption_tls_channels_and_a_member_down
     spelling = new_names()
     source = start_source(world, spelling)
     key_file = world.directory / "cluster.key"
-    ClusterSecret.generate().store(key_file)
+    ClusterKeyring.generate_random_key().store(key_file)
     cert, key = certificate(world.directory)
     cluster = world.cluster(
         cluster_key_file=str(key_file),

@@ -14,7 +14,7 @@ from kingbus.inputs.addresses import Address
 from kingbus.procedures.undo import rights
 from kingbus.procedures.undo.session import Session
 from kingbus.security.secrets import Secret
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from tests.support.installations import MARIADB, MYSQL_57, Installation
 from tests.support.privileges import create_user, grant_as_advised
 from tests.support.relayed_files import wait_for_end
@@ -50,7 +50,7 @@ class Shop:
         self.run("SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'")
         needs, tables = (
             rights.REQUIRED_UNDO_PRIVILEGES + rights.SEE_TRIGGERS_PRIVILEGES,
-            [Table("shop", "")],
+            [QualifiedTableName("shop", "")],
         )
         create_user(self.source, "dba", needs, tables=tables, password="pw", is_logged=True)
 

@@ -13,10 +13,10 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from kingbus.cli.main import invoke
-from kingbus.daemon.tls.certificates import Certificates
+from kingbus.cli.main import run_cli_command
+from kingbus.daemon.tls.certificates import NodeCertificateManager
 from kingbus.security.authority import ClusterCertificateAuthority, public_key_fingerprint
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.issued import AUTHORITY, EXPIRED, authority_file, issue, issue_to_client
 from tests.support.waiting import wait_for
@@ -46,7 +46,7 @@ def test_expiring_replica_client_certificates_cause_a_warning() -> None:
     """From two weeks before: the first one by its name, the others as a number."""
     now, day = int(time.time()), 86400
     shown = [(now + 300 * day, "db1")]
-    certificates = Certificates((), replicas=lambda: shown)
+    certificates = NodeCertificateManager((), replicas=lambda: shown)
     assert not list(map(str, certificates.problems()))
     shown.append((now + 9 * day, "db2"))
     (warning,) = map(str, certificates.problems())
@@ -63,7 +63,7 @@ def test_https_works_with_the_cluster_ca_and_no_certificate_file(
     node: KingbusNode, tmp_path: Path
 ) -> None:
     """The cluster's authority vouches for the address in admin-url; metrics are there both ways."""
-    secret = ClusterSecret.generate()
+    secret = ClusterKeyring.generate_random_key()
     secret.store(tmp_path / "cluster.key")
     node.configure(cluster_key_file=str(tmp_path / "cluster.key"))
     authority = ClusterCertificateAuthority.derive_from_cluster_key(secret)
@@ -122,7 +122,7 @@ def test_revoked_client_certificate_is_refused_by_admin_api_and_metrics(
     node: KingbusNode, tmp_path: Path
 ) -> None:
     """Of the admin API and the metrics, though the file for them goes on naming its authority."""
-    secret = ClusterSecret.generate()
+    secret = ClusterKeyring.generate_random_key()
     secret.store(tmp_path / "cluster.key")
     file = authority_file(tmp_path, ClusterCertificateAuthority.derive_from_cluster_key(secret))
     node.configure(
@@ -158,7 +158,7 @@ def test_cluster_issued_client_certificate_authenticates_the_account_it_names(
     node: KingbusNode, tmp_path: Path
 ) -> None:
     """Of the account of its name, without any setting. Nobody is asked for one before."""
-    secret = ClusterSecret.generate()
+    secret = ClusterKeyring.generate_random_key()
     secret.store(tmp_path / "cluster.key")
     authority, token, ana = (
         ClusterCertificateAuthority.derive_from_cluster_key(secret),
@@ -224,7 +224,7 @@ def test_cli_commands_verify_the_nodes_certificate_using_the_cluster_key_without
     node: KingbusNode, tmp_path: Path
 ) -> None:
     """`join`, `storage repair` and `leave` need no --ca; who has another key is refused."""
-    secret, other = ClusterSecret.generate(), ClusterSecret.generate()
+    secret, other = ClusterKeyring.generate_random_key(), ClusterKeyring.generate_random_key()
     files = tmp_path / "cluster.key", tmp_path / "other.key"
     secret.store(files[0])
     other.store(files[1])
@@ -276,13 +276,14 @@ def test_local_cli_commands_still_verify_the_node_after_many_ca_rotations(
         for _ in range(10):
             wait_for(lambda: api.post("/cluster/ca/rotate").is_success, what="a rotation")
     present = ClusterCertificateAuthority.derive_from_cluster_key(
-        ClusterSecret.load(node.data_dir / "cluster.key"), 11
+        ClusterKeyring.load(node.data_dir / "cluster.key"), 11
     )
     own = ["--config", str(node.config_file)]
     wait_for(
         lambda: (
-            invoke(["ca", "show", *own]) == 0 and present.fingerprint in capsys.readouterr().out
+            run_cli_command(["ca", "show", *own]) == 0
+            and present.fingerprint in capsys.readouterr().out
         ),
         what="the present fingerprint",
     )
-    assert invoke(["login", *own]) == 0
+    assert run_cli_command(["login", *own]) == 0

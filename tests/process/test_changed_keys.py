@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from kingbus.security.authority import TRUSTED_FUTURE_GENERATIONS
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.authority import TRUSTED_FUTURE_CA_GENERATIONS
+from kingbus.security.secrets import ClusterKeyring
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.waiting import wait_for
 
@@ -67,7 +67,7 @@ def test_api_request_is_applied_exactly_once_by_the_new_leader_if_the_old_leader
     changed = ask("POST", "/cluster/key/rotate")["key_id"]
     rotate(cluster.leader(), "ca")
     for node in cluster:
-        keys = ClusterSecret.load(node.data_dir / "cluster.key")
+        keys = ClusterKeyring.load(node.data_dir / "cluster.key")
         assert keys.key_id == changed
     assert [each["name"] for each in cluster.leader().get("/users")] == ["ana"]
 
@@ -115,7 +115,7 @@ def test_a_member_that_was_down_during_key_rotations_rejoins(cluster: KingbusClu
     rotate(cluster.leader(), "ca")
 
     away.kill9()
-    for _ in range(TRUSTED_FUTURE_GENERATIONS + 1):
+    for _ in range(TRUSTED_FUTURE_CA_GENERATIONS + 1):
         rotate(cluster.leader(), "ca")
     for node in cluster.running:
         node.kill9()

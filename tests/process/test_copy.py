@@ -7,9 +7,9 @@ from pathlib import Path
 import httpx
 from rocksdict import Options, Rdict
 
-from kingbus.daemon.copy.choice import COPY_BACKLOG_ENTRIES_MIN
+from kingbus.daemon.copy.choice import ENTRIES_BEHIND_FOR_FILE_COPY_MIN
 from kingbus.raft.types import Entry, EntryType
-from kingbus.storage.log import LogStore, LogWrite
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.processes import Program
 from tests.support.proxy import Proxy
@@ -43,11 +43,13 @@ Meanwhile its reads are tiny, so that the node cannot fetch the whole copy ahead
 
 def lengthen_log(node: KingbusNode) -> None:
     assert node.stop() == 0
-    opened = LogStore.open(node.data_dir / "log", segment_bytes=4 << 20, reserve_bytes=64 << 20)
+    opened = RaftLogStore.open(node.data_dir / "log", segment_bytes=4 << 20, reserve_bytes=64 << 20)
     with closing(opened) as log:
         last = log.last_index()
-        term, indexes = log.term(last), range(last + 1, last + 2 * COPY_BACKLOG_ENTRIES_MIN)
-        write = LogWrite(entries=[Entry(term, each, EntryType.NORMAL, b"") for each in indexes])
+        term, indexes = log.term(last), range(last + 1, last + 2 * ENTRIES_BEHIND_FOR_FILE_COPY_MIN)
+        write = RaftLogWriteRequest(
+            entries=[Entry(term, each, EntryType.NORMAL, b"") for each in indexes]
+        )
         log.write(write)
         log.publish(write)
     node.start()

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import httpx
 
-from kingbus.storage.log import LogStore
+from kingbus.storage.log import RaftLogStore
 from tests.support.cluster import KingbusNode
 from tests.support.waiting import wait_for
 
@@ -32,7 +32,9 @@ def test_corrupt_state_database_is_rebuilt_from_the_raft_log_unless_the_log_was_
         assert node.stop() == 0
         assert (node.data_dir / "state.damaged-1").is_dir()
 
-        log = LogStore.open(node.data_dir / "log", segment_bytes=16 << 20, reserve_bytes=64 << 20)
+        log = RaftLogStore.open(
+            node.data_dir / "log", segment_bytes=16 << 20, reserve_bytes=64 << 20
+        )
         log.truncate_before(log.last_index())
         log.close()
         (node.data_dir / "state" / "CURRENT").write_text("rubbish")

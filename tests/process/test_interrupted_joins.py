@@ -142,7 +142,7 @@ def test_state_database_left_incomplete_by_a_refused_join_is_rebuilt_at_startup(
     """A node that is killed while it cleans up after a refusal leaves one."""
     node = cluster.newcomer("n2")
     with DataDirectory.open_or_create(node.data_dir) as directory:
-        StateStore.open(directory.state_path).close()
+        StateStore.open(directory.rocksdb_path).close()
     for manifest in (node.data_dir / "state").glob("MANIFEST*"):
         manifest.unlink()
 

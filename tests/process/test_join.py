@@ -14,7 +14,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from tests.support.cluster import KingbusCluster, KingbusNode, run_kingbus
 from tests.support.installations import REPOSITORY
 from tests.support.processes import free_port
@@ -43,7 +43,7 @@ def newcomer(tmp_path: Path) -> Iterator[KingbusNode]:
 def other_key(directory: Path) -> str:
     """The file of a key that no cluster has."""
     path = directory / "other.key"
-    ClusterSecret.generate().store(path)
+    ClusterKeyring.generate_random_key().store(path)
     return str(path)
 
 
@@ -51,7 +51,7 @@ def other_key(directory: Path) -> str:
 def test_join_with_a_different_cluster_key_is_refused(tmp_path: Path, configured: bool) -> None:
     """Whether the cluster made its key or was given it; with the right one the node joins."""
     key = tmp_path / "cluster.key"
-    ClusterSecret.generate().store(key)
+    ClusterKeyring.generate_random_key().store(key)
     settings = {**SMALL, "cluster-key-file": str(key) if configured else None}
     with KingbusCluster(tmp_path, count=1, settings=settings) as cluster:
         leader = cluster.leader()

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import httpx
 
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.waiting import wait_for
 
@@ -15,7 +15,7 @@ def test_cluster_key_from_a_key_file_can_be_rotated_and_the_old_log_stays_readab
 ) -> None:
     """The log that the former key sealed stays readable as long as the file has that key."""
     file = tmp_path / "cluster.key"
-    former, new = ClusterSecret.generate(), ClusterSecret.generate()
+    former, new = ClusterKeyring.generate_random_key(), ClusterKeyring.generate_random_key()
     former.store(file)
     settings = {
         "cluster-key-file": str(file),
@@ -32,7 +32,7 @@ def test_cluster_key_from_a_key_file_can_be_rotated_and_the_old_log_stays_readab
         assert early.returncode == 1
         assert f"{former.key_id}, which is in use" in early.stderr
 
-        former.with_successor(new).store(file)
+        former.with_new_encryption_key(new).store(file)
         assert node.command("config", "reload").returncode == 0
         wait_for(lambda: node.command("key", "rotate").returncode == 0, what="the change")
         assert node.get("/cluster/key") == {
@@ -58,7 +58,7 @@ def test_members_rebuild_a_lost_state_database_at_each_stage_of_key_rotation(
 ) -> None:
     """One member is down during the rotation, and has to rebuild its index at each stage."""
     file = tmp_path / "cluster.key"
-    former, new = ClusterSecret.generate(), ClusterSecret.generate()
+    former, new = ClusterKeyring.generate_random_key(), ClusterKeyring.generate_random_key()
     former.store(file)
     settings = {"cluster-key-file": str(file), "reserve-data-size": "64MB", "segment-size": "16MB"}
 
@@ -87,7 +87,7 @@ def test_members_rebuild_a_lost_state_database_at_each_stage_of_key_rotation(
             )
         wait_for(lambda: succeeds("/cluster/ca/rotate"), what="a second generation")
 
-        former.with_successor(new).store(file)
+        former.with_new_encryption_key(new).store(file)
         away, *others = cluster.nodes
         away.ask("POST", "/config/reload", {})
 

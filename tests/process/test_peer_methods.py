@@ -17,17 +17,17 @@ from kingbus.admin.status import backlogs, cluster_status, history
 from kingbus.archive import reads
 from kingbus.daemon import authentication, duties, peer_entries
 from kingbus.daemon.copy import calls
-from kingbus.daemon.tls.peer_tls import PeerTls
+from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.membership.cluster import Cluster
-from kingbus.node.discovery import CLUSTER_CALL_METHOD, HEALTH_CALL_METHOD, ask_cluster
+from kingbus.node.discovery import CLUSTER_INFO_RPC_METHOD, HEALTH_RPC_METHOD, fetch_cluster_info
 from kingbus.replicas.nodes import neighbours
 from kingbus.retention import replica_tracker
 from kingbus.security.authority import (
-    MEMBER_ROLE,
+    MEMBER_ORGANIZATIONAL_UNIT,
     ClusterCertificateAuthority,
     MemberCertificateIdentity,
 )
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from kingbus.transport.call import CallReply, call_url
 from kingbus.transport.errors import HelloRefusedError, PeerUnreachableError
 from kingbus.transport.tls import client_context
@@ -37,8 +37,8 @@ from tests.support.issued import issue_to_client
 from tests.support.processes import free_port
 from tests.support.waiting import wait_for
 
-KEY, OTHER_KEY = ClusterSecret.generate(), ClusterSecret.generate()
-FOR_STRANGERS = {CLUSTER_CALL_METHOD, join_tokens.JOIN_RPC_METHOD}
+KEY, OTHER_KEY = ClusterKeyring.generate_random_key(), ClusterKeyring.generate_random_key()
+FOR_STRANGERS = {CLUSTER_INFO_RPC_METHOD, join_tokens.JOIN_RPC_METHOD}
 FOR_NEWCOMERS = {
     *FOR_STRANGERS,
     cluster_key.CLUSTER_KEY_RPC_METHOD,
@@ -47,11 +47,11 @@ FOR_NEWCOMERS = {
 """A member that has never taken part may have no certificate yet."""
 FOR_MEMBERS = {
     *FOR_NEWCOMERS,
-    HEALTH_CALL_METHOD,
-    calls.DONOR_STATUS_METHOD,
-    calls.OFFER_FILES_METHOD,
-    calls.READ_FILE_METHOD,
-    calls.END_OFFER_METHOD,
+    HEALTH_RPC_METHOD,
+    calls.DONOR_STATUS_RPC_METHOD,
+    calls.OFFER_FILES_RPC_METHOD,
+    calls.READ_FILE_RPC_METHOD,
+    calls.RELEASE_FILES_RPC_METHOD,
     neighbours.REPLICA_REPORT_RPC_METHOD,
     neighbours.DRAIN_RPC_METHOD,
     forwarding.FORWARD_RPC_METHOD,
@@ -62,8 +62,8 @@ FOR_MEMBERS = {
     history.HISTORY_RPC_METHOD,
     backlogs.BACKLOG_RPC_METHOD,
     reach.PROBE_RPC_METHOD,
-    duties.FITNESS_CALL_METHOD,
-    peer_entries.ENTRIES_CALL_METHOD,
+    duties.LEADER_FITNESS_RPC_METHOD,
+    peer_entries.FETCH_ENTRIES_RPC_METHOD,
     repairs.REPAIR_REPORT_RPC_METHOD,
 }
 Caller = Callable[[str], Awaitable[CallReply]]
@@ -105,8 +105,8 @@ def node(tmp_path: Path) -> Iterator[KingbusNode]:
 async def test_each_peer_method_admits_only_authorized_callers(
     node: KingbusNode, tmp_path: Path
 ) -> None:
-    url, stranger = node.peer_url, PeerTls(None, secret=lambda: None)
-    cluster_id = (await ask_cluster(url, dial=stranger.dial)).cluster.cluster_id
+    url, stranger = node.peer_url, PeerTlsConnector(None, secret=lambda: None)
+    cluster_id = (await fetch_cluster_info(url, dial=stranger.dial)).cluster.cluster_id
 
     def added(name: str) -> int:
         body = {"name": name, "peer_url": f"http://127.0.0.1:{free_port()}", "learner": True}
@@ -114,15 +114,17 @@ async def test_each_peer_method_admits_only_authorized_callers(
         return int(found["Id"], 16)
 
     def member(
-        member_id: int, *, of: int = cluster_id, secret: ClusterSecret | None = KEY
+        member_id: int, *, of: int = cluster_id, secret: ClusterKeyring | None = KEY
     ) -> Caller:
         """One that says it has this id, and has a certificate if it has a key."""
         transport = Transport(
             member_id=member_id,
             cluster=Cluster(cluster_id=of),
             random=random.Random(1),
-            security=PeerTls(
-                MemberCertificateIdentity(cluster_id=of, member_id=member_id, role=MEMBER_ROLE),
+            security=PeerTlsConnector(
+                MemberCertificateIdentity(
+                    cluster_id=of, member_id=member_id, role=MEMBER_ORGANIZATIONAL_UNIT
+                ),
                 secret=lambda: secret,
             ),
         )

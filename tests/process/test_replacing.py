@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from kingbus.admin.keys.cluster_key import CLUSTER_KEY_RPC_METHOD
-from kingbus.daemon.tls.peer_tls import PeerTls
-from kingbus.node.discovery import ask_cluster
-from kingbus.security.secrets import ClusterSecret
+from kingbus.daemon.tls.peer_tls import PeerTlsConnector
+from kingbus.node.discovery import fetch_cluster_info
+from kingbus.security.secrets import ClusterKeyring
 from kingbus.transport.call import call_url, stranger_hello
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.processes import free_port
@@ -47,8 +47,8 @@ def replace(cluster: KingbusCluster, node: KingbusNode, *options: str) -> str:
 
 async def key_status(url: str, name: str, member_id: int) -> int:
     """The answer to a request for the key from a node that is not at the member's peer URL."""
-    dial, hello = PeerTls(None).dial, stranger_hello()
-    hello.cluster_id = (await ask_cluster(url, name=name, dial=dial)).cluster.cluster_id
+    dial, hello = PeerTlsConnector(None).dial, stranger_hello()
+    hello.cluster_id = (await fetch_cluster_info(url, name=name, dial=dial)).cluster.cluster_id
     hello.sender = member_id
     reply = await call_url(
         url, CLUSTER_KEY_RPC_METHOD, b"secret", timeout_seconds=20, hello=hello, dial=dial
@@ -138,7 +138,7 @@ def test_replaced_nodes_with_no_configured_peers_rejoin_the_existing_cluster(
     """The first node, and one that joined by token: neither starts a cluster of its own."""
     settings: dict[str, object] = {**SMALL}
     if has_key_file:
-        ClusterSecret.generate().store(tmp_path / "key")
+        ClusterKeyring.generate_random_key().store(tmp_path / "key")
         settings |= {
             "cluster-key-file": str(tmp_path / "key"),
             "tls": {"peer": {"mode": "required"}},

@@ -8,7 +8,11 @@ import pytest
 import trio
 
 from kingbus.config import ArchiveSection
-from kingbus.daemon.trial import TRIAL_WARNING_TEXT, record_restore_origin, starts_as_trial_restore
+from kingbus.daemon.trial import (
+    TRIAL_RESTORE_WARNING_TEXT,
+    record_restore_origin,
+    starts_as_trial_restore,
+)
 from tests.support.archive.restore import archive_of
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.waiting import wait_for
@@ -66,7 +70,7 @@ def test_node_starts_on_a_restored_data_directory_only_after_restore_completes(
         files = [(file["name"], file["complete"]) for file in node.get("/binlog/files")]
         assert files == [(f"binlog.{number:06}", True) for number in range(1, 5)]
         assert [each["name"] for each in node.get("/backups")] == ["unknown-before-restore"]
-        assert TRIAL_WARNING_TEXT in node.get("/status")["warnings"]
+        assert TRIAL_RESTORE_WARNING_TEXT in node.get("/status")["warnings"]
         assert node.stop() == 0
     finally:
         node.kill9()

@@ -12,7 +12,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from tests.support import processes
 from tests.support.cluster import KingbusNode
 from tests.support.installations import REPOSITORY
@@ -133,8 +133,8 @@ def _children(node: KingbusNode) -> list[int]:
 def test_a_wrong_cluster_key_is_refused_at_the_start(node: KingbusNode, tmp_path: Path) -> None:
     """With the file named, before anything listens."""
     right, wrong = tmp_path / "right.key", tmp_path / "wrong.key"
-    ClusterSecret.generate().store(right)
-    ClusterSecret.generate().store(wrong)
+    ClusterKeyring.generate_random_key().store(right)
+    ClusterKeyring.generate_random_key().store(wrong)
     node.configure(cluster_key_file=str(right))
     node.start()
     wait_for(lambda: "key announced" in node.output(), what="the announcement")
@@ -153,9 +153,9 @@ def test_encrypted_data_directory_requires_its_key_at_startup(
 ) -> None:
     """Also where nothing is to be sealed any more: refused, with segment and key id named."""
     right, wrong = tmp_path / "right.key", tmp_path / "wrong.key"
-    secret = ClusterSecret.generate()
+    secret = ClusterKeyring.generate_random_key()
     secret.store(right)
-    ClusterSecret.generate().store(wrong)
+    ClusterKeyring.generate_random_key().store(wrong)
     sealed = {"compress": "zstd", "encrypt": "cluster-key"}
     node.configure(cluster_key_file=str(right), at_rest=sealed)
     node.start()

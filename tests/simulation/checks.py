@@ -18,8 +18,8 @@ from kingbus.raft.types import (
     entries_size,
 )
 from kingbus.relay.served_rows import decode_cached_gtid_set
-from kingbus.state.command import decode
-from kingbus.storage.log import LogWrite
+from kingbus.state.command import decode_command
+from kingbus.storage.log import RaftLogWriteRequest
 
 if TYPE_CHECKING:
     from tests.simulation.host import Host
@@ -252,7 +252,7 @@ class Checks:
 
     # -- disks and entries ----------------------------------------------------------------------
 
-    def note_written(self, host: "Host", write: LogWrite) -> None:
+    def note_written(self, host: "Host", write: RaftLogWriteRequest) -> None:
         """Equal index and term mean an equal entry after an equal one."""
         log = host.log
         first = log.first_index()
@@ -284,7 +284,7 @@ class Checks:
             self._note_command(entry)
 
     def _note_command(self, entry: Entry) -> None:
-        command, _ = decode(entry.data)
+        command, _ = decode_command(entry.data)
         if command.WhichOneof("kind") == "receiver_session":
             session = command.receiver_session
             known = self.sessions.setdefault(session.term, session.member_id)

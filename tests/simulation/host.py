@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 from kingbus.membership.cluster import Cluster
 from kingbus.node.changes import apply_conf_change_entry
 from kingbus.node.core import RaftStorageAdapter, initial_hard_state, to_raft_conf_state
-from kingbus.node.machine import AppliedBatch
-from kingbus.node.proposals import Proposal, Proposals
+from kingbus.node.machine import CommittedEntryBatch
+from kingbus.node.proposals import PendingProposals, Proposal
 from kingbus.node.succession import EarlyElectionSchedule
 from kingbus.node.writes import combine_queued_writes
 from kingbus.pb import record_pb2
@@ -38,8 +38,8 @@ from kingbus.raft.types import (
     decode_conf_change,
 )
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.command import decode
-from kingbus.storage.log import LogWrite
+from kingbus.state.command import decode_command
+from kingbus.storage.log import RaftLogWriteRequest
 from tests.simulation.receiver import Receiver
 from tests.simulation.storage import DatabaseModel, LogModel, SnapshotData, Start
 from tests.support.relay_node import run_inline
@@ -125,7 +125,7 @@ class Host:
         self.responses: list[Message] = []
         self.ready: Ready | None = None
         self.is_applying = self.writes_soon = False
-        self.proposals = Proposals()
+        self.proposals = PendingProposals()
         self.ready_term = 0
         self.seen_role: tuple[Role, int] = (Role.FOLLOWER, self.core.term)
         self.change_index = 0
@@ -146,7 +146,7 @@ class Host:
         self.paused_until = 0.0
         self.log.crash(self.rng)
         self.database.crash(self.rng)
-        self.proposals.fail_all(RaftError("the node ended"))
+        self.proposals.fail_all_pending(RaftError("the node ended"))
         self.ready_term = 0
 
     def wipe(self) -> None:
@@ -213,13 +213,13 @@ class Host:
         self.pump()
 
     def _turn_later(self) -> None:
-        at = self.succession.next_campaign_time
+        at = self.succession.next_election_time
         if at < math.inf:
             self._later(max(0.0, at * 1000 - self.world.now), "turn", self._take_turn, at)
 
     def _take_turn(self, at: float) -> None:
         core = self.core
-        if self.succession.is_due(leader_id=core.leader_id, term=core.term, now=at):
+        if self.succession.consume_due_election(leader_id=core.leader_id, term=core.term, now=at):
             self._turn_later()
             core.campaign()
             self.pump()
@@ -316,7 +316,7 @@ class Host:
         steady = self.core.steady
         self.latest = steady.hard_state()
         self.world.checks.check(self)
-        self.log.begin(LogWrite(entries=[entry], hard_state=self.latest))
+        self.log.begin(RaftLogWriteRequest(entries=[entry], hard_state=self.latest))
         if self.rng.random() < 0.3:
             self._later(self.world.write_delay(self), "written", self._written_late, steady.late())
             return
@@ -380,7 +380,7 @@ class Host:
             if was_leader:
                 # The flag first, as in the node.
                 self.ready_term = 0
-                self.proposals.fail_all(RaftError("leadership was lost"))
+                self.proposals.fail_all_pending(RaftError("leadership was lost"))
                 self.receiver.stop()
 
     # -- the log's disk -------------------------------------------------------------------------
@@ -398,12 +398,12 @@ class Host:
         gathered = combine_queued_writes(self.append_queue, self.saved)
         if gathered.hard_state is not None:
             self.latest = gathered.hard_state
-        if not gathered.needs_write:
+        if not gathered.needs_disk_write:
             self._deliver(gathered.responses)
             self._write()
             self.pump()
             return
-        write = LogWrite(
+        write = RaftLogWriteRequest(
             entries=gathered.entries, hard_state=self.latest, snapshot=gathered.snapshot
         )
         self.log.begin(write)
@@ -440,7 +440,9 @@ class Host:
         if not ready.must_sync and ready.snapshot is None:
             self._later(0, "ready", self._finish_ready, ready)
             return
-        write = LogWrite(entries=ready.entries, hard_state=self.latest, snapshot=ready.snapshot)
+        write = RaftLogWriteRequest(
+            entries=ready.entries, hard_state=self.latest, snapshot=ready.snapshot
+        )
         self.log.begin(write)
         self._later(self.world.write_delay(self), "written", self._finish_ready, ready)
 
@@ -543,7 +545,7 @@ class Host:
                     )
                 )
             those = {entry.index: members[entry.index] for entry in run if entry.index in members}
-            relay.apply(AppliedBatch(entries=run, members=those))
+            relay.apply(CommittedEntryBatch(entries=run, members=those))
 
     # -- the start of the log -------------------------------------------------------------------
 
@@ -610,7 +612,7 @@ class _Packets:
 def _starts_file(entry: Entry) -> bool:
     if entry.type is not EntryType.NORMAL or not entry.data:
         return False
-    command, _ = decode(entry.data)
+    command, _ = decode_command(entry.data)
     return command.WhichOneof("kind") == "event_batch" and command.event_batch.HasField(
         "file_start"
     )

@@ -10,11 +10,11 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from kingbus.binlog.errors import (
-    DifferentFileError,
-    ReplacedAtSourceError,
-    SourceError,
-    StreamEndedError,
-    UnknownFileError,
+    BinlogFileNameReusedError,
+    BinlogFileNotOnSourceError,
+    DuplicateReplicaIdError,
+    ReplicationStreamEndedError,
+    SourceStreamError,
 )
 from kingbus.binlog.ingest import BinlogStreamParser, IngestedBatch
 from kingbus.node.proposals import Proposal
@@ -22,9 +22,9 @@ from kingbus.pb.command_pb2 import Command, ReceiverSession
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.servers.session_plan import plan_replication_session
 from kingbus.servers.wire.commands import to_gtid_resume_point
-from kingbus.source.choice.flavors import server_gtid_sets
+from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.history import DivergenceKind, differing
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.simulation.source import Connection
 from tests.support.decisions import as_source
 
@@ -56,7 +56,7 @@ class Receiver:
         self._held = b""  # what the steady path has left of the last read
         self._outbox: deque[IngestedBatch] = deque()
         self._waiting: deque[tuple[Proposal, int]] = deque()
-        self._error: SourceError | None = None
+        self._error: SourceStreamError | None = None
 
     def stop(self) -> None:
         """The session is over, whatever it was doing."""
@@ -85,13 +85,15 @@ class Receiver:
         assert state.source_config is not None
         plan = plan_replication_session(state, state.source_config, info, new_epoch=self._new_epoch)
         if not self._fits():
-            lost = server_gtid_sets(info).find_irrecoverable_gtids(state.executed, state.source)
+            lost = create_server_gtid_comparer(info).find_irrecoverable_gtids(
+                state.executed, state.source
+            )
             if lost and state.differing.get_divergence(info.server_uuid) is not None:
                 return
             if lost:
                 told = Command(history_differs=differing(info, DivergenceKind.LOST, lost))
                 with contextlib.suppress(ProposalDroppedError):
-                    host.propose(encode(told))
+                    host.propose(encode_command(told))
                 return
             # A leader that does not know yet that it was deposed may lack what others applied.
             newest = max(self._world.checks.leaders)
@@ -113,7 +115,7 @@ class Receiver:
         )
         self._generation = source.generation
         try:
-            self._opening = host.propose(encode(Command(receiver_session=wanted)))
+            self._opening = host.propose(encode_command(Command(receiver_session=wanted)))
         except ProposalDroppedError:
             return
 
@@ -137,7 +139,7 @@ class Receiver:
             return  # what an earlier session had under way is compared only now
         self._new_epoch = False
         self._session = opening.index
-        point = state.resume_point()
+        point = state.get_replication_resume_position()
         assert point.session == self._session
         if self._ask_by_gtid:
             point = to_gtid_resume_point(point)
@@ -175,7 +177,7 @@ class Receiver:
         assert self._stream is not None
         data = self._connection.read(self._world.options.chunk_bytes)
         if data is None:
-            self._error = StreamEndedError("the connection ended")
+            self._error = ReplicationStreamEndedError("the connection ended")
             return
         is_idle, data, self._held = not data, self._held + data, b""
         if not is_idle and self._world.rng("receive path").random() < STEADY_SHARE:
@@ -187,19 +189,24 @@ class Receiver:
         self._stream.receive(data)
         try:
             self._outbox += self._stream.take(idle=is_idle)
-        except SourceError as error:
+        except SourceStreamError as error:
             self._error = error
 
-    def _deal_with(self, error: SourceError) -> None:
-        self._new_epoch = isinstance(error, DifferentFileError)
-        self._ask_by_gtid = isinstance(error, UnknownFileError)
-        known = (DifferentFileError, UnknownFileError, StreamEndedError, ReplacedAtSourceError)
+    def _deal_with(self, error: SourceStreamError) -> None:
+        self._new_epoch = isinstance(error, BinlogFileNameReusedError)
+        self._ask_by_gtid = isinstance(error, BinlogFileNotOnSourceError)
+        known = (
+            BinlogFileNameReusedError,
+            BinlogFileNotOnSourceError,
+            ReplicationStreamEndedError,
+            DuplicateReplicaIdError,
+        )
         assert isinstance(error, known), f"the receiver of {self._host.id} stops: {error!r}"
 
     def _propose(self) -> None:
         while self._outbox and len(self._waiting) < UNDER_WAY_MAX:
             batch = self._outbox[0]
-            data = encode(Command(event_batch=batch.meta), batch.packets)
+            data = encode_command(Command(event_batch=batch.meta), batch.packets)
             try:
                 proposal = self._host.propose(data)
             except ProposalDroppedError:

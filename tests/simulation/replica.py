@@ -10,16 +10,16 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import Heartbeat, Rotate
+from kingbus.binlog.events import HeartbeatEvent, RotateEvent
 from kingbus.binlog.header import FIRST_EVENT_POSITION, EventHeader
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import IndexedBatchMetadata, clip_row_to_visible_end
+from kingbus.relay.served_batch import DecodedEventBatch
+from kingbus.relay.served_rows import IndexedBatchMetadata, clip_batch_to_committed_end
 from kingbus.replicas.dump.made_events import GeneratedEvent
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
 from kingbus.replicas.dump.session import DumpSession
-from kingbus.replicas.dump.start import DumpStart
+from kingbus.replicas.dump.start import DumpStartPosition
 
 if TYPE_CHECKING:
     from tests.simulation.host import Host
@@ -118,26 +118,26 @@ class Replica:
         session = DumpSession(request, server_id=SERVER_ID)
         has_all = host.applied >= self.world.checks.commit_max
         begin = session.start(state, caught_up=has_all)
-        if not isinstance(begin, DumpStart):
+        if not isinstance(begin, DumpStartPosition):
             return  # nothing is there yet, or the node is behind: another time, or another node
         dump = _Dump(host, host.relay, session)
         first = begin.file.first_index
         description = bytes(self._batch(dump, first).event(0))
-        for made in session.open(begin, description):
+        for made in session.open_stream_at_position(begin, description):
             self._take_made(made.event)
         dump.index = first
         if begin.position > FIRST_EVENT_POSITION:
             self._find(dump, begin)
         self._dump = dump
 
-    def _find(self, dump: _Dump, begin: DumpStart) -> None:
+    def _find(self, dump: _Dump, begin: DumpStartPosition) -> None:
         state = dump.host.relay.state
         last = min(begin.file.last_index, state.visible.index)
         row = dump.host.relay.default._binary_search_position(
             begin.file.ordinal, begin.file.first_index, last, begin.position, spans_before=0
         )
         assert row is not None, "a file has a row for each of its visible positions"
-        row = clip_row_to_visible_end(row, state.visible)
+        row = clip_batch_to_committed_end(row, state.visible)
         dump.index, dump.packet = row.index, row.batch_row.packets
         if begin.position > row.batch_row.end_position:
             return
@@ -166,20 +166,20 @@ class Replica:
 
     # -- reading --------------------------------------------------------------------------------
 
-    def _batch(self, dump: _Dump, index: int) -> ServedBatch:
+    def _batch(self, dump: _Dump, index: int) -> DecodedEventBatch:
         (entry,) = dump.host.log.entries(index, index + 1)
-        return ServedBatch(entry.data)
+        return DecodedEventBatch(entry.data)
 
     def _read(self, dump: _Dump) -> None:
         state, database = dump.host.relay.state, dump.host.database
         visible = state.visible
-        if not dump.session.is_unpurged_in(state):
+        if not dump.session.are_unsent_events_still_stored(state):
             raise dump.session.purged()
         moved = False
-        for index, stored in database.batch_rows(0, dump.index, ROWS):
+        for index, stored in database.read_batch_metadata_rows(0, dump.index, ROWS):
             if index <= visible.index:
                 moved |= self._pass(
-                    dump, clip_row_to_visible_end(IndexedBatchMetadata(index, stored), visible)
+                    dump, clip_batch_to_committed_end(IndexedBatchMetadata(index, stored), visible)
                 )
         if not moved:
             for made in dump.session.events_at_end_of_log(visible):
@@ -192,7 +192,7 @@ class Replica:
         self.world.checks.note_served(row.index)
         session, state = dump.session, dump.host.relay.state
         file = state.file(row.batch_row.file)
-        if file is None or not session.is_unpurged_in(state):
+        if file is None or not session.are_unsent_events_still_stored(state):
             raise session.purged()
         if file.ordinal != session.file:
             for made in session.enter_next_file(file, left=state.file(session.file)):
@@ -213,13 +213,13 @@ class Replica:
     def _take_made(self, event: bytes) -> None:
         header = EventHeader.decode(event)
         if header.type == EventType.ROTATE:
-            rotate = Rotate.decode(event, crc_bytes=CRC_BYTES)
+            rotate = RotateEvent.decode(event, crc_bytes=CRC_BYTES)
             if header.is_artificial:
                 assert not self._in_transaction, "a file ends inside a transaction"
                 self._position = rotate.position
             self._file = rotate.file_name
         elif header.type != EventType.FORMAT_DESCRIPTION:
-            beat = Heartbeat.decode(event, crc_bytes=CRC_BYTES)
+            beat = HeartbeatEvent.decode(event, crc_bytes=CRC_BYTES)
             assert not self._in_transaction, "a heartbeat inside a transaction"
             assert beat.file_name == self._file, (beat.file_name, self._file)
 

@@ -16,7 +16,7 @@ from kingbus.pb.record_pb2 import FileRow, Members
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.raft.storage import MemoryStorage
 from kingbus.raft.types import ConfState, Entry, HardState, Snapshot
-from kingbus.storage.log import LogWrite
+from kingbus.storage.log import RaftLogWriteRequest
 from kingbus.storage.state_store import StateDatabaseWrite
 from tests.support.relay_node import MemoryDatabase
 
@@ -85,7 +85,7 @@ class LogModel(CheckedLog):
         self.installed: SnapshotData | None = None
         """What the last snapshot brought: the database may not have got it yet."""
         self._snapshot_source = snapshot_source
-        self._write: LogWrite | None = None
+        self._write: RaftLogWriteRequest | None = None
 
     @property
     def is_writing(self) -> bool:
@@ -99,11 +99,11 @@ class LogModel(CheckedLog):
     def snapshot(self) -> Snapshot:
         return self._snapshot_source()
 
-    def begin(self, write: LogWrite) -> None:
+    def begin(self, write: RaftLogWriteRequest) -> None:
         assert self._write is None, "one write at a time"
         self._write = write
 
-    def finish(self) -> LogWrite:
+    def finish(self) -> RaftLogWriteRequest:
         """What is under way is durable."""
         write, self._write = self._write, None
         assert write is not None
@@ -116,7 +116,7 @@ class LogModel(CheckedLog):
         if write is not None:
             self._keep(write, rng.randint(0, _records(write)))
 
-    def _keep(self, write: LogWrite, records: int) -> None:
+    def _keep(self, write: RaftLogWriteRequest, records: int) -> None:
         if write.snapshot is not None:
             if not records:
                 return
@@ -131,7 +131,7 @@ class LogModel(CheckedLog):
             self.set_hard_state(write.hard_state)
 
 
-def _records(write: LogWrite) -> int:
+def _records(write: RaftLogWriteRequest) -> int:
     return len(write.entries) + 1 + (write.snapshot is not None)
 
 
@@ -171,7 +171,7 @@ class DatabaseModel(MemoryDatabase):
             self._new_starts[start.index] = start
 
     def write(self, changes: StateDatabaseWrite) -> None:
-        self.write_deferred()
+        self.write_buffered_rows()
         starts, self._new_starts = self._new_starts, {}
         if changes.members is not None:
             cluster = Cluster.from_record(changes.members)
@@ -187,7 +187,7 @@ class DatabaseModel(MemoryDatabase):
         self.starts.update(starts)
 
     def sync(self) -> None:
-        self.write_deferred()
+        self.write_buffered_rows()
         self._unsynced.clear()
         self._durable = self._image()
 

@@ -31,7 +31,7 @@ from kingbus.raft.types import (
     Message,
     MessageType,
 )
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.simulation.checks import Checks
 from tests.simulation.host import TICK_MS, Crashed, Host
 from tests.simulation.options import FAULTS, Options
@@ -402,7 +402,7 @@ class World:
         rng = self.rng("commands")
         self._commands += 1
         text = f"{self._commands} " * rng.choice((1, 1, 10, 100))
-        data = encode(
+        data = encode_command(
             Command(member_attributes=MemberAttributes(member_id=rng.randrange(5), version=text))
         )
         host = self.leader() if rng.random() < 0.8 else self._some(rng)
@@ -458,7 +458,7 @@ class World:
 
     def start_source(self, leader: Host, *, started: bool) -> bool:
         config = SourceConfig(started=started, addresses=["source:3306"], user="relay", mode="gtid")
-        return self.propose(leader, encode(Command(source_config=config)))
+        return self.propose(leader, encode_command(Command(source_config=config)))
 
     def _step_receivers(self) -> Any:
         ready = [host for host in self._up() if host.ready_term and self.now >= host.paused_until]
@@ -654,7 +654,7 @@ class World:
             return None if any(purged) else False
         files = leader.relay.state.files
         first_index = rng.choice(files[1:]).first_index
-        return self.propose(leader, encode(Command(purge=Purge(first_index=first_index))))
+        return self.propose(leader, encode_command(Command(purge=Purge(first_index=first_index))))
 
     def _do_change(self) -> Any:
         """A membership change that the leader may propose."""
@@ -901,7 +901,7 @@ class _Recovery:
         if marker is None or marker.is_settled:
             command = Command(member_attributes=MemberAttributes(member_id=99, version="well"))
             try:
-                self._marker = leader.propose(encode(command))
+                self._marker = leader.propose(encode_command(command))
             except ProposalDroppedError:
                 return "a proposal that is taken"
         return "a proposal that is applied"

@@ -2,11 +2,11 @@
 
 from kingbus.archive import archived_file, chunks, file_upload, piece_writer, pieces
 from kingbus.archive.archiver import Archiver
-from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.dumper import ArchiveDumper
+from kingbus.archive.catalogue import ArchivedFileCatalogue
+from kingbus.archive.dumper import ArchiveAwareBinlogDumper
 from kingbus.node.machine import ThreadRunner
 from kingbus.pb.command_pb2 import Command, Purge
-from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.dump import run_binlog_dump
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
 from tests.support.memory_store import MemoryStore
 from tests.support.relay_node import RelayNode, Replica, run_inline
@@ -27,7 +27,7 @@ class ArchivedNode:
     ) -> None:
         self.node = node
         self.store = store or MemoryStore()
-        self.catalogue = Catalogue(self.store)
+        self.catalogue = ArchivedFileCatalogue(self.store)
         self.leads = True
         self.quiet_at: float | None = None
         self.archiver = Archiver(
@@ -39,11 +39,11 @@ class ArchivedNode:
             open_every=open_every,
             quiet_at=lambda: self.quiet_at,
         )
-        self.dumper = ArchiveDumper(
+        self.dumper = ArchiveAwareBinlogDumper(
             log=node.relay,
             catalogue=self.catalogue,
             runner=run_inline,
-            refresh=self.archiver.refresh,
+            refresh=self.archiver.reload_catalogue,
             dumper=self._dump_log,
             identity=node,
             retry_for_seconds=retry_for_seconds,
@@ -52,7 +52,9 @@ class ArchivedNode:
 
     async def _dump_log(self, request: DumpRequest, *, sink, progress) -> None:  # type: ignore[no-untyped-def]
         self.dumps_of_log += 1
-        await run_dump(self.node.relay, request, sink=sink, identity=self.node, progress=progress)
+        await run_binlog_dump(
+            self.node.relay, request, sink=sink, identity=self.node, progress=progress
+        )
 
     async def archive_all(self) -> None:
         while await self.archiver.step():

@@ -1,7 +1,7 @@
 """A named channel of a relay node, with a receiver's hand on it."""
 
 from kingbus.pb.command_pb2 import Channel, Command, Purge
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.support.relay_node import RELAY_ID, RelayNode
 
 _OF_A_CHANNEL = ("event_batch", "receiver_session", "source_config", "server_config", "purge")
@@ -29,7 +29,7 @@ class ChannelNode(RelayNode):
         self.node.commit(*data)
 
     def command(self, command: Command, packets: bytes = b"") -> None:
-        self.commit(encode(of_channel(command, self.channel), packets))
+        self.commit(encode_command(of_channel(command, self.channel), packets))
 
 
 def of_channel(command: Command, channel: int) -> Command:

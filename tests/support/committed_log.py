@@ -17,17 +17,17 @@ from dataclasses import asdict, replace
 from typing import TypeVar, TypeVarTuple
 
 from kingbus.config.loading import load
-from kingbus.node.machine import AppliedBatch
+from kingbus.node.machine import CommittedEntryBatch
 from kingbus.pb.record_pb2 import BatchRow
 from kingbus.raft.types import Entry, EntryType, HardState
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.batches import UNREAD_BYTES_MIN
-from kingbus.state.command import decode
+from kingbus.state.command import decode_command
 from kingbus.state.relay_state import RelayState
-from kingbus.state.retention import compute_database_budget, limit_segment_size
+from kingbus.state.retention import compute_rocksdb_disk_budget, limit_segment_size
 from kingbus.storage.directory import NodeIdentity
-from kingbus.storage.files import Buffer, LocalFileSystem, write_all
-from kingbus.storage.log import LogStore, LogWrite
+from kingbus.storage.files import Buffer, LocalFileSystem, write_all_buffers
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.installations import REPOSITORY
@@ -97,7 +97,7 @@ def halt(cluster: KingbusCluster) -> None:
         node.kill9()
 
 
-def _store(log: LogStore, database: StateStore, state: RelayState, cuts: Sequence[Cut]) -> None:
+def _store(log: RaftLogStore, database: StateStore, state: RelayState, cuts: Sequence[Cut]) -> None:
     known, index = log.initial_state()[0], log.last_index()
     term, vote, ends = known.term, known.vote, (index + 1, index + len(cuts))
     rows = []
@@ -110,7 +110,7 @@ def _store(log: LogStore, database: StateStore, state: RelayState, cuts: Sequenc
         if (
             index not in ends
             and len(data) < UNREAD_BYTES_MIN
-            and state.executed.add_if_consecutive(uuid, "", number, number)
+            and state.executed.add_range_if_consecutive(uuid, "", number, number)
         ):
             rows.append((index, BatchRow.FromString(encoded_row)))
         else:
@@ -122,7 +122,7 @@ def _store(log: LogStore, database: StateStore, state: RelayState, cuts: Sequenc
 
 def _apply(state: RelayState, entry: Entry) -> BatchRow:
     """Apply a batch as a node does, after others of which only the GTIDs were counted."""
-    command, packets = decode(entry.data)
+    command, packets = decode_command(entry.data)
     meta = command.event_batch
     state.next_sequence = meta.sequence
     state.visible = replace(state.visible, position=meta.start_position)
@@ -133,29 +133,29 @@ def _apply(state: RelayState, entry: Entry) -> BatchRow:
 
 
 def _last_index(node: KingbusNode) -> int:
-    with closing(LogStore.open_for_reading(node.data_dir / "log")) as log:
+    with closing(RaftLogStore.open_for_reading(node.data_dir / "log")) as log:
         return log.last_index()
 
 
 def _open(
     node: KingbusNode, stack: ExitStack, *, in_place: bool
-) -> tuple[LogStore, StateStore, RelayState]:
+) -> tuple[RaftLogStore, StateStore, RelayState]:
     """With all entries committed and applied."""
     config, path = load(node.config_file), node.data_dir / "log"
     reserve = config.reserve_data_size
     identity = NodeIdentity.decode((node.data_dir / "identity.json").read_bytes())
-    with closing(LogStore.open_for_reading(path)) as old:
+    with closing(RaftLogStore.open_for_reading(path)) as old:
         entries = [] if in_place else _entries(old, 1)
         (hard_state, members), members_at = old.initial_state(), old.conf_index
         last = old.last_index()
         assert hard_state.term == old.term(last), "there was an election meanwhile"
     if not in_place:
         shutil.rmtree(path)
-    log = LogStore.open(
+    log = RaftLogStore.open(
         path,
         segment_bytes=limit_segment_size(reserve, config.segment_size),
         reserve_bytes=reserve,
-        index_bytes=compute_database_budget(reserve),
+        index_bytes=compute_rocksdb_disk_budget(reserve),
         cache_bytes=0,
         cluster_id=identity.cluster_id,
         member_id=identity.member_id if in_place else 0,
@@ -164,22 +164,24 @@ def _open(
     stack.enter_context(closing(log))
     log.set_conf_state(members_at, members)
     _commit(log, entries, hard_state, last)
-    database = StateStore.open(node.data_dir / "state", disk_bytes=compute_database_budget(reserve))
+    database = StateStore.open(
+        node.data_dir / "state", disk_bytes=compute_rocksdb_disk_budget(reserve)
+    )
     stack.enter_context(closing(database))
     relays = RelayStateMachine.load(database=database, log=log, runner=_no_threads)
-    relays.apply(AppliedBatch(entries=_entries(log, relays.applied_index + 1)))
+    relays.apply(CommittedEntryBatch(entries=_entries(log, relays.applied_index + 1)))
     return log, database, relays.state
 
 
-def _entries(log: LogStore, first: int) -> list[Entry]:
+def _entries(log: RaftLogStore, first: int) -> list[Entry]:
     found: list[Entry] = []
     while first + len(found) <= log.last_index():
         found += log.read(first + len(found), log.last_index() + 1, _WRITE_BYTES)
     return found
 
 
-def _commit(log: LogStore, entries: Sequence[Entry], known: HardState, index: int) -> None:
-    write = LogWrite(entries=entries, hard_state=replace(known, commit=index))
+def _commit(log: RaftLogStore, entries: Sequence[Entry], known: HardState, index: int) -> None:
+    write = RaftLogWriteRequest(entries=entries, hard_state=replace(known, commit=index))
     log.write(write)
     log.publish(write)
 
@@ -206,7 +208,7 @@ class _GatheringFiles(LocalFileSystem):
 
     def _flush(self) -> None:
         if self._held:
-            write_all(LocalFileSystem(), self._fd, [b"".join(self._held)], self._start)
+            write_all_buffers(LocalFileSystem(), self._fd, [b"".join(self._held)], self._start)
         self._fd, self._held = -1, []
 
     def fdatasync(self, fd: int) -> None:

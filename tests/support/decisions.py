@@ -4,9 +4,9 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.server_info import SourceInfo
 from kingbus.source.choice.decision import (
+    CandidateServerReport,
     HistoryComparison,
     RelaySourceState,
-    ServerReport,
     SourceDecision,
     SourceDecisionContext,
     decide_source_action,
@@ -38,6 +38,6 @@ def as_source(
     )
     return decide_source_action(
         stored,
-        ServerReport(address=info.address, info=info, proof=HistoryComparison()),
+        CandidateServerReport(address=info.address, info=info, proof=HistoryComparison()),
         SourceDecisionContext(),
     )

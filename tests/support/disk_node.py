@@ -16,13 +16,13 @@ import trio
 from kingbus.pb.record_pb2 import Members
 from kingbus.raft.types import ConfState, Entry, Snapshot
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.dump import run_binlog_dump
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
-from kingbus.replicas.dump.shared_sender import SharedSender
+from kingbus.replicas.dump.shared_sender import CaughtUpReplicaSender
 from kingbus.replicas.server.context import BinlogDumpRunner
-from kingbus.replicas.wire.streams import SendingSink
+from kingbus.replicas.wire.streams import ReplicaStreamWriter
 from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, LogEncodingSettings
-from kingbus.storage.log import LogStore, LogWrite
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.storage.state_store import StateStore
 from tests.support.relay_logs import Cutter
 from tests.support.relay_node import RELAY_ID, Applied, RelayNode, Replica
@@ -37,7 +37,7 @@ async def in_thread(function, *arguments):
 class _Entries:
     """As much of a list as `RelayNode` asks of its log."""
 
-    def __init__(self, store: LogStore) -> None:
+    def __init__(self, store: RaftLogStore) -> None:
         self._store = store
 
     def __len__(self) -> int:
@@ -65,8 +65,8 @@ class DiskNode(RelayNode):
             database=self.rows, log=self.store, runner=in_thread, files=self.store
         )
 
-    def _open_log(self, directory: Path) -> LogStore:
-        return LogStore.open(
+    def _open_log(self, directory: Path) -> RaftLogStore:
+        return RaftLogStore.open(
             directory,
             segment_bytes=SEGMENT_BYTES,
             reserve_bytes=1 << 30,
@@ -80,7 +80,7 @@ class DiskNode(RelayNode):
         return self
 
     def write(self, *entries: Entry, snapshot: Snapshot | None = None) -> None:
-        write = LogWrite(entries=entries, snapshot=snapshot)
+        write = RaftLogWriteRequest(entries=entries, snapshot=snapshot)
         self.store.write(write)
         self.store.publish(write)
 
@@ -141,7 +141,7 @@ class Attached(Replica):
         super().__init__(request)
         ours, theirs = socket.socketpair()
         self.far = trio.SocketStream(trio.socket.from_stdlib_socket(theirs))
-        self.sink = SendingSink(trio.SocketStream(trio.socket.from_stdlib_socket(ours)))
+        self.sink = ReplicaStreamWriter(trio.SocketStream(trio.socket.from_stdlib_socket(ours)))
         self.scope = trio.CancelScope()
         self.ended = trio.Event()
         self.reads = trio.Event()
@@ -189,12 +189,12 @@ async def dumping(
 ) -> AsyncIterator[tuple[DiskNode, BinlogDumpRunner]]:
     """A node, and its dumps with a shared sender; what is done with them has 60 s."""
     node = DiskNode(directory, at_rest=at_rest)
-    sender = SharedSender(node.relay)
+    sender = CaughtUpReplicaSender(node.relay)
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(sender.run)
             with trio.fail_after(60):
-                yield node, partial(run_dump, node.relay, identity=node, sender=sender)
+                yield node, partial(run_binlog_dump, node.relay, identity=node, sender=sender)
             nursery.cancel_scope.cancel()
     finally:
         node.close()
@@ -204,7 +204,9 @@ async def here(node: DiskNode, request: DumpRequest) -> Replica:
     """The same dump into memory, which takes nothing from a file."""
     replica = Replica(request)
     try:
-        await run_dump(node.relay, request, sink=replica, identity=node, progress=replica.progress)
+        await run_binlog_dump(
+            node.relay, request, sink=replica, identity=node, progress=replica.progress
+        )
         replica.finished = True
     except DumpRefusedError as refusal:
         replica.refusal = refusal

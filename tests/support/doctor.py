@@ -2,12 +2,12 @@
 
 import time
 
-from kingbus.cli.status import fetch_report
+from kingbus.cli.status import fetch_cluster_health_report
 from kingbus.health.checks.examination import find_problems
 from tests.support.cluster import KingbusNode
 
 
 def found(node: KingbusNode) -> dict[str, str]:
     """The problem of each finding by its code."""
-    findings = find_problems(fetch_report(node.admin_url, None), time.time())
+    findings = find_problems(fetch_cluster_health_report(node.admin_url, None), time.time())
     return {each.code: each.problem for each in findings}

@@ -161,7 +161,9 @@ class BinlogFile:
             self.name, position, server_id=SERVER_ID, crc=self.crc
         )
         if position > FIRST_EVENT_POSITION:
-            yield artificial.format_description_for_dump(self.events[0].event, from_start=False)
+            yield artificial.rewrite_format_description_for_dump(
+                self.events[0].event, from_start=False
+            )
         yield from (e.event for e in self.events if e.start >= position)
 
     def heartbeat(self, position, *, v2=True):

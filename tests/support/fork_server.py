@@ -22,7 +22,7 @@ import trio  # noqa: F401  # before httpcore, as in `kingbus.__main__`
 
 import kingbus
 from kingbus.__main__ import main as run
-from kingbus.cli.main import SUBCOMMANDS, command_tree
+from kingbus.cli.main import MODULE_BY_SUBCOMMAND, command_tree
 from kingbus.daemon.tls import peer_tls
 from kingbus.mysql import auth
 from kingbus.replicas.server import certificate
@@ -61,11 +61,16 @@ def _make_keys() -> None:
 
 def _hash_the_usual_password() -> None:
     """Each node would run scrypt for it several times. Other passwords are hashed as always."""
-    usual, usual_salt = LISTENER_PASSWORD.encode(), auth.make_salt(os.urandom(auth.SALT_SIZE))
-    scrypt, make_verifier = auth._scrypt, auth.make_verifier
+    usual, usual_salt = (
+        LISTENER_PASSWORD.encode(),
+        auth.make_handshake_salt(os.urandom(auth.SALT_SIZE)),
+    )
+    scrypt, make_verifier = auth._hash_with_scrypt, auth.hash_password_for_storage
     digest = scrypt(usual, usual_salt)
-    auth._scrypt = lambda *given: digest if given == (usual, usual_salt) else scrypt(*given)
-    auth.make_verifier = lambda password, *, salt, **options: make_verifier(
+    auth._hash_with_scrypt = lambda *given: (
+        digest if given == (usual, usual_salt) else scrypt(*given)
+    )
+    auth.hash_password_for_storage = lambda password, *, salt, **options: make_verifier(
         password, salt=usual_salt if password == usual else salt, **options
     )
 
@@ -95,7 +100,7 @@ def main() -> None:
     """Prepare, then fork on request."""
     _import_everything()
     _build_models()
-    for name in SUBCOMMANDS:
+    for name in MODULE_BY_SUBCOMMAND:
         command_tree(name)
     _make_keys()
     _hash_the_usual_password()

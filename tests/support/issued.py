@@ -15,15 +15,15 @@ from kingbus.security.authority import (
     ClusterCertificateAuthority,
     MemberCertificateIdentity,
 )
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 
 EXPIRED = timedelta(days=-200)
 NOT_YET_VALID = timedelta(days=10)
 AUTHORITY = ClusterCertificateAuthority.derive_from_cluster_key(
-    ClusterSecret.from_key_bytes(b"k" * 32)
+    ClusterKeyring.from_key_bytes(b"k" * 32)
 )
 OTHER_AUTHORITY = ClusterCertificateAuthority.derive_from_cluster_key(
-    ClusterSecret.from_key_bytes(b"o" * 32)
+    ClusterKeyring.from_key_bytes(b"o" * 32)
 )
 
 
@@ -36,7 +36,7 @@ def issue(
     name: str = "issued",
 ) -> tuple[Path, Path]:
     """Certificate and key; `shift` moves the time for which it is valid."""
-    made = authority.issue(
+    made = authority.issue_member_certificate(
         MemberCertificateIdentity(cluster_id=1, member_id=2, role=ADMIN_API_ROLE),
         datetime.now(UTC) + shift,
         hosts=[to_subject_alt_name(each) for each in names],
@@ -93,7 +93,7 @@ def issue_to_client(
 ) -> Path:
     """A client's certificate with its key, in one file; it may have expired `-days` ago."""
     now, key = datetime.now(UTC), ec.generate_private_key(ec.SECP256R1())
-    made = authority.issue_client(
+    made = authority.issue_client_certificate(
         name, key.public_key(), now=now - timedelta(days=30), until=now + timedelta(days=days)
     )
     directory.mkdir(exist_ok=True)

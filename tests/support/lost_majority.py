@@ -7,10 +7,10 @@ from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.node.changes import apply_conf_change_entry, to_conf_change
 from kingbus.node.force_new_cluster import convert_to_new_cluster, examine
 from kingbus.raft.types import Entry, EntryType, HardState
-from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, Keyring
+from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, LogEncryptionKeyring
 from kingbus.storage.directory import DataDirectory, NodeIdentity
 from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.log import LogStore, LogWrite
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 from tests.support.storage.simulated_disk import SimulatedDisk
 
@@ -43,22 +43,22 @@ class Machine:
         self.cluster = replace(CLUSTER, index=3)
         entries = [*member_entries(), Entry(1, 4), Entry(2, 5), Entry(2, 6), *more]
         with DataDirectory.open_or_create(path) as directory:
-            directory.set_identity(
+            directory.write_identity_file(
                 NodeIdentity(name="a", member_id=OWN.id, cluster_id=CLUSTER.cluster_id)
             )
             log = self.log(directory.identity)
-            write = LogWrite(entries=entries, hard_state=HardState(2, OWN.id, commit))
+            write = RaftLogWriteRequest(entries=entries, hard_state=HardState(2, OWN.id, commit))
             log.write(write)
             log.publish(write)
             log.close()
-            database = StateStore.open(directory.state_path)
+            database = StateStore.open(directory.rocksdb_path)
             database.write(
                 StateDatabaseWrite(applied=applied, members=self.cluster.to_record()), sync=True
             )
             database.close()
 
     def log(self, identity):
-        return LogStore.open(
+        return RaftLogStore.open(
             self.log_path,
             segment_bytes=SEGMENT_BYTES,
             reserve_bytes=8 * SEGMENT_BYTES,
@@ -71,9 +71,9 @@ class Machine:
 
     def examine(self):
         with DataDirectory.open_existing(self.path) as directory:
-            database = StateStore.open(directory.state_path)
-            keys = Keyring([self.form.key] if self.form.key is not None else [])
-            log = LogStore.open_for_reading(self.log_path, files=self.disk, keys=keys)
+            database = StateStore.open(directory.rocksdb_path)
+            keys = LogEncryptionKeyring([self.form.key] if self.form.key is not None else [])
+            log = RaftLogStore.open_for_reading(self.log_path, files=self.disk, keys=keys)
             try:
                 return examine(directory.identity, database, log)
             finally:
@@ -94,13 +94,13 @@ class Machine:
                 step("database")
                 super().replace_members(members)
 
-        class Log(LogStore):
+        class Log(RaftLogStore):
             def write(self, write):
                 step("log")
                 super().write(write)
 
         with Directory.open_existing(self.path) as directory:
-            database = Database.open(directory.state_path)
+            database = Database.open(directory.rocksdb_path)
             log = None
             try:
                 log = self.log(survivor.identity)
@@ -115,7 +115,7 @@ class Machine:
         """Identity, hard state, terms of the log and membership at its end."""
         with DataDirectory.open_existing(self.path) as directory:
             identity = directory.identity
-            database = StateStore.open(directory.state_path)
+            database = StateStore.open(directory.rocksdb_path)
             cluster = Cluster.from_record(database.members())
             applied = database.applied()
             database.close()

@@ -15,12 +15,17 @@ import trio
 
 from kingbus.membership.cluster import Cluster
 from kingbus.node.errors import NodeError
-from kingbus.node.machine import AppliedBatch, Log, SnapshotStateMachine, StateMachine
+from kingbus.node.machine import (
+    CommittedEntryBatch,
+    DurableRaftLog,
+    SnapshotStateMachine,
+    StateMachine,
+)
 from kingbus.node.raft_driver import NodeSettings, RaftDriver, Removed
 from kingbus.pb import record_pb2
 from kingbus.raft.storage import MemoryStorage
 from kingbus.raft.types import ConfState, Entry, HardState
-from kingbus.storage.log import LogStore, LogWrite
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.transport.connection import open_listener
 from kingbus.transport.peer import Timings
 from kingbus.transport.transport import Transport
@@ -53,7 +58,7 @@ class MemoryLog(MemoryStorage):
         self.conf: tuple[int, ConfState] = (0, ConfState())
         self._one_at_a_time = Lock()
 
-    def write(self, write: LogWrite) -> None:
+    def write(self, write: RaftLogWriteRequest) -> None:
         assert self._one_at_a_time.acquire(blocking=False), "two writes at a time"
         try:
             self.before_write()
@@ -68,16 +73,16 @@ class MemoryLog(MemoryStorage):
         finally:
             self._one_at_a_time.release()
 
-    def publish(self, write: LogWrite) -> None:
+    def publish(self, write: RaftLogWriteRequest) -> None:
         self.append(list(write.entries))
         if write.hard_state is not None:
             self.set_hard_state(write.hard_state)
 
     def write_single_entry(self, entry: Entry, hard_state: HardState) -> None:
-        self.write(LogWrite(entries=[entry], hard_state=hard_state))
+        self.write(RaftLogWriteRequest(entries=[entry], hard_state=hard_state))
 
     def publish_single_entry(self, entry: Entry, hard_state: HardState) -> None:
-        self.publish(LogWrite(entries=[entry], hard_state=hard_state))
+        self.publish(RaftLogWriteRequest(entries=[entry], hard_state=hard_state))
 
     def note_idle(self) -> bool:
         return False
@@ -103,7 +108,7 @@ class MemoryMachine:
     def applied_index(self) -> int:
         return self.disk.applied_index
 
-    def apply(self, batch: AppliedBatch) -> None:
+    def apply(self, batch: CommittedEntryBatch) -> None:
         assert batch.entries[0].index == self.disk.applied_index + 1
         for entry in batch.entries:
             if entry.type == 0 and entry.data:
@@ -114,7 +119,7 @@ class MemoryMachine:
 
     def try_apply_on_fast_path(self, entry: Entry) -> bool:
         if entry.data:
-            self.apply(AppliedBatch(entries=[entry]))
+            self.apply(CommittedEntryBatch(entries=[entry]))
         return bool(entry.data)
 
     def deliver_fast_path_batches(self) -> None:
@@ -149,7 +154,7 @@ async def eventually(condition: Callable[[], object], what: str = "") -> object:
 class Stores(Protocol):
     """What a member has opened of its directory."""
 
-    log: Log
+    log: DurableRaftLog
     machine: StateMachine
     snapshots: SnapshotStateMachine | None
     members: record_pb2.Members | None
@@ -161,13 +166,13 @@ class Stores(Protocol):
 class MemoryStores:
     """A log of any kind and a machine in memory."""
 
-    log: Log
+    log: DurableRaftLog
     machine: MemoryMachine
     members: record_pb2.Members | None
     snapshots: None = None
 
     def close(self) -> None:
-        if isinstance(self.log, LogStore):
+        if isinstance(self.log, RaftLogStore):
             self.log.abandon()
 
 
@@ -205,7 +210,7 @@ class LoopbackCluster:
         nursery: trio.Nursery,
         *,
         settings: NodeSettings | None = None,
-        make_log: Callable[[str, Disk], Log] | None = None,
+        make_log: Callable[[str, Disk], DurableRaftLog] | None = None,
         open_stores: Callable[[str], Stores] | None = None,
     ) -> None:
         """Either `make_log`, with a machine in memory behind it, or all of a member's stores."""
@@ -360,7 +365,7 @@ class LoopbackCluster:
     async def ticks(self, name: str, election_timeouts: float) -> None:
         """Until a member has lived through that many election timeouts."""
         node = self.members[name].node
-        until = node._ticks + election_timeouts * self.settings.election_ticks
+        until = node._ticks + election_timeouts * self.settings.election_timeout_ticks
         await eventually(lambda: node._ticks >= until, "ticks")
 
     async def wait_equal(self, *names: str) -> None:
@@ -369,7 +374,7 @@ class LoopbackCluster:
         index = leader.node.applied
         for name in names:
             with trio.fail_after(DEADLINE_SECONDS):
-                await self.members[name].node.wait_applied(index)
+                await self.members[name].node.wait_until_index_applied(index)
         mine = [pair for pair in leader.machine.disk.applied if pair[0] <= index]
         for name in names:
             theirs = [p for p in self.members[name].machine.disk.applied if p[0] <= index]
@@ -380,7 +385,7 @@ class LoopbackCluster:
 async def loopback_cluster(
     *names: str,
     settings: NodeSettings | None = None,
-    make_log: Callable[[str, Disk], Log] | None = None,
+    make_log: Callable[[str, Disk], DurableRaftLog] | None = None,
     open_stores: Callable[[str], Stores] | None = None,
 ) -> AsyncIterator[LoopbackCluster]:
     async with trio.open_nursery() as nursery:

@@ -1,6 +1,6 @@
 """An archive's store in memory, which may be away for a while."""
 
-from kingbus.archive.errors import ConflictError, StoreError
+from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
 
 
 class MemoryStore:
@@ -18,7 +18,7 @@ class MemoryStore:
 
     def _call(self) -> None:
         if self.calls_left <= 0:
-            raise StoreError("the store is away")
+            raise ArchiveStorageError("the store is away")
         self.calls_left -= 1
 
     def size(self, key: str) -> int | None:
@@ -28,7 +28,7 @@ class MemoryStore:
     def get(self, key: str, start: int, size_max: int) -> bytes:
         self._call()
         if key not in self.objects:
-            raise StoreError(f"{key} does not exist")
+            raise ArchiveStorageError(f"{key} does not exist")
         self.read.add(key)
         found = self.objects[key][start : start + size_max]
         self.largest_get = max(self.largest_get, len(found))
@@ -37,11 +37,11 @@ class MemoryStore:
     def put(self, key: str, data: bytes) -> None:
         self._call()
         if key in self.objects:
-            raise ConflictError(f"{key} exists already")
+            raise ArchiveObjectConflictError(f"{key} exists already")
         self.objects[key] = data
         self.order.append(key)
 
-    def upload(self, key: str) -> "MemoryUpload":
+    def start_upload(self, key: str) -> "MemoryUpload":
         self._call()
         return MemoryUpload(self, key)
 

@@ -4,20 +4,20 @@ import trio
 
 from kingbus.inputs.addresses import Address
 from kingbus.mysql.constants import SERVER_CAPABILITIES, Capability
-from kingbus.mysql.messages import Greeting, encode_auth_switch
-from kingbus.mysql.packet import encode_payload
+from kingbus.mysql.messages import InitialHandshakePacket, encode_auth_switch
+from kingbus.mysql.packet import frame_payload_as_packets
 
 
 def greeting_of(capabilities: Capability = SERVER_CAPABILITIES) -> bytes:
     """The first packet of a server."""
-    greeting = Greeting(
+    greeting = InitialHandshakePacket(
         server_version="8.4.0",
         thread_id=1,
         salt=b"s" * 20,
         capabilities=capabilities,
         auth_plugin="caching_sha2_password",
     )
-    return encode_payload(greeting.encode(), 0)[0]
+    return frame_payload_as_packets(greeting.encode(), 0)[0]
 
 
 class PasswordAsker:
@@ -37,6 +37,6 @@ class PasswordAsker:
                 await client.send_all(greeting_of())
                 self.received += await client.receive_some()
                 question = encode_auth_switch(self._plugin, b"\4Password: ")
-                await client.send_all(encode_payload(question, 2)[0])
+                await client.send_all(frame_payload_as_packets(question, 2)[0])
                 async for more in client:
                     self.received += more

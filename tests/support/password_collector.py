@@ -14,8 +14,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
 from kingbus.mysql.constants import SERVER_CAPABILITIES, Capability
-from kingbus.mysql.messages import Greeting, encode_auth_switch
-from kingbus.mysql.packet import encode_payload
+from kingbus.mysql.messages import InitialHandshakePacket, encode_auth_switch
+from kingbus.mysql.packet import frame_payload_as_packets
 from kingbus.servers.wire.driver import SSL_REQUEST_BYTES
 from tests.support.certificates import certificate
 
@@ -52,7 +52,7 @@ class _Client:
         self._number = 0
 
     def send(self, payload: bytes) -> None:
-        self.socket.sendall(encode_payload(payload, self._number)[0])
+        self.socket.sendall(frame_payload_as_packets(payload, self._number)[0])
 
     def ask(self, payload: bytes) -> bytes:
         self.send(payload)
@@ -113,7 +113,7 @@ class PasswordCollector:
     def _collect(self, client: _Client) -> None:
         switches, _, plugin = self._way.rpartition(" ")
         offered = SERVER_CAPABILITIES & ~Capability.SSL
-        greeting = Greeting(
+        greeting = InitialHandshakePacket(
             server_version="8.4.0",
             thread_id=1,
             salt=_SALT,

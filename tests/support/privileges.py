@@ -2,18 +2,18 @@
 
 from collections.abc import Collection
 
-from kingbus.servers.dialect import Dialect
-from kingbus.servers.privileges import PrivilegeNeeds, format_grant_clauses
-from kingbus.statements.statement import Table
+from kingbus.servers.dialect import ReplicationSqlDialect
+from kingbus.servers.privileges import PrivilegeRequirements, format_grant_clauses
+from kingbus.statements.statement import QualifiedTableName
 from tests.support.servers import ADMIN_PASSWORD, MySQLServer
 
 
 def create_user(
     server: MySQLServer,
     name: str,
-    needs: PrivilegeNeeds,
+    needs: PrivilegeRequirements,
     *,
-    tables: Collection[Table] = (),
+    tables: Collection[QualifiedTableName] = (),
     password: str = ADMIN_PASSWORD,
     is_logged: bool = False,
 ) -> str:
@@ -22,7 +22,7 @@ def create_user(
         if cursor.execute("SELECT 1 FROM mysql.user WHERE user = %s", (name,)):
             return name
         cursor.execute("SELECT VERSION()")
-        dialect = Dialect.from_version_string(cursor.fetchall()[0][0])
+        dialect = ReplicationSqlDialect.from_version_string(cursor.fetchall()[0][0])
         cursor.execute(f"SET sql_log_bin = {int(is_logged)}")
         cursor.execute("CREATE USER %s IDENTIFIED BY %s", (name, password))
         for privileges in format_grant_clauses(needs, dialect, tables):

@@ -14,7 +14,7 @@ from typing import Any
 import httpx
 import pytest
 
-from kingbus.health.table import PROBLEM_KINDS_BY_CODE, Alert
+from kingbus.health.table import PROBLEM_KINDS_BY_CODE, PrometheusAlertRule
 from tests.support import installations, processes
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.printed_commands import assert_complete
@@ -158,7 +158,7 @@ class Operator:
         what = f"{code} in doctor"
         return wait_for(told, what=what, seconds=seconds, every=0.5, explain=lambda: last)
 
-    def _is_alerted(self, alert: Alert, sample: str) -> None:
+    def _is_alerted(self, alert: PrometheusAlertRule, sample: str) -> None:
         samples: dict[str, float] = {}
 
         def is_exported() -> bool:
@@ -233,7 +233,7 @@ class Operator:
         SOLVED.update(SEEN)
 
 
-def _fires(alert: Alert, samples: Mapping[str, float], file: Path) -> None:
+def _fires(alert: PrometheusAlertRule, samples: Mapping[str, float], file: Path) -> None:
     """By conf/alerts.yaml, if a node exports these samples for as long as the table says."""
     series = []
     for name, value in {**samples, "up": 1.0}.items():

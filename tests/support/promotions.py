@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pymysql
 
 from kingbus.procedures.shared import rights
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.reserved_connection import reserved_connection_privilege
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, run_kingbus
@@ -87,7 +87,9 @@ class Estate:
             rights.REQUIRED_PROMOTION_PRIVILEGES + rights.OPTIONAL_PROMOTION_PRIVILEGES,
             is_logged=True,
         )
-        dialect = Dialect.from_version_string(source.execute("SELECT VERSION()")[0][0])
+        dialect = ReplicationSqlDialect.from_version_string(
+            source.execute("SELECT VERSION()")[0][0]
+        )
         source.execute(
             f"GRANT {reserved_connection_privilege(dialect)} ON *.* TO {REPLICATION_USER}"
         )

@@ -57,7 +57,7 @@ class Pair(Estate):
         self.prefix = f"rpl_semi_sync_{self.word}"
         needs = (
             rights.REQUIRED_PRIVILEGES
-            + rights.OPTIONAL_PRIVILEGES
+            + rights.OPTIONAL_REJOIN_PRIVILEGES
             + seeding.REQUIRED_SEED_PRIVILEGES
             + seeding.OPTIONAL_SEED_PRIVILEGES
         )

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.relay.log_end import LogEnd
+from kingbus.relay.log_end import BinlogStopPosition
 from tests.support.relay_logs import (
     UUID_A,
     UUID_B,
@@ -172,7 +172,7 @@ class Feed:
                     found[-1].append(event)
         return found
 
-    def end_after(self, count: int) -> LogEnd:
+    def end_after(self, count: int) -> BinlogStopPosition:
         """The log right after the first `count` transactions."""
         state = self.node.relay.state
         for row, (name, events) in zip(state.files, self.visible(), strict=True):
@@ -182,7 +182,7 @@ class Feed:
                     executed.add(*event.gtid, event.gtid[2])
                 count -= event.ends
                 if not count:
-                    return LogEnd(
+                    return BinlogStopPosition(
                         ordinal=row.ordinal, file=name, position=event.end, executed=executed
                     )
         raise AssertionError("there are as many")

@@ -9,7 +9,7 @@ from typing import Any
 import trio
 import trio.testing
 
-from kingbus.binlog.events import Heartbeat, Rotate
+from kingbus.binlog.events import HeartbeatEvent, RotateEvent
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import Command
 from kingbus.pb.record_pb2 import BatchRow, FileRow, Members, Span
@@ -17,9 +17,9 @@ from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.raft.errors import CompactedError
 from kingbus.raft.types import Entry
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.dump import run_binlog_dump
 from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 from tests.support.relay_logs import (
     FORMAT_DESCRIPTION,
@@ -68,33 +68,33 @@ class MemoryDatabase:
             else write
         )
 
-    def write_deferred(self) -> None:
+    def write_buffered_rows(self) -> None:
         deferred, self.deferred = self.deferred, []
         for each in deferred:
             self.write(each)
 
     def write(self, changes: StateDatabaseWrite) -> None:
-        self.write_deferred()
+        self.write_buffered_rows()
         for part in changes.other_channel_writes:
             self._of(part.channel)._put(part)
         self._put(changes)
-        self.others.pop(changes.removed_channel, None)
+        self.others.pop(changes.removed_channel_number, None)
         self.members_record = changes.members or self.members_record
         assert changes.applied >= self.applied_index
         self.applied_index = changes.applied
 
     def _put(self, changes: StateDatabaseWrite) -> None:
-        for index in changes.deleted_batches:
+        for index in changes.deleted_batch_indexes:
             for kept in (self.rows, self.notes, self.layouts):
                 kept.pop(index, None)
-        for ordinal in changes.deleted_files:
+        for ordinal in changes.deleted_file_ordinals:
             self.files.pop(ordinal, None)
         self.rows.update(changes.batches)
         self.files.update({row.ordinal: row for row in changes.files})
         self.record = changes.checkpoint or self.record
 
     def applied(self) -> int:
-        self.write_deferred()
+        self.write_buffered_rows()
         return self.applied_index
 
     def checkpoint(self, channel: int = 0) -> StateRecord | None:
@@ -104,23 +104,25 @@ class MemoryDatabase:
         files = self._of(channel).files
         return [files[ordinal] for ordinal in sorted(files)]
 
-    def named_channels(self) -> list[int]:
+    def list_non_default_channel_numbers(self) -> list[int]:
         return [number for number, each in sorted(self.others.items()) if each.record is not None]
 
-    def batch_rows(self, channel: int, first_index: int, limit: int) -> list[tuple[int, BatchRow]]:
+    def read_batch_metadata_rows(
+        self, channel: int, first_index: int, limit: int
+    ) -> list[tuple[int, BatchRow]]:
         self.reads += 1
-        self.write_deferred()
+        self.write_buffered_rows()
         rows = self._of(channel).rows
         found = [index for index in sorted(rows) if index >= first_index]
         return [(index, rows[index]) for index in found[:limit]]
 
-    def last_batch_row(self, channel: int, index: int) -> tuple[int, BatchRow] | None:
-        self.write_deferred()
+    def find_batch_row_at_or_before(self, channel: int, index: int) -> tuple[int, BatchRow] | None:
+        self.write_buffered_rows()
         rows = self._of(channel).rows
         found = [at for at in rows if at <= index]
         return (max(found), rows[max(found)]) if found else None
 
-    def write_spans(self, channel: int, spans, *, replaces: int = 0) -> None:
+    def write_entry_group_summaries(self, channel: int, spans, *, replaces: int = 0) -> None:
         own = self._of(channel)
         own.layouts.pop(replaces, None)
         own.notes.update({span.first_index: span for span, _ in spans})
@@ -130,11 +132,11 @@ class MemoryDatabase:
         notes = self._of(channel).notes
         return [notes[index] for index in sorted(notes) if index >= first_index][:limit]
 
-    def last_span(self, channel: int, index: int = 1 << 63) -> Span | None:
+    def find_last_entry_group_summary(self, channel: int, index: int = 1 << 63) -> Span | None:
         notes = self._of(channel).notes
         return notes.get(max((first for first in notes if first <= index), default=0))
 
-    def span_layout(self, channel: int, last_index: int) -> bytes | None:
+    def read_entry_group_layout(self, channel: int, last_index: int) -> bytes | None:
         return self._of(channel).layouts.get(last_index)
 
 
@@ -147,7 +149,7 @@ class MemoryLog:
         self.in_memory = in_memory
         self.reads = 0
 
-    def check_headers_and_footers(self, lo: int, hi: int) -> None:
+    def verify_segment_headers_and_footers(self, lo: int, hi: int) -> None:
         """It has no files."""
 
     def first_index(self) -> int:
@@ -169,11 +171,13 @@ class MemoryLog:
             raise CompactedError
         return self._cut(lo, hi, max_bytes)
 
-    def read_with_offsets(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]:
+    def read_entries_with_end_offsets(
+        self, lo: int, hi: int, max_bytes: int
+    ) -> tuple[list[Entry], list[int]]:
         entries = self.read(lo, hi, max_bytes)
         return entries, [len(entry.data) for entry in entries]
 
-    def read_tails(self, indexes, lengths, places) -> bytes:
+    def read_entry_payloads(self, indexes, lengths, places) -> bytes:
         self.reads += 1
         if indexes[0] < self.first:
             raise CompactedError
@@ -243,7 +247,7 @@ class RelayNode:
         self.machine.apply(Applied(entries=[self.entry(each) for each in data]))
 
     def command(self, command: Command, packets: bytes = b"") -> None:
-        self.commit(encode(command, packets))
+        self.commit(encode_command(command, packets))
 
     def session(
         self, *, epoch: int = 1, uuid: bytes = UUID_A, start_set: GtidSet | None = None
@@ -260,7 +264,7 @@ class RelayNode:
         meta.received_time, meta.caught_up_time = self.received_time, self.caught_up_time
         self.command(batch_command(meta), raw)
         index = len(self.log.entries)
-        found = self.database.last_batch_row(self.channel, index)
+        found = self.database.find_batch_row_at_or_before(self.channel, index)
         assert found is not None, "accepted"
         assert found[0] == index, "accepted"
         return index
@@ -319,7 +323,7 @@ class Replica:
 
     async def attach(self, node: RelayNode, **options: Any) -> None:
         try:
-            await run_dump(
+            await run_binlog_dump(
                 node.relay,
                 self.request,
                 sink=self,
@@ -376,10 +380,10 @@ class Replica:
             if event[4] == FORMAT_DESCRIPTION:
                 crc = 4 if event[-5] else 0
             if event[4] == ROTATE and event[17] & 0x20:
-                rotate = Rotate.decode(event, crc_bytes=crc)
+                rotate = RotateEvent.decode(event, crc_bytes=crc)
                 yield f"rotate* {rotate.file_name}:{rotate.position}", event
             elif event[4] in HEARTBEATS:
-                beat = Heartbeat.decode(event, crc_bytes=crc)
+                beat = HeartbeatEvent.decode(event, crc_bytes=crc)
                 version = 1 + (event[4] == 41)
                 yield f"beat{version} {beat.file_name}:{beat.position}", event
             else:
@@ -398,10 +402,10 @@ class Replica:
                 crc = 4 if event[-5] else 0
                 assert name, "a FORMAT_DESCRIPTION comes behind a ROTATE"
             if event[4] == ROTATE:
-                rotate = Rotate.decode(event, crc_bytes=crc)
+                rotate = RotateEvent.decode(event, crc_bytes=crc)
                 name, position = rotate.file_name, rotate.position
             elif event[4] in HEARTBEATS:
-                beat = Heartbeat.decode(event, crc_bytes=crc)
+                beat = HeartbeatEvent.decode(event, crc_bytes=crc)
                 assert beat.file_name == name
                 assert beat.position >= position
                 assert beat.position > 0

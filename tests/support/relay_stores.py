@@ -10,13 +10,13 @@ from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.raft.types import Entry
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.relay.snapshots import RelaySnapshots
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from kingbus.storage.directory import DataDirectory
-from kingbus.storage.log import LogStore
+from kingbus.storage.log import RaftLogStore
 from kingbus.storage.snapshot_files import (
-    finish_interrupted_snapshot,
-    rebuild_database,
-    write_start_file,
+    resume_snapshot_install,
+    seed_empty_database_from_snapshot,
+    write_log_start_snapshot_file,
 )
 from kingbus.storage.state_store import StateStore
 from tests.support.relay_logs import (
@@ -64,7 +64,7 @@ class SteppedDatabase(StateStore):
         self.at("behind the sync")
 
 
-class SteppedLog(LogStore):
+class SteppedLog(RaftLogStore):
     at: Callable[[str], None] = staticmethod(lambda _step: None)
 
     def write(self, write):
@@ -96,8 +96,8 @@ class RelayStores:
             **({} if files is None else {"files": files}),
         )
         self.database = SteppedDatabase.open(directory / "state")
-        self.finished = finish_interrupted_snapshot(self.directory, self.database, self.log)
-        rebuild_database(self.directory, self.database, self.log)
+        self.finished = resume_snapshot_install(self.directory, self.database, self.log)
+        seed_empty_database_from_snapshot(self.directory, self.database, self.log)
         self.machine = RelayStateMachine.load(
             database=self.database, log=self.log, runner=run_in_thread
         )
@@ -106,7 +106,7 @@ class RelayStores:
             relays=self.machine,
             database=self.database,
             runner=run_in_thread,
-            keep=partial(write_start_file, self.directory),
+            keep=partial(write_log_start_snapshot_file, self.directory),
         )
         self.members = self.database.members()
         self.log.at = self.database.at = self._at
@@ -150,7 +150,7 @@ class Feed:
         self.number = 0
 
     async def propose(self, command: Command, packets: bytes = b"") -> int:
-        proposal = await self.node.propose(encode(command, packets))
+        proposal = await self.node.propose(encode_command(command, packets))
         await proposal.applied()
         return proposal.index
 

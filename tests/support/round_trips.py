@@ -4,9 +4,9 @@ import random
 import struct
 from collections.abc import Iterator, Sequence
 
-from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType
+from kingbus.binlog.event_types import MYSQL_ROW_EVENT_TYPES, EventType
 from kingbus.rows.definitions import fetch_column_definitions
-from kingbus.rows.exact_rows import EventRowImages, ExactTable, RowImage
+from kingbus.rows.exact_rows import EventRowImages, SqlLiteralRowImage, TableRowLiteralDecoder
 from kingbus.rows.layout import COMPRESSED_ROW_EVENT_TYPES
 from kingbus.rows.sessions import (
     SESSION_SETUP_STATEMENTS,
@@ -53,17 +53,19 @@ class Trips:
                 events.append(head + file.read(int.from_bytes(head[9:13], "little") - 19)[:-4])
         return events
 
-    def decode(self, events: list[bytes]) -> tuple[ExactTable, list[EventRowImages]]:
+    def decode(self, events: list[bytes]) -> tuple[TableRowLiteralDecoder, list[EventRowImages]]:
         defined = fetch_column_definitions(
             lambda sql, given: self.run(sql, *given), "exact", "t", is_mariadb=self.is_mariadb
         )
         described = next(memoryview(each) for each in events if each[4] == EventType.TABLE_MAP)
-        table = ExactTable(decode_table_map(described, is_mariadb=self.is_mariadb), defined)
-        return table, table.decode_all(
-            [e for e in events if e[4] in {*ROW_EVENT_TYPES, *COMPRESSED_ROW_EVENT_TYPES}]
+        table = TableRowLiteralDecoder(
+            decode_table_map(described, is_mariadb=self.is_mariadb), defined
+        )
+        return table, table.decode_row_events(
+            [e for e in events if e[4] in {*MYSQL_ROW_EVENT_TYPES, *COMPRESSED_ROW_EVENT_TYPES}]
         )
 
-    def there_and_back(self) -> tuple[ExactTable, list[RowImage]]:
+    def there_and_back(self) -> tuple[TableRowLiteralDecoder, list[SqlLiteralRowImage]]:
         """Delete all rows and insert them from the log: table and log must be the same again."""
         checksum = self._checksum()
         table, deleted = self.decode(self.logged("DELETE FROM t"))

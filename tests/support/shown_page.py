@@ -14,11 +14,11 @@ from typing import Any
 from kingbus import __version__
 from kingbus.admin.api import replies
 from kingbus.admin.api.schema import time_text
-from kingbus.admin.common.operation import RawReply
+from kingbus.admin.common.operation import NonJsonReply
 from kingbus.admin.http.page import events, live, routes
 from kingbus.admin.status.examiner import HealthCheckResult
 from kingbus.admin.status.history import (
-    KEPT_SAMPLE_COUNT,
+    HISTORY_SAMPLES_MAX,
     SAMPLE_INTERVAL_SECONDS,
     ThroughputAndLagSample,
 )
@@ -33,7 +33,7 @@ NO_PAST: Facts = {
     "failover_steps": [],
     "history": {
         "step_seconds": SAMPLE_INTERVAL_SECONDS,
-        "samples": [ThroughputAndLagSample()] * KEPT_SAMPLE_COUNT,
+        "samples": [ThroughputAndLagSample()] * HISTORY_SAMPLES_MAX,
     },
     "logs": {},
     "archived": None,
@@ -72,7 +72,7 @@ class Teller(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), _Answers)
         html = Path(routes.__file__).with_name("index.html").read_bytes()
         self.files = routes.load_static_files() | {
-            "/": RawReply(content=html, media_type="text/html")
+            "/": NonJsonReply(content=html, media_type="text/html")
         }
         self.url = f"http://127.0.0.1:{self.server_port}"
         self._told = b""
@@ -223,7 +223,7 @@ def busy_past(replica_lag: float = 0.0) -> Facts:
         batch = math.exp(-(((step - 62) / 7) ** 2))
         rate = 2.1e6 + 2e5 * math.sin(step / 5) + 1.5e5 * math.sin(step * step) + 4e6 * batch
         return ThroughputAndLagSample(
-            rate, round(2.4 * batch), replica_lag * max(0, step - 55) / (KEPT_SAMPLE_COUNT - 56)
+            rate, round(2.4 * batch), replica_lag * max(0, step - 55) / (HISTORY_SAMPLES_MAX - 56)
         )
 
     def change(ago: int, who: str, action: str, **body: str) -> replies.AuditData:
@@ -258,7 +258,7 @@ def busy_past(replica_lag: float = 0.0) -> Facts:
         "failover_steps": [],
         "history": {
             "step_seconds": SAMPLE_INTERVAL_SECONDS,
-            "samples": list(map(sample, range(KEPT_SAMPLE_COUNT))),
+            "samples": list(map(sample, range(HISTORY_SAMPLES_MAX))),
         },
         "logs": {"": {"oldest": "binlog.000412", "since": now - 6.6 * DAY, "files": 118}},
         "archived": {"oldest": "binlog.000001", "since": now - 30.2 * DAY, "files": 528},

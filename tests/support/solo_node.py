@@ -9,11 +9,11 @@ from typing import Self
 
 import trio
 
-from kingbus.node.errors import NotLeaderError, ProposalLostError
-from kingbus.node.leadership import Leadership
+from kingbus.node.errors import NotLeaderError, ProposalLeadershipLostError
+from kingbus.node.leadership import LeadershipTracker
 from kingbus.node.proposals import Proposal, ProposalCallback
 from kingbus.pb.command_pb2 import Command, EventBatch, SourceConfig
-from kingbus.state.command import decode
+from kingbus.state.command import decode_command
 from tests.support.relay_node import RelayNode
 
 
@@ -25,7 +25,7 @@ class SoloNode:
 
     def __init__(self) -> None:
         self.held = RelayNode()
-        self.leadership = Leadership()
+        self.leadership = LeadershipTracker()
         self.is_holding = False
         """While true nothing commits."""
         self.reads = 0
@@ -59,7 +59,9 @@ class SoloNode:
     def lose(self) -> None:
         """All that waits is lost."""
         while self._waiting:
-            self._waiting.popleft()[1].record_outcome(ProposalLostError("leadership was lost"))
+            self._waiting.popleft()[1].record_outcome(
+                ProposalLeadershipLostError("leadership was lost")
+            )
 
     def notify(self) -> None:
         self.changed.set()
@@ -107,7 +109,7 @@ class SoloNode:
         """Every batch in the log: index, meta, packets."""
         found = []
         for entry in self.held.log.entries:
-            command, packets = decode(entry.data)
+            command, packets = decode_command(entry.data)
             if command.WhichOneof("kind") == "event_batch":
                 found.append((entry.index, command.event_batch, bytes(packets)))
         return found
@@ -115,7 +117,7 @@ class SoloNode:
     def sessions(self) -> int:
         """How many receiver sessions the log has."""
         return sum(
-            decode(entry.data)[0].WhichOneof("kind") == "receiver_session"
+            decode_command(entry.data)[0].WhichOneof("kind") == "receiver_session"
             for entry in self.held.log.entries
         )
 
@@ -127,7 +129,7 @@ class SoloNode:
         partial: list[memoryview] = []
         for index in sorted(self.held.database.rows):
             row = self.held.database.rows[index]
-            command, data = decode(entries[index].data)
+            command, data = decode_command(entries[index].data)
             meta, packets = command.event_batch, memoryview(data)
             end = row.packets
             if index == self.state.visible.index:

@@ -9,16 +9,16 @@ from pathlib import Path
 
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.raft.types import Entry, EntryType
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from kingbus.storage.directory import NodeIdentity
-from kingbus.storage.log import LogStore, LogWrite
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from tests.support.cluster import KingbusCluster, KingbusNode
 
 
 def append_command(data_dir: Path, command: Command) -> int:
     """Append to the log of a member that was killed while it led; the entry's index."""
     identity = NodeIdentity.decode((data_dir / "identity.json").read_bytes())
-    log = LogStore.open(
+    log = RaftLogStore.open(
         data_dir / "log",
         segment_bytes=64 << 20,
         reserve_bytes=8 << 30,
@@ -30,8 +30,8 @@ def append_command(data_dir: Path, command: Command) -> int:
         index = log.last_index() + 1
         # Nobody else writes in a term that this member led in.
         assert log.term(index - 1) == hard_state.term, "this member did not lead"
-        entry = Entry(hard_state.term, index, EntryType.NORMAL, encode(command))
-        log.write(LogWrite(entries=[entry]))
+        entry = Entry(hard_state.term, index, EntryType.NORMAL, encode_command(command))
+        log.write(RaftLogWriteRequest(entries=[entry]))
     finally:
         log.close()
     return index

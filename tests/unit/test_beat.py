@@ -4,7 +4,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from kingbus.beat import next_aligned_time
+from kingbus.beat import next_aligned_wakeup_time
 
 
 @pytest.mark.parametrize("seconds", [0.1, 0.5, 1.0])
@@ -14,7 +14,7 @@ def test_periodic_polls_started_at_different_times_wake_together(seconds):
     async def poll(part):
         await trio.sleep(part * seconds)
         for _ in range(100):
-            await trio.sleep_until(next_aligned_time(seconds))
+            await trio.sleep_until(next_aligned_wakeup_time(seconds))
             woken[part].append(trio.current_time())
 
     async def main():

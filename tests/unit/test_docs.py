@@ -6,7 +6,7 @@ from pathlib import Path
 import yaml
 
 from kingbus import config
-from kingbus.accounts.users import RIGHTS_OF_PRIVILEGE
+from kingbus.accounts.users import RIGHTS_BY_MYSQL_PRIVILEGE
 from kingbus.sql import administration
 from scripts.reference import keys, pages
 from tests.support.manual import text_of
@@ -35,11 +35,13 @@ def test_example_config_has_all_top_level_keys_when_uncommented() -> None:
 def test_the_sql_reference_lists_every_privilege_and_accepted_option() -> None:
     """Every privilege and its right, every option that does something, by name."""
     page = text("reference/sql.md")
-    for privilege, rights in RIGHTS_OF_PRIVILEGE.items():
+    for privilege, rights in RIGHTS_BY_MYSQL_PRIVILEGE.items():
         row = next(line for line in page.splitlines() if f"`{privilege}`" in line)
         right = row.split("|")[1].strip() if row.startswith("|") else ""
-        assert rights == ({right} if right in RIGHTS_OF_PRIVILEGE["ALL"] else rights), privilege
-    for option in sorted(administration.ACCEPTED_SOURCE_OPTIONS):
+        assert rights == ({right} if right in RIGHTS_BY_MYSQL_PRIVILEGE["ALL"] else rights), (
+            privilege
+        )
+    for option in sorted(administration.FREELY_SETTABLE_SOURCE_OPTIONS):
         assert f"`{option}" in page, option
 
 

@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable
 from enum import Enum
 
-from kingbus.mysql.messages import Greeting
+from kingbus.mysql.messages import InitialHandshakePacket
 from tests.wire.capture import Line
 
 
@@ -36,7 +36,7 @@ def difference(captured: Line, payload: bytes, answer: Answer) -> str:
 
 def _greeting(payload: bytes) -> bytes:
     """Salt and thread id are new for every connection."""
-    greeting = Greeting.decode(payload)
+    greeting = InitialHandshakePacket.decode(payload)
     said = (
         greeting.server_version,
         hex(greeting.capabilities),

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from kingbus.mysql.constants import Capability
-from kingbus.mysql.messages import Greeting
+from kingbus.mysql.messages import InitialHandshakePacket
 from tests.wire.capture import BURST_SECONDS, HEARTBEAT_V1, Dialog, Line
 
 QUERY, XID, BINLOG_CHECKPOINT, GTID_LIST = 2, 16, 161, 163
@@ -145,7 +145,7 @@ def error(code: int, sqlstate: str, message: str) -> bytes:
 def _greeting(line: Line, _: Dialog) -> bytes:
     if line.sequence or line.payload[:1] != b"\x0a":
         return line.payload
-    captured = Greeting.decode(line.payload)
+    captured = InitialHandshakePacket.decode(line.payload)
     is_mariadb = "MariaDB" in captured.server_version
     plugin = "mysql_native_password" if is_mariadb else "caching_sha2_password"
     said = replace(captured, capabilities=Capability(RELAY_OFFERS), charset=255, auth_plugin=plugin)

@@ -15,7 +15,7 @@ import trio.testing
 
 from kingbus.mysql import auth
 from kingbus.mysql.constants import Capability
-from kingbus.mysql.messages import Greeting
+from kingbus.mysql.messages import InitialHandshakePacket
 from tests.support.scrambles import encrypt_password, native_scramble, sha2_scramble
 from tests.wire.capture import DUMP_COMMANDS, HEARTBEAT_V1, HEARTBEAT_V2, Dialog, Follower, Line
 from tests.wire.compare import Answer, difference
@@ -146,7 +146,7 @@ class Player:
         address = self._relay.server.address
         assert address is not None
         stream = await trio.open_tcp_stream(address.host, address.port)
-        said = Greeting.decode(greeting.payload)
+        said = InitialHandshakePacket.decode(greeting.payload)
         self._peers[line.connection] = _Peer(
             stream, greeting.number, captured_thread=said.thread_id, offered=said.capabilities
         )
@@ -277,7 +277,7 @@ class Player:
         answer = self._answer(peer, line)
         peer.last = payload
         if answer is Answer.GREETING:
-            greeting = Greeting.decode(payload)
+            greeting = InitialHandshakePacket.decode(payload)
             peer.salt = greeting.salt
             self._threads[peer.captured_thread] = greeting.thread_id
         if payload[:1] == b"\x01" and b"PUBLIC KEY" in payload:
@@ -352,7 +352,7 @@ def _scramble(peer: _Peer, size: int) -> bytes:
     password = peer.password.encode()
     if not size:
         return b""
-    if size == auth.SHA1_SIZE:
+    if size == auth.SHA1_DIGEST_BYTES:
         return native_scramble(password, peer.salt)
     return sha2_scramble(password, peer.salt)
 

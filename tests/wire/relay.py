@@ -13,30 +13,30 @@ from functools import partial
 
 import trio
 
-from kingbus.accounts.users import FailedLogins, new_user, user_from_stored_record
+from kingbus.accounts.users import FailedLoginThrottle, build_user_record, user_from_stored_record
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.ingest import BinlogStreamParser
 from kingbus.inputs.addresses import Address
 from kingbus.mysql import auth
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceConfig
-from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.dump import run_binlog_dump
 from kingbus.replicas.dump.request import DumpProgress, DumpRequest
 from kingbus.replicas.server.binlog_server import BinlogServer
-from kingbus.replicas.server.served_properties import ServedProperties
-from kingbus.replicas.wire.streams import SendingSink
+from kingbus.replicas.server.served_properties import ClientVisibleProperties
+from kingbus.replicas.wire.streams import ReplicaStreamWriter
 from kingbus.source.status import ReceiverStatus
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.support.events import frame
 from tests.support.relay_node import RelayNode
 from tests.support.replicas.served_properties import MemoryAdministration
 from tests.wire.history import History
 
-KEY = auth.PrivateKey.generate()
+KEY = auth.RsaPrivateKey.generate()
 PASSWORD = "hunter2"
 USERS = tuple(
     replace(
-        user_from_stored_record(new_user(name, PASSWORD, ("replication", "monitor"))),
-        fast_digest=None,  # a server knows it after a full login only
+        user_from_stored_record(build_user_record(name, PASSWORD, ("replication", "monitor"))),
+        sha2_fast_auth_digest=None,  # a server knows it after a full login only
     )
     for name in ("repl", "kb")
 )
@@ -78,11 +78,11 @@ class WireRelay:
         self.node.command(Command(source_config=config))
         self.node.command(Command(receiver_session=session))
         assert self.node.relay.state.session, "the session was accepted"
-        self._stream = BinlogStreamParser(self.node.relay.state.resume_point())
+        self._stream = BinlogStreamParser(self.node.relay.state.get_replication_resume_position())
         self._rest: Sequence[tuple[str, int, bytes]] = history.stream(first_file)
         self._at = 0
         self._sequence = 1
-        self.properties = ServedProperties(
+        self.properties = ClientVisibleProperties(
             cluster_id=1,
             relay=self.node.relay,
             receiver=_stopped,
@@ -97,9 +97,9 @@ class WireRelay:
         )
 
     async def _dump(
-        self, request: DumpRequest, *, sink: SendingSink, progress: DumpProgress
+        self, request: DumpRequest, *, sink: ReplicaStreamWriter, progress: DumpProgress
     ) -> None:
-        perform = partial(run_dump, self.node.relay, identity=self.properties)
+        perform = partial(run_binlog_dump, self.node.relay, identity=self.properties)
         await perform(request, sink=sink, progress=progress)
 
     def grow(self, file: str, position: int) -> None:
@@ -126,14 +126,14 @@ class WireRelay:
 
     def _commit(self) -> None:
         for batch in self._stream.take(idle=True):
-            self.node.commit(encode(Command(event_batch=batch.meta), batch.packets))
+            self.node.commit(encode_command(Command(event_batch=batch.meta), batch.packets))
 
     def users_as(self, *, is_cached: bool, name: str) -> None:
         """Whether a full login went before, which decides which dialog a client has."""
         self.server.users.replace(())
         self.server.users.replace(USERS)
-        self.server.failed_logins = FailedLogins()
-        found = self.server.users.find(name, "127.0.0.1")
+        self.server.failed_logins = FailedLoginThrottle()
+        found = self.server.users.find_account_for_login(name, "127.0.0.1")
         if is_cached and found is not None:
             self.server.users.cache_fast_auth_digest(found, PASSWORD.encode())
 

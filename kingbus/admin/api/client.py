@@ -25,7 +25,7 @@ from kingbus.security.secrets import Secret
 CONNECT_SECONDS_MAX = 5.0
 
 _UNKNOWN_OUTCOME_HINT = "the outcome is unknown: check it, or repeat the command"
-_TOKEN_HINT = (
+_MISSING_CREDENTIALS_HINT = (
     "`kingbus login`, or name a file with a token or the NAME:PASSWORD of an account: --token-file "
     "or KINGBUS_TOKEN_FILE"
 )
@@ -97,7 +97,7 @@ class AdminClient(RouteMethods):
         token: Secret | None = None,
         tls: ClientTls | None = None,
         hint: str = "check that the node is running, and that --admin is its admin-url",
-        token_hint: str = _TOKEN_HINT,
+        token_hint: str = _MISSING_CREDENTIALS_HINT,
     ) -> None:
         """Create a client for the admin API at `url`.
 
@@ -142,21 +142,21 @@ class AdminClient(RouteMethods):
     def ask(
         self, method: str, path: str, body: object = None, *, seconds: float = REPLY_SECONDS_MAX
     ) -> Any:
-        return self._extract_reply_data(self._request(method, path, body, seconds))
+        return self._extract_reply_data(self._send_http_request(method, path, body, seconds))
 
     def ask_without_token(self, path: str, *, seconds: float) -> Any:
         """Send a GET request without the Authorization header, so that a node whose identity is not
         verified yet never sees the API token. Return the reply's `data` field.
         """
         timeout = httpx.Timeout(seconds, connect=CONNECT_SECONDS_MAX)
-        with self._translate_errors("GET"):
+        with self._translate_http_errors("GET"):
             request = self._client.build_request("GET", path, timeout=timeout)
             request.headers.pop("authorization", None)
             reply = self._client.send(request)
         return self._extract_reply_data(reply)
 
     def fetch(self, path: str, *, seconds: float = REPLY_SECONDS_MAX) -> bytes:
-        reply = self._request("GET", path, None, seconds)
+        reply = self._send_http_request("GET", path, None, seconds)
         if reply.status_code >= 400:
             self._extract_reply_data(reply)
         return reply.content
@@ -167,7 +167,7 @@ class AdminClient(RouteMethods):
         last: Any = {}
         timeout = httpx.Timeout(seconds, connect=CONNECT_SECONDS_MAX)
         with (
-            self._translate_errors("GET"),
+            self._translate_http_errors("GET"),
             self._client.stream("GET", path, timeout=timeout) as reply,
         ):
             if reply.status_code >= 400:
@@ -198,7 +198,7 @@ class AdminClient(RouteMethods):
         )
 
     @contextmanager
-    def _translate_errors(self, method: str) -> Iterator[None]:
+    def _translate_http_errors(self, method: str) -> Iterator[None]:
         try:
             yield
         # Hide the text of httpx's LocalProtocolError, because it quotes the invalid Authorization
@@ -231,9 +231,11 @@ class AdminClient(RouteMethods):
                 was_sent=not isinstance(error, httpx.ConnectError | httpx.ConnectTimeout),
             ) from error
 
-    def _request(self, method: str, path: str, body: object, seconds: float) -> httpx.Response:
+    def _send_http_request(
+        self, method: str, path: str, body: object, seconds: float
+    ) -> httpx.Response:
         timeout = httpx.Timeout(seconds, connect=CONNECT_SECONDS_MAX)
-        with self._translate_errors(method):
+        with self._translate_http_errors(method):
             return self._client.request(method, path, json=body, timeout=timeout)
 
     def _extract_reply_data(self, reply: httpx.Response) -> Any:

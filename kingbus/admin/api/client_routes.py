@@ -259,7 +259,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> dict[str, Any]:
-        """Stream the transactions after a position in the binlog that may change the given tables."""
+        """Stream the transactions after a binlog position that may change the given tables."""
         return self.ask_lines(
             with_query(
                 "/binlog/since",
@@ -718,7 +718,11 @@ class RouteMethods(BaseClient):
         return self.ask("POST", "/recoveries", with_channel(body, channel), seconds=seconds)
 
     def post_recovery_plan(
-        self, body: api_types.PlanRecovery, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
+        self,
+        body: api_types.RecoveryPlanRequest,
+        *,
+        channel: str = "",
+        seconds: float = REPLY_SECONDS_MAX,
     ) -> api_types.RecoveryPlanData:
         """Plan a recovery from a backup to a chosen end."""
         return self.ask("POST", "/recovery/plan", with_channel(body, channel), seconds=seconds)

@@ -19,7 +19,9 @@ _X509_WRONG_HOST_CODES: Final = frozenset({62, 64})
 IP address.
 """
 
-_CERTIFICATE_HINT: Final = "its tls.admin.client-ca, or else the cluster, must have issued it"
+_CLIENT_CERTIFICATE_ISSUER_HINT: Final = (
+    "its tls.admin.client-ca, or else the cluster, must have issued it"
+)
 LOGIN_HINT: Final = "name the cluster's authority: --ca, KINGBUS_CA or `kingbus login`"
 
 
@@ -44,16 +46,21 @@ class ClientTls:
 
     def context(self) -> ssl.SSLContext:
         """Build the SSL context for connections. Loading the system's authorities takes 0.1 s."""
-        from kingbus.security.certificate_files import load_pem, set_chain_rules
+        from kingbus.security.certificate_files import (
+            load_pem_into_tls_context,
+            set_chain_verification_flags,
+        )
 
         context = ssl.create_default_context(cadata=self.authorities or None)
         # Require TLS 1.2 explicitly, because Debian's Python sets no minimum version.
         context.minimum_version = ssl.TLSVersion.TLSv1_2
-        set_chain_rules(context)
+        set_chain_verification_flags(context)
         if self.authorities and self.also_system:
             context.load_default_certs()
         if self.certificate:
-            load_pem(context, self.certificate.encode(), self.key.reveal().encode())
+            load_pem_into_tls_context(
+                context, self.certificate.encode(), self.key.reveal().encode()
+            )
         if not self.verifies:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
@@ -83,7 +90,7 @@ def explained(error: BaseException, tls: ClientTls) -> tuple[str, str] | None:
         words = reason.partition("ALERT_")[2].replace("_", " ").lower()
         return (
             f"the server was reached, but it refuses the client certificate: {words}",
-            _CERTIFICATE_HINT,
+            _CLIENT_CERTIFICATE_ISSUER_HINT,
         )
     return reason.replace("_", " ").lower(), ""
 

@@ -4,7 +4,7 @@ status codes.
 
 from typing import ClassVar
 
-from kingbus.archive.errors import StoreError
+from kingbus.archive.errors import ArchiveStorageError
 from kingbus.errors import ConfigError, KingbusError
 from kingbus.membership.errors import (
     DuplicateMemberError,
@@ -18,26 +18,26 @@ from kingbus.membership.errors import (
     UnknownMemberError,
 )
 from kingbus.node.errors import (
-    DialBackError,
+    JoiningNodeUnreachableError,
     LeaderRemovalError,
-    MembershipBusyError,
-    NotCaughtUpError,
+    LeadershipTransferError,
+    LearnerNotCaughtUpError,
+    MembershipChangeInProgressError,
     NotLeaderError,
-    ProposalLostError,
-    TransferError,
+    ProposalLeadershipLostError,
 )
-from kingbus.recovery.plan import PlanError
-from kingbus.relay.file_content import PastEndError
+from kingbus.recovery.plan import RecoveryPlanError
+from kingbus.relay.file_content import OffsetPastFileEndError
 from kingbus.relay.served_rows import (
     ChannelRemovedError,
     PurgedWhileReadingError,
     SnapshotInstallingError,
 )
-from kingbus.retention.purger import UnknownFileError
+from kingbus.retention.purger import UnknownBinlogFileError
 from kingbus.retention.replica_tracker import ReplicaStillAttachedError, UnknownReplicaError
-from kingbus.search.ends import LogEndNotFoundError
+from kingbus.search.ends import RecoveryStopPointNotFoundError
 from kingbus.search.question import SearchOptionError
-from kingbus.search.times import TimeError
+from kingbus.search.times import TimeParseError
 from kingbus.security.secrets import ClusterKeyWriteError
 
 
@@ -137,12 +137,12 @@ def no_leader() -> UnavailableError:
 
 _HTTP_STATUS_BY_ERROR_TYPE: tuple[tuple[type[KingbusError], int], ...] = (
     (NotLeaderError, 503),
-    (ProposalLostError, 503),
-    (MembershipBusyError, 409),
-    (NotCaughtUpError, 409),
-    (DialBackError, 409),
+    (ProposalLeadershipLostError, 503),
+    (MembershipChangeInProgressError, 409),
+    (LearnerNotCaughtUpError, 409),
+    (JoiningNodeUnreachableError, 409),
     (LeaderRemovalError, 409),
-    (TransferError, 409),
+    (LeadershipTransferError, 409),
     (UnhealthyClusterError, 409),
     (DuplicateMemberError, 409),
     (LastVoterError, 409),
@@ -151,20 +151,20 @@ _HTTP_STATUS_BY_ERROR_TYPE: tuple[tuple[type[KingbusError], int], ...] = (
     (JointConfigurationError, 409),
     (RemovedMemberError, 410),
     (UnknownMemberError, 404),
-    (UnknownFileError, 404),
+    (UnknownBinlogFileError, 404),
     (UnknownReplicaError, 404),
     (ReplicaStillAttachedError, 409),
     (MembershipError, 400),
     (ConfigError, 400),
-    (PastEndError, 400),
+    (OffsetPastFileEndError, 400),
     (PurgedWhileReadingError, 404),
     (SearchOptionError, 400),
-    (TimeError, 400),
-    (LogEndNotFoundError, 409),
-    (StoreError, 503),
+    (TimeParseError, 400),
+    (RecoveryStopPointNotFoundError, 409),
+    (ArchiveStorageError, 503),
     (SnapshotInstallingError, 503),
     (ChannelRemovedError, 404),
-    (PlanError, 409),
+    (RecoveryPlanError, 409),
     (ClusterKeyWriteError, 503),
 )
 

@@ -23,26 +23,32 @@ from pydantic import (
     model_validator,
 )
 
-from kingbus.accounts.hosts import HOST_CHARS_MAX, parse_account_host, split_account
+from kingbus.accounts.hosts import ACCOUNT_HOST_CHARS_MAX, parse_account_host, split_user_and_host
 from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address, Url, check_host
+from kingbus.inputs.addresses import (
+    DEFAULT_LISTENER_PORT,
+    SOURCE_PORT,
+    Address,
+    MemberUrl,
+    validate_host_name,
+)
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.inputs.units import parse_seconds, parse_time
+from kingbus.inputs.units import parse_time, parse_whole_seconds
 from kingbus.inputs.user_names import PASSWORD_IN_NAME_MESSAGE, name_contains_password
 from kingbus.inputs.values import (
     SOURCE_TLS_MODES,
     parse_choice,
+    parse_comma_separated_list,
     parse_integer,
-    parse_list,
     quote_unless_password,
 )
 from kingbus.recovery.left_out import decode_gtids_from_request
-from kingbus.recovery.plan import SKIPPED_INDIVIDUALLY_MAX
+from kingbus.recovery.plan import SKIPPED_GTIDS_LISTED_MAX
 from kingbus.search.question import transactions
 from kingbus.search.times import parse_time as parse_moment
 from kingbus.state.accounts import ANY_HOST, account_key
 from kingbus.state.backups import BACKUP_NAME_PATTERN
-from kingbus.state.configuration import CHANNEL_NAME_IN_WORDS, CHANNEL_NAME_PATTERN
+from kingbus.state.configuration import CHANNEL_NAME_PATTERN, CHANNEL_NAME_RULE_TEXT
 from kingbus.texts import UUID, make_regex_validator
 
 # These are MySQL's limits. A user with a longer name or password could never log in.
@@ -88,7 +94,7 @@ def _validate_host_port(value: object, info: ValidationInfo, *, listens: bool = 
         port = DEFAULT_LISTENER_PORT if listens else SOURCE_PORT
         address = Address.parse_user_input(value, port=port, listens=listens)
         if value not in (info.context or ()):
-            check_host(address.host)
+            validate_host_name(address.host)
     except ValueError as error:
         raise ValueError(f"must be host:port ({quote_unless_password(value)}: {error})") from None
     if address.port == 0:
@@ -102,9 +108,9 @@ def _validate_url(
     if not isinstance(value, str):
         raise ValueError("must be http://HOST:PORT")  # noqa: TRY004
     try:
-        url = Url.parse(value, wildcard=wildcard, secure=secure)
+        url = MemberUrl.parse(value, wildcard=wildcard, secure=secure)
         if not stored:
-            check_host(url.address.host)
+            validate_host_name(url.address.host)
     except ValueError as error:
         raise ValueError(f"{quote_unless_password(value)}: {error}") from None
     return str(url)
@@ -134,8 +140,8 @@ StoredUrl = Annotated[str, BeforeValidator(partial(_validate_url, stored=True))]
 JoinUrl = Annotated[str, BeforeValidator(partial(_validate_url, wildcard=True))]
 # These validators accept the configuration file's spellings as well as plain JSON values.
 _INTEGER_VALIDATOR = BeforeValidator(parse_integer)
-_DURATION_VALIDATOR = BeforeValidator(parse_seconds)
-_LIST_VALIDATOR = BeforeValidator(parse_list)
+_DURATION_VALIDATOR = BeforeValidator(parse_whole_seconds)
+_LIST_VALIDATOR = BeforeValidator(parse_comma_separated_list)
 
 
 class Body(BaseModel):
@@ -176,7 +182,7 @@ class AddMember(Body):
 
     @model_validator(mode="after")
     def _reachable(self) -> "AddMember":
-        if Url.parse(self.peer_url, wildcard=True).address.is_wildcard and not self.dial_back:
+        if MemberUrl.parse(self.peer_url, wildcard=True).address.is_wildcard and not self.dial_back:
             raise ValueError("peer_url must be an address that others can reach, not a wildcard")
         return self
 
@@ -184,7 +190,7 @@ class AddMember(Body):
         """Return this request with a wildcard host in `peer_url`, such as 0.0.0.0, replaced by the
         client's IP address. Raises ValueError if that address is unknown.
         """
-        address = Url.parse(self.peer_url, wildcard=True).address
+        address = MemberUrl.parse(self.peer_url, wildcard=True).address
         if not address.is_wildcard:
             return self
         try:
@@ -195,7 +201,7 @@ class AddMember(Body):
                 "instead"
             ) from None
         mapped = getattr(host, "ipv4_mapped", None)
-        url = Url(address=Address(host=str(mapped or host), port=address.port))
+        url = MemberUrl(address=Address(host=str(mapped or host), port=address.port))
         return self.model_copy(update={"peer_url": str(url)})
 
 
@@ -302,7 +308,7 @@ class AddChannel(Body):
 
     name: Annotated[
         str,
-        AfterValidator(make_regex_validator(CHANNEL_NAME_PATTERN.pattern, CHANNEL_NAME_IN_WORDS)),
+        AfterValidator(make_regex_validator(CHANNEL_NAME_PATTERN.pattern, CHANNEL_NAME_RULE_TEXT)),
     ]
 
 
@@ -327,10 +333,10 @@ class BindUser(Body):
 
 RoleName = Literal["read", "replication", "operate", "admin"]
 _USER_NAME_PATTERN = rf"[A-Za-z0-9_.@-]{{1,{USER_CHARACTERS_MAX}}}"
-_ACCOUNT_CHARACTERS_MAX = 2 * USER_CHARACTERS_MAX + HOST_CHARS_MAX + len("''@''")
+_ACCOUNT_CHARACTERS_MAX = 2 * USER_CHARACTERS_MAX + ACCOUNT_HOST_CHARS_MAX + len("''@''")
 AccountHost = Annotated[
     str,
-    Field(min_length=1, max_length=HOST_CHARS_MAX),
+    Field(min_length=1, max_length=ACCOUNT_HOST_CHARS_MAX),
     AfterValidator(lambda text: parse_account_host(text).text),
 ]
 UserName = Annotated[
@@ -396,7 +402,7 @@ class CreateUser(CaptureOptions, OfChannel):
             return body
         name = body.get("name")
         if isinstance(name, str) and not re.fullmatch(_USER_NAME_PATTERN, name):
-            account = split_account(name)
+            account = split_user_and_host(name)
             if account is not None:
                 return {**body, "name": account[0], "host": account[1]}
         return body
@@ -570,7 +576,7 @@ class ChangedUser(Body):
     sha2: str = ""
     native: str = ""
     sha2_digest: str = ""
-    host: Annotated[str, Field(max_length=HOST_CHARS_MAX)] = ANY_HOST
+    host: Annotated[str, Field(max_length=ACCOUNT_HOST_CHARS_MAX)] = ANY_HOST
     retain: StrictBool = False
     discard: StrictBool = False
 
@@ -1080,7 +1086,7 @@ class BeginRecovery(OfChannel):
     after: Annotated[str | None, AfterValidator(_validate_single_gtid)] = None
     until: str | None = None
     without: list[Annotated[str, AfterValidator(_validate_gtid_set)]] = Field(
-        default_factory=list, max_length=SKIPPED_INDIVIDUALLY_MAX
+        default_factory=list, max_length=SKIPPED_GTIDS_LISTED_MAX
     )
     """The GTID sets of the transactions that this point-in-time recovery skips, such as an
     accidental DELETE.

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError, UnavailableError
 from kingbus.admin.channels.channel import Channel
@@ -24,16 +24,16 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Channel as ChannelRecord
 from kingbus.pb.command_pb2 import Command, UserChanges
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.retention.purger import Purger
-from kingbus.state.configuration import CHANNELS_MAX
+from kingbus.retention.purger import BinlogPurger
+from kingbus.state.configuration import REPLICATION_CHANNELS_MAX
 from kingbus.state.contents import copy_protobuf_message
-from kingbus.texts import and_more_suffix
+from kingbus.texts import format_and_n_more_suffix
 
 REPLICA_DETACH_WAIT_SECONDS: Final = 2.0
 """Before refusing to remove a replication channel because replicas are connected, wait this long
 for them to disappear. A replica that was just stopped may still be listed for a moment.
 """
-LISTED_REPLICAS_MAX: Final = 3
+REPLICA_NAMES_IN_ERROR_MAX: Final = 3
 """The maximum number of connected replicas that are named in the error which refuses to remove
 their replication channel.
 """
@@ -57,7 +57,7 @@ class ChannelOperations:
         node: RaftDriver,
         relays: RelayStateMachine,
         channels: Callable[[], Mapping[str, Channel]],
-        purger: Purger,
+        purger: BinlogPurger,
         users: LeaderUserStore,
     ) -> None:
         self._node = node
@@ -69,11 +69,16 @@ class ChannelOperations:
         # cannot, for example, pick the same channel number.
         self._lock = trio.Lock()
 
-    def names(self) -> list[str]:
+    def list_channel_names(self) -> list[str]:
         """Return the sorted channel names. The default channel's empty name comes first."""
         return sorted(self._served())
 
-    @Route("GET", "/channels", role=Role.READ, summary="List the replication channels on this node")
+    @Route(
+        "GET",
+        "/channels",
+        role=AdminApiRole.READ,
+        summary="List the replication channels on this node",
+    )
     def list_channels(self) -> list[replies.ChannelData]:
         """List the channels on this node, beginning with the default channel."""
         held = {name: each.relay.state for name, each in self._served().items()}
@@ -82,7 +87,7 @@ class ChannelOperations:
     @LeaderRoute(
         "POST",
         "/channels",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Add a replication channel for an additional source server",
         description="Every member must run a version that supports channels. An existing channel "
         "is left unchanged.",
@@ -97,9 +102,10 @@ class ChannelOperations:
             state = self._relays.state
             if name not in state.channels:
                 number = state.highest_channel_number + 1
-                if len(state.channels) >= CHANNELS_MAX:
+                if len(state.channels) >= REPLICATION_CHANNELS_MAX:
                     raise ConflictError(
-                        f"there are already {CHANNELS_MAX} channels, which is the limit",
+                        f"there are already {REPLICATION_CHANNELS_MAX} "
+                        "channels, which is the limit",
                         hint="remove an unused replication channel first: kingbus channel "
                         "remove NAME",
                     )
@@ -124,7 +130,7 @@ class ChannelOperations:
     @LeaderRoute(
         "PUT",
         "/channels/users",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Bind a user to a channel",
         description="The user can then read only that replication channel, even through the "
         "default channel's port. If `name` is empty, the user reads the channel of the port "
@@ -153,7 +159,7 @@ class ChannelOperations:
             for user in bound:
                 user.channel = state.channels.get(request.name, 0)
             if bound != stored:
-                self._users.check_capture_options(bound)
+                self._users.validate_tables_and_queries_as(bound)
                 await self._propose_and_wait(Command(user_changes=UserChanges(users=bound)))
                 _log.info("user bound", user=request.user, channel=request.name)
         return ""
@@ -161,7 +167,7 @@ class ChannelOperations:
     @LeaderRoute(
         "DELETE",
         "/channels",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Remove a channel",
         description="Removes the channel's source settings, binlog files, ports for replicas "
         "and bound users on all nodes. Refused while replicas are connected to the channel, "
@@ -183,22 +189,24 @@ class ChannelOperations:
             if number is None:
                 raise NotFoundError(f"no such channel: {name}", hint="kingbus channel list")
             if not request.force:
-                await self._check_no_replicas(name, number)
+                await self._require_no_connected_replicas(name, number)
             await self._propose_and_wait(
                 Command(channel_removal=ChannelRecord(number=number, name=name))
             )
             _log.info("channel removed", channel=name, number=number)
         return self._channel_list_as_json()
 
-    async def _check_no_replicas(self, name: str, number: int) -> None:
+    async def _require_no_connected_replicas(self, name: str, number: int) -> None:
         attached = await self._purger.replicas.fetch_attached_replicas(
             number
         )  # Listing the replicas of all nodes takes seconds if one node hangs.
         deadline = trio.current_time() + REPLICA_DETACH_WAIT_SECONDS
         while attached:
             if trio.current_time() >= deadline:
-                more = len(attached) - LISTED_REPLICAS_MAX
-                shown = ", ".join(attached[:LISTED_REPLICAS_MAX]) + and_more_suffix(more)
+                more = len(attached) - REPLICA_NAMES_IN_ERROR_MAX
+                shown = ", ".join(attached[:REPLICA_NAMES_IN_ERROR_MAX]) + format_and_n_more_suffix(
+                    more
+                )
                 raise ConflictError(
                     f"replicas are attached to channel {name}: {shown}",
                     hint="stop these replicas first, or disconnect them with an error: "

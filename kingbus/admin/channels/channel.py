@@ -5,12 +5,12 @@ package implements it, so that the admin package need not import the daemon.
 from collections.abc import Awaitable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from kingbus.admin.channels.listener import ListenerControl
+from kingbus.admin.channels.listener import ReplicaPortController
 from kingbus.admin.channels.source import SourceOperations
-from kingbus.admin.channels.source_report import SourceReporter
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.file_content import FileChunk
-from kingbus.replicas.server.served_properties import ServedProperties
+from kingbus.admin.channels.source_report import UnreceivedGtidReporter
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.relay.file_content import BinlogFileChunk
+from kingbus.replicas.server.served_properties import ClientVisibleProperties
 from kingbus.sql.session import BinlogEventRow
 
 if TYPE_CHECKING:
@@ -23,15 +23,15 @@ class Channel(Protocol):
     """
 
     @property
-    def relay(self) -> ChannelLog: ...
+    def relay(self) -> ChannelBinlogReader: ...
     @property
-    def listener(self) -> ListenerControl: ...
+    def listener(self) -> ReplicaPortController: ...
     @property
     def source(self) -> SourceOperations: ...
     @property
-    def source_reporter(self) -> SourceReporter: ...
+    def source_reporter(self) -> UnreceivedGtidReporter: ...
     @property
-    def properties(self) -> ServedProperties: ...
+    def properties(self) -> ClientVisibleProperties: ...
     @property
     def archive(self) -> "Archiver | None":
         """The archiver that copies the channel's closed binlog files to a store outside the
@@ -46,7 +46,7 @@ class Channel(Protocol):
 
     def read_binlog_bytes(
         self, file: str, offset: int, size_max: int
-    ) -> Awaitable[FileChunk | None]:
+    ) -> Awaitable[BinlogFileChunk | None]:
         """Read bytes of a binlog file, or return None if this node lacks the file. Raises
         KingbusError.
         """

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from kingbus.admin.common import views
-from kingbus.admin.common.operation import LeaderCall
+from kingbus.admin.common.operation import ForwardedLeaderOperation
 from kingbus.admin.failover.guards import FailoverGuardOperations
 from kingbus.admin.failover.instances import DatabaseServerOperations
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.replicas.server.served_properties import ClusterIdentity
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.replicas.server.served_properties import ClusterServerIdentity
 from kingbus.source.monitor.safety import known_loss
 from kingbus.source.receiver import BinlogReceiver
 
@@ -27,13 +27,13 @@ class LeaderSourceStatusReporter:
     only the leader connects to the source.
     """
 
-    relay: ChannelLog
+    relay: ChannelBinlogReader
     receiver: BinlogReceiver
-    identity: ClusterIdentity
+    identity: ClusterServerIdentity
     guards: FailoverGuardOperations
     instance_operations: DatabaseServerOperations
 
-    @LeaderCall("GET", SOURCE_STATUS_PATH)
+    @ForwardedLeaderOperation("GET", SOURCE_STATUS_PATH)
     async def status(self, body: object) -> dict[str, Any]:
         """Return the status of replication from the source server, including any problems of the
         database servers that are tracked for failover, and of automatic failover itself.

@@ -15,13 +15,13 @@ import trio
 from kingbus.accounts.users import (
     ADMIN,
     REPLICATION,
-    has_password,
+    build_user_record,
     long_password_warning,
-    new_user,
+    matches_stored_password,
     stored_fast_auth_digest,
 )
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
-from kingbus.admin.users.capture import has_capture_options
+from kingbus.admin.users.capture import has_tables_or_queries_as
 from kingbus.admin.users.plan import list_users_for_listener
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
@@ -29,8 +29,8 @@ from kingbus.log import get_logger
 from kingbus.node.machine import ThreadRunner
 from kingbus.pb.command_pb2 import ServerConfig, User
 from kingbus.replicas.connections import ReplicaStatus
-from kingbus.replicas.nodes.neighbours import ReplicaLocations
-from kingbus.replicas.proxy.source_access import SourceAccess
+from kingbus.replicas.nodes.neighbours import ReplicaLocationTracker
+from kingbus.replicas.proxy.source_access import SourceProxyConnector
 from kingbus.replicas.server.binlog_server import BinlogServer
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
@@ -39,13 +39,13 @@ from kingbus.texts import quote_sql_string
 _log = get_logger("admin")
 
 
-LISTENER_USERS_MAX: Final = 15
+RETAINED_LISTENER_ACCOUNTS_MAX: Final = 15
 """Each `kingbus server start` with a new user name keeps the earlier accounts, because replicas may
 still use them. This limits how many earlier accounts one node keeps.
 """
 
 
-class ListenerControl:
+class ReplicaPortController:
     """Opens and closes the port on which this node serves one channel's binary log to replicas,
     following the configuration in the Raft log.
 
@@ -61,7 +61,7 @@ class ListenerControl:
         store: Callable[[ServerConfig], Awaitable[None]],
         runner: ThreadRunner,
         users: Callable[[], Mapping[str, User]],
-        neighbours: ReplicaLocations | None = None,
+        neighbours: ReplicaLocationTracker | None = None,
         catch_up: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
     ) -> None:
         """Set up the control for the port on which `server` accepts replicas.
@@ -99,7 +99,7 @@ class ListenerControl:
         return self._server.address
 
     @property
-    def source_access(self) -> SourceAccess | None:
+    def source_access(self) -> SourceProxyConnector | None:
         """The connector that forwards the SQL queries of `--queries-as` accounts to the source
         server, or None if this node does not forward queries.
         """
@@ -142,7 +142,7 @@ class ListenerControl:
                 # must not stay open when its configuration never reached the Raft log.
                 with trio.CancelScope(shield=True):
                     await self._restore_previous_address(before)
-                self.apply_users()
+                self.reload_accounts()
                 raise
             self._apply_users_of_config(config)
             self._pending = None
@@ -151,7 +151,9 @@ class ListenerControl:
     def is_moving_replicas_away(self) -> bool:
         """Whether the listener is about to close, and is sending its replicas to other nodes."""
         channel, neighbours = self._state().channel, self._neighbours
-        return neighbours is not None and neighbours.is_leaving(self._member_id, channel)
+        return neighbours is not None and neighbours.is_member_draining_channel(
+            self._member_id, channel
+        )
 
     async def stop(self) -> None:
         """Stop serving replicas on this node: move them to other nodes, record the stop in the Raft
@@ -196,7 +198,7 @@ class ListenerControl:
                 # Update the accounts even though this port is closed, because accounts that are
                 # restricted to this replication channel can still log in through the default
                 # channel's port.
-                self.apply_users()
+                self.reload_accounts()
             if stored is None or self._has_ended:
                 return
             if not stored.started:
@@ -247,7 +249,7 @@ class ListenerControl:
                 raise NotFoundError(
                     f"{name} is not a user that was created by `kingbus server start` on this node"
                 )
-            made = await self._new_user(name, password, user.rights)
+            made = await self._build_user_record(name, password, user.rights)
             # Clear the rights of the newly built record, because protobuf's MergeFrom would append
             # them to the account's existing rights and duplicate them.
             made.ClearField("rights")
@@ -303,7 +305,7 @@ class ListenerControl:
         users = [each for each in earlier if each.name == user]
         required = [each.require for each in users if each.HasField("require")]
         others = [each for each in earlier if each.name != user]
-        if len(others) >= LISTENER_USERS_MAX:
+        if len(others) >= RETAINED_LISTENER_ACCOUNTS_MAX:
             raise ConflictError(
                 f"this node's port for replicas already has {len(others)} other users from "
                 "earlier `server start` commands, which is the limit",
@@ -318,14 +320,14 @@ class ListenerControl:
             # changed or if an older kingbus version stored no digest for `caching_sha2_password`
             # fast logins.
             users = []
-        if has_capture_options(self._cluster_users().get(user, User())):
+        if has_tables_or_queries_as(self._cluster_users().get(user, User())):
             _log.warning("the cluster's user of this name replaces the listener's", user=user)
         elif user in self._cluster_users():
             _log.warning("the listener's user replaces the cluster's user of this name", user=user)
         if warning := long_password_warning(user, password):
             _log.warning(warning)
-        if not users or not await self._runner(has_password, users[0], password):
-            users = [await self._new_user(user, password, rights)]
+        if not users or not await self._runner(matches_stored_password, users[0], password):
+            users = [await self._build_user_record(user, password, rights)]
             for each in required:
                 users[0].require.CopyFrom(each)
         return ServerConfig(
@@ -336,9 +338,9 @@ class ListenerControl:
             channel=self._state().channel,
         )
 
-    async def _new_user(self, name: str, password: str, rights: Iterable[str]) -> User:
+    async def _build_user_record(self, name: str, password: str, rights: Iterable[str]) -> User:
         try:
-            return await self._runner(new_user, name, password, rights)
+            return await self._runner(build_user_record, name, password, rights)
         except KingbusError as error:
             raise BadRequestError(f"password: {error}") from error
 
@@ -357,13 +359,13 @@ class ListenerControl:
         config = self._pending or self.stored
         return config.users if config is not None else ()
 
-    def apply_users(self) -> None:
+    def reload_accounts(self) -> None:
         """Reload the accounts that may log in at this node's port for replicas from the Raft
         log.
         """
-        self._apply_merged_users(self.node_local_users)
+        self._load_cluster_and_local_users(self.node_local_users)
 
-    def apply_users_if_changed(self) -> None:
+    def reload_accounts_if_changed(self) -> None:
         """Reload the accounts that may log in if they have changed in the Raft log, so that a new
         or changed account works at once.
         """
@@ -373,12 +375,12 @@ class ListenerControl:
         # log yet.
         present = own if self._lock.locked() else list(self.node_local_users)
         if users is not self._cluster_users() or present != own:
-            self._apply_merged_users(present)
+            self._load_cluster_and_local_users(present)
 
     def _apply_users_of_config(self, config: ServerConfig) -> None:
-        self._apply_merged_users(config.users)
+        self._load_cluster_and_local_users(config.users)
 
-    def _apply_merged_users(self, own: Sequence[User]) -> None:
+    def _load_cluster_and_local_users(self, own: Sequence[User]) -> None:
         self._applied = self._cluster_users(), list(own)
         self._server.set_users(
             list_users_for_listener(self._cluster_users(), own, self._state().channel)

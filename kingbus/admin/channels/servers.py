@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from kingbus.accounts.roles import Caller, Role
+from kingbus.accounts.roles import AdminApiCaller, AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ForbiddenError, UnavailableError
 from kingbus.admin.api.member_requests import Forward, unpacked
@@ -16,20 +16,20 @@ from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common import views
 from kingbus.admin.common.catch_up import catch_up
 from kingbus.admin.common.operation import (
-    CHANGE_ERROR_STATUSES,
+    WRITE_ROUTE_ERROR_STATUSES,
     ChannelName,
+    ForwardedLeaderOperation,
     HttpRequestContext,
-    LeaderCall,
     Route,
 )
 from kingbus.admin.common.proposals import propose
-from kingbus.admin.users.capture import check_no_listener_user_clash
+from kingbus.admin.users.capture import reject_shadowing_restricted_user
 from kingbus.admin.users.changes import UserOperations
 from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, ServerConfig
-from kingbus.relay.newest import newest_transaction
+from kingbus.relay.newest import find_newest_transaction
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.accounts import ANY_HOST
 
@@ -50,7 +50,7 @@ class ListenerConfigStore:
         """
         await self._forward("PUT", SET_LISTENER_CONFIG_PATH, config)
 
-    @LeaderCall("PUT", SET_LISTENER_CONFIG_PATH)
+    @ForwardedLeaderOperation("PUT", SET_LISTENER_CONFIG_PATH)
     async def set_server(self, body: object) -> str:
         """On the leader, write the address and users of one node's port for replicas to the Raft
         log.
@@ -84,27 +84,27 @@ class ReplicaPortOperations:
     @Route(
         "PUT",
         "/binlog/server/start",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Listen for replicas on this node",
-        error_statuses=CHANGE_ERROR_STATUSES,
+        error_statuses=WRITE_ROUTE_ERROR_STATUSES,
     )
     async def start(self, request: schema.StartServer, call: HttpRequestContext) -> str:
         """Open this node's port for replicas, and save its address and account in the Raft log so
         that it reopens after a restart.
         """
         await self._check_listener_user_allowed(request, call.caller)
-        check_no_listener_user_clash(self._relays.state.users.values(), request.user)
+        reject_shadowing_restricted_user(self._relays.state.users.values(), request.user)
         listener = (await self._get_channel_after_catch_up(request.channel)).listener
         await listener.start(request.addr, request.user, request.password, admin=request.admin)
         return ""
 
     async def _check_listener_user_allowed(
-        self, request: schema.StartServer, caller: Caller
+        self, request: schema.StartServer, caller: AdminApiCaller
     ) -> None:
         """Raise ForbiddenError if the account that `server start` would create needs rights that
         the caller lacks, or would override an existing account that the caller may not change.
         """
-        if caller.role < Role.ADMIN:
+        if caller.role < AdminApiRole.ADMIN:
             if request.admin:
                 raise ForbiddenError(
                     "only an administrator can give the admin right to the account that `server "
@@ -122,9 +122,9 @@ class ReplicaPortOperations:
         # Only an unrestricted administrator may create a node-local account that overrides a
         # cluster-wide account of the same name. Other callers cannot list all accounts, so they
         # would not notice the conflict.
-        if (caller.role < Role.ADMIN or caller.channel) and await self._would_shadow_cluster_user(
-            request
-        ):
+        if (
+            caller.role < AdminApiRole.ADMIN or caller.channel
+        ) and await self._would_shadow_cluster_user(request):
             raise ForbiddenError(
                 "the listener's user (the account that `server start` creates) would override "
                 f"the cluster-wide user {request.user} on this node",
@@ -143,10 +143,10 @@ class ReplicaPortOperations:
     @Route(
         "PUT",
         "/binlog/server/stop",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Stop accepting replicas on this node",
         body_is_optional=True,
-        error_statuses=CHANGE_ERROR_STATUSES,
+        error_statuses=WRITE_ROUTE_ERROR_STATUSES,
     )
     async def stop(self, request: schema.OfChannel) -> str:
         """Close this node's port for replicas and end their binlog streams. The port stays closed
@@ -167,7 +167,7 @@ class ReplicaPortOperations:
     @Route(
         "GET",
         "/binlog/server/status",
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="This node's listener and its replicas",
         error_statuses=(404,),
         has_large_reply=True,
@@ -187,7 +187,7 @@ class ReplicaPortOperations:
     @Route(
         "GET",
         "/binlog/server/newest",
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="Show the binlog position of the newest transaction",
         error_statuses=(404,),
     )
@@ -200,7 +200,7 @@ class ReplicaPortOperations:
             await catch_up(self._node)
             is_current = True
         with log.guard_long_read():
-            found = await newest_transaction(log)
+            found = await find_newest_transaction(log)
         if found is not None:
             return replies.NewestData(
                 file=found.file,
@@ -221,7 +221,7 @@ class ReplicaPortOperations:
     @Route(
         "GET",
         "/binlog/server/nodes",
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="List the nodes that replicas can connect to",
         reveals_no_table_data=True,
         error_statuses=(404,),
@@ -250,6 +250,6 @@ class ReplicaPortOperations:
                 for node in properties.source_nodes()
                 # List no nodes until a new cluster has generated its permanent id, because the
                 # group name that replicas store for connection failover may change until then.
-                if self._relays.state.has_identity
+                if self._relays.state.has_final_server_ids
             ],
         )

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import (
     BadRequestError,
@@ -19,9 +19,9 @@ from kingbus.admin.channels.leader_status import LeaderSourceStatusReporter
 from kingbus.admin.channels.source_change import apply_change_source_sql, merge_source_change
 from kingbus.admin.channels.source_gaps import GtidGapResolver
 from kingbus.admin.common.operation import (
-    CHANGE_ERROR_STATUSES,
-    AppliedState,
-    LeaderCall,
+    WRITE_ROUTE_ERROR_STATUSES,
+    AppliedRaftState,
+    ForwardedLeaderOperation,
     LeaderRoute,
     LostReplyRetryRule,
 )
@@ -29,16 +29,16 @@ from kingbus.admin.failover import filtered_replicas
 from kingbus.admin.failover.guards import FailoverGuardOperations
 from kingbus.admin.failover.instance_watch import DatabaseServerMonitor
 from kingbus.admin.failover.instances import DatabaseServerOperations
-from kingbus.admin.failover.outages import OutageTracker
+from kingbus.admin.failover.outages import LeaderlessPeriodTracker
 from kingbus.admin.failover.probe import SourceProbeResult
 from kingbus.admin.failover.promotion_evidence import PromotionObservations
 from kingbus.admin.failover.promotions import PromotionOperations
 from kingbus.admin.failover.reach import SourceReachabilityMonitor
 from kingbus.admin.failover.source_switch import SourceFailover, copy_with_addresses
-from kingbus.admin.failover.stored_source import StoredSource
-from kingbus.admin.failover.suspects import SuspectServerOperations
-from kingbus.admin.keys.cluster_key import KeyDistribution
-from kingbus.admin.users.capture import check_no_shared_source_account
+from kingbus.admin.failover.stored_source import StoredSourceSettings
+from kingbus.admin.failover.suspects import PossibleRowLossOperations
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
+from kingbus.admin.users.capture import reject_relay_account_as_queries_as
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.errors import KingbusError
@@ -49,13 +49,13 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, SourceConfig, TlsOptions
 from kingbus.recovery.left_out import parse_compressed_gtid_text
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.replicas.server.served_properties import ClusterIdentity
-from kingbus.servers.server_info import GTID_MODE, POSITION_MODE
+from kingbus.replicas.server.served_properties import ClusterServerIdentity
+from kingbus.servers.server_info import FILE_POSITION_MODE, GTID_MODE
 from kingbus.servers.session_plan import (
-    connect_timeout_for_storage,
-    flavor_mismatch_problem,
-    mode_change_problem,
-    source_config_problem,
+    describe_invalid_source_config,
+    describe_source_flavor_mismatch,
+    encode_connect_timeout_for_raft,
+    explain_impossible_mode_change,
 )
 from kingbus.source.monitor.group_role import encode_follow_option
 from kingbus.source.receiver import BinlogReceiver
@@ -69,21 +69,21 @@ STOP_SOURCE_PATH: Final = "/binlog/syncer/stop"
 CHANGE_SOURCE_PATH: Final = "/internal/source/change"
 FORGET_SOURCE_PATH: Final = "/internal/source/forget"
 _ADDRESS_FIELDS: Final = ("mysql_addr", "mysql_addrs")
-_SOURCE_ROUTE_ERROR_STATUSES: Final = (*CHANGE_ERROR_STATUSES, 502)
+_SOURCE_ROUTE_ERROR_STATUSES: Final = (*WRITE_ROUTE_ERROR_STATUSES, 502)
 
 # The timeout for testing the login and settings of a new source server. The manual documents this
 # value, which is short because an operator is waiting for the reply.
-SOURCE_CHECK_SECONDS_MAX = 10.0
+SOURCE_LOGIN_TEST_SECONDS_MAX = 10.0
 _SET_SOURCE_HINT = "kingbus source set --addr HOST:PORT --user USER"
-_START_FROM_WORDS = frozenset({"earliest", "now"})
+_START_FROM_KEYWORDS = frozenset({"earliest", "now"})
 
 
-def _has_failed_over(applied: AppliedState, body: Any) -> bool:
+def _has_failed_over(applied: AppliedRaftState, body: Any) -> bool:
     source = applied.channel.source_config
     return source is not None and source.started and list(source.addresses[:1]) == [body["to"]]
 
 
-def _failover_hint(body: Any) -> str:
+def _lost_failover_reply_hint(body: Any) -> str:
     """Return the hint to show when the reply to a failover request was lost.
 
     A request without an address must not be repeated blindly: if the first attempt succeeded, a
@@ -114,8 +114,8 @@ class SourceOperations:
         relays: RelayStateMachine,
         channel: int,
         receiver: BinlogReceiver,
-        identity: ClusterIdentity,
-        keys: KeyDistribution,
+        identity: ClusterServerIdentity,
+        keys: ClusterKeyDistributor,
         ask_member: Callable[[int, str, float], Awaitable[SourceProbeResult]],
         begins_trial: bool = False,
     ) -> None:
@@ -131,7 +131,7 @@ class SourceOperations:
         self._relays = relays
         self._channel_log = log = relays.channels[channel]
         self._receiver = receiver
-        self.stored = StoredSource(
+        self.stored = StoredSourceSettings(
             node=node, relays=relays, channel=channel, receiver=receiver, keys=keys
         )
         self._failover = SourceFailover(relay=log, receiver=receiver, propose=self.stored.propose)
@@ -139,7 +139,7 @@ class SourceOperations:
         self.reach = SourceReachabilityMonitor(
             node=node, relay=log, receiver=receiver, ask_member=ask_member
         )
-        self.suspects = SuspectServerOperations(relay=log, receiver=receiver, stored=self.stored)
+        self.suspects = PossibleRowLossOperations(relay=log, receiver=receiver, stored=self.stored)
         self.watch = DatabaseServerMonitor(
             relay=log, receiver=receiver, identity=identity, suspects=self.suspects
         )
@@ -157,7 +157,7 @@ class SourceOperations:
             watch=self.watch,
             failover=self._failover,
         )
-        self.outages = OutageTracker(lambda: bool(node.status().leader_id))
+        self.outages = LeaderlessPeriodTracker(lambda: bool(node.status().leader_id))
         self.guards = FailoverGuardOperations(
             relay=log,
             instances=self.instances,
@@ -180,7 +180,7 @@ class SourceOperations:
     @LeaderRoute(
         "PUT",
         START_SOURCE_PATH,
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Pull from a source",
         description="The leader tests the login to the source server within 10 s, and then "
         "starts replicating from it. An empty body uses the saved source settings.",
@@ -202,14 +202,14 @@ class SourceOperations:
             if self._is_running_with_config(config, password):
                 await self.stored.verify_and_store_password(password)
                 return ""
-            await self._check_source(config, password)
-            await self._propose_source(config, password)
+            await self._test_source_login_and_settings(config, password)
+            await self._propose_source_config(config, password)
         return ""
 
     @LeaderRoute(
         "PUT",
         "/binlog/syncer/config",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Store a source without starting",
         dials=_ADDRESS_FIELDS,
     )
@@ -218,13 +218,13 @@ class SourceOperations:
         warning if a node's disk quota (`reserve-data-size`) is too small for the source's binlog
         files.
         """
-        return await self._store_stopped_source(lambda _stored: request)
+        return await self._store_source_settings_if_stopped(lambda _stored: request)
 
     @LeaderRoute(
         "PATCH",
         "/binlog/syncer/config",
         name="change",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Change the saved source settings without starting replication",
         description="Omitted settings keep their values. While replication from the source "
         "is running, only `semi_sync` can be changed.",
@@ -241,7 +241,9 @@ class SourceOperations:
             if is_switch and request.mysql_password in {None, self.stored.password()}:
                 await self._switch_semi_sync(is_on=bool(request.semi_sync))
                 return ""
-        return await self._store_stopped_source(lambda stored: merge_source_change(stored, request))
+        return await self._store_source_settings_if_stopped(
+            lambda stored: merge_source_change(stored, request)
+        )
 
     async def _switch_semi_sync(self, *, is_on: bool) -> None:
         """Switch the relay's semi-sync acknowledgements on or off in the stored configuration. The
@@ -255,14 +257,14 @@ class SourceOperations:
                 hint=semi_sync_off_command(self._receiver.status().address),
             )
         config.semi_sync = is_on
-        if problem := source_config_problem(config):
+        if problem := describe_invalid_source_config(config):
             raise BadRequestError(problem)
         if (
             config := self._apply_trial_restore_limits(config)
         ) != self._channel_log.state.source_config:
             await self.stored.propose(Command(source_config=config))
 
-    async def _store_stopped_source(
+    async def _store_source_settings_if_stopped(
         self, requested: Callable[[SourceConfig | None], schema.StartSource]
     ) -> str:
         async with self.stored.lock:
@@ -274,14 +276,18 @@ class SourceOperations:
                     hint="replication is running; stop it first: kingbus source stop",
                 )
             config, password = self._build_config_from_request(requested(stored))
-            await self._propose_source(config, password)
+            await self._propose_source_config(config, password)
         size = await self._receiver.candidates.query_max_binlog_size(config, password)
         return warn_if_reserve_size_too_small(
             self._node.cluster, self._relays.state.members, size or 0
         )
 
     @LeaderRoute(
-        "PUT", STOP_SOURCE_PATH, role=Role.OPERATE, summary="Stop pulling", body_is_optional=True
+        "PUT",
+        STOP_SOURCE_PATH,
+        role=AdminApiRole.OPERATE,
+        summary="Stop pulling",
+        body_is_optional=True,
     )
     async def stop(self, request: schema.OfChannel) -> str:
         # The request contains only the replication channel's name, which the router has already
@@ -296,7 +302,7 @@ class SourceOperations:
                 _log.info("receiver stopped")
         return ""
 
-    @LeaderCall("PUT", CHANGE_SOURCE_PATH)
+    @ForwardedLeaderOperation("PUT", CHANGE_SOURCE_PATH)
     async def change(self, request: schema.ChangeSource) -> str:
         """Apply a CHANGE REPLICATION SOURCE TO statement to the saved source settings; omitted
         settings keep their values. Raises ConflictError while replication is running.
@@ -311,10 +317,10 @@ class SourceOperations:
             config, password = self._build_config_from_request(
                 apply_change_source_sql(stored, request)
             )
-            await self._propose_source(config, password)
+            await self._propose_source_config(config, password)
         return ""
 
-    @LeaderCall("PUT", FORGET_SOURCE_PATH)
+    @ForwardedLeaderOperation("PUT", FORGET_SOURCE_PATH)
     async def forget(self) -> str:
         """Remove the saved source settings, as RESET REPLICA ALL does.
 
@@ -339,17 +345,17 @@ class SourceOperations:
     @LeaderRoute(
         "PUT",
         "/binlog/syncer/failover",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Pull from another source server (fail over)",
         description="Reads the remaining transactions from the old source if it answers, "
         "pauses replication, and waits a few seconds for the new source to catch up. If "
         "their transactions match, the relay replicates from the new source. Otherwise "
         "nothing changes.",
         body_is_optional=True,
-        reply=replies.FailoverData,
+        reply_data_type=replies.FailoverData,
         error_statuses=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=("to",),
-        hint_if_unknown=_failover_hint,
+        lost_reply_hint=_lost_failover_reply_hint,
         retry_rule=LostReplyRetryRule(
             already_done_http_status=409,
             is_done=_has_failed_over,
@@ -371,7 +377,7 @@ class SourceOperations:
     @LeaderRoute(
         "PUT",
         "/binlog/syncer/accept-gap",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Resume replication without transactions that the source has purged",
         description="`gtid_set` must be exactly the transactions that the source has purged "
         "and the relay lacks. Replicas that lack these transactions get an error instead of "
@@ -390,7 +396,7 @@ class SourceOperations:
         async with self.stored.lock:
             now = self._receiver.status()
             running = now.address if now.status == "running" else ""
-            await self._gaps.accept_gap(
+            await self._gaps.accept_gtid_gap(
                 self.stored.config(), self.stored.password(), gtids, running=running
             )
         return ""
@@ -398,7 +404,7 @@ class SourceOperations:
     @LeaderRoute(
         "PUT",
         "/binlog/syncer/give-up",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Accept a new source that lacks transactions which the relay has",
         description="`gtid_set` must be exactly the transactions that the relay has and the "
         "new source lacks. Replicas that have applied these transactions keep them; other "
@@ -417,7 +423,7 @@ class SourceOperations:
     @LeaderRoute(
         "PUT",
         "/binlog/syncer/left-out",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Record the transactions that a point-in-time recovery skipped on a server",
         description="If the restored server later becomes the source, the relay continues "
         "without the skipped transactions.",
@@ -451,7 +457,7 @@ class SourceOperations:
         async with self.stored.lock:
             if not self.has_never_stored_source:
                 return
-            await self._propose_source(config, password)
+            await self._propose_source_config(config, password)
         # If the Raft log already has a list of servers that automatic failover may log in to, add
         # the addresses from the configuration file to that list.
         if self._channel_log.state.choice is not None:
@@ -485,7 +491,7 @@ class SourceOperations:
                         Command(source_config=self._apply_trial_restore_limits(SourceConfig()))
                     )
 
-    async def record_flavor(self) -> None:
+    async def store_mariadb_flavor(self) -> None:
         """Write `mariadb` into the saved source settings once the source is detected to be MariaDB.
         A leader of an older kingbus version would otherwise treat the source as MySQL.
         """
@@ -529,8 +535,10 @@ class SourceOperations:
                 if set(config.addresses) <= {*stored.addresses[1:], *retired}:
                     config = copy_with_addresses(config, list(stored.addresses))
             if not self.is_stored(config, None):
-                kept = self.stored.password_of(config.user)
-                await self._propose_source(config, password if kept is None else kept.reveal())
+                kept = self.stored.find_password_for_user(config.user)
+                await self._propose_source_config(
+                    config, password if kept is None else kept.reveal()
+                )
 
     def is_stored(self, config: SourceConfig, password: str | None) -> bool:
         """Return whether the source settings in the Raft log equal `config`, ignoring whether
@@ -575,7 +583,7 @@ class SourceOperations:
         user = request.mysql_user or stored.user
         if not user:
             raise BadRequestError("mysql_user is required", hint=_SET_SOURCE_HINT)
-        check_no_shared_source_account(self._relays.state.users.values(), self._channel, user)
+        reject_relay_account_as_queries_as(self._relays.state.users.values(), self._channel, user)
         mode = request.mode or stored.mode or self._existing_replication_mode()
         start_from = request.start_from
         if not start_from and mode == (stored.mode or GTID_MODE):
@@ -595,7 +603,7 @@ class SourceOperations:
             connect_timeout=(
                 stored.connect_timeout
                 if request.connect_timeout is None
-                else connect_timeout_for_storage(request.connect_timeout)
+                else encode_connect_timeout_for_raft(request.connect_timeout)
             ),
             follow=stored.follow
             if request.follow is None
@@ -603,12 +611,12 @@ class SourceOperations:
         )
         if request.tls is not None:
             config.tls.CopyFrom(TlsOptions(**request.tls.model_dump()))
-        problem = source_config_problem(config) or flavor_mismatch_problem(
+        problem = describe_invalid_source_config(config) or describe_source_flavor_mismatch(
             self._channel_log.state.flavor, config
         )
         if problem:
             raise BadRequestError(problem)
-        problem = mode_change_problem(self._channel_log.state, config)
+        problem = explain_impossible_mode_change(self._channel_log.state, config)
         if problem:
             raise ConflictError(problem)
         password = request.mysql_password
@@ -622,18 +630,18 @@ class SourceOperations:
         begun = "" if state.is_empty or state.source is None else state.source.mode
         return begun or GTID_MODE
 
-    async def _check_source(self, config: SourceConfig, password: str) -> None:
+    async def _test_source_login_and_settings(self, config: SourceConfig, password: str) -> None:
         try:
-            with trio.fail_after(SOURCE_CHECK_SECONDS_MAX + 0.5):
-                await self._receiver.candidates.check_source(config, password)
+            with trio.fail_after(SOURCE_LOGIN_TEST_SECONDS_MAX + 0.5):
+                await self._receiver.candidates.find_usable_source_server(config, password)
         except trio.TooSlowError:
             raise SourceRefusedError(
-                f"{config.addresses[0]} did not answer within {SOURCE_CHECK_SECONDS_MAX:.0f} s"
+                f"{config.addresses[0]} did not answer within {SOURCE_LOGIN_TEST_SECONDS_MAX:.0f} s"
             ) from None
         except KingbusError as error:
             raise SourceRefusedError(str(error), hint=error.hint) from error
 
-    async def _propose_source(self, config: SourceConfig, password: str) -> None:
+    async def _propose_source_config(self, config: SourceConfig, password: str) -> None:
         command = Command(source_config=self._apply_trial_restore_limits(config))
         await self.stored.encrypt_password_into_config(command.source_config, password)
         await self.stored.propose(command)
@@ -660,9 +668,9 @@ def validate_start_from(start_from: str, mode: str) -> str:
     later.
     """
     word = start_from.strip().lower()
-    if word in _START_FROM_WORDS:
+    if word in _START_FROM_KEYWORDS:
         return word
-    if mode == POSITION_MODE:
+    if mode == FILE_POSITION_MODE:
         return start_from.strip()
     try:
         return str(GtidSet.parse(start_from))

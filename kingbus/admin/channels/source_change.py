@@ -25,7 +25,7 @@ def apply_change_source_sql(
     """Merge the options of a CHANGE REPLICATION SOURCE TO statement into the saved source settings,
     and return the complete settings. Raises BadRequestError if they are invalid.
     """
-    with _as_bad_request():
+    with _convert_validation_errors():
         return _apply_sql_source_options(stored, change)
 
 
@@ -49,7 +49,7 @@ def merge_source_change(
     }
     if not change.addresses:
         kept["mysql_addrs"] = list(before.addresses)
-    with _as_bad_request():
+    with _convert_validation_errors():
         return _validate_source_settings(
             before, **(kept | given), tls=_merge_tls_settings(before, change.tls)
         )
@@ -84,7 +84,7 @@ def _merge_tls_settings(
 
 
 @contextmanager
-def _as_bad_request() -> Iterator[None]:
+def _convert_validation_errors() -> Iterator[None]:
     try:
         yield
     except ValidationError as error:

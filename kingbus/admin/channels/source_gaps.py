@@ -1,7 +1,7 @@
 """Implements `kingbus source accept-gap` and `kingbus source give-up`, which resume replication
 when the relay and the source have different transactions.
 
-`accept_gap` skips transactions that the source purged before the relay received them.
+`accept_gtid_gap` skips transactions that the source purged before the relay received them.
 `give_up_transactions` accepts a source that lacks transactions which the relay has. Each needs
 exactly the GTID set from the replication error, and checks the server again first.
 """
@@ -16,31 +16,31 @@ from kingbus.admin.api.errors import ConflictError, SourceRefusedError, Unavaila
 from kingbus.binlog.gtid import GtidSet
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import AcceptGap, Command, HistoryDiffers, SourceConfig
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.security.secrets import Secret
-from kingbus.servers.server_info import POSITION_MODE, SourceInfo
+from kingbus.servers.server_info import FILE_POSITION_MODE, SourceInfo
 from kingbus.source.choice.candidates import CANDIDATE_QUERY_SECONDS_MAX, SourceCheckError
 from kingbus.source.choice.decision import (
     SourceDecisionContext,
-    can_do_without_gtids,
     find_missing_gtids,
+    is_source_safe_without_gtids,
 )
-from kingbus.source.choice.flavors import server_gtid_sets
+from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.history import (
-    HistoryDiffersError,
-    decode_lost_gtids,
-    only_lacks_transactions,
+    SourceHistoryDivergedError,
+    decode_diverged_gtids,
+    only_lacks_other_servers_writes,
 )
 from kingbus.source.choice.inquiry import ServerExamination, SourceLoginParameters
 from kingbus.source.choice.proof import fingerprint_lost_transactions
-from kingbus.source.choice.records import SourceRecords
+from kingbus.source.choice.records import SourceSelectionStore
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.choice import (
     copy_with_next_revision,
     decode_optional_gtid_set,
     encode_optional_gtid_set,
     get_gtids_skipped_by_recovery,
-    record_restored_server,
+    record_gtids_skipped_in_restore,
 )
 from kingbus.state.command import MIN_VERSION_FOR_FILES_BEFORE_GAP
 
@@ -59,7 +59,7 @@ class GtidGapResolver:
     def __init__(
         self,
         *,
-        relay: ChannelLog,
+        relay: ChannelBinlogReader,
         receiver: BinlogReceiver,
         propose: Callable[[Command], Awaitable[None]],
     ) -> None:
@@ -83,14 +83,14 @@ class GtidGapResolver:
             )
         return list(found.values())
 
-    async def _wake_waiting_receiver(self, stored: SourceConfig) -> None:
+    async def _retry_stalled_replication(self, stored: SourceConfig) -> None:
         """Make stalled replication try again, by writing the unchanged source settings to the Raft
         log. The replication task treats this write as a configuration change.
         """
         if stored.started and self._receiver.status().status != "running":
             await self._propose(Command(source_config=stored))
 
-    def _require_source_records(self) -> SourceRecords:
+    def _require_source_records(self) -> SourceSelectionStore:
         if not self._receiver.records.can_record_source_choice:
             raise UnavailableError(
                 "this operation needs a later version of kingbus than at least one cluster node "
@@ -112,7 +112,7 @@ class GtidGapResolver:
                 "have skipped it"
             )
         if get_gtids_skipped_by_recovery(records.choice(stored), server_uuid) != gtids:
-            choice = record_restored_server(records.choice(stored), server_uuid, gtids)
+            choice = record_gtids_skipped_in_restore(records.choice(stored), server_uuid, gtids)
             # Drop the oldest records (at the end of the list) of transactions that recoveries
             # skipped, until the list fits its size limit. The limit exists because every snapshot
             # of the cluster's state contains the whole list.
@@ -137,7 +137,7 @@ class GtidGapResolver:
             decode_optional_gtid_set(choice.giving_up)
         )
         if gtids and done.union(decode_optional_gtid_set(choice.accepted)).contains(gtids):
-            await self._wake_waiting_receiver(stored)
+            await self._retry_stalled_replication(stored)
             return
         if gtids.overlaps(self._relay.state.accepted_gap):
             # Refuse GTIDs that the relay never received and only marked as missing with `source
@@ -156,7 +156,7 @@ class GtidGapResolver:
         if info.gtid_executed.contains(gtids):
             before = records.choice(stored)
             left_out = get_gtids_skipped_by_recovery(before, info.server_uuid).union(gtids)
-            choice = record_restored_server(before, info.server_uuid, left_out)
+            choice = record_gtids_skipped_in_restore(before, info.server_uuid, left_out)
             choice.accepted = encode_optional_gtid_set(
                 decode_optional_gtid_set(choice.accepted).union(gtids)
             )
@@ -174,7 +174,7 @@ class GtidGapResolver:
         await records.settle(info.server_uuid)
         await records.store_source_choice(choice)
         _log.warning("transactions were given up", gtids=str(gtids), source=info.address)
-        await self._wake_waiting_receiver(stored)
+        await self._retry_stalled_replication(stored)
 
     async def _find_server_missing_gtids(
         self, stored: SourceConfig, password: str, gtids: GtidSet
@@ -215,7 +215,7 @@ class GtidGapResolver:
                     f"these transactions need not be given up: the replica {info.address} is "
                     "getting them from the relay"
                 )
-            elif not can_do_without_gtids(info, gtids):
+            elif not is_source_safe_without_gtids(info, gtids):
                 refusal = ConflictError(
                     f"these transactions cannot be given up: {info.address} will write other "
                     "transactions under the same GTIDs"
@@ -238,10 +238,10 @@ class GtidGapResolver:
         if differs is not None or running:
             return differs
         return next(
-            (each for each in differing.records() if decode_lost_gtids(each) == gtids), None
+            (each for each in differing.records() if decode_diverged_gtids(each) == gtids), None
         )
 
-    async def _accept_source_history(
+    async def _accept_diverged_source_history(
         self, differs: HistoryDiffers, stored: SourceConfig, password: str, gtids: GtidSet
     ) -> None:
         """Resume replication from a source that has lost the transactions `gtids` and may have
@@ -251,9 +251,9 @@ class GtidGapResolver:
         that still has the lost transactions cannot cross the gap and gets an error, while a replica
         rebuilt from the source is accepted.
         """
-        address, lost = differs.source_address, decode_lost_gtids(differs)
+        address, lost = differs.source_address, decode_diverged_gtids(differs)
         if not lost:
-            raise ConflictError(differs.reason, hint=HistoryDiffersError(differs).hint)
+            raise ConflictError(differs.reason, hint=SourceHistoryDivergedError(differs).hint)
         if gtids != lost:
             raise ConflictError(
                 f"what {address} lost is {lost}, and not {gtids}",
@@ -270,7 +270,9 @@ class GtidGapResolver:
                 "that lost the transactions",
                 hint="kingbus source start",
             )
-        gap = server_gtid_sets(info).find_gtids_after_divergence(self._relay.state.executed)
+        gap = create_server_gtid_comparer(info).find_gtids_after_divergence(
+            self._relay.state.executed
+        )
         if not gap:
             raise ConflictError(
                 f"the source {address} is not ahead of the relay yet, so a replica that still has "
@@ -289,7 +291,7 @@ class GtidGapResolver:
         if stored.started:
             await self._propose(Command(source_config=stored))
 
-    async def accept_gap(
+    async def accept_gtid_gap(
         self, stored: SourceConfig, password: str, gtids: GtidSet, *, running: str = ""
     ) -> None:
         """Carry out `kingbus source accept-gap`: resume replication without the transactions
@@ -300,13 +302,13 @@ class GtidGapResolver:
         (`running`) that has the transactions. If the source itself has lost transactions, `gtids`
         must instead be that lost set.
         """
-        if stored.mode == POSITION_MODE:
+        if stored.mode == FILE_POSITION_MODE:
             raise ConflictError(
                 "`kingbus source accept-gap` is not available yet for a source without GTIDs"
             )
         differs = self._find_history_difference(gtids, running=running)
         if differs is not None:
-            await self._accept_source_history(differs, stored, password, gtids)
+            await self._accept_diverged_source_history(differs, stored, password, gtids)
             return
         info = await self._find_server_with_gap(stored, password, gtids)
         state = self._relay.state
@@ -350,7 +352,7 @@ class GtidGapResolver:
 
     def _gtids_purged_but_needed(self, info: SourceInfo) -> GtidSet:
         state, needed = self._relay.state, self._receiver.inquiry.required_gtids()
-        return server_gtid_sets(info).find_purged_missing_gtids(
+        return create_server_gtid_comparer(info).find_purged_missing_gtids(
             state.executed, state.mariadb_gtids_before_last_file, needed
         )
 
@@ -407,11 +409,15 @@ def _gtids_missing_on_server(examined: ServerExamination) -> GtidSet:
     """Return the GTIDs that the relay has but that a failover candidate lacks, or has executed only
     as empty transactions.
     """
-    known, info, decision = examined.relay_source_state, examined.report.info, examined.decision
+    known, info, decision = (
+        examined.relay_source_state,
+        examined.report.info,
+        examined.source_decision,
+    )
     if decision.differs is not None:
         return (
-            decode_lost_gtids(decision.differs)
-            if only_lacks_transactions(decision.differs)
+            decode_diverged_gtids(decision.differs)
+            if only_lacks_other_servers_writes(decision.differs)
             else GtidSet()
         )
     return GtidSet() if info is None else find_missing_gtids(known, info)

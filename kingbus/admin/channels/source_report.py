@@ -9,13 +9,13 @@ from typing import Any, Final, Protocol
 import trio
 
 from kingbus.admin.common.operation import (
-    LeaderCall,
+    ForwardedLeaderOperation,
 )
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.replicas.dump.source_reports import SourceReport
+from kingbus.replicas.dump.source_reports import SourceStateReport
 from kingbus.security.secrets import Secret
 from kingbus.servers.server_info import SourceInfo
 from kingbus.state.contents import copy_protobuf_message
@@ -24,7 +24,7 @@ from kingbus.state.relay_state import RelayState
 _log = get_logger("admin")
 
 SOURCE_GTID_REPORT_PATH: Final = "/internal/source/report"
-SOURCE_REPORT_SECONDS_MAX: Final = 16.0
+SOURCE_GTID_QUERY_SECONDS_MAX: Final = 16.0
 """The timeout for the leader's query of the source's GTIDs, including the wait for an earlier
 query. The node that asked the leader waits 20 s.
 """
@@ -42,7 +42,7 @@ class Receiver(Protocol):
     async def query_server_info(self, config: SourceConfig, password: str) -> SourceInfo: ...
 
 
-class SourceReporter:
+class UnreceivedGtidReporter:
     """Runs on the leader, and tells other nodes which transactions the source has that the relay
     has not received yet. It opens at most one extra connection to the source.
 
@@ -67,10 +67,10 @@ class SourceReporter:
         self._asked_at = float("-inf")
         self._info: SourceInfo | None = None
 
-    @LeaderCall("GET", SOURCE_GTID_REPORT_PATH)
+    @ForwardedLeaderOperation("GET", SOURCE_GTID_REPORT_PATH)
     async def report(self) -> dict[str, Any]:
         """Query the source for the transactions that the relay has not received yet, and return the
-        result as the fields of a `SourceReport`.
+        result as the fields of a `SourceStateReport`.
         """
         if not has_source(self._state()):
             return {"has_source": False}
@@ -103,7 +103,7 @@ class SourceReporter:
         """Return the source server's GTID sets and settings as queried after the time `moment`,
         reusing a concurrent caller's query if possible. Return None if the source does not answer.
         """
-        with trio.move_on_after(SOURCE_REPORT_SECONDS_MAX):
+        with trio.move_on_after(SOURCE_GTID_QUERY_SECONDS_MAX):
             async with self._lock:
                 if self._asked_at < moment:
                     asked_at = trio.current_time()
@@ -150,9 +150,9 @@ def has_source(state: RelayState) -> bool:
     return state.differing.get_divergence(_source_address_and_uuid(state)[1]) is None
 
 
-async def request_source_report(
+async def ask_leader_for_unreceived_gtids(
     forward: Callable[[str, str, object], Awaitable[Any]], channel: str
-) -> SourceReport:
+) -> SourceStateReport:
     """Ask the leader which transactions the source has that the relay has not received yet.
 
     The report is empty if there is no leader, or if the leader runs an earlier version.
@@ -162,7 +162,7 @@ async def request_source_report(
             "GET", SOURCE_GTID_REPORT_PATH, {"channel": channel} if channel else {}
         )
         coming = report.get("coming")
-        return SourceReport(
+        return SourceStateReport(
             has_source=report.get("has_source", True),
             gtids_still_to_receive=None
             if coming is None
@@ -174,4 +174,4 @@ async def request_source_report(
             quiet_seconds=report.get("quiet_seconds"),
             skipped=tuple(report.get("skipped", ())),
         )
-    return SourceReport()
+    return SourceStateReport()

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies
 from kingbus.admin.api.codes import NOT_PRIMARY
 from kingbus.admin.api.errors import ForwardedError, UnavailableError, no_leader, status_of
@@ -16,7 +16,7 @@ from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.leader_status import BODY_WITHOUT_GTID_SETS, SOURCE_STATUS_PATH
 from kingbus.admin.common.operation import (
-    CHANGE_ERROR_STATUSES,
+    WRITE_ROUTE_ERROR_STATUSES,
     ChannelName,
     Route,
 )
@@ -68,9 +68,9 @@ class SourceStatus:
     @Route(
         "GET",
         SOURCE_STATUS_PATH,
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="Show the status of replication from the source",
-        reply=replies.SyncerStatusData,
+        reply_data_type=replies.SyncerStatusData,
         error_statuses=(404, 503),
         has_large_reply=True,
     )
@@ -86,7 +86,7 @@ class SourceStatus:
     @Route(
         "GET",
         "/primary/{address}",
-        role=Role.NONE,
+        role=AdminApiRole.NONE,
         summary="Whether applications should write to this server",
         description="Returns 200 only if a majority of the nodes confirms that the server at "
         "HOST:PORT is the current source and accepts writes. A 503 with the header "
@@ -127,7 +127,7 @@ class SourceStatus:
     @Route(
         "GET",
         CANDIDATES_PATH,
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Compare the candidates for the next source",
         description="The leader logs in to each configured source address with the "
         "replication account, and compares the server's transactions with the relay. "
@@ -135,8 +135,8 @@ class SourceStatus:
         "checked; an unconfigured server that asks for the clear-text password also needs "
         "`send_password`. Nothing is changed, but the request is audited, unless it is a "
         "failover guard's routine check of a known server.",
-        reply=list[replies.CandidateData],
-        error_statuses=CHANGE_ERROR_STATUSES,
+        reply_data_type=list[replies.CandidateData],
+        error_statuses=WRITE_ROUTE_ERROR_STATUSES,
         dials=("to",),
     )
     async def candidates(
@@ -177,11 +177,11 @@ class SourceStatus:
     @Route(
         "GET",
         INSTANCES_PATH,
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="The recorded database servers, and whether each could be promoted",
         description="With `compare`, the leader first logs in to each database server with "
         "the replication account and compares its transactions with the relay's.",
-        reply=list[replies.InstanceData],
+        reply_data_type=list[replies.InstanceData],
         error_statuses=(404, 503),
     )
     async def instances(

@@ -15,13 +15,13 @@ from typing import Annotated, Any, Final
 
 import trio
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.member_requests import Forward, unpacked
 from kingbus.admin.api.portable_json import portable, read_stored
 from kingbus.admin.common.operation import (
-    LeaderCall,
-    Query,
+    ForwardedLeaderOperation,
+    QueryParameter,
     Route,
 )
 from kingbus.admin.common.proposals import propose
@@ -32,7 +32,7 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import AuditLine, AuditLines, Command
 from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.approvals import approved_addresses
+from kingbus.state.approvals import list_approved_database_addresses
 from kingbus.state.audit import BYTES_MAX, LINES_MAX
 from kingbus.state.instances import list_instances
 from kingbus.state.relay_state import RelayState
@@ -52,7 +52,7 @@ AUDIT_STORE_SECONDS_MAX: Final = 2.0
 to the other nodes.
 """
 AUDIT_RETRY_SECONDS: Final = 5.0
-REPEATS_PER_MINUTE_MAX: Final = 10
+SIMILAR_AUDIT_LINES_PER_MINUTE_MAX: Final = 10
 """The maximum number of identical audit lines, or of refused requests from one caller, that enter
 the cluster-wide audit log per minute. Further lines go only to the node's local log.
 """
@@ -70,7 +70,7 @@ _DAY_MICROSECONDS: Final = 86_400 * 10**6
 _AUDIT_VALUE_CHARACTERS_MAX: Final = 200
 _AUDIT_ACTION_CHARACTERS_MAX: Final = 500
 _DETAILS_CHARACTERS_MAX: Final = 1000
-_REASON_CHARACTERS_MAX: Final = 4096
+_REFUSAL_REASON_CHARACTERS_MAX: Final = 4096
 """The maximum length of the error text that is logged locally when an admin request is refused."""
 _SECRET_FIELD_NAME_PATTERN: Final = re.compile(
     r"pass|secret|token|key|credential|sha2|native", re.IGNORECASE
@@ -92,7 +92,7 @@ class LeaderAuditLogAppender:
         self._relays = relays
         self._lock = trio.Lock()
 
-    @LeaderCall("POST", AUDIT_LINES_PATH)
+    @ForwardedLeaderOperation("POST", AUDIT_LINES_PATH)
     async def add(self, body: object) -> str:
         """Append the audit lines that a node has sent to the Raft log. Lines that are already
         stored are skipped, so the node can safely resend them.
@@ -158,7 +158,7 @@ class AuditLogWriter:
         from the stricter rate limits for refusals.
         """
         action, refusal = (
-            mask_url_passwords(each, _REASON_CHARACTERS_MAX) for each in (action, refusal)
+            mask_url_passwords(each, _REFUSAL_REASON_CHARACTERS_MAX) for each in (action, refusal)
         )
         text = {
             "": "change",
@@ -168,7 +168,9 @@ class AuditLogWriter:
         _log.info(text, who=who, address=address, action=action, body=details, reason=refusal)
         who = escape_and_truncate(who, _AUDIT_VALUE_CHARACTERS_MAX)
         is_refused = bool(refusal) and is_limited
-        if not replicate or self._exceeds_limits(who, action, details, is_refused=is_refused):
+        if not replicate or self._exceeds_audit_rate_limits(
+            who, action, details, is_refused=is_refused
+        ):
             return
         # Give each audit line a later time than the previous line, because the node's name and the
         # time together identify a line.
@@ -203,7 +205,7 @@ class AuditLogWriter:
         address, choice, config = fields.get("to"), state.choice, state.source_config
         if all(each.address != address for each in list_instances(choice, config)):
             return False
-        return address in approved_addresses(choice, config) or any(
+        return address in list_approved_database_addresses(choice, config) or any(
             (line.who, line.action, line.details, line.refusal) == (who, action, details, "")
             for line in self._held()
         )
@@ -250,7 +252,9 @@ class AuditLogWriter:
             if self._waiting:
                 await self.flush_queued_lines()
 
-    def _exceeds_limits(self, who: str, action: str, details: str, *, is_refused: bool) -> bool:
+    def _exceeds_audit_rate_limits(
+        self, who: str, action: str, details: str, *, is_refused: bool
+    ) -> bool:
         now = self._clock()
         if not 0 <= now - self._minute < _SECONDS_PER_MINUTE:
             self._minute = now
@@ -259,7 +263,7 @@ class AuditLogWriter:
         # could otherwise evade the limit by varying the request.
         kind = (who,) if is_refused else (who, action, details)
         self._same[kind] += 1
-        return self._same[kind] > REPEATS_PER_MINUTE_MAX or (
+        return self._same[kind] > SIMILAR_AUDIT_LINES_PER_MINUTE_MAX or (
             is_refused and self._is_refusal_quota_used_up(who)
         )
 
@@ -281,12 +285,12 @@ class AuditLogWriter:
         "GET",
         "/audit",
         name="audit",
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="The audit log",
         description="Returns the newest `limit` lines of the audit log, oldest first.",
     )
     def last(
-        self, limit: Annotated[int, Query(ge=1, le=LINES_MAX)] = LINES_MAX
+        self, limit: Annotated[int, QueryParameter(ge=1, le=LINES_MAX)] = LINES_MAX
     ) -> list[replies.AuditData]:
         return [_audit_line_to_reply(line) for line in self._held()[-limit:]]
 

@@ -13,10 +13,10 @@ from kingbus.admin.api.errors import UnavailableError, no_leader
 from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
 
-CATCH_UP_SECONDS_MAX: Final = 10.0
+RAFT_CATCH_UP_SECONDS_MAX: Final = 10.0
 
 
-class LaggingError(UnavailableError):
+class NodeLaggingError(UnavailableError):
     """The cluster has a Raft leader, but this node has not applied enough of the Raft log to answer
     a request with current data.
     """
@@ -26,15 +26,15 @@ async def catch_up(node: RaftDriver) -> None:
     """Wait until this node has applied every Raft log entry that was committed before this call, so
     that it reads current data.
 
-    Raises LaggingError, and UnavailableError without a leader.
+    Raises NodeLaggingError, and UnavailableError without a leader.
     """
-    with trio.move_on_after(CATCH_UP_SECONDS_MAX) as timeout:
+    with trio.move_on_after(RAFT_CATCH_UP_SECONDS_MAX) as timeout:
         try:
-            await node.wait_applied(await node.read_index())
+            await node.wait_until_index_applied(await node.read_index())
         except KingbusError as error:
             raise no_leader() from error
     if timeout.cancelled_caught:
-        raise LaggingError(
+        raise NodeLaggingError(
             "cannot answer with current data, because this node lags behind the others in the "
             "cluster",
             hint="ask another node",

@@ -4,7 +4,7 @@
 |---|---|---|
 | `Route` | the node that was asked | clients, over HTTP |
 | `LeaderRoute` | the leader | clients, over HTTP at any node |
-| `LeaderCall` | the leader | members, with `forward` |
+| `ForwardedLeaderOperation` | the leader | members, with `forward` |
 
 The HTTP route, its access rule, its entry in `/openapi.json` and the forwarding to the leader all
 follow from the record and the method's signature. These parameter names have a meaning:
@@ -15,7 +15,7 @@ follow from the record and the method's signature. These parameter names have a 
 | `body` | on the leader: a body without a model, unchanged |
 | `call` | on the node that was asked: who sent the request |
 | `channel` | the channel's name: from the query for a `Route`, from the body on the leader |
-| any other, in a `Route` | the query parameter of that name; see `Query` |
+| any other, in a `Route` | the query parameter of that name; see `QueryParameter` |
 
 The class of such methods is a *subject*. Its `TAG` groups its routes in `/openapi.json`, and
 `service.operations` lists all subjects.
@@ -29,12 +29,12 @@ from typing import Annotated, Any, Final, TypeVar
 
 from pydantic import BaseModel
 
-from kingbus.accounts.roles import Caller, Role
+from kingbus.accounts.roles import AdminApiCaller, AdminApiRole
 from kingbus.admin.api.schema import CHANNEL_CHARACTERS_MAX
 from kingbus.membership.cluster import Cluster
 from kingbus.state.relay_state import RelayState
 
-CHANGE_ERROR_STATUSES: Final = (400, 404, 409, 503)
+WRITE_ROUTE_ERROR_STATUSES: Final = (400, 404, 409, 503)
 """The HTTP statuses with which a route that changes something may fail."""
 _OPERATION_ATTRIBUTE_NAME: Final = "operation"
 
@@ -42,7 +42,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Query:
+class QueryParameter:
     """Describes a query parameter, as in `limit: Annotated[int, Query(ge=1)]`."""
 
     alias: str | None = None
@@ -54,7 +54,7 @@ class Query:
 
 ChannelName = Annotated[
     str,
-    Query(
+    QueryParameter(
         max_length=CHANNEL_CHARACTERS_MAX,
         description="the name of the replication channel; empty for the default channel",
     ),
@@ -65,14 +65,14 @@ ChannelName = Annotated[
 class HttpRequestContext:
     """An HTTP request: its sender, its method and path as `action`, and its unparsed body."""
 
-    caller: Caller
+    caller: AdminApiCaller
     host: str | None
     action: str
     body: bytes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RawReply:
+class NonJsonReply:
     """A reply that is not JSON."""
 
     content: bytes
@@ -81,7 +81,7 @@ class RawReply:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AppliedState:
+class AppliedRaftState:
     """A node's current copy of the Raft-replicated state: the cluster's members, the cluster-wide
     settings, and the state of the replication channel that a request refers to.
     """
@@ -102,8 +102,8 @@ class LostReplyRetryRule:
     """
 
     already_done_http_status: int
-    is_done: Callable[[AppliedState, Any], bool] = lambda _applied, _body: True
-    build_success_reply: Callable[[AppliedState, Any], Any] = lambda _applied, _body: ""
+    is_done: Callable[[AppliedRaftState, Any], bool] = lambda _applied, _body: True
+    build_success_reply: Callable[[AppliedRaftState, Any], Any] = lambda _applied, _body: ""
 
 
 def _raise_not_implemented(*_arguments: object) -> Any:
@@ -111,7 +111,7 @@ def _raise_not_implemented(*_arguments: object) -> Any:
 
 
 @dataclass(frozen=True)
-class Operation:
+class AdminOperation:
     """The base class of the decorators, such as `Route`, that expose a method as an admin operation
     with an HTTP method and path.
     """
@@ -129,7 +129,7 @@ class Operation:
     """Whether the handler's class has one instance per replication channel, rather than one per
     node. `operations_of_class` sets this field.
     """
-    tag: str = ""
+    openapi_tag: str = ""
     """The route's group in `/openapi.json`. The default is the `TAG` of the method's class."""
 
     def __call__(self, method: F) -> F:
@@ -150,12 +150,12 @@ class Operation:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Route(Operation):
+class Route(AdminOperation):
     """A decorator that exposes a method as an admin API route. The node that receives the request
     runs the method itself, even if there is no Raft leader.
     """
 
-    role: Role
+    role: AdminApiRole
     """The lowest role that may use the route."""
     summary: str
     """The route's one-line description. A route without a summary is left out of
@@ -165,7 +165,7 @@ class Route(Operation):
     name: str = ""
     """The first part of the OpenAPI operation id. The default is the method's name."""
     body_is_optional: bool = False
-    reply: Any = None
+    reply_data_type: Any = None
     """The type of the reply's `data` field, for handlers whose return annotation does not give it.
     If the handler yields batches asynchronously, they are sent as one JSON list.
     """
@@ -173,9 +173,9 @@ class Route(Operation):
     """The HTTP statuses with which the route may fail, apart from those that every route can
     return.
     """
-    responses: Mapping[int, Mapping[str, Any]] = field(default_factory=dict)
+    extra_openapi_responses: Mapping[int, Mapping[str, Any]] = field(default_factory=dict)
     """Additions to the responses in `/openapi.json`, by status."""
-    changes_nothing: bool = False
+    is_read_only_post: bool = False
     """Set for a POST route that only reads."""
     reveals_no_channel_data: bool = False
     """True if the route reveals nothing about any replication channel, so that accounts which are
@@ -210,7 +210,7 @@ class Route(Operation):
 
 
 @dataclass(frozen=True, kw_only=True)
-class LeaderCall(Operation):
+class ForwardedLeaderOperation(AdminOperation):
     """A decorator for a method that runs on the Raft leader when another node forwards a request to
     it. The method must return plain JSON data.
     """
@@ -220,28 +220,28 @@ class LeaderCall(Operation):
     other cluster nodes.
     """
     retry_rule: LostReplyRetryRule | None = None
-    hint_if_unknown: Callable[[Any], str] = lambda _body: ""
+    lost_reply_hint: Callable[[Any], str] = lambda _body: ""
     """A function of the request body that returns advice for the client if the Raft leader's reply
     was lost. If it returns any text, the request is considered unsafe to resend automatically.
     """
 
     @property
-    def takes_channel(self) -> bool:
+    def accepts_channel_name(self) -> bool:
         """Whether the request's body may name a replication channel."""
         return self.is_per_channel or "channel" in method_parameters(self.handler_method)
 
 
 @dataclass(frozen=True, kw_only=True)
-class LeaderRoute(Route, LeaderCall):
+class LeaderRoute(Route, ForwardedLeaderOperation):
     """A decorator for an admin API route whose handler runs on the Raft leader. Any node accepts
     the request and forwards its body.
 
     `prepare_request_method` and `build_reply_method` are methods of the handler's class that run on
     the receiving node, and may take `request` and `call`. If the leader needs more than the
-    client's body, use a `Route` that forwards to a `LeaderCall`.
+    client's body, use a `Route` that forwards to a `ForwardedLeaderOperation`.
     """
 
-    error_statuses: tuple[int, ...] = CHANGE_ERROR_STATUSES
+    error_statuses: tuple[int, ...] = WRITE_ROUTE_ERROR_STATUSES
     prepare_request_method: Callable[..., Any] | None = None
     """An optional method that runs on the receiving node, and converts the client's request before
     it is forwarded to the Raft leader.
@@ -269,24 +269,24 @@ class LeaderRoute(Route, LeaderCall):
 
 def operations_of_class(
     kind: type, subject: Callable[[str], object], *, is_per_channel: bool = False
-) -> Iterator[Operation]:
+) -> Iterator[AdminOperation]:
     """Yield the admin operations that the decorated methods of a class define. `subject` returns
     the instance of that class for a channel's name.
     """
     for method in vars(kind).values():
-        record: Operation | None = getattr(method, _OPERATION_ATTRIBUTE_NAME, None)
+        record: AdminOperation | None = getattr(method, _OPERATION_ATTRIBUTE_NAME, None)
         if record is not None:
-            tag = record.tag or getattr(kind, "TAG", "")
+            tag = record.openapi_tag or getattr(kind, "TAG", "")
             yield replace(
                 record,
                 handler_method=method,
                 get_handler_object=subject,
                 is_per_channel=is_per_channel,
-                tag=tag,
+                openapi_tag=tag,
             )
 
 
-def operations_of_objects(*subjects: object) -> Iterator[Operation]:
+def operations_of_objects(*subjects: object) -> Iterator[AdminOperation]:
     """Yield the admin API operations defined by the decorated methods (such as `@Route`) of
     `subjects`. Each object handles its operations for all replication channels.
     """

@@ -5,7 +5,7 @@ supports the command.
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command
-from kingbus.relay.proposals import propose_and_apply
+from kingbus.relay.proposals import propose_and_wait_until_applied
 from kingbus.state.command import version_needed
 from kingbus.state.relay_state import RelayState
 
@@ -18,7 +18,7 @@ async def propose(node: RaftDriver, cluster: RelayState, command: Command) -> No
     ignore it.
     """
     require_command_version(node, cluster, version_needed(command))
-    await propose_and_apply(node, command)
+    await propose_and_wait_until_applied(node, command)
 
 
 def require_command_version(node: RaftDriver, cluster: RelayState, needed: int) -> None:

@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING
 
 from kingbus.admin.api import replies, schema
 from kingbus.binlog.gtid import GtidSet
-from kingbus.health.table import severity_of
+from kingbus.health.table import get_problem_severity
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
 from kingbus.pb import record_pb2
 from kingbus.pb.command_pb2 import JoinToken, Promotion, ServerConfig, SourceChoice
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 from kingbus.relay.file_content import iterate_missing_ranges
 from kingbus.source.monitor.group_role import group_role_to_follow
-from kingbus.source.monitor.safety import safe_semi_sync_settings
-from kingbus.state.backups import Backup
+from kingbus.source.monitor.safety import get_semi_sync_settings_if_lossless
+from kingbus.state.backups import RegisteredBackup
 from kingbus.state.contents import FIRST_EVENT_POSITION
 from kingbus.state.gaps import missing_before
 from kingbus.state.relay_state import RelayState
@@ -24,10 +24,10 @@ from kingbus.state.relay_state import RelayState
 if TYPE_CHECKING:
     from kingbus.archive.archived_file import ArchivedFile
     from kingbus.archive.archiver import Archiver
-    from kingbus.node.status import CatchUpProgress, NodeStatus
+    from kingbus.node.status import NodeStatus, SnapshotCatchUpProgress
     from kingbus.replicas.connections import ReplicaStatus
-    from kingbus.replicas.server.served_properties import ClusterIdentity
-    from kingbus.retention.purger import SeenReplica
+    from kingbus.replicas.server.served_properties import ClusterServerIdentity
+    from kingbus.retention.purger import ReplicaPurgeForecast
     from kingbus.security.reloaded_files import CertificateState
     from kingbus.source.choice.fitness import PromotionAssessment
     from kingbus.source.status import ReceiverStatus
@@ -48,7 +48,7 @@ def describe_channels(
 
 
 def describe_backups(
-    noted: Sequence[tuple[str, Backup]], purged: GtidSet
+    noted: Sequence[tuple[str, RegisteredBackup]], purged: GtidSet
 ) -> list[replies.BackupData]:
     """Build the admin API's list of registered database backups. A backup is `complete` if it
     contains all of `purged`, the transactions that are no longer available from the relay or its
@@ -59,7 +59,7 @@ def describe_backups(
             name=name,
             gtids=str(each.gtids),
             time=schema.time_text(each.time),
-            complete=each.contains(purged),
+            complete=each.contains_gtids(purged),
         )
         for name, each in noted
     ]
@@ -142,7 +142,7 @@ def _member_version(member: Member, state: RelayState) -> str | None:
 
 
 def describe_health_problems(
-    raised: Iterable[Problem], member: str = ""
+    raised: Iterable[HealthProblem], member: str = ""
 ) -> list[replies.ProblemData]:
     """Convert health problems to their admin API models. A problem that names no affected server is
     attributed to the cluster node `member`.
@@ -150,7 +150,7 @@ def describe_health_problems(
     return [
         replies.ProblemData(
             code=each.code,
-            severity=severity_of(each),
+            severity=get_problem_severity(each),
             subject=each.subject or member,
             text=each.text,
             action=each.advice or each.action,
@@ -163,7 +163,7 @@ def describe_health_problems(
 def describe_receiver_status(
     state: RelayState,
     receiver: "ReceiverStatus",
-    identity: "ClusterIdentity",
+    identity: "ClusterServerIdentity",
     *,
     with_sets: bool,
 ) -> replies.SyncerStatusData:
@@ -223,7 +223,7 @@ def describe_receiver_status(
         given_up_gtid_set=str(state.accepted_lost_gtids) if with_sets else "",
         problems=describe_health_problems(receiver.problems),
         commits_are_safe=receiver.commits_are_safe,
-        safety_is_stored=bool(safe_semi_sync_settings(choice)),
+        safety_is_stored=bool(get_semi_sync_settings_if_lossless(choice)),
         source_semi_sync=dict(choice.semi_sync) or None,
         promotion=describe_promotion(choice.promotion) if choice.HasField("promotion") else None,
     )
@@ -350,7 +350,7 @@ def describe_replica(replica: "ReplicaStatus") -> replies.ReplicaData:
 
 
 def describe_known_replica(
-    replica: "SeenReplica", channel: str, now: float
+    replica: "ReplicaPurgeForecast", channel: str, now: float
 ) -> replies.SeenReplicaData:
     """Build the API reply for a replica that has connected to the cluster at some time, as of the
     Unix time `now`.
@@ -372,7 +372,7 @@ def describe_archive_status(archive: "Archiver") -> replies.ArchiveData:
     """Build the admin API's status of the binlog archive (S3 or a directory) from this node's
     archiver.
     """
-    status, end = archive.status(), describe_archive_end(archive)
+    status, end = archive.status(), describe_latest_recoverable_point(archive)
     return replies.ArchiveData(
         target=status.store_location,
         serving=status.serves_replicas,
@@ -392,7 +392,7 @@ def describe_archive_status(archive: "Archiver") -> replies.ArchiveData:
     )
 
 
-def describe_archive_end(archive: "Archiver") -> dict[str, str | None]:
+def describe_latest_recoverable_point(archive: "Archiver") -> dict[str, str | None]:
     """Return the latest time and GTID set to which a database can be recovered from the binlog
     archive, as fields of `ArchiveData`.
     """
@@ -477,7 +477,7 @@ def describe_node_status(
     *,
     cluster_id: int,
     version: str,
-    raised: Sequence[Problem],
+    raised: Sequence[HealthProblem],
     at_rest: "LogEncodingStatus | None" = None,
     copying: replies.CopyData | None = None,
     state_hash: str,
@@ -558,7 +558,9 @@ def _describe_storage_encoding(status: "LogEncodingStatus") -> replies.AtRestDat
     )
 
 
-def _describe_catch_up_progress(catch_up: "CatchUpProgress | None") -> replies.CatchUpData | None:
+def _describe_catch_up_progress(
+    catch_up: "SnapshotCatchUpProgress | None",
+) -> replies.CatchUpData | None:
     if catch_up is None:
         return None
     return replies.CatchUpData(

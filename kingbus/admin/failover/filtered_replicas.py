@@ -9,12 +9,12 @@ from kingbus.admin.api.errors import ConflictError
 from kingbus.inputs.table_patterns import has_wildcards_or_exclusions
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.source.choice.records import ChoiceChangedError, SourceRecords
+from kingbus.source.choice.records import ConcurrentSourceChoiceUpdateError, SourceSelectionStore
 from kingbus.state.command import MIN_VERSION_FOR_TABLE_WILDCARDS
 from kingbus.state.filtered_replicas import (
-    FILTERED_REPLICAS_MAX,
+    TABLE_FILTERED_REPLICAS_MAX,
     get_table_filter_user,
-    record_filtered_replica,
+    record_table_filtered_replica,
 )
 from kingbus.texts import quote_shell_word
 
@@ -28,7 +28,7 @@ _log = get_logger("admin")
 
 
 async def add_filtered_replica(
-    records: SourceRecords,
+    records: SourceSelectionStore,
     config: SourceConfig,
     key: str,
     user: str,
@@ -56,7 +56,7 @@ async def add_filtered_replica(
         )
     others = [each for each in choice.filtered if each.server_uuid != key]
     size = sum(each.ByteSize() for each in others) + len(since) + sum(map(len, tables))
-    if len(others) >= FILTERED_REPLICAS_MAX or (
+    if len(others) >= TABLE_FILTERED_REPLICAS_MAX or (
         others and tables and size > _FILTERED_LIST_BYTES_MAX
     ):
         oldest = quote_shell_word(others[0].server_uuid)
@@ -70,7 +70,9 @@ async def add_filtered_replica(
     _log.info("a replica reads only some tables, and cannot become the source", replica=key)
 
 
-async def forget_filtered_replica(records: SourceRecords, config: SourceConfig, key: str) -> None:
+async def forget_filtered_replica(
+    records: SourceSelectionStore, config: SourceConfig, key: str
+) -> None:
     """Remove the server with the UUID `key` from the list of replicas that received only some
     tables, which otherwise bars it from becoming the source.
     """
@@ -78,7 +80,7 @@ async def forget_filtered_replica(records: SourceRecords, config: SourceConfig, 
 
 
 async def _write_filtered_replica_record(
-    records: SourceRecords,
+    records: SourceSelectionStore,
     config: SourceConfig,
     key: str,
     user: str,
@@ -95,11 +97,11 @@ async def _write_filtered_replica_record(
             choice = SourceChoice(number=choice.number, filtered=choice.filtered, approved=approved)
         try:
             return await records.store_source_choice(
-                record_filtered_replica(choice, key, user, tables, since)
+                record_table_filtered_replica(choice, key, user, tables, since)
             )
         # Retry if another task, such as the one that replicates from the source, changed the same
         # `SourceChoice` record between our read and write.
-        except ChoiceChangedError:
+        except ConcurrentSourceChoiceUpdateError:
             if not attempts_left:
                 raise
     return None

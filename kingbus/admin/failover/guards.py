@@ -11,41 +11,41 @@ from typing import Any, Final, Literal, TypeAlias
 
 import trio
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderRoute
 from kingbus.admin.failover.instances import DatabaseServerOperations
-from kingbus.admin.failover.outages import OutageTracker
+from kingbus.admin.failover.outages import LeaderlessPeriodTracker
 from kingbus.admin.failover.promotion_record import MAINTENANCE_ON_TEXT, event_schedule_to_record
 from kingbus.admin.failover.promotions import check_promotions_supported
-from kingbus.admin.failover.reach import LOST_COMMITS_REASON, SourceReachabilityMonitor
+from kingbus.admin.failover.reach import SOURCE_LACKS_TRANSACTIONS_REASON, SourceReachabilityMonitor
 from kingbus.health.table import (
-    AWAIT_COOL_DOWN_ADVICE,
+    AWAIT_FAILOVER_COOL_DOWN_ADVICE,
     END_MAINTENANCE_COMMAND,
     LIST_INSTANCES_COMMAND,
 )
 from kingbus.pb.command_pb2 import SourceChoice
-from kingbus.problems import Problem
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.servers.group import known_group_members
+from kingbus.problems import HealthProblem
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.servers.group import list_stored_group_members
 from kingbus.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
-from kingbus.servers.server_info import POSITION_MODE
-from kingbus.source.choice.records import SourceRecords
+from kingbus.servers.server_info import FILE_POSITION_MODE
+from kingbus.source.choice.records import SourceSelectionStore
 from kingbus.source.monitor.safety import explain_no_automatic_failover, note_unsafe
 from kingbus.state.approvals import format_approve_address_command
 from kingbus.state.choice import primary_evidence
 from kingbus.state.instances import (
     ROLE_FORMER_SOURCE,
     DatabaseInstance,
-    in_maintenance,
-    list_sources_to_rejoin,
+    is_maintenance_in_effect,
+    list_former_sources_to_rejoin,
 )
 from kingbus.state.promotion import (
     get_last_failover_time,
     get_unfinished_promotion,
-    parse_cool_down,
+    parse_failover_cool_down_seconds,
 )
 
 TRACKED_FAILOVER_GUARDS_MAX: Final = 32
@@ -55,7 +55,7 @@ SOURCE_PROBE_WAIT_SECONDS: Final = 0.5
 waits for the nodes' test logins to the source.
 """
 GUARD_LONG_POLL_SECONDS: Final = 1.0
-_POLL_SECONDS: Final = 0.05
+_SOURCE_CHANGE_POLL_SECONDS: Final = 0.05
 _CANDIDATES_UNCHECKED_TEXT: Final = "the candidates are being checked"
 _NO_GUARD_RUNNING_TEXT: Final = "no guard runs (`kingbus source guard --as USER`)"
 
@@ -75,11 +75,11 @@ class FailoverGuardOperations:
     def __init__(
         self,
         *,
-        relay: ChannelLog,
-        records: SourceRecords,
+        relay: ChannelBinlogReader,
+        records: SourceSelectionStore,
         reach: SourceReachabilityMonitor,
         instances: DatabaseServerOperations,
-        outages: OutageTracker,
+        outages: LeaderlessPeriodTracker,
     ) -> None:
         self._outages = outages
         self._instances = instances
@@ -92,15 +92,17 @@ class FailoverGuardOperations:
         "POST",
         "/binlog/syncer/guard/report",
         name="guard_report",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Accept a failover guard's report and return the cluster state",
         description="The reply waits up to a second for the source's state to change. If no "
         "events arrive from the source, all voting nodes try to log in to it.",
-        reply=replies.GuardViewData,
-        changes_nothing=True,
+        reply_data_type=replies.GuardViewData,
+        is_read_only_post=True,
     )
     async def report(self, request: schema.GuardReport) -> dict[str, Any]:
-        self._reports = dict(list(self._recent_reports().items())[:TRACKED_FAILOVER_GUARDS_MAX])
+        self._reports = dict(
+            list(self._recent_guard_reports().items())[:TRACKED_FAILOVER_GUARDS_MAX]
+        )
         self._reports[request.name] = trio.current_time(), request
         self._instances.watch.store_guard_observations(request.facts)
         if request.is_leaving:
@@ -109,14 +111,14 @@ class FailoverGuardOperations:
             await self._wait_for_source_change()
         reach = await self._reach.now(seconds=SOURCE_PROBE_WAIT_SECONDS)
         choice = self._relay.state.choice or SourceChoice()
-        is_paused = in_maintenance(choice, time.time())
+        is_paused = is_maintenance_in_effect(choice, time.time())
         last = choice.promotion
         failed_over_at = get_last_failover_time(choice)
         return replies.GuardViewData(
             source=choice.address,
             reach=reach.state,
             reached_by=list(reach.members_reaching_source),
-            obstacle=self._failover_obstacle(),
+            obstacle=self._why_failover_is_impossible(),
             promotion=views.describe_promotion(last) if last.id else None,
             seconds_since_failover=max(0, int(time.time()) - failed_over_at)
             if failed_over_at
@@ -124,13 +126,13 @@ class FailoverGuardOperations:
             # During maintenance, list no former sources to turn into replicas. A failover guard of
             # kingbus 0.3.0 does not know maintenance mode, but outside a promotion it changes only
             # the servers in this list.
-            awaiting_rejoin=[] if is_paused else list_sources_to_rejoin(choice),
+            awaiting_rejoin=[] if is_paused else list_former_sources_to_rejoin(choice),
             is_guarded=choice.is_guarded,
             schedule=views.describe_scheduled_events(choice),
-            guards=sorted(self._recent_reports()),
+            guards=sorted(self._recent_guard_reports()),
             instances=self._instances.describe_database_servers(),
-            semi_sync=self._reach.has_semi_sync and self._reach.is_replication_enabled,
-            lost_commits=reach.lacks if reach.lacks == LOST_COMMITS_REASON else "",
+            semi_sync=self._reach.is_semi_sync_configured and self._reach.is_replication_enabled,
+            lost_commits=reach.lacks if reach.lacks == SOURCE_LACKS_TRANSACTIONS_REASON else "",
             keeps_instances=self._records.can_record_instances,
             maintenance_until=schema.time_text(choice.maintenance_until) if is_paused else None,
             primary_evidence=primary_evidence(choice, self._relay.state.last_complete_gtid),
@@ -147,13 +149,13 @@ class FailoverGuardOperations:
         choice = state.choice
         with trio.move_on_after(0 if get_unfinished_promotion(choice) else GUARD_LONG_POLL_SECONDS):
             while self._reach.is_source_sending() and state.choice is choice:  # noqa: ASYNC110 - no event
-                await trio.sleep(_POLL_SECONDS)
+                await trio.sleep(_SOURCE_CHANGE_POLL_SECONDS)
 
     @LeaderRoute(
         "PUT",
         "/binlog/syncer/guard",
         name="expect_guard",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Record whether a failover guard should be running, and the source's "
         "scheduled events",
     )
@@ -175,7 +177,7 @@ class FailoverGuardOperations:
         "PUT",
         "/binlog/syncer/unsafe",
         name="note_unsafe",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Record that the source may acknowledge commits that the relay has not received",
         description="Automatic failover is suspended until the relay has verified that "
         "semi-sync protects all commits again.",
@@ -195,10 +197,10 @@ class FailoverGuardOperations:
         candidate.
         """
         choice = self._relay.state.choice or SourceChoice()
-        reports = [report for _, report in self._recent_reports().values()]
+        reports = [report for _, report in self._recent_guard_reports().values()]
         current = [each for each in reports if each.source == choice.address]
         candidate = next((each.candidate for each in current if each.candidate), "")
-        obstacle = self._failover_obstacle()
+        obstacle = self._why_failover_is_impossible()
         if not reports:
             obstacle = "; ".join(filter(None, (_NO_GUARD_RUNNING_TEXT, obstacle)))
         elif not (obstacle or candidate):
@@ -210,7 +212,9 @@ class FailoverGuardOperations:
             obstacle=obstacle,
         )
 
-    def problems(self, address: str, found: replies.FailoverReadinessData) -> Iterator[Problem]:
+    def problems(
+        self, address: str, found: replies.FailoverReadinessData
+    ) -> Iterator[HealthProblem]:
         """Yield a health problem, with its remedy, if automatic failover is expected but would not
         replace a dead source.
         """
@@ -227,19 +231,19 @@ class FailoverGuardOperations:
             action = format_approve_address_command(address)
         elif ENABLE_SEMI_SYNC_COMMAND in found.obstacle:
             action = ENABLE_SEMI_SYNC_COMMAND
-        elif self._failover_obstacle():
+        elif self._why_failover_is_impossible():
             action = "remove that obstacle; if the source dies meanwhile, promote by hand"
-        elif (seconds := parse_cool_down(found.obstacle)) is not None:
+        elif (seconds := parse_failover_cool_down_seconds(found.obstacle)) is not None:
             end = get_last_failover_time(self._relay.state.choice or SourceChoice()) + seconds
-            action = AWAIT_COOL_DOWN_ADVICE
+            action = AWAIT_FAILOVER_COOL_DOWN_ADVICE
             text = f"the cool-down after the last failover ends at {schema.time_text(end)}"
-            yield Problem(code="cool-down", subject=address, text=text)
+            yield HealthProblem(code="cool-down", subject=address, text=text)
         elif found.obstacle == _CANDIDATES_UNCHECKED_TEXT:
             action = "wait a few seconds; if this stays, read the guard's output"
         else:
             action = LIST_INSTANCES_COMMAND
         text = f"a dead source would not be replaced: {found.obstacle}"
-        yield Problem(code="failover-unready", subject=address, text=text, action=action)
+        yield HealthProblem(code="failover-unready", subject=address, text=text, action=action)
 
     def former_source_states(self) -> dict[str, FormerSourceState]:
         """Map the address of each server that was the source before a failover to its current
@@ -254,7 +258,7 @@ class FailoverGuardOperations:
 
     def _former_source_state(self, entry: DatabaseInstance) -> FormerSourceState:
         watch = self._instances.watch
-        reports = [report.facts for _, report in self._recent_reports().values()]
+        reports = [report.facts for _, report in self._recent_guard_reports().values()]
         answers = [each[entry.address] for each in reports if entry.address in each]
         if not any(answers):
             # No failover guard could log in to this former source. Report it as down only if the
@@ -267,27 +271,27 @@ class FailoverGuardOperations:
         is_same = facts is not None and entry.identity in {"", facts.uuid}
         return "read-only" if facts is not None and is_same and not facts.is_writable else ""
 
-    def _recent_reports(self) -> dict[str, tuple[float, schema.GuardReport]]:
+    def _recent_guard_reports(self) -> dict[str, tuple[float, schema.GuardReport]]:
         since = trio.current_time() - GUARD_REPORT_EXPIRY_SECONDS
         return {name: each for name, each in self._reports.items() if each[0] > since}
 
-    def _failover_obstacle(self) -> str:
+    def _why_failover_is_impossible(self) -> str:
         state = self._relay.state
         config, choice = state.source_config, state.choice
         if config is None or not config.addresses:
             return "no source is stored"
-        if config.mode == POSITION_MODE:
+        if config.mode == FILE_POSITION_MODE:
             return (
                 "the source does not use GTIDs, so it is unknown where to continue replicating "
                 "at another server"
             )
-        if known_group_members(config, state.source):
+        if list_stored_group_members(config, state.source):
             return "the source's replication group chooses its own primary"
         if choice is None or not self._records.can_record_promotions:
             return (
                 "the relay has not replicated from a source yet, or a node's kingbus version is "
                 "too old for automatic failover"
             )
-        if in_maintenance(choice, time.time()):
+        if is_maintenance_in_effect(choice, time.time()):
             return MAINTENANCE_ON_TEXT
         return explain_no_automatic_failover(choice, config)

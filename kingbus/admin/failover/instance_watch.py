@@ -15,14 +15,14 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.admin.failover.suspects import SuspectServerOperations, suspect_server_problem
+from kingbus.admin.failover.suspects import PossibleRowLossOperations, possible_row_loss_problem
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.problems import LOGIN_REFUSAL_CODES, Problem
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.problems import SOURCE_LOGIN_REFUSED_PROBLEM_CODES, HealthProblem
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.servers.errors import SourceBusyError, SourceUnreachableError
 from kingbus.servers.facts import DatabaseServerFacts
-from kingbus.servers.server_info import POSITION_MODE
+from kingbus.servers.server_info import FILE_POSITION_MODE
 from kingbus.source.choice.candidates import CANDIDATE_QUERY_SECONDS_MAX, login_timeout_seconds
 from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import SourceDecisionContext, find_missing_gtids
@@ -30,11 +30,11 @@ from kingbus.source.choice.fitness import (
     PromotionAssessment,
     PromotionObstacleKind,
     assess_promotion_fitness,
-    list_recorded_obstacles,
+    list_recorded_promotion_obstacles,
 )
 from kingbus.source.choice.inquiry import RelayIdentityProvider, SourceLoginParameters
 from kingbus.source.receiver import BinlogReceiver
-from kingbus.state.approvals import approved_addresses, format_approve_address_command
+from kingbus.state.approvals import format_approve_address_command, list_approved_database_addresses
 from kingbus.state.identity import derive_server_identity
 from kingbus.state.instances import (
     ROLE_FORMER_SOURCE,
@@ -42,7 +42,7 @@ from kingbus.state.instances import (
     ROLE_SEEDING,
     ROLE_SOURCE,
     DatabaseInstance,
-    in_maintenance,
+    is_maintenance_in_effect,
 )
 from kingbus.state.promotion import get_unfinished_promotion
 from kingbus.state.suspects import find_server_record
@@ -79,7 +79,7 @@ FAILED_SOURCE_ASSUMED_DOWN_SECONDS: Final = 30.0
 """For this long after a failover, the failed source server is reported as down without a new check,
 unless it is seen to answer.
 """
-_TICK_SECONDS: Final = 1.0
+_MONITOR_LOOP_INTERVAL_SECONDS: Final = 1.0
 _FAILED_LOGIN_CODES: Final = frozenset({SourceDecisionCode.UNREACHABLE, SourceDecisionCode.REFUSED})
 _TEMPORARY_PROMOTION_OBSTACLES: Final = frozenset(
     {PromotionObstacleKind.LOCKED, PromotionObstacleKind.BLOCKED}
@@ -128,10 +128,10 @@ class DatabaseServerMonitor:
     def __init__(
         self,
         *,
-        relay: ChannelLog,
+        relay: ChannelBinlogReader,
         receiver: BinlogReceiver,
         identity: RelayIdentityProvider,
-        suspects: SuspectServerOperations,
+        suspects: PossibleRowLossOperations,
     ) -> None:
         self._suspects = suspects
         self._source_observed: tuple[object, float] = None, -math.inf
@@ -183,7 +183,7 @@ class DatabaseServerMonitor:
         automatic failover processes) may log in there.
         """
         config = self._relay.state.source_config or SourceConfig()
-        return approved_addresses(self._receiver.records.choice(config), config)
+        return list_approved_database_addresses(self._receiver.records.choice(config), config)
 
     def assess_promotability(
         self,
@@ -198,14 +198,14 @@ class DatabaseServerMonitor:
         `decision` is the comparison to use, by default the leader's most recent one. Obstacles
         listed in `waived` are ignored.
         """
-        decision = decision or self._last_login_result_for(entry).last_result
+        decision = decision or self._get_server_poll_state(entry).last_result
         facts = self.recent_guard_observation(entry.address)
         if self._is_old_source_still_down(entry, decision):
             return replace(decision or _assume_old_source_unreachable(entry), address=entry.address)
         if facts is None and decision is not None and decision.verdict == "unreachable":
             return replace(decision, address=entry.address)
         return assess_promotion_fitness(
-            self._fill_in_server_identity(entry),
+            self._fill_in_last_seen_uuid(entry),
             facts,
             decision,
             ours=self._relay_and_source_names(),
@@ -248,7 +248,7 @@ class DatabaseServerMonitor:
             and time.time() - age > unix_time + GUARD_REPORT_VALID_SECONDS
         )
 
-    def _fill_in_server_identity(self, entry: DatabaseInstance) -> DatabaseInstance:
+    def _fill_in_last_seen_uuid(self, entry: DatabaseInstance) -> DatabaseInstance:
         """If a database server may have lost rows, return its record with the UUID of the server
         last seen at its address filled in. The commands that are suggested to the operator need
         that UUID.
@@ -272,25 +272,27 @@ class DatabaseServerMonitor:
         }
         return frozenset(ours - {""})
 
-    def problems(self) -> Iterator[Problem]:
+    def problems(self) -> Iterator[HealthProblem]:
         """Yield the health problems of the replicas and former sources that are tracked for
         failover, such as being down. Also report any server, including the source, that may have
         lost rows.
         """
         entries = [
-            self._fill_in_server_identity(each)
+            self._fill_in_last_seen_uuid(each)
             for each in self._receiver.records.list_recorded_servers()
         ]
-        yield from filter(None, (suspect_server_problem(each, entries) for each in entries))
+        yield from filter(None, (possible_row_loss_problem(each, entries) for each in entries))
         choice = self._relay.state.choice
         is_guarded, approved = (
             choice is not None and choice.is_guarded,
             self.approved_guard_addresses(),
         )
-        guards_act = is_guarded and not in_maintenance(choice or SourceChoice(), time.time())
-        for entry in self._watched_instances():
+        guards_act = is_guarded and not is_maintenance_in_effect(
+            choice or SourceChoice(), time.time()
+        )
+        for entry in self._list_monitored_servers():
             seen, facts = (
-                self._last_login_result_for(entry),
+                self._get_server_poll_state(entry),
                 self.recent_guard_observation(entry.address),
             )
             found = seen.last_result or PromotionAssessment(verdict="unchecked")
@@ -313,13 +315,15 @@ class DatabaseServerMonitor:
             # failover guard reports on the server anyway, as it does for an address given with
             # --candidate.
             if is_guarded and facts is None and entry.address not in approved:
-                yield _unapproved_problem(entry.address)
+                yield _build_unapproved_address_problem(entry.address)
             identity = facts.uuid if facts else found.server_uuid.lower()
-            yield from _problems_for_operator(entry, identity)
-            if facts is not None and not any(list_recorded_obstacles(entry, identity)):
-                yield from self._unfit_problems(entry, seen)
+            yield from _find_problems_needing_operator(entry, identity)
+            if facts is not None and not any(list_recorded_promotion_obstacles(entry, identity)):
+                yield from self._find_unfit_replica_problems(entry, seen)
 
-    def _unfit_problems(self, entry: DatabaseInstance, seen: _ServerPollState) -> Iterator[Problem]:
+    def _find_unfit_replica_problems(
+        self, entry: DatabaseInstance, seen: _ServerPollState
+    ) -> Iterator[HealthProblem]:
         """Yield a health problem for a replica that has been unfit for promotion to source for some
         time. Without it, the operator would not notice as long as another replica keeps automatic
         failover ready.
@@ -331,7 +335,7 @@ class DatabaseServerMonitor:
         is_unfit = entry.role == ROLE_REPLICA and found.verdict == "unfit"
         seen.not_promotable_since = min(seen.not_promotable_since, now) if is_unfit else math.inf
         if now - seen.not_promotable_since >= DOWN_REPORT_DELAY_SECONDS:
-            yield Problem(
+            yield HealthProblem(
                 code="instance-unfit",
                 subject=entry.address,
                 text=f"the replica {entry.address} could not be promoted if the source "
@@ -344,8 +348,8 @@ class DatabaseServerMonitor:
         """
         began = trio.current_time()
         async with self._comparing, trio.open_nursery() as nursery:
-            for entry in self._watched_instances():
-                seen = self._last_login_result_for(entry)
+            for entry in self._list_monitored_servers():
+                seen = self._get_server_poll_state(entry)
                 if seen.last_poll_time <= began and seen.is_poll_due(0):
                     seen.settings_read_at = -math.inf
                     nursery.start_soon(self._poll_database_server, entry.address, seen, True)
@@ -380,7 +384,7 @@ class DatabaseServerMonitor:
         """
         async with trio.open_nursery() as nursery:
             while True:
-                await trio.sleep(_TICK_SECONDS)
+                await trio.sleep(_MONITOR_LOOP_INTERVAL_SECONDS)
                 self._facts = {
                     at: each
                     for at, each in self._facts.items()
@@ -388,16 +392,18 @@ class DatabaseServerMonitor:
                 }
                 if due := self._source_due_for_settings_check():
                     nursery.start_soon(self.record_server_settings, due)
-                entries = self._watched_instances()
+                entries = self._list_monitored_servers()
                 if not entries or (status := self._receiver.status()).status == "stopped":
                     if not self._comparing.locked():
                         self._seen.clear()
                     continue
-                self._seen = {each.address: self._last_login_result_for(each) for each in entries}
+                self._seen = {each.address: self._get_server_poll_state(each) for each in entries}
                 # If the source refuses the replication account, do not try that account on the
                 # replicas. A password change has replicated to them too, and repeated failed logins
                 # could lock the account.
-                is_denied = any(each.code in LOGIN_REFUSAL_CODES for each in status.problems)
+                is_denied = any(
+                    each.code in SOURCE_LOGIN_REFUSED_PROBLEM_CODES for each in status.problems
+                )
                 if is_denied or get_unfinished_promotion(self._relay.state.choice):
                     continue
                 for address, seen in self._seen.items():
@@ -417,14 +423,14 @@ class DatabaseServerMonitor:
                     ):
                         nursery.start_soon(self._poll_database_server, address, seen, has_facts)
 
-    def _watched_instances(self) -> list[DatabaseInstance]:
+    def _list_monitored_servers(self) -> list[DatabaseInstance]:
         return [
             each
             for each in self._receiver.records.list_recorded_servers()
             if each.role not in {ROLE_SOURCE, ROLE_SEEDING}
         ]
 
-    def _last_login_result_for(self, entry: DatabaseInstance) -> _ServerPollState:
+    def _get_server_poll_state(self, entry: DatabaseInstance) -> _ServerPollState:
         key = entry.identity, entry.role, entry.started, self._relay.state.source_config
         if entry.address not in self._seen or self._seen[entry.address].cache_key != key:
             self._seen[entry.address] = _ServerPollState(cache_key=key)
@@ -438,8 +444,8 @@ class DatabaseServerMonitor:
         )
         seen.is_poll_running = True
         try:
-            if compares and login.config.mode != POSITION_MODE:
-                context = SourceDecisionContext(is_failover=True, is_operator=True)
+            if compares and login.config.mode != FILE_POSITION_MODE:
+                context = SourceDecisionContext(is_failover=True, is_requested_by_operator=True)
                 # If comparing the server's transactions with the relay's fails, for example because
                 # the relay's own log cannot be read, keep the previous result until the next poll.
                 with contextlib.suppress(KingbusError):
@@ -500,8 +506,8 @@ class DatabaseServerMonitor:
         return PromotionAssessment(verdict="unfit", code=SourceDecisionCode.REFUSED, reason=reason)
 
 
-def _unapproved_problem(address: str) -> Problem:
-    return Problem(
+def _build_unapproved_address_problem(address: str) -> HealthProblem:
+    return HealthProblem(
         code="instance-unfit",
         subject=address,
         text=f"the failover guards do not watch the database server {address}, because no "
@@ -525,7 +531,7 @@ def _assume_old_source_unreachable(entry: DatabaseInstance) -> PromotionAssessme
 
 def _build_server_down_problem(
     entry: DatabaseInstance, found: PromotionAssessment, *, guards_act: bool
-) -> Problem:
+) -> HealthProblem:
     word = quote_shell_word(entry.address)
     state, action = "does not answer", f"start the database server at {entry.address}"
     if found.code == SourceDecisionCode.REFUSED:
@@ -535,7 +541,7 @@ def _build_server_down_problem(
         action += "; a guard then makes it a replica"
     elif entry.role == ROLE_FORMER_SOURCE:
         action += f" with read_only=ON, then run `kingbus source rejoin {word} --as USER`"
-    return Problem(
+    return HealthProblem(
         code="instance-down",
         subject=entry.address,
         text=f"{entry.address}, a {entry.role.replace('-', ' ')}, {state}",
@@ -546,7 +552,9 @@ def _build_server_down_problem(
     )
 
 
-def _problems_for_operator(entry: DatabaseInstance, identity: str) -> Iterator[Problem]:
+def _find_problems_needing_operator(
+    entry: DatabaseInstance, identity: str
+) -> Iterator[HealthProblem]:
     """Yield the health problems of a database server that automatic failover will not repair: the
     server was wiped or replaced, or it has transactions that no other server has.
 
@@ -557,7 +565,7 @@ def _problems_for_operator(entry: DatabaseInstance, identity: str) -> Iterator[P
     is_stranger = identity and entry.identity not in {"", identity}
     if is_stranger or entry.is_wiped:
         what = f"is another server now: {identity}, not {entry.identity}"
-        yield Problem(
+        yield HealthProblem(
             code="instance-replaced",
             subject=address,
             text=f"{address} {what if is_stranger else 'was wiped'}; the failover guards will "
@@ -571,7 +579,7 @@ def _problems_for_operator(entry: DatabaseInstance, identity: str) -> Iterator[P
         )
     elif entry.held:
         rejoin = f"kingbus source rejoin {word} --as USER"
-        yield Problem(
+        yield HealthProblem(
             code="transactions-kept",
             subject=address,
             text=entry.held if address in entry.held else f"{address}: {entry.held}",

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import (
     ConflictError,
@@ -18,32 +18,36 @@ from kingbus.admin.api.errors import (
     UnavailableError,
 )
 from kingbus.admin.common import views
-from kingbus.admin.common.operation import LeaderCall, LeaderRoute, LostReplyRetryRule
+from kingbus.admin.common.operation import ForwardedLeaderOperation, LeaderRoute, LostReplyRetryRule
 from kingbus.admin.failover import filtered_replicas
 from kingbus.admin.failover.approvals import CHANGE_APPROVALS_PATH
 from kingbus.admin.failover.instance_watch import DatabaseServerMonitor
-from kingbus.admin.failover.promotion_record import open_promotion_error
-from kingbus.admin.failover.source_switch import SourceFailover, copy_with_addresses, next_candidate
-from kingbus.admin.failover.stored_source import StoredSource
+from kingbus.admin.failover.promotion_record import build_promotion_in_progress_error
+from kingbus.admin.failover.source_switch import (
+    SourceFailover,
+    copy_with_addresses,
+    next_failover_address,
+)
+from kingbus.admin.failover.stored_source import StoredSourceSettings
 from kingbus.pb.command_pb2 import Command, ServerRecord, SourceChoice, SourceConfig
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.servers.group import candidate_source_addresses
 from kingbus.servers.server_info import (
-    POSITION_MODE,
+    FILE_POSITION_MODE,
 )
-from kingbus.source.choice.candidates import add_command_hint, assess_unverified_address
+from kingbus.source.choice.candidates import add_channel_option_to_hint, assess_unverified_address
 from kingbus.source.choice.fitness import (
     PromotionAssessment,
     PromotionObstacleKind,
     rank_for_failover,
 )
-from kingbus.source.choice.records import ChoiceChangedError, SourceRecords
+from kingbus.source.choice.records import ConcurrentSourceChoiceUpdateError, SourceSelectionStore
 from kingbus.state import instances, suspects
 from kingbus.state.approvals import format_approve_address_command, update_approved_addresses
 from kingbus.state.command import MIN_VERSION_FOR_FAILOVER_PRIORITY
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.instances import (
-    PRIORITY_DEFAULT,
+    PROMOTION_PRIORITY_DEFAULT,
     ROLE_REPLICA,
     ROLE_SEEDING,
     ROLE_SOURCE,
@@ -57,7 +61,7 @@ from kingbus.state.suspects import (
     describe_data_loss_risk,
     find_server_record,
 )
-from kingbus.texts import add_channel_option, escape_and_truncate
+from kingbus.texts import add_channel_option_to_commands, escape_and_truncate
 
 INSTANCES_PATH: Final = "/instances"
 CANDIDATES_PATH: Final = "/binlog/syncer/candidates"
@@ -74,9 +78,9 @@ class DatabaseServerOperations:
     def __init__(
         self,
         *,
-        relay: ChannelLog,
-        records: SourceRecords,
-        stored: StoredSource,
+        relay: ChannelBinlogReader,
+        records: SourceSelectionStore,
+        stored: StoredSourceSettings,
         watch: DatabaseServerMonitor,
         failover: SourceFailover,
     ) -> None:
@@ -111,7 +115,7 @@ class DatabaseServerOperations:
             for each in entries
         ]
 
-    @LeaderCall("GET", INSTANCES_PATH)
+    @ForwardedLeaderOperation("GET", INSTANCES_PATH)
     async def listed(self, request: schema.ListInstances) -> list[dict[str, Any]]:
         if request.compare:
             await self.watch.compare_all_server_histories()
@@ -121,7 +125,7 @@ class DatabaseServerOperations:
         "PUT",
         INSTANCES_PATH,
         name="edit_instance",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Register a database server for failover, or change its record",
         description="From then on, the leader logs in to this server with the replication "
         "account. Failover guards log in to it only after an administrator has approved the "
@@ -140,7 +144,7 @@ class DatabaseServerOperations:
                 # kingbus version that cannot record that. Forbid the server's promotion to source
                 # instead.
                 changes["may_promote"] = False
-            if request.priority not in {None, PRIORITY_DEFAULT}:
+            if request.priority not in {None, PROMOTION_PRIORITY_DEFAULT}:
                 raise ConflictError(
                     "a node's kingbus version is too old to store failover priorities: upgrade "
                     "every member first",
@@ -168,7 +172,7 @@ class DatabaseServerOperations:
                 reason = escape_and_truncate(request.inherits, SUSPECT_REASON_CHARS_MAX)
                 suspects.mark_server_suspect(choice, request.identity, reason, request.address)
 
-        self._check_instances_supported()
+        self._require_server_records_supported()
         for each in self._records.list_recorded_servers():
             if (each.address, each.role, request.role) == (
                 request.address,
@@ -186,7 +190,7 @@ class DatabaseServerOperations:
         "PUT",
         "/instances/approval",
         name="approve_instance",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Allow failover guards to log in to a database server's address",
         description="Any server that answers at the address can obtain the failover guard's "
         "password, unless the guard verifies TLS certificates.",
@@ -200,7 +204,7 @@ class DatabaseServerOperations:
             )
         return await self.change_approvals(schema.ChangeApprovals(add=[request.address]))
 
-    @LeaderCall("PUT", CHANGE_APPROVALS_PATH)
+    @ForwardedLeaderOperation("PUT", CHANGE_APPROVALS_PATH)
     async def change_approvals(self, request: schema.ChangeApprovals) -> str:
         """Add or remove addresses in the list of database servers to which automatic failover may
         log in. Do nothing if a node's kingbus version is too old to store that list.
@@ -238,13 +242,13 @@ class DatabaseServerOperations:
         if first.HasField("approved"):
             # Ignore the conflict if the replication task has just created the `SourceChoice`
             # record. The caller then adds the approved addresses to that record.
-            with suppress(ChoiceChangedError):
+            with suppress(ConcurrentSourceChoiceUpdateError):
                 await self._records.store_source_choice(first)
 
     @LeaderRoute(
         "PUT",
         "/binlog/syncer/rejoined",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Record that a former source is a replica again",
     )
     async def note_rejoined(self, request: schema.NameServer) -> str:
@@ -258,7 +262,7 @@ class DatabaseServerOperations:
     @LeaderRoute(
         "PUT",
         "/binlog/syncer/maintenance",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Suspend automatic failover and repairs for a maintenance period",
         description="Returns the time at which the maintenance period ends.",
     )
@@ -270,20 +274,20 @@ class DatabaseServerOperations:
             if until and promotion is not None and promotion.by_guard:
                 # Refuse to enter maintenance mode while an automatic failover is under way. Pausing
                 # the failover halfway would leave no writable database server.
-                raise open_promotion_error(promotion)
+                raise build_promotion_in_progress_error(promotion)
             choice.maintenance_until = until
 
-        self._check_instances_supported()
+        self._require_server_records_supported()
         await self._records.update_source_choice(change)
         return schema.time_text(until) or ""
 
-    @LeaderCall("GET", CANDIDATES_PATH)
+    @ForwardedLeaderOperation("GET", CANDIDATES_PATH)
     async def candidates(self, request: schema.CompareCandidates) -> list[dict[str, Any]]:
         """Compare each potential failover target's transactions with the relay's, and return the
         servers with the best target first. Raises ConflictError if the source does not use GTIDs.
         """
         stored = self._stored.config()
-        if stored.mode == POSITION_MODE:
+        if stored.mode == FILE_POSITION_MODE:
             raise ConflictError(
                 "cannot compare the failover candidates: without GTIDs it is unknown which "
                 "transactions another server has"
@@ -303,23 +307,23 @@ class DatabaseServerOperations:
             )
             entries = {each.address: each for each in self._records.list_recorded_servers()}
             found = rank_for_failover(
-                self._judge_manual_promotion(entries.get(each.address), each) for each in found
+                self._assess_manual_promotion(entries.get(each.address), each) for each in found
             )
         choice = self._records.choice(stored)
-        following = next_candidate(addresses, choice.address)
-        advised = [add_command_hint(each, self._stored.channel_name()) for each in found]
+        following = next_failover_address(addresses, choice.address)
+        advised = [add_channel_option_to_hint(each, self._stored.channel_name()) for each in found]
         rows = await trio.to_thread.run_sync(
             lambda: [
                 views.describe_failover_candidate(
                     each, stored=stored.addresses, following=following
                 ).model_dump()
-                | {"suspect": _blocking_suspect_reason(choice, each)}
+                | {"suspect": _row_loss_blocking_promotion(choice, each)}
                 for each in advised
             ]
         )
         return add_unchecked_replica_rows(rows, request.replicas, self._stored.channel_name())
 
-    def _judge_manual_promotion(
+    def _assess_manual_promotion(
         self, entry: DatabaseInstance | None, compared: PromotionAssessment
     ) -> PromotionAssessment:
         """Decide whether an operator could promote this database server to source by hand.
@@ -343,7 +347,7 @@ class DatabaseServerOperations:
     @LeaderRoute(
         "DELETE",
         CANDIDATES_PATH,
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Stop asking a candidate or a former source",
     )
     async def forget_candidate(self, request: schema.ForgetCandidate) -> str:
@@ -368,14 +372,14 @@ class DatabaseServerOperations:
                 )
             if self._records.can_record_promotions:
                 await self._records.update_source_choice(
-                    lambda choice: instances.remove(choice, request.mysql_addr)
+                    lambda choice: instances.remove_database_instance(choice, request.mysql_addr)
                 )
         return ""
 
     @LeaderRoute(
         "DELETE",
         INSTANCES_PATH,
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Forget an instance",
         retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
@@ -384,7 +388,7 @@ class DatabaseServerOperations:
             raise _server_not_recorded_error(request.address)
         return await self.forget_candidate(schema.ForgetCandidate(mysql_addr=request.address))
 
-    @LeaderCall("PUT", FILTERED_REPLICA_PATH)
+    @ForwardedLeaderOperation("PUT", FILTERED_REPLICA_PATH)
     async def note_filtered(self, request: schema.FilteredReplica) -> str:
         """Record that a replica receives only some tables and so must not become the source. This
         happens before the replica is sent its first filtered event.
@@ -396,7 +400,7 @@ class DatabaseServerOperations:
             )
         return ""
 
-    def _check_instances_supported(self) -> None:
+    def _require_server_records_supported(self) -> None:
         if not self._records.can_record_instances:
             raise UnavailableError(
                 "cannot record database servers: the relay has not pulled from a source yet, or "
@@ -405,7 +409,7 @@ class DatabaseServerOperations:
             )
 
 
-def _blocking_suspect_reason(choice: SourceChoice, found: PromotionAssessment) -> str | None:
+def _row_loss_blocking_promotion(choice: SourceChoice, found: PromotionAssessment) -> str | None:
     """Return why a failover candidate may have lost rows, if that reason would block even a manual
     promotion to source. Otherwise return None.
     """
@@ -454,7 +458,7 @@ def _build_instance_reply(
         code=found.code,
         # Shorten the reason, because it may quote a GTID set of any length.
         reason=escape_and_truncate(reason, 2000),
-        hint=add_channel_option(hint, channel) if len(hint) <= 2000 else "",
+        hint=add_channel_option_to_commands(hint, channel) if len(hint) <= 2000 else "",
         version=found.version or None,
         seconds_behind=found.seconds_behind,
         missing_transactions=found.missing,
@@ -471,7 +475,9 @@ def add_unchecked_replica_rows(
     listed = {each["mysql_addr"] for each in rows}
     others = [
         views.describe_failover_candidate(
-            add_command_hint(assess_unverified_address(each), channel), stored=(), following=""
+            add_channel_option_to_hint(assess_unverified_address(each), channel),
+            stored=(),
+            following="",
         ).model_dump()
         for each in replicas
         if each not in listed

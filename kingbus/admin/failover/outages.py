@@ -16,10 +16,10 @@ LEADERLESS_OUTAGE_SECONDS: Final = 10.0
 """A period without a Raft leader that lasts longer than this counts as a cluster outage. A shorter
 one is an ordinary election, too brief for an operator to have switched semi-sync off.
 """
-_TICK_SECONDS: Final = 0.5
+_LEADER_POLL_INTERVAL_SECONDS: Final = 0.5
 
 
-class OutageTracker:
+class LeaderlessPeriodTracker:
     """Tracks when the cluster last had no leader for a long time.
 
     `has_leader` returns whether this node currently knows a leader.
@@ -38,7 +38,7 @@ class OutageTracker:
         """
         while True:
             self._update_outage_times()
-            await trio.sleep(_TICK_SECONDS)
+            await trio.sleep(_LEADER_POLL_INTERVAL_SECONDS)
 
     def seconds_since_last_outage(self) -> float:
         """Return the seconds since the cluster's last long period without a Raft leader ended. The

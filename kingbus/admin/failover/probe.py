@@ -15,9 +15,13 @@ from kingbus.errors import KingbusError
 from kingbus.servers.errors import SourceBusyError, SourceRefusedError, SourceUnreachableError
 from kingbus.servers.wire.driver import LoginProgress
 from kingbus.source.choice.inquiry import SourceLoginParameters
-from kingbus.source.monitor.restarts import RestartDetector, ServerProcess, UnverifiedReason
+from kingbus.source.monitor.restarts import (
+    ServerProcessIdentity,
+    SourceRestartDetector,
+    UnverifiedHistoryReason,
+)
 from kingbus.source.receiver import BinlogReceiver
-from kingbus.state.promotion import PROMOTION_SWITCHED
+from kingbus.state.promotion import PROMOTION_SOURCE_SWITCHED
 
 PROBE_LOGIN_TIMEOUT_SECONDS: Final = 3.0
 """The timeout for a test login to the source, unless `connect-timeout` allows more. A source that
@@ -43,7 +47,7 @@ SourceProbeResult: TypeAlias = Literal[
     "none",
     "unknown",
     "locked-out",
-    UnverifiedReason,
+    UnverifiedHistoryReason,
 ]
 """The result of one node's check of whether the MySQL source is alive.
 
@@ -64,7 +68,7 @@ class SourceLivenessProbe:
     def __init__(
         self,
         receiver: BinlogReceiver,
-        restarts: RestartDetector,
+        restarts: SourceRestartDetector,
         login: SourceLoginParameters,
         previous: "SourceLivenessProbe | None",
     ) -> None:
@@ -81,7 +85,7 @@ class SourceLivenessProbe:
         self._receiver = receiver
         self._restarts = restarts
         self._refusal = 0
-        self._process: ServerProcess | None = None
+        self._process: ServerProcessIdentity | None = None
         self._was_frozen = (
             previous is not None
             and previous.answer == "frozen"
@@ -98,12 +102,13 @@ class SourceLivenessProbe:
                     nursery.start_soon(self._query_spare_connection, scope, head_start)
                     with head_start:
                         await trio.sleep_forever()
-                    answer = await self._log_in()
+                    answer = await self._probe_source_by_login()
                     self.answer = self.answer or answer
                     scope.cancel()
             has_silent_dump = (
                 had_dump
-                and self._receiver.get_session_state().silent_seconds >= self._elapsed_seconds()
+                and self._receiver.get_session_state().source_silence_seconds
+                >= self._elapsed_seconds()
             )
             self.answer = self.answer or self._classify_probe_timeout(
                 has_silent_dump=has_silent_dump
@@ -146,7 +151,7 @@ class SourceLivenessProbe:
             self._process = self._receiver.spare.process
             probing.cancel()
 
-    async def _log_in(self) -> SourceProbeResult | None:
+    async def _probe_source_by_login(self) -> SourceProbeResult | None:
         """Log in to the MySQL source and return its state, such as `writable`, `read-only`, `busy`
         or `refuses`. Return None if the connection attempt timed out.
         """
@@ -178,12 +183,12 @@ class SourceLivenessProbe:
         # is still being promoted, because it accepts no writes until then.
         promotion = self._receiver.records.choice(self.login.config).promotion
         spare = self._receiver.spare
-        has_failed = spare.were_closed_by_source or (
-            self.is_spare_silent and not spare.can_be_blocked
+        has_failed = spare.were_recently_closed_by_source or (
+            self.is_spare_silent and not spare.can_be_blocked_by_pending_grant
         )
         return classify_login_timeout(
             self.progress,
-            may_wait=self.login.config.semi_sync and promotion.state != PROMOTION_SWITCHED,
+            may_wait=self.login.config.semi_sync and promotion.state != PROMOTION_SOURCE_SWITCHED,
             has_failed_spare=has_failed or self._was_frozen,
             has_silent_dump=has_silent_dump,
         )
@@ -200,7 +205,7 @@ def classify_login_timeout(
     """
     # A MySQL greeting shows that the source is alive only if our existing connection to it has not
     # failed, because a proxy sends a greeting even when the server behind it is dead.
-    if progress.is_greeted and not has_failed_spare:
+    if progress.has_received_server_greeting and not has_failed_spare:
         return "busy"
     if not (progress.is_connected and may_wait):
         return "none"

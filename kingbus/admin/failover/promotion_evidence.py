@@ -16,12 +16,12 @@ from kingbus.admin.api import schema
 from kingbus.admin.failover.instance_watch import DatabaseServerMonitor
 from kingbus.admin.failover.reach import SourceReachability
 from kingbus.pb.command_pb2 import Promotion
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.source.choice.reasons import explain_candidate_choice
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.instances import ROLE_SOURCE
-from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLED_OFF, PROMOTION_DONE
+from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CANCELLED, PROMOTION_DONE
 
 REMEMBERED_PROMOTIONS_MAX: Final = 8
 """How many recent items the leader keeps in memory for the event journal, of each kind: promotions,
@@ -56,7 +56,7 @@ class ObservedPromotion:
     """The Unix time of the last known sign of life of the old source while it was writable, or 0 if
     unknown.
     """
-    fenced_at: float = 0.0
+    old_source_fenced_at: float = 0.0
     ended_at: float = 0.0
     guard_candidate_reasons: Sequence[str] = ()
     leader_candidate_reasons: Sequence[str] = ()
@@ -71,7 +71,7 @@ class PromotionObservations:
     """
 
     def __init__(
-        self, *, relay: ChannelLog, receiver: BinlogReceiver, watch: DatabaseServerMonitor
+        self, *, relay: ChannelBinlogReader, receiver: BinlogReceiver, watch: DatabaseServerMonitor
     ) -> None:
         self._relay = relay
         self._receiver = receiver
@@ -108,21 +108,21 @@ class PromotionObservations:
         """Return the timings and reasons of the latest promotions of a replica to source, oldest
         first. Call this every second, because it also records when the source was last seen alive.
         """
-        self._note_sign_of_life()
+        self._record_source_last_alive_time()
         choice = self._relay.state.choice
         if choice is not None and choice.promotion.id:
-            self._evidence_for(choice.promotion)
+            self._get_observed_promotion(choice.promotion)
         return self._promotions
 
-    def note_promotion_begun(
+    def record_promotion_start(
         self, record: Promotion, reach: SourceReachability | None, *, is_lost: bool
     ) -> None:
         """Remember that a replica's promotion has begun, why the old source was considered dead,
         and why the replica was chosen. `is_lost` means that the requesting client cannot reach the
         old source.
         """
-        self._note_sign_of_life()
-        found = self._evidence_for(record)
+        self._record_source_last_alive_time()
+        found = self._get_observed_promotion(record)
         if found.was_begun_on_this_leader or record.state != PROMOTION_BEGUN:
             return
         found.was_begun_on_this_leader = True
@@ -143,13 +143,13 @@ class PromotionObservations:
                 record.candidate, judgements, {}
             )
 
-    def record_progress(self, record: Promotion, request: schema.AdvancePromotion) -> None:
+    def record_promotion_timing(self, record: Promotion, request: schema.AdvancePromotion) -> None:
         """Remember when a promotion made the old source read-only, or when the promotion ended, so
         that the event journal can report how long writes paused.
 
         The first time is taken just before the server is actually made read-only.
         """
-        self._evidence_for(record)
+        self._get_observed_promotion(record)
         for found in self._promotions:
             if found.promotion_record.id != request.id:
                 continue
@@ -157,18 +157,18 @@ class PromotionObservations:
             # cancellation, `record` may already describe an earlier, unfinished promotion.
             found.promotion_record.state = request.state
             if request.fenced is not None and len(record.fenced) == 1:
-                found.fenced_at = found.fenced_at or time.time()
-            if request.state in {PROMOTION_DONE, PROMOTION_CALLED_OFF}:
+                found.old_source_fenced_at = found.old_source_fenced_at or time.time()
+            if request.state in {PROMOTION_DONE, PROMOTION_CANCELLED}:
                 found.ended_at = found.ended_at or time.time()
 
-    def note_explanation(self, request: schema.ExplainChoice) -> None:
+    def record_candidate_explanation(self, request: schema.ExplainChoice) -> None:
         """Store the automatic failover process's explanation of why it chose a replica as the new
         source, for the event journal. The explanation may arrive before or after the promotion
         begins.
         """
         self._explanations.append((time.time(), request))
 
-    def _evidence_for(self, record: Promotion) -> ObservedPromotion:
+    def _get_observed_promotion(self, record: Promotion) -> ObservedPromotion:
         """Find or create the in-memory timings and reasons for the promotion of a replica that
         `record` describes, and refresh them from `record`.
         """
@@ -180,12 +180,12 @@ class PromotionObservations:
             found = ObservedPromotion(
                 promotion_record=record,
                 first_noticed_at=now,
-                source_loss_reason=_loss_reason_from_record(record),
+                source_loss_reason=_describe_why_source_was_replaced(record),
             )
             # Note when the old source was last alive only at the start of the promotion, because
             # later the relay's last events already come from the new source.
             if record.state == PROMOTION_BEGUN:
-                found.old_source_last_alive_at = self._last_sign_of_life_time(record.replaces)
+                found.old_source_last_alive_at = self._source_last_alive_time(record.replaces)
             self._promotions.append(found)
         found.promotion_record = copy_protobuf_message(record)
         for at, sent in self._explanations:
@@ -194,12 +194,12 @@ class PromotionObservations:
                 found.guard_candidate_reasons = sent.reasons
         return found
 
-    def _note_sign_of_life(self) -> None:
+    def _record_source_last_alive_time(self) -> None:
         link, choice = self._receiver.get_session_state(), self._relay.state.choice
         if link.is_running and choice is not None:
-            self._heard = choice.address, time.time() - link.silent_seconds
+            self._heard = choice.address, time.time() - link.source_silence_seconds
 
-    def _last_sign_of_life_time(self, address: str) -> float:
+    def _source_last_alive_time(self, address: str) -> float:
         if self._receiver.get_session_state().read_only:
             return 0.0  # A read-only source stopped accepting writes at some unknown earlier time.
         files = self._relay.state.files
@@ -207,7 +207,7 @@ class PromotionObservations:
         return max(received_at, self._heard[1] if self._heard[0] == address else 0.0)
 
 
-def _loss_reason_from_record(record: Promotion) -> str:
+def _describe_why_source_was_replaced(record: Promotion) -> str:
     """Derive from a promotion's stored record why the old source server was replaced, for the event
     journal. Return an empty string if the record shows no failure.
     """

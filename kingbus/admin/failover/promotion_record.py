@@ -17,19 +17,19 @@ from kingbus.pb.command_pb2 import (
     SourceChoice,
     SourceConfig,
 )
-from kingbus.source.choice.fitness import PromotionObstacleKind, list_recorded_obstacles
+from kingbus.source.choice.fitness import PromotionObstacleKind, list_recorded_promotion_obstacles
 from kingbus.source.monitor.safety import explain_no_automatic_failover
 from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.instances import DatabaseInstance, in_maintenance, list_instances
+from kingbus.state.instances import DatabaseInstance, is_maintenance_in_effect, list_instances
 from kingbus.state.promotion import (
     PROMOTION_BEGUN,
-    PROMOTION_CALLED_OFF,
-    PROMOTION_CALLING_OFF,
+    PROMOTION_CANCELLED,
+    PROMOTION_CANCELLING,
     PROMOTION_DONE,
-    PROMOTION_SWITCHED,
+    PROMOTION_SOURCE_SWITCHED,
     get_last_failover_time,
     get_unfinished_promotion,
-    is_transition_allowed,
+    is_phase_transition_allowed,
 )
 from kingbus.state.suspects import describe_data_loss_risk, find_server_record
 from kingbus.texts import quote_shell_word
@@ -38,7 +38,7 @@ MAINTENANCE_ON_TEXT: Final = "maintenance is on (`kingbus source maintenance off
 FENCED_SERVERS_MAX: Final = 8
 
 
-def open_promotion_error(record: Promotion) -> ConflictError:
+def build_promotion_in_progress_error(record: Promotion) -> ConflictError:
     """Build the error for a request that arrives while a replica is still being promoted to source.
     The hint gives the commands that finish or cancel that promotion.
     """
@@ -46,7 +46,7 @@ def open_promotion_error(record: Promotion) -> ConflictError:
     call_off = "kingbus source call-off --as USER"
     ways = {
         PROMOTION_BEGUN: f"finish it: {finish}; or call it off: {call_off}",
-        PROMOTION_SWITCHED: finish,
+        PROMOTION_SOURCE_SWITCHED: finish,
     }
     return ConflictError(
         "this request conflicts with another change of source: the promotion of "
@@ -68,7 +68,7 @@ def needs_source_probe(choice: SourceChoice | None, request: schema.BeginPromoti
     unfinished promotion.
     """
     present = get_unfinished_promotion(choice)
-    if present is not None and present.state == PROMOTION_SWITCHED:
+    if present is not None and present.state == PROMOTION_SOURCE_SWITCHED:
         # The relay has already switched to a replica whose promotion is unfinished. If a different
         # replica is now requested, check whether the first one has died, so that its promotion
         # cannot block failover forever.
@@ -90,20 +90,20 @@ def begin_promotion(
     `is_lost` means that the nodes cannot reach the source, or that the source's own promotion
     failed to make it writable.
     """
-    if request.by_guard and in_maintenance(choice, now):
+    if request.by_guard and is_maintenance_in_effect(choice, now):
         raise ConflictError(MAINTENANCE_ON_TEXT)
     present = get_unfinished_promotion(choice)
     is_own = present is not None and present.candidate == request.candidate
     if present is not None:
-        if present.state == PROMOTION_SWITCHED and is_own:
+        if present.state == PROMOTION_SOURCE_SWITCHED and is_own:
             return
         is_free = (
             is_own
             if present.state == PROMOTION_BEGUN
-            else present.state == PROMOTION_SWITCHED and is_lost
+            else present.state == PROMOTION_SOURCE_SWITCHED and is_lost
         )
         if not is_free:
-            raise open_promotion_error(present)
+            raise build_promotion_in_progress_error(present)
     if choice.address != request.replaces:
         raise ConflictError(
             f"the promotion was refused: the relay has changed to {choice.address} as its source "
@@ -144,9 +144,9 @@ def advance(choice: SourceChoice, request: schema.AdvancePromotion, *, now: floa
     is not allowed.
     """
     record = choice.promotion
-    is_possible = request.state != PROMOTION_SWITCHED or choice.address == record.candidate
+    is_possible = request.state != PROMOTION_SOURCE_SWITCHED or choice.address == record.candidate
     if record.id != request.id or not (
-        is_possible and is_transition_allowed(record.state, request.state)
+        is_possible and is_phase_transition_allowed(record.state, request.state)
     ):
         raise ConflictError(
             f"cannot record this step, because the promotion of {record.candidate} is "
@@ -156,18 +156,18 @@ def advance(choice: SourceChoice, request: schema.AdvancePromotion, *, now: floa
             hint="kingbus source status",
             code=OTHER_PROMOTION,
         )
-    if request.state != record.state and request.state in {PROMOTION_DONE, PROMOTION_CALLED_OFF}:
+    if request.state != record.state and request.state in {PROMOTION_DONE, PROMOTION_CANCELLED}:
         record.time = int(now)
     record.state = request.state
     if request.state == PROMOTION_DONE:
         # The promoted server is writable now. Clear its replica flag here, because the server might
         # die before the relay can observe the change.
         choice.is_replica = False
-    if request.state == PROMOTION_CALLED_OFF and record.HasField("unfinished"):
+    if request.state == PROMOTION_CANCELLED and record.HasField("unfinished"):
         # The cancelled promotion had replaced an earlier, unfinished promotion. Reinstate the
         # earlier one, because its server is the source again and still has to be made writable.
         record.CopyFrom(copy_protobuf_message(record.unfinished))
-    if request.state in {PROMOTION_CALLING_OFF, PROMOTION_CALLED_OFF}:
+    if request.state in {PROMOTION_CANCELLING, PROMOTION_CANCELLED}:
         return
     fenced = request.fenced
     # Save a server's original read-only settings only the first time. A repeated promotion command
@@ -200,7 +200,7 @@ def _check_candidate_data_complete(choice: SourceChoice, request: schema.BeginPr
         {PromotionObstacleKind.RESTORED} if request.by_guard else set()
     )
     for entry in (*entries, unrecorded):
-        for flaw, reason, hint in list_recorded_obstacles(entry):
+        for flaw, reason, hint in list_recorded_promotion_obstacles(entry):
             if flaw in refused:
                 raise ConflictError(reason, hint=hint)
 
@@ -215,7 +215,7 @@ def _last_known_event_schedule(choice: SourceChoice) -> Schedule | None:
     if choice.HasField("schedule"):
         return choice.schedule
     last = choice.promotion
-    is_recent = last.state == PROMOTION_SWITCHED or (
+    is_recent = last.state == PROMOTION_SOURCE_SWITCHED or (
         last.state == PROMOTION_DONE and choice.is_guarded
     )
     is_known = is_recent and last.candidate == choice.address and last.HasField("schedule")

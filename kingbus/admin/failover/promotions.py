@@ -8,23 +8,23 @@ has asked the leader to record each step in the Raft log.
 import time
 from typing import Any, Final
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import UnavailableError, no_leader
 from kingbus.admin.common import views
-from kingbus.admin.common.operation import LeaderCall, LeaderRoute
+from kingbus.admin.common.operation import ForwardedLeaderOperation, LeaderRoute
 from kingbus.admin.failover import promotion_record
 from kingbus.admin.failover.promotion_evidence import PromotionObservations
 from kingbus.admin.failover.reach import SourceReachability, SourceReachabilityMonitor
 from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Promotion, SourceChoice
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.source.choice.records import SourceRecords
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.source.choice.records import SourceSelectionStore
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.promotion import (
     PROMOTION_DONE,
-    PROMOTION_SWITCHED,
+    PROMOTION_SOURCE_SWITCHED,
 )
 
 PROMOTION_PATH: Final = "/binlog/syncer/promotion"
@@ -42,7 +42,7 @@ answer a load balancer's check with 200.
 """
 
 
-def check_promotions_supported(records: SourceRecords) -> None:
+def check_promotions_supported(records: SourceSelectionStore) -> None:
     """Raise UnavailableError if the promotion of a replica to source cannot be written to the Raft
     log, because the relay has never replicated or a node's kingbus version is too old.
     """
@@ -65,7 +65,7 @@ class PromotionOperations:
         self,
         *,
         node: RaftDriver,
-        relay: ChannelLog,
+        relay: ChannelBinlogReader,
         receiver: BinlogReceiver,
         reach: SourceReachabilityMonitor,
         evidence: PromotionObservations,
@@ -84,12 +84,12 @@ class PromotionOperations:
         "POST",
         PROMOTION_PATH,
         name="begin_promotion",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Begin a promotion",
         description="Refused if the current source is no longer the server named in "
         "`replaces`, or if another replica is being promoted. An unfinished promotion of the "
         "same replica is returned instead of a new one.",
-        reply=replies.PromotionData,
+        reply_data_type=replies.PromotionData,
     )
     async def begin(self, request: schema.BeginPromotion) -> dict[str, Any]:
         check_promotions_supported(self._receiver.records)
@@ -106,7 +106,7 @@ class PromotionOperations:
             )
 
         stored = await self._receiver.records.update_source_choice(change)
-        self.evidence.note_promotion_begun(stored.promotion, reach, is_lost=request.is_lost)
+        self.evidence.record_promotion_start(stored.promotion, reach, is_lost=request.is_lost)
         return views.describe_promotion(stored.promotion).model_dump()
 
     def _may_abandon_promotion(self, present: Promotion, request: schema.BeginPromotion) -> bool:
@@ -117,7 +117,7 @@ class PromotionOperations:
         `STUCK_PROMOTION_GRACE_SECONDS`, so that another client has time to finish the earlier
         promotion.
         """
-        if present.state != PROMOTION_SWITCHED or request.abandons != present.id:
+        if present.state != PROMOTION_SOURCE_SWITCHED or request.abandons != present.id:
             return False
         if self._doubted[0] != present.id:
             self._doubted = present.id, time.monotonic()
@@ -130,11 +130,11 @@ class PromotionOperations:
         "PUT",
         PROMOTION_PATH,
         name="advance_promotion",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Record a step of a promotion",
         description="Once a promotion is `switched`, meaning that the relay replicates from "
         "the new source, it can no longer be called off.",
-        reply=replies.PromotionData,
+        reply_data_type=replies.PromotionData,
     )
     async def advance(self, request: schema.AdvancePromotion) -> dict[str, Any]:
         check_promotions_supported(self._receiver.records)
@@ -143,28 +143,28 @@ class PromotionOperations:
         )
         if request.state == PROMOTION_DONE:
             self._receiver.note_made_writable(stored.address)
-        self.evidence.record_progress(stored.promotion, request)
+        self.evidence.record_promotion_timing(stored.promotion, request)
         return views.describe_promotion(stored.promotion).model_dump()
 
     @LeaderRoute(
         "POST",
         "/binlog/syncer/guard/reasons",
         name="explain_choice",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Report why a failover guard chose a candidate for promotion",
         description="The event journal shows these reasons if the failover guard then begins "
         "to promote that replica.",
-        changes_nothing=True,
+        is_read_only_post=True,
     )
     async def explain(self, request: schema.ExplainChoice) -> str:
-        self.evidence.note_explanation(request)
+        self.evidence.record_candidate_explanation(request)
         return ""
 
     @LeaderRoute(
         "PUT",
         "/binlog/syncer/rewound",
         name="note_rewound",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Record in the event journal that transactions were undone on a former source",
     )
     async def note_rewound(self, request: schema.Rewound) -> str:
@@ -174,7 +174,7 @@ class PromotionOperations:
     @LeaderRoute(
         "DELETE",
         "/binlog/syncer/incident",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Stop reporting the source's last INCIDENT event",
         body_is_optional=True,
     )
@@ -194,7 +194,7 @@ class PromotionOperations:
         UnavailableError if there is no leader.
         """
         try:
-            await self._node.wait_applied(await self._node.read_index())
+            await self._node.wait_until_index_applied(await self._node.read_index())
         except KingbusError as error:
             raise no_leader() from error
         config = self._relay.state.source_config
@@ -202,7 +202,7 @@ class PromotionOperations:
             return ""
         return self._receiver.records.choice(config).address
 
-    @LeaderCall("GET", PRIMARY_CHECK_PATH)
+    @ForwardedLeaderOperation("GET", PRIMARY_CHECK_PATH)
     async def primary(self) -> dict[str, str]:
         """Answer a load balancer's primary check: return the source server's `address`, and in
         `closed` the reason why it accepts no writes, if any. A Raft quorum confirms that the answer
@@ -213,7 +213,7 @@ class PromotionOperations:
             return {"address": "", "closed": "no source is stored"}
         asked = self._receiver.records.choice(config).address
         reach = await self._reach.now(seconds=PRIMARY_PROBE_WAIT_SECONDS)
-        await self._node.wait_applied(await self._node.read_index())
+        await self._node.wait_until_index_applied(await self._node.read_index())
         choice = self._receiver.records.choice(self._relay.state.source_config or config)
         closed = (
             _why_not_writable(choice, reach) if choice.address == asked else "has just been chosen"
@@ -223,7 +223,7 @@ class PromotionOperations:
 
 def _why_not_writable(choice: SourceChoice, reach: SourceReachability) -> str:
     record = choice.promotion
-    if record.state == PROMOTION_SWITCHED:
+    if record.state == PROMOTION_SOURCE_SWITCHED:
         return "is still being promoted and accepts no writes yet"
     if reach.state == "lost":
         return reach.lacks or "does not answer"

@@ -18,21 +18,21 @@ from kingbus.admin.failover.probe import (
     SourceLivenessProbe,
     SourceProbeResult,
 )
-from kingbus.broadcast import Broadcast
+from kingbus.broadcast import BroadcastNotification
 from kingbus.errors import KingbusError
 from kingbus.node.fitness import SourceAccessLevel
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.servers.connection import HEARTBEAT_SECONDS
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS
 from kingbus.source.choice.inquiry import SourceLoginParameters
-from kingbus.source.monitor.restarts import RestartDetector, UnverifiedReason
+from kingbus.source.monitor.restarts import SourceRestartDetector, UnverifiedHistoryReason
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.instances import stays_closed
 from kingbus.transport.transport import Transport
 
 PROBE_RPC_METHOD: Final = "reach"
-SOURCE_SILENCE_SECONDS_MAX: Final = 1.5 * HEARTBEAT_SECONDS
-LEADER_LINK_SILENCE_SECONDS: Final = 1.2 * HEARTBEAT_SECONDS
+SOURCE_SILENCE_SECONDS_MAX: Final = 1.5 * SOURCE_HEARTBEAT_PERIOD_SECONDS
+LEADER_LINK_SILENCE_SECONDS: Final = 1.2 * SOURCE_HEARTBEAT_PERIOD_SECONDS
 """If the source sends no event or heartbeat for this long, the Raft leader checks whether another
 node can reach the source better and should lead.
 """
@@ -64,16 +64,18 @@ The pauses are long, because each hanging login occupies one of the source's con
 repeated refused logins may lock the account.
 """
 
-LOST_COMMITS_REASON: Final = "does not have all transactions that the relay has received"
-SUSPECT_SOURCE_REASON: Final = "has restarted read-only, and is suspect"
+SOURCE_LACKS_TRANSACTIONS_REASON: Final = (
+    "does not have all transactions that the relay has received"
+)
+SOURCE_RESTARTED_READ_ONLY_REASON: Final = "has restarted read-only, and is suspect"
 _LOGGED_IN_PROBE_RESULTS: Final = frozenset({"writable", "read-only"})
-_LOSS_REASONS: Final[Mapping[SourceProbeResult, str]] = {
-    "lacking": LOST_COMMITS_REASON,
+_SOURCE_LOSS_REASON_BY_RESULT: Final[Mapping[SourceProbeResult, str]] = {
+    "lacking": SOURCE_LACKS_TRANSACTIONS_REASON,
     "unfit-stranger": "does not answer: another server is at its address",
     "locked-out": "does not accept the relay's login since its restart",
 }
-_SOURCE_LOST_PROBE_RESULTS: Final = frozenset({"none", "frozen", *_LOSS_REASONS})
-_UNVERIFIED_PROBE_RESULTS: Final = frozenset(get_args(UnverifiedReason))
+_SOURCE_LOST_PROBE_RESULTS: Final = frozenset({"none", "frozen", *_SOURCE_LOSS_REASON_BY_RESULT})
+_UNVERIFIED_PROBE_RESULTS: Final = frozenset(get_args(UnverifiedHistoryReason))
 _REFUSED_PROBE_RESULTS: Final = frozenset({"refuses", "locked-out"})
 _SOURCE_ALIVE_PROBE_RESULTS: Final = _LOGGED_IN_PROBE_RESULTS | {
     "busy",
@@ -153,7 +155,9 @@ def combine_source_probe_results(
         # no MySQL greeting as votes that the source is dead.
         gone, silent = gone + silent, []
     if 2 * len(gone) > voters:
-        return SourceReachability(state="lost", lacks=_LOSS_REASONS.get(answers[leader], ""))
+        return SourceReachability(
+            state="lost", lacks=_SOURCE_LOSS_REASON_BY_RESULT.get(answers[leader], "")
+        )
     if 2 * len(alive) > voters or (is_complete and (alive or silent)):
         return replace(reached, members_reaching_source=alive)
     return UNKNOWN_REACHABILITY
@@ -171,19 +175,19 @@ class SourceReachabilityMonitor:
         self,
         *,
         node: RaftDriver,
-        relay: ChannelLog,
+        relay: ChannelBinlogReader,
         receiver: BinlogReceiver,
         ask_member: Callable[[int, str, float], Awaitable[SourceProbeResult]],
     ) -> None:
         self._node = node
         self._relay = relay
         self._receiver = receiver
-        self._restarts = RestartDetector(
+        self._restarts = SourceRestartDetector(
             relay=relay, records=receiver.records, inquiry=receiver.inquiry
         )
         self._ask_member = ask_member
         self._wanted = trio.Event()
-        self._found = Broadcast()
+        self._found = BroadcastNotification()
         self._last: tuple[str, float, SourceReachability] | None = None
         """The cached result of the last round of test logins to the source, as (source address,
         expiry time, reachability).
@@ -202,7 +206,7 @@ class SourceReachabilityMonitor:
         with trio.move_on_after(seconds):
             while (found := self._cached_reachability()) is None:
                 self._wanted.set()
-                await self._found.wait()
+                await self._found.wait_for_notification()
             return found
         return UNKNOWN_REACHABILITY
 
@@ -211,7 +215,7 @@ class SourceReachabilityMonitor:
         heartbeat from the source.
         """
         link = self._receiver.get_session_state()
-        return link.is_running and link.silent_seconds < SOURCE_SILENCE_SECONDS_MAX
+        return link.is_running and link.source_silence_seconds < SOURCE_SILENCE_SECONDS_MAX
 
     @property
     def is_replication_enabled(self) -> bool:
@@ -222,7 +226,7 @@ class SourceReachabilityMonitor:
         return config is not None and config.started and self._receiver.inquiry.has_cluster_key
 
     @property
-    def has_semi_sync(self) -> bool:
+    def is_semi_sync_configured(self) -> bool:
         config = self._relay.state.source_config
         return config is not None and config.semi_sync
 
@@ -241,11 +245,14 @@ class SourceReachabilityMonitor:
             # The source has lost transactions, so no other node would replicate from it either.
             # Keep this leader, because a Raft election would only delay the failover.
             return False
-        is_late = self.has_semi_sync and now > self._without_dump[1] + BINLOG_DUMP_START_SECONDS_MAX
+        is_late = (
+            self.is_semi_sync_configured
+            and now > self._without_dump[1] + BINLOG_DUMP_START_SECONDS_MAX
+        )
         return bool(term) and (
             is_late
             or link.unanswered_attempts > 0
-            or link.silent_seconds >= LEADER_LINK_SILENCE_SECONDS
+            or link.source_silence_seconds >= LEADER_LINK_SILENCE_SECONDS
         )
 
     async def measure_source_access(self, seconds: float) -> SourceAccessLevel:
@@ -255,10 +262,10 @@ class SourceReachabilityMonitor:
         """
         if self._has_live_binlog_dump():
             return SourceAccessLevel.SESSION
-        if self._receiver.get_session_state().is_refused:
+        if self._receiver.get_session_state().is_login_or_privilege_refused:
             return SourceAccessLevel.GREETING
-        recent = self._recent_probe(seconds)
-        probe = recent or self._begin_probe()
+        recent = self._find_reusable_probe(seconds)
+        probe = recent or self._start_or_join_source_probe()
         if probe is None:
             return SourceAccessLevel.NONE
         with trio.move_on_after(seconds):
@@ -269,7 +276,7 @@ class SourceReachabilityMonitor:
         is_greeted = (
             probe.answer in _SOURCE_ALIVE_PROBE_RESULTS
             if probe.answer
-            else probe.progress.is_greeted
+            else probe.progress.has_received_server_greeting
         )
         # The leader's idle connection to the source has stopped answering, for example because a
         # firewall dropped its state. Rate the leader below a successful login, so that a node with
@@ -283,7 +290,7 @@ class SourceReachabilityMonitor:
             # over. Count the leader as logged in if replication is about to begin, or is only
             # waiting while the source writes a large transaction.
             is_waiting = link.is_running and is_greeted
-            if is_waiting or link.silent_seconds < LEADER_LINK_SILENCE_SECONDS:
+            if is_waiting or link.source_silence_seconds < LEADER_LINK_SILENCE_SECONDS:
                 return SourceAccessLevel.LOGIN
         return (
             SourceAccessLevel.GREETING
@@ -315,7 +322,7 @@ class SourceReachabilityMonitor:
 
     def _has_live_binlog_dump(self) -> bool:
         link = self._receiver.get_session_state()
-        return link.is_running and link.silent_seconds < LEADER_LINK_SILENCE_SECONDS
+        return link.is_running and link.source_silence_seconds < LEADER_LINK_SILENCE_SECONDS
 
     def _has_lost_commits(self) -> bool:
         choice = self._relay.state.choice
@@ -326,11 +333,11 @@ class SourceReachabilityMonitor:
             self._last, is_read_only = None, self._receiver.get_session_state().read_only
             if is_read_only and stays_closed(self._relay.state.choice):
                 return SourceReachability(
-                    state="lost", is_read_only=True, lacks=SUSPECT_SOURCE_REASON
+                    state="lost", is_read_only=True, lacks=SOURCE_RESTARTED_READ_ONLY_REASON
                 )
             return SourceReachability(state="heard", is_read_only=is_read_only)
-        if self.has_semi_sync and self._has_lost_commits():
-            return SourceReachability(state="lost", lacks=_LOSS_REASONS["lacking"])
+        if self.is_semi_sync_configured and self._has_lost_commits():
+            return SourceReachability(state="lost", lacks=_SOURCE_LOSS_REASON_BY_RESULT["lacking"])
         if self._last is None:
             return None
         address, until, found = self._last
@@ -368,7 +375,7 @@ class SourceReachabilityMonitor:
                 + PROBE_RESULT_VALID_SECONDS
             )
             self._last, self._wanted = (address, until, found), trio.Event()
-            self._found.notify()
+            self._found.notify_all_waiters()
             with trio.move_on_after(pause):
                 while self._last and address == self._source_address():  # noqa: ASYNC110 - no event
                     await trio.sleep(PROBE_ROUND_PAUSE_SECONDS / 6)
@@ -384,7 +391,7 @@ class SourceReachabilityMonitor:
 
         async def ask(member_id: int, name: str) -> None:
             if member_id == own_id:
-                answers[name] = await self.probe(address)
+                answers[name] = await self.probe_source_liveness(address)
             else:
                 answers[name] = await self._ask_member(
                     member_id, address, seconds + PROBE_ROUND_TRIP_SECONDS
@@ -410,8 +417,10 @@ class SourceReachabilityMonitor:
             was_read_only = self._receiver.get_session_state().read_only
             found = replace(found, is_read_only=found.is_read_only or was_read_only)
         doubts = _UNVERIFIED_PROBE_RESULTS.intersection(answers.values())
-        is_idle = not self.is_replication_enabled or self._receiver.get_session_state().has_error
-        if is_idle and not self.has_semi_sync and doubts == {"restarted"}:
+        is_idle = (
+            not self.is_replication_enabled or self._receiver.get_session_state().has_fatal_error
+        )
+        if is_idle and not self.is_semi_sync_configured and doubts == {"restarted"}:
             # The source has restarted and its GTIDs look complete. Report it as verified, because
             # replication is not running and so will not compare the transactions, and because
             # without semi-sync applications need not wait for the relay.
@@ -419,7 +428,7 @@ class SourceReachabilityMonitor:
         if answers.get(leader) in _REFUSED_PROBE_RESULTS or _REFUSED_PROBE_RESULTS.issuperset(
             answers.values()
         ):
-            is_unidentified = self.has_semi_sync and "writable" not in answers.values()
+            is_unidentified = self.is_semi_sync_configured and "writable" not in answers.values()
             return replace(
                 found, is_server_identity_unknown=is_unidentified
             ), REFUSED_LOGIN_PAUSE_SECONDS
@@ -427,11 +436,11 @@ class SourceReachabilityMonitor:
             leader
         ) in _SOURCE_LOST_PROBE_RESULTS else 1.0
 
-    async def probe(self, address: str) -> SourceProbeResult:
+    async def probe_source_liveness(self, address: str) -> SourceProbeResult:
         """Check from this node whether the MySQL source at `address` is alive. Return `unknown` if
         this node's configuration names a different source.
         """
-        probe = self._begin_probe() if address == self._source_address() else None
+        probe = self._start_or_join_source_probe() if address == self._source_address() else None
         if probe is None:
             return "unknown"
         await probe.ended.wait()
@@ -451,7 +460,7 @@ class SourceReachabilityMonitor:
             return None
         return probe
 
-    def _recent_probe(self, seconds: float) -> SourceLivenessProbe | None:
+    def _find_reusable_probe(self, seconds: float) -> SourceLivenessProbe | None:
         """Return this node's previous liveness check of the source if its result should be reused,
         and otherwise None.
 
@@ -471,7 +480,7 @@ class SourceReachabilityMonitor:
         )
         return probe if trio.current_time() < probe.ended_at + lasts else None
 
-    def _begin_probe(self) -> SourceLivenessProbe | None:
+    def _start_or_join_source_probe(self) -> SourceLivenessProbe | None:
         """Start a liveness check of the source server from this node, or return the check that is
         already running. Return None if no source is configured, its password cannot be decrypted,
         or the monitor is not running.
@@ -526,9 +535,9 @@ class SourceProbeRpc:
             else "unknown"
         )
 
-    async def handle_call(self, _caller: int, body: bytes) -> bytes:
+    async def handle_probe_request(self, _caller: int, body: bytes) -> bytes:
         question = json.loads(body)
-        answer = await self._of(question["channel"]).probe(question["address"])
+        answer = await self._of(question["channel"]).probe_source_liveness(question["address"])
         # The calling leader runs kingbus 0.3.0, so translate newer check results, such as `frozen`,
         # to values that it knows.
         if not question.get("knows_frozen"):

@@ -24,17 +24,17 @@ from kingbus.admin.api.errors import (
     SourceRefusedError,
     UnavailableError,
 )
-from kingbus.admin.failover.promotion_record import open_promotion_error
+from kingbus.admin.failover.promotion_record import build_promotion_in_progress_error
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import Command, SourceChoice, SourceConfig
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.security.secrets import Secret
-from kingbus.servers.connection import HEARTBEAT_SECONDS
+from kingbus.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS
 from kingbus.servers.errors import SourceBusyError, SourceUnreachableError
-from kingbus.servers.group import OUTSIDE_GROUP_REASON, candidate_source_addresses
-from kingbus.servers.server_info import POSITION_MODE, SourceInfo
+from kingbus.servers.group import WRITES_OUTSIDE_GROUP_REASON, candidate_source_addresses
+from kingbus.servers.server_info import FILE_POSITION_MODE, SourceInfo
 from kingbus.source.choice.candidates import login_timeout_seconds
 from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import (
@@ -44,14 +44,14 @@ from kingbus.source.choice.decision import (
     find_possibly_errant_gtids,
 )
 from kingbus.source.choice.fitness import PromotionAssessment
-from kingbus.source.choice.flavors import server_gtid_sets
+from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.inquiry import ServerExamination, SourceLoginParameters
-from kingbus.source.choice.records import ChoiceChangedError, derive_source_choice
+from kingbus.source.choice.records import ConcurrentSourceChoiceUpdateError, derive_source_choice
 from kingbus.source.monitor.group_role import configured_group_role, list_members_with_role
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.choice import decode_optional_gtid_set, encode_optional_gtid_set
 from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF, PROMOTION_SWITCHED
+from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CANCELLING, PROMOTION_SOURCE_SWITCHED
 from kingbus.texts import escape_and_truncate, format_instance_seed_command, quote_shell_word
 
 _log = get_logger("admin")
@@ -65,7 +65,7 @@ relay.
 The timeouts of all failover steps together must stay below the timeout of a request that another
 node forwards to the leader.
 """
-RECEIVER_STOP_SECONDS_MAX: Final = 2.0
+OLD_SOURCE_DISCONNECT_SECONDS_MAX: Final = 2.0
 """During a failover, how long to wait for the relay's replication connection to the old source to
 close.
 """
@@ -75,7 +75,7 @@ FAILOVER_REPLY_SECONDS_MAX: Final = 18.0
 """The total time within which a failover request must be answered, because the node that forwarded
 it to the Raft leader gives up soon afterwards.
 """
-SOURCE_LOST_AFTER_SECONDS: Final = 1.5 * HEARTBEAT_SECONDS
+SOURCE_LOST_AFTER_SECONDS: Final = 1.5 * SOURCE_HEARTBEAT_PERIOD_SECONDS
 """During a failover, the old source is considered dead if it has sent no heartbeat for this long
 and accepts no login.
 """
@@ -87,8 +87,8 @@ OLD_SOURCE_IDLE_SECONDS: Final = 1.0
 """A failover requires that an old source which is still writable has committed nothing for this
 long.
 """
-_POLL_SECONDS: Final = 0.05
-_IN_PROGRESS_PROMOTION_STATES: Final = frozenset({PROMOTION_BEGUN, PROMOTION_SWITCHED})
+_FAILOVER_POLL_SECONDS: Final = 0.05
+_IN_PROGRESS_PROMOTION_STATES: Final = frozenset({PROMOTION_BEGUN, PROMOTION_SOURCE_SWITCHED})
 _RETRYABLE_FAILOVER_REFUSALS: Final = frozenset(
     {SourceDecisionCode.UNDRAINED, SourceDecisionCode.LAGGING, SourceDecisionCode.UNCOMPARED}
 )
@@ -104,7 +104,7 @@ class SourceFailover:
     def __init__(
         self,
         *,
-        relay: ChannelLog,
+        relay: ChannelBinlogReader,
         receiver: BinlogReceiver,
         propose: Callable[[Command], Awaitable[None]],
     ) -> None:
@@ -140,7 +140,7 @@ class SourceFailover:
         configured. If the server fails a check, nothing changes and SourceRefusedError says why.
         `loss` is a known reason why the relay may lack commits of the old source.
         """
-        if stored.mode == POSITION_MODE:
+        if stored.mode == FILE_POSITION_MODE:
             raise ConflictError(
                 "cannot fail over: without GTIDs it is unknown where to continue replicating at "
                 "another server",
@@ -149,7 +149,7 @@ class SourceFailover:
             )
         answer_at = trio.current_time() + FAILOVER_REPLY_SECONDS_MAX
         before = self._receiver.records.choice(stored)
-        address = request.to or next_candidate(
+        address = request.to or next_failover_address(
             candidate_source_addresses(stored, self._relay.state.source), before.address
         )
         if not address:
@@ -168,12 +168,12 @@ class SourceFailover:
                 code=ALREADY_SOURCE,
             )
         _check_no_promotion_conflict(examined.relay_source_state.choice, address, request)
-        _raise_if_candidate_refused(examined.decision, _RETRYABLE_FAILOVER_REFUSALS)
+        _raise_if_candidate_refused(examined.source_decision, _RETRYABLE_FAILOVER_REFUSALS)
         first = await self._query_other_servers_gtids(login, context)
         if not request.accept_loss:
-            await self._drain_old_source(login, first)
+            await self._receive_remaining_transactions(login, first)
         with self._receiver.suspend_replication():
-            mark = await self._wait_for_receiver(stored)
+            mark = await self._wait_for_received_events_applied(stored)
             last = await self._requery_old_source(login, first)
             examined = await self._wait_for_candidate_catch_up(
                 login, context if request.accept_loss else last
@@ -197,7 +197,7 @@ class SourceFailover:
                 await self._receiver.records.store_source_choice(
                     _build_source_choice(examined, request)
                 )
-            except ChoiceChangedError as error:
+            except ConcurrentSourceChoiceUpdateError as error:
                 raise UnavailableError(str(error), hint="repeating is safe") from error
             config = copy_with_addresses(
                 stored, [address, *(a for a in stored.addresses if a != address)]
@@ -205,7 +205,9 @@ class SourceFailover:
             config.started = True
             await self._propose(Command(source_config=config))
         _log.warning("source failover", source=address, before=before.address)
-        notes = _promotion_advice(address, info) + self._lost_transaction_notes(last.former, info)
+        notes = _advice_for_unwritable_source(address, info) + self._lost_transaction_notes(
+            last.former, info
+        )
         is_drained = last.former is not None and last.former.info is not None
         if loss and not is_drained and address != before.address:
             notes.append(
@@ -275,7 +277,7 @@ class SourceFailover:
         refusal = ""
         async with trio.open_nursery() as nursery:
             nursery.cancel_scope.deadline = trio.current_time() + seconds
-            nursery.start_soon(self._cancel_once_silent, nursery.cancel_scope)
+            nursery.start_soon(self._cancel_when_source_is_silent, nursery.cancel_scope)
             try:
                 info = await receiver.inquiry.info(login)
             except KingbusError as error:
@@ -297,7 +299,7 @@ class SourceFailover:
             finally:
                 nursery.cancel_scope.cancel()
         link = receiver.get_session_state()
-        if link.is_running and link.silent_seconds < SOURCE_LOST_AFTER_SECONDS:
+        if link.is_running and link.source_silence_seconds < SOURCE_LOST_AFTER_SECONDS:
             doubt = (
                 ""
                 if link.has_recent_idle_heartbeat
@@ -306,7 +308,7 @@ class SourceFailover:
             return OldSourceReport(address=login.address, unknown_state_reason=doubt)
         return OldSourceReport(address=login.address, unknown_state_reason=refusal)
 
-    async def _cancel_once_silent(self, scope: trio.CancelScope) -> None:
+    async def _cancel_when_source_is_silent(self, scope: trio.CancelScope) -> None:
         """Cancel the query of the old source (`scope`) once its replication stream has sent nothing
         for `SOURCE_LOST_AFTER_SECONDS`.
 
@@ -314,8 +316,8 @@ class SourceFailover:
         time for a frozen source.
         """
         await trio.sleep(SILENT_SOURCE_LOGIN_SECONDS)
-        while self._receiver.get_session_state().silent_seconds < SOURCE_LOST_AFTER_SECONDS:  # noqa: ASYNC110 - no event
-            await trio.sleep(_POLL_SECONDS)
+        while self._receiver.get_session_state().source_silence_seconds < SOURCE_LOST_AFTER_SECONDS:  # noqa: ASYNC110 - no event
+            await trio.sleep(_FAILOVER_POLL_SECONDS)
         scope.cancel()
 
     async def _requery_old_source(
@@ -333,9 +335,9 @@ class SourceFailover:
         is_written_to = (
             not now.info.read_only and now.info.gtid_executed != before.info.gtid_executed
         )
-        return replace(context, former=replace(now, is_written_to=is_written_to))
+        return replace(context, former=replace(now, has_commits_since_switch_request=is_written_to))
 
-    async def _drain_old_source(
+    async def _receive_remaining_transactions(
         self, login: SourceLoginParameters, context: SourceDecisionContext
     ) -> None:
         """Before a failover, wait briefly for the old source's remaining transactions to arrive, so
@@ -349,7 +351,7 @@ class SourceFailover:
             await trio.sleep(OLD_SOURCE_IDLE_SECONDS)
             context = await self._requery_old_source(login, context)
         while former is not None and (former.info or former.unknown_state_reason or context.others):
-            decision = (await self._examine_candidate(login, context)).decision
+            decision = (await self._examine_candidate(login, context)).source_decision
             if decision.code != SourceDecisionCode.UNDRAINED:
                 _raise_if_candidate_refused(decision, _RETRYABLE_FAILOVER_REFUSALS)
                 return
@@ -362,11 +364,11 @@ class SourceFailover:
                     f"failover --to {quote_shell_word(login.address)} --accept-loss",
                 )
             is_hopeless = former.info is None or (
-                context.former is not None and context.former.is_written_to
+                context.former is not None and context.former.has_commits_since_switch_request
             )
             if is_hopeless or trio.current_time() - began >= OLD_SOURCE_DRAIN_SECONDS_MAX:
                 raise SourceRefusedError(decision.text, hint=decision.hint)
-            await trio.sleep(_POLL_SECONDS)
+            await trio.sleep(_FAILOVER_POLL_SECONDS)
 
     def _lost_transaction_notes(
         self, former: OldSourceReport | None, info: SourceInfo
@@ -376,7 +378,7 @@ class SourceFailover:
         """
         if former is None or former.info is None or (info.group is not None and info.group.role):
             return []
-        left = server_gtid_sets(former.info).find_gtids_missing_at_relay(
+        left = create_server_gtid_comparer(former.info).find_gtids_missing_at_relay(
             self._relay.state.executed.union(info.gtid_executed)
         )
         return (
@@ -402,7 +404,7 @@ class SourceFailover:
                 ),
             ) from None
 
-    async def _wait_for_receiver(self, stored: SourceConfig) -> SourceConfig | None:
+    async def _wait_for_received_events_applied(self, stored: SourceConfig) -> SourceConfig | None:
         """After replication was paused for a failover, wait until all events already received from
         the old source are committed and applied through Raft. Return the current source settings.
 
@@ -410,12 +412,12 @@ class SourceFailover:
         follows all pending entries.
         """
         try:
-            with trio.fail_after(RECEIVER_STOP_SECONDS_MAX):
+            with trio.fail_after(OLD_SOURCE_DISCONNECT_SECONDS_MAX):
                 await self._receiver.wait_until_suspended()
         except trio.TooSlowError:
             raise UnavailableError(
                 "the failover was cancelled: replication from the old source did not stop within "
-                f"{RECEIVER_STOP_SECONDS_MAX:.0f} s",
+                f"{OLD_SOURCE_DISCONNECT_SECONDS_MAX:.0f} s",
                 hint="repeating is safe",
             ) from None
         if stored.started:
@@ -431,7 +433,7 @@ class SourceFailover:
         give_up_at = trio.current_time() + NEW_SOURCE_CATCH_UP_SECONDS_MAX
         while True:
             examined = await self._examine_candidate(login, context)
-            decision, info = examined.decision, examined.report.info
+            decision, info = examined.source_decision, examined.report.info
             if decision.allows_replication:
                 return examined
             if (
@@ -451,7 +453,7 @@ class SourceFailover:
                 and examined.report.replicates_from_relay
             )
             _raise_if_candidate_refused(decision, () if is_late else _RETRYABLE_FAILOVER_REFUSALS)
-            await trio.sleep(_POLL_SECONDS)
+            await trio.sleep(_FAILOVER_POLL_SECONDS)
 
     async def _wait_for_first_event(self, address: str, answer_at: float) -> list[str]:
         """Wait until events arrive from the new source. Return a note for the operator if none
@@ -459,7 +461,7 @@ class SourceFailover:
         """
         with trio.move_on_at(min(answer_at, trio.current_time() + FIRST_EVENT_SECONDS_MAX)):
             while self._receiver.status().status != "running":  # noqa: ASYNC110 - it has no event
-                await trio.sleep(_POLL_SECONDS / 5)
+                await trio.sleep(_FAILOVER_POLL_SECONDS / 5)
             return []
         error = self._receiver.status().error
         return [
@@ -494,7 +496,9 @@ def _build_candidate_login(
 
 def _build_failover_context(request: schema.Accepting) -> SourceDecisionContext:
     return SourceDecisionContext(
-        is_failover=True, is_operator=True, accepts_unverified_history=request.accept_unproven
+        is_failover=True,
+        is_requested_by_operator=True,
+        accepts_unverified_history=request.accept_unproven,
     )
 
 
@@ -512,10 +516,10 @@ def _check_no_promotion_conflict(
             "the failover was cancelled, because the promotion was called off by another request",
             code=OTHER_PROMOTION,
         )
-    if record.state == PROMOTION_CALLING_OFF or (
+    if record.state == PROMOTION_CANCELLING or (
         record.state == PROMOTION_BEGUN and record.candidate != address
     ):
-        raise open_promotion_error(record)
+        raise build_promotion_in_progress_error(record)
 
 
 def _raise_if_candidate_refused(
@@ -538,7 +542,7 @@ def _build_source_choice(examined: ServerExamination, request: schema.Accepting)
     return choice
 
 
-def next_candidate(addresses: list[str], present: str) -> str:
+def next_failover_address(addresses: list[str], present: str) -> str:
     """Return the default failover target: the address that follows the current source (`present`)
     in `addresses`, wrapping around. Return an empty string if there is no other address.
     """
@@ -572,14 +576,15 @@ def _check_group_member_role(stored: SourceConfig, info: SourceInfo) -> None:
         )
 
 
-def _promotion_advice(address: str, info: SourceInfo) -> list[str]:
+def _advice_for_unwritable_source(address: str, info: SourceInfo) -> list[str]:
     """Return advice for the operator if the new source is read-only or has left its replication
     group.
     """
     if info.group is not None and info.group.is_writable_outside_group:
         return [
             (
-                f"{address}: {OUTSIDE_GROUP_REASON}. The relay follows only this server, not its "
+                f"{address}: {WRITES_OUTSIDE_GROUP_REASON}. The "
+                "relay follows only this server, not its "
                 "replication group, from now on"
             )
         ]

@@ -6,22 +6,22 @@ from typing import Final
 
 import trio
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import (
     ConflictError,
     SourceRefusedError,
     UnavailableError,
 )
-from kingbus.admin.common.operation import CHANGE_ERROR_STATUSES, LeaderRoute
+from kingbus.admin.common.operation import WRITE_ROUTE_ERROR_STATUSES, LeaderRoute
 from kingbus.admin.common.proposals import propose
-from kingbus.admin.keys.cluster_key import KeyDistribution
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, SourceConfig
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, Secret, SecretError
+from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, Secret, SecretError
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.contents import copy_protobuf_message
 
@@ -30,7 +30,7 @@ _log = get_logger("admin")
 CHANGE_PASSWORD_PATH: Final = "/binlog/syncer/password"
 
 
-class StoredSource:
+class StoredSourceSettings:
     """Gives access to the source server's connection settings and password that the Raft log holds
     for one replication channel.
     """
@@ -44,7 +44,7 @@ class StoredSource:
         relays: RelayStateMachine,
         channel: int,
         receiver: BinlogReceiver,
-        keys: KeyDistribution,
+        keys: ClusterKeyDistributor,
     ) -> None:
         self._node = node
         self._relays = relays
@@ -71,7 +71,7 @@ class StoredSource:
         names = {number: name for name, number in self._relays.state.channels.items()}
         return names.get(self._channel, "")
 
-    def password_of(self, user: str) -> Secret | None:
+    def find_password_for_user(self, user: str) -> Secret | None:
         """Return the saved replication password if `user` is the saved replication user. Return
         None for another user, or if this node cannot decrypt the password.
         """
@@ -91,7 +91,7 @@ class StoredSource:
         if secret is None:
             raise UnavailableError("this node does not have the cluster key yet")
         try:
-            return secret.open(stored.password, SOURCE_PASSWORD_PURPOSE)
+            return secret.open(stored.password, SOURCE_PASSWORD_CIPHER_CONTEXT)
         except SecretError as error:
             raise ConflictError(f"the stored password cannot be read: {error}") from error
 
@@ -106,17 +106,19 @@ class StoredSource:
         `config`.
         """
         config.password.CopyFrom(
-            (await self._keys.wait_for_cluster_key()).seal(password, SOURCE_PASSWORD_PURPOSE)
+            (await self._keys.wait_for_cluster_key()).encrypt_text(
+                password, SOURCE_PASSWORD_CIPHER_CONTEXT
+            )
         )
 
     @LeaderRoute(
         "PUT",
         CHANGE_PASSWORD_PATH,
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Change the password for the source",
         description="The leader first tests the new password on the current source. If the "
         "source refuses it, the saved password is kept. Replication is not interrupted.",
-        error_statuses=(*CHANGE_ERROR_STATUSES, 502),
+        error_statuses=(*WRITE_ROUTE_ERROR_STATUSES, 502),
         dials=(),
     )
     async def change_password(self, request: schema.SourcePassword) -> str:
@@ -160,7 +162,7 @@ class StoredSource:
                 return
             if stored.password.key_id == secret.key_id:
                 return
-            password = self.password_of(stored.user)
+            password = self.find_password_for_user(stored.user)
             if password is None:
                 # Leave a password that cannot be decrypted as it is; it was unreadable before the
                 # key change too.

@@ -11,27 +11,27 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError
 from kingbus.admin.common.operation import LeaderRoute, LostReplyRetryRule
 from kingbus.admin.failover import filtered_replicas
-from kingbus.admin.failover.stored_source import StoredSource
+from kingbus.admin.failover.stored_source import StoredSourceSettings
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.problems import Problem
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.servers.sighting import add_binlog_evidence, read_row_loss_signs
-from kingbus.source.choice.fitness import channel_connects_to, rebuild_command
+from kingbus.problems import HealthProblem
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.servers.sighting import add_crash_evidence_from_binlogs, read_row_loss_risk_factors
+from kingbus.source.choice.fitness import channel_connects_to, format_reseed_command
 from kingbus.source.choice.inquiry import SourceLoginParameters
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state import suspects
 from kingbus.state.filtered_replicas import get_table_filter_user
 from kingbus.state.instances import ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance
 from kingbus.state.suspects import (
-    COMPARISON_REASON_PREFIX,
+    ROW_MISMATCH_REASON_PREFIX,
     SUSPECT_REASON_CHARS_MAX,
-    ServerObservation,
+    ServerDurabilityReport,
     TableComparisonResult,
     describe_data_loss_risk,
     find_server_record,
@@ -46,7 +46,7 @@ from kingbus.texts import (
 SERVER_OBSERVE_SECONDS_MAX: Final = 3.0
 
 
-class SuspectServerOperations:
+class PossibleRowLossOperations:
     """The admin operations that track which database servers of a replication channel may have lost
     rows, for example in a crash with `sync_binlog=0`.
     """
@@ -54,7 +54,7 @@ class SuspectServerOperations:
     TAG = "source"
 
     def __init__(
-        self, *, relay: ChannelLog, receiver: BinlogReceiver, stored: StoredSource
+        self, *, relay: ChannelBinlogReader, receiver: BinlogReceiver, stored: StoredSourceSettings
     ) -> None:
         self._relay = relay
         self._inquiry = receiver.inquiry
@@ -79,25 +79,27 @@ class SuspectServerOperations:
         with trio.move_on_after(SERVER_OBSERVE_SECONDS_MAX), suppress(KingbusError):
             with closing(await self._inquiry.connect(login)) as connection:
                 signs = await connection.run_queries_in_thread(
-                    partial(read_row_loss_signs, address=login.address)
+                    partial(read_row_loss_risk_factors, address=login.address)
                 )
                 links = [each for each in signs.links if channel_connects_to(each, ours)]
                 sighting = replace(signs, links=links).to_server_observation()
                 if (wanted := self._build_observation_reply(sighting)).wants_binlog:
                     add = partial(
-                        add_binlog_evidence, sighting=sighting, since=wanted.shutdown_since
+                        add_crash_evidence_from_binlogs,
+                        sighting=sighting,
+                        since=wanted.shutdown_since,
                     )
                     sighting = await connection.run_queries_in_thread(add)
-            await self._record_observation(sighting)
+            await self._record_server_observation(sighting)
 
-    def _build_observation_reply(self, sighting: ServerObservation) -> replies.SightingData:
+    def _build_observation_reply(self, sighting: ServerDurabilityReport) -> replies.SightingData:
         """Build the reply to a report of a database server's start time and settings. The reply
         says why the server may have lost rows, if at all, and whether details from its binary log
         are needed to rule out a crash.
         """
         choice = self._current_source_choice()
         record = find_server_record(choice, sighting.identity)
-        since = record.binlog if suspects.needs_shutdown_check(record, sighting) else None
+        since = record.binlog if suspects.needs_check_for_crash(record, sighting) else None
         is_noted = record.binlog and record.started == sighting.started
         is_wanted = since is not None or bool(sighting.lax_flushing and not is_noted)
         return replies.SightingData(
@@ -108,7 +110,7 @@ class SuspectServerOperations:
             shutdown_since=since,
         )
 
-    async def _record_observation(self, sighting: ServerObservation) -> None:
+    async def _record_server_observation(self, sighting: ServerDurabilityReport) -> None:
         entries = self._records.list_recorded_servers()
         if any(each.address == sighting.address and each.role == ROLE_SEEDING for each in entries):
             # Do not record crashes or unsafe settings of a server that is being rebuilt from a copy
@@ -123,34 +125,34 @@ class SuspectServerOperations:
         "PUT",
         "/instances/sighting",
         name="note_sighting",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Report a database server's start time, flush settings and replication filters",
         description="If the report shows that the server may have lost rows, the leader "
         "marks it as suspect, which blocks its promotion.",
-        reply=replies.SightingData,
+        reply_data_type=replies.SightingData,
     )
     async def note_sighting(self, request: schema.ServerSighting) -> dict[str, Any]:
-        sighting = ServerObservation(**request.model_dump(exclude={"channel"}))
-        await self._record_observation(sighting)
+        sighting = ServerDurabilityReport(**request.model_dump(exclude={"channel"}))
+        await self._record_server_observation(sighting)
         return self._build_observation_reply(sighting).model_dump()
 
     @LeaderRoute(
         "PUT",
         "/instances/verification",
         name="record_verification",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Record the result of comparing the rows of two database servers",
         description="Returns a sentence for the operator about what the comparison changed "
         "in the servers' records.",
     )
     async def note_verification(self, request: schema.RecordVerification) -> str:
-        self._check_suspects_supported()
+        self._require_row_loss_tracking()
         fields = request.model_dump(exclude={"channel"})
         fields["difference"] = escape_and_truncate(request.difference, SUSPECT_REASON_CHARS_MAX)
         said: list[str] = []
         await self._records.update_source_choice(
             lambda choice: said.append(
-                suspects.record_verification_result(
+                suspects.record_table_comparison_result(
                     choice, TableComparisonResult(**fields), int(time.time())
                 )
             )
@@ -160,7 +162,7 @@ class SuspectServerOperations:
     @LeaderRoute(
         "PUT",
         "/binlog/syncer/reseeded",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Clear the mark that a database server may have lost rows",
         description="The relay does not check that the server really has all rows; use "
         "`kingbus instance verify HOST:PORT --as USER` for that.",
@@ -189,7 +191,7 @@ class SuspectServerOperations:
                 await filtered_replicas.forget_filtered_replica(self._records, config, identity)
         return ""
 
-    def _check_suspects_supported(self) -> None:
+    def _require_row_loss_tracking(self) -> None:
         if not self._records.can_record_row_loss:
             raise ConflictError(
                 "cannot record possible row loss: the relay has not pulled from a source yet, or "
@@ -198,9 +200,9 @@ class SuspectServerOperations:
             )
 
 
-def suspect_server_problem(
+def possible_row_loss_problem(
     entry: DatabaseInstance, entries: Sequence[DatabaseInstance]
-) -> Problem | None:
+) -> HealthProblem | None:
     """Return a health problem if this database server may have lost rows and is the source or may
     be promoted to source; otherwise None. Other replicas are not reported, because they may differ
     on purpose.
@@ -216,7 +218,7 @@ def suspect_server_problem(
         for e in entries
         if e.may_promote and e.role != ROLE_SEEDING and not e.data_risk_reason
     ]
-    is_proven = entry.suspect.startswith(COMPARISON_REASON_PREFIX)
+    is_proven = entry.suspect.startswith(ROW_MISMATCH_REASON_PREFIX)
     if not entry.suspect:
         text = (
             f"{'the source ' if is_source else ''}{address} "
@@ -242,11 +244,14 @@ def suspect_server_problem(
             f"`{promote}`. To accept the source's rows as they are: `{vouch}`"
         )
     else:
-        action = rebuild_command(entry) if is_proven else format_instance_verify_command(address)
+        action = (
+            format_reseed_command(entry) if is_proven else format_instance_verify_command(address)
+        )
         advice = (
             "compare its rows with the source's: "
             f"`{format_instance_verify_command(address)}`. If they differ, "
-            f"rebuild it: `{rebuild_command(entry)}`. To accept its rows as they are: `{vouch}`"
+            f"rebuild it: `{format_reseed_command(entry)}`. To "
+            f"accept its rows as they are: `{vouch}`"
         )
     code = "source-suspect" if is_source else "instance-suspect"
-    return Problem(code=code, subject=address, text=text, action=action, advice=advice)
+    return HealthProblem(code=code, subject=address, text=text, action=action, advice=advice)

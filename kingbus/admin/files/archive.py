@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError, UnavailableError
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import (
-    CHANGE_ERROR_STATUSES,
-    LeaderCall,
+    WRITE_ROUTE_ERROR_STATUSES,
+    ForwardedLeaderOperation,
     Route,
 )
 from kingbus.admin.files.file_list import BinlogFileLister
@@ -23,7 +23,7 @@ from kingbus.archive.errors import ArchiveError
 from kingbus.errors import KingbusError
 
 if TYPE_CHECKING:
-    from kingbus.archive.checks import ArchiveChecks
+    from kingbus.archive.checks import ArchiveVerifier
 
 ARCHIVE_PROGRESS_PATH: Final = "/internal/archive/end"
 ARCHIVE_PROGRESS_CALL_SECONDS_MAX: Final = 1.0
@@ -34,7 +34,7 @@ class ArchiveOperations:
     outside the cluster.
 
     `checks` is None if no archive is configured. `attempt` sends one request to the leader, like
-    `LeaderForwarding.try_forward_once`.
+    `LeaderRequestForwarder.try_forward_once`.
     """
 
     TAG = "binlog"
@@ -43,7 +43,7 @@ class ArchiveOperations:
         self,
         *,
         channel: Callable[[str], Channel],
-        checks: "ArchiveChecks | None",
+        checks: "ArchiveVerifier | None",
         attempt: Callable[..., Awaitable[tuple[bool, Any]]],
     ) -> None:
         self._channel = channel
@@ -55,7 +55,7 @@ class ArchiveOperations:
         "GET",
         "/archive",
         name="archive",
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="Show the status of the binlog archive, or null if none is configured",
     )
     async def status(self) -> replies.ArchiveData | None:
@@ -67,7 +67,7 @@ class ArchiveOperations:
             return None
         status = views.describe_archive_status(archive)
         if status.files_missing and self._checks is not None:
-            status.backup_after_gap = self._checks.backup_covering_purged()
+            status.backup_after_gap = self._checks.find_backup_with_purged_gtids()
         if not status.archiving:
             with (
                 contextlib.suppress(KingbusError),
@@ -78,18 +78,18 @@ class ArchiveOperations:
                     status = status.model_copy(update=end)
         return status
 
-    @LeaderCall("GET", ARCHIVE_PROGRESS_PATH)
+    @ForwardedLeaderOperation("GET", ARCHIVE_PROGRESS_PATH)
     def end(self) -> dict[str, Any] | None:
         """Return the latest time and GTID set to which a database can be recovered from the binlog
         archive, or None if no archive is configured.
         """
         archive = self._channel("").archive
-        return views.describe_archive_end(archive) if archive is not None else None
+        return views.describe_latest_recoverable_point(archive) if archive is not None else None
 
     @Route(
         "GET",
         "/archive/files",
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="The files in the archive",
         error_statuses=(503,),
     )
@@ -101,10 +101,10 @@ class ArchiveOperations:
     @Route(
         "POST",
         "/archive/verify",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Check the binlog archive's catalogue for faults",
         error_statuses=(409, 503),
-        changes_nothing=True,
+        is_read_only_post=True,
     )
     async def verify_archive(self) -> replies.ArchiveToVerifyData:
         """List the archived binlog files, with the faults that can be found without reading the
@@ -133,10 +133,10 @@ class ArchiveOperations:
     @Route(
         "POST",
         "/archive/verify/file",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Read and check a part of an archived file",
-        error_statuses=CHANGE_ERROR_STATUSES,
-        changes_nothing=True,
+        error_statuses=WRITE_ROUTE_ERROR_STATUSES,
+        is_read_only_post=True,
     )
     async def verify_file(self, request: schema.VerifyArchivedFile) -> replies.VerifiedPartData:
         """Read one part of an archived binlog file and verify its checksums. Raises NotFoundError
@@ -155,7 +155,7 @@ class ArchiveOperations:
             size=found.size, next_chunk=found.next_chunk, problem=found.problem or None
         )
 
-    def _require_archive_checks(self) -> "ArchiveChecks":
+    def _require_archive_checks(self) -> "ArchiveVerifier":
         if self._checks is None:
             raise ConflictError("no archive is configured")
         return self._checks

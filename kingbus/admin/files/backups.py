@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
 from kingbus.admin.common import views
@@ -19,15 +19,15 @@ from kingbus.admin.common.operation import (
 )
 from kingbus.admin.common.proposals import propose
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.mariadb_gtid import is_mariadb_key
+from kingbus.binlog.mariadb_gtid import is_mariadb_domain_server_key
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import BackupNote, Command
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.backups import describe_backup_limit
+from kingbus.state.backups import describe_exceeded_backup_limit
 
 if TYPE_CHECKING:
-    from kingbus.archive.checks import ArchiveChecks
+    from kingbus.archive.checks import ArchiveVerifier
 
 BACKUPS_PER_CHUNK: Final = 50
 """How many backups are formatted at a time. The number is small because GTID sets may be long."""
@@ -50,7 +50,7 @@ class BackupOperations:
         *,
         node: RaftDriver,
         relays: RelayStateMachine,
-        checks: "ArchiveChecks | None",
+        checks: "ArchiveVerifier | None",
         backups_changed: Callable[[], Awaitable[str]] | None,
     ) -> None:
         self._node = node
@@ -58,7 +58,7 @@ class BackupOperations:
         self._checks = checks
         self._backups_changed = backups_changed
 
-    @Route("GET", "/backups", role=Role.READ, summary="The backups")
+    @Route("GET", "/backups", role=AdminApiRole.READ, summary="The backups")
     async def list_backups(self) -> AsyncIterator[Sequence[replies.BackupData]]:
         """Yield the registered backups sorted by name, in batches because their GTID sets may be
         long.
@@ -87,7 +87,7 @@ class BackupOperations:
     @LeaderRoute(
         "POST",
         "/backups",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Register a backup",
         description="The archive then keeps every binlog file that is needed to roll the "
         "backup forward. A registered backup of the same name is replaced.",
@@ -116,7 +116,7 @@ class BackupOperations:
                 hint="kingbus source status shows what the relay has executed",
             )
         note = BackupNote(name=request.name, gtids=gtids.encode(), time=int(time.time()))
-        if reason := describe_backup_limit(state.backups, note):
+        if reason := describe_exceeded_backup_limit(state.backups, note):
             raise ConflictError(
                 reason,
                 hint="unregister backups that are no longer needed: kingbus backup forget NAME",
@@ -128,7 +128,7 @@ class BackupOperations:
     @LeaderRoute(
         "DELETE",
         "/backups",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Forget a backup",
         build_reply_method=list_backups,
         retry_rule=LostReplyRetryRule(
@@ -156,4 +156,4 @@ def _gtid_origin_servers(gtids: GtidSet) -> set[bytes]:
     """Return the server UUIDs that occur in a GTID set. For MariaDB, return the replication domains
     instead, because a GTID position names only the last server that wrote to each domain.
     """
-    return {uuid[:-4] if is_mariadb_key(uuid) else uuid for uuid in gtids.uuids()}
+    return {uuid[:-4] if is_mariadb_domain_server_key(uuid) else uuid for uuid in gtids.uuids()}

@@ -7,15 +7,15 @@ from typing import Annotated, Final
 
 import trio
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies
 from kingbus.admin.api.errors import BadRequestError, NotFoundError
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import (
     ChannelName,
-    Query,
-    RawReply,
+    NonJsonReply,
+    QueryParameter,
     Route,
 )
 from kingbus.admin.files.file_list import BinlogFileLister
@@ -26,29 +26,32 @@ from kingbus.mysql.errors import MySQLError
 EVENTS_PER_REPLY_MAX: Final = 10_000
 # This limits the binlog bytes in one reply, because each request holds them in memory. A client
 # gets the following bytes with the `from` parameter.
-CONTENT_BYTES_MAX: Final = 4 << 20
+FILE_CONTENT_REPLY_BYTES_MAX: Final = 4 << 20
 FILE_SIZE_HTTP_HEADER: Final = "kingbus-file-bytes"
 FILE_CLOSED_HTTP_HEADER: Final = "kingbus-file-closed"
 _BINARY_MEDIA_TYPE: Final = "application/octet-stream"
 
 IncludeGtidsParameter = Annotated[
     bool,
-    Query(
+    QueryParameter(
         description="set to false to omit each binlog file's `previous_gtids`, which may be large"
     ),
 ]
 _EventPositionParameter = Annotated[
-    int, Query(alias="from", ge=0, description="the binlog position of the first event to list")
+    int,
+    QueryParameter(
+        alias="from", ge=0, description="the binlog position of the first event to list"
+    ),
 ]
 _ByteOffsetParameter = Annotated[
     int,
-    Query(
+    QueryParameter(
         alias="from", ge=0, description="the offset in the binlog file of the first byte to return"
     ),
 ]
 
 
-class BinlogFiles:
+class BinlogFileRoutes:
     """Reads the binlog files of the node that received the request."""
 
     TAG = "binlog"
@@ -57,7 +60,13 @@ class BinlogFiles:
         self._channel = channel
         self._lists = BinlogFileLister()
 
-    @Route("GET", "/binlog/files", role=Role.READ, summary="The files held", error_statuses=(404,))
+    @Route(
+        "GET",
+        "/binlog/files",
+        role=AdminApiRole.READ,
+        summary="The files held",
+        error_statuses=(404,),
+    )
     def files(
         self, channel: ChannelName = "", *, gtids: IncludeGtidsParameter = True
     ) -> AsyncIterator[Sequence[replies.FileData]]:
@@ -67,7 +76,7 @@ class BinlogFiles:
     @Route(
         "GET",
         "/binlog/events",
-        role=Role.REPLICATION,
+        role=AdminApiRole.REPLICATION,
         summary="List the events of a binlog file stored on this node",
         error_statuses=(400, 404),
         has_large_reply=True,
@@ -76,7 +85,7 @@ class BinlogFiles:
         self,
         file: str,
         position: _EventPositionParameter = 4,
-        limit: Annotated[int, Query(ge=1, le=EVENTS_PER_REPLY_MAX)] = 100,
+        limit: Annotated[int, QueryParameter(ge=1, le=EVENTS_PER_REPLY_MAX)] = 100,
         channel: ChannelName = "",
     ) -> list[replies.EventData]:
         """List the events of a binlog file from `position` on, like SHOW BINLOG EVENTS. Raises
@@ -93,21 +102,23 @@ class BinlogFiles:
     @Route(
         "GET",
         "/binlog/content",
-        role=Role.REPLICATION,
+        role=AdminApiRole.REPLICATION,
         summary="Download the raw bytes of a binlog file stored on this node",
         description="Returns at most `limit` bytes from the offset `from` on, and never more "
         f"than the last complete transaction. The header `{FILE_SIZE_HTTP_HEADER}` tells how "
         f"many bytes the file has, and `{FILE_CLOSED_HTTP_HEADER}` whether the file is closed.",
         error_statuses=(400, 404, 503),
-        responses={200: {"content": {_BINARY_MEDIA_TYPE: {}}}},
+        extra_openapi_responses={200: {"content": {_BINARY_MEDIA_TYPE: {}}}},
     )
     async def content(
         self,
         file: str,
         offset: _ByteOffsetParameter = 0,
-        limit: Annotated[int, Query(ge=1, le=CONTENT_BYTES_MAX)] = CONTENT_BYTES_MAX,
+        limit: Annotated[
+            int, QueryParameter(ge=1, le=FILE_CONTENT_REPLY_BYTES_MAX)
+        ] = FILE_CONTENT_REPLY_BYTES_MAX,
         channel: ChannelName = "",
-    ) -> RawReply:
+    ) -> NonJsonReply:
         """Return raw bytes of a binlog file. `offset` counts the stored bytes, so it equals the
         binlog position unless parts of the file are missing.
         """
@@ -118,4 +129,4 @@ class BinlogFiles:
             FILE_SIZE_HTTP_HEADER: str(chunk.total),
             FILE_CLOSED_HTTP_HEADER: str(chunk.closed).lower(),
         }
-        return RawReply(content=chunk.data, media_type=_BINARY_MEDIA_TYPE, headers=headers)
+        return NonJsonReply(content=chunk.data, media_type=_BINARY_MEDIA_TYPE, headers=headers)

@@ -6,21 +6,21 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Final
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import (
-    CHANGE_ERROR_STATUSES,
+    WRITE_ROUTE_ERROR_STATUSES,
     ChannelName,
-    LeaderCall,
+    ForwardedLeaderOperation,
     LeaderRoute,
     LostReplyRetryRule,
     Route,
 )
-from kingbus.admin.files.binlog_files import BinlogFiles, IncludeGtidsParameter
-from kingbus.retention.purger import Purger
+from kingbus.admin.files.binlog_files import BinlogFileRoutes, IncludeGtidsParameter
+from kingbus.retention.purger import BinlogPurger
 
 PURGE_PATH: Final = "/binlog/purge"
 
@@ -36,8 +36,8 @@ class PurgeOperations:
         self,
         *,
         channel: Callable[[str], Channel],
-        purger: Purger,
-        files: BinlogFiles,
+        purger: BinlogPurger,
+        files: BinlogFileRoutes,
         forward: Forward,
     ) -> None:
         self._channel = channel
@@ -48,10 +48,10 @@ class PurgeOperations:
     @Route(
         "GET",
         PURGE_PATH,
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="List the replicas that a purge would leave without binlog files they need",
         description="A dry run: takes the same arguments as a purge, but removes no binlog files.",
-        reply=list[replies.SeenReplicaData],
+        reply_data_type=list[replies.SeenReplicaData],
         error_statuses=(400, 404, 503),
     )
     async def cut_off(
@@ -61,7 +61,7 @@ class PurgeOperations:
         body = {name: value for name, value in given.items() if value is not None}
         return await self._forward("GET", PURGE_PATH, body)
 
-    @LeaderCall("GET", PURGE_PATH)
+    @ForwardedLeaderOperation("GET", PURGE_PATH)
     async def find_cut_off(
         self, request: schema.PurgeBinlogs, channel: str
     ) -> list[dict[str, Any]]:
@@ -82,12 +82,12 @@ class PurgeOperations:
     @Route(
         "POST",
         PURGE_PATH,
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Purge files on all members",
         description="Purges the binlog files before the file `to`, or last written before "
         "the time `before`, but never the open one or a file that a connected replica is "
         "reading. The reply lists the remaining files.",
-        error_statuses=CHANGE_ERROR_STATUSES,
+        error_statuses=WRITE_ROUTE_ERROR_STATUSES,
     )
     async def purge(
         self, request: schema.PurgeBinlogs, *, gtids: IncludeGtidsParameter = True
@@ -95,7 +95,7 @@ class PurgeOperations:
         await self._forward("POST", PURGE_PATH, request.model_dump(mode="json", exclude_unset=True))
         return self._files.files(request.channel, gtids=gtids)
 
-    @LeaderCall("POST", PURGE_PATH)
+    @ForwardedLeaderOperation("POST", PURGE_PATH)
     async def purge_everywhere(self, request: schema.PurgeBinlogs, channel: str) -> str:
         """Purge binlog files on all nodes, up to the file or time in the request.
 
@@ -112,7 +112,7 @@ class PurgeOperations:
     @LeaderRoute(
         "DELETE",
         "/replicas",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Stop keeping binlog files for a replica that will not reconnect",
         description="The cluster no longer keeps binlog files for this replica. If the "
         "replica connects again, it is tracked again.",

@@ -13,11 +13,11 @@ from typing import Annotated, Final, Protocol
 
 import trio
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, GoneError, NotFoundError, UnavailableError
 from kingbus.admin.common.operation import (
-    Query,
+    QueryParameter,
     Route,
 )
 from kingbus.node.machine import ThreadRunner
@@ -26,12 +26,12 @@ from kingbus.raft.errors import UnavailableError as NotThereError
 from kingbus.raft.types import Entry
 from kingbus.storage.errors import StorageError
 
-HASH_BYTES_MAX = 32 << 20
+HASHED_PER_REQUEST_BYTES_MAX = 32 << 20
 """The maximum number of Raft log bytes that one request hashes. Hashing this much takes a fraction
 of a second.
 """
 HASH_READ_CHUNK_BYTES = 4 << 20
-ENTRIES_BYTES_MAX = 4 << 20
+RAFT_ENTRIES_REPLY_BYTES_MAX = 4 << 20
 """The most bytes of Raft log entries in one reply. The first entry is always included, even if it
 is larger; an entry has at most 16 MiB plus its metadata.
 """
@@ -39,21 +39,21 @@ STATE_HASH_WAIT_SECONDS_MAX = 5.0
 
 _ENTRY_HASH_HEADER_STRUCT = struct.Struct("<QQBQ")
 _HTTP_410_RESPONSE_DOC: Final = {410: {"description": "purged, or passed already"}}
-_RaftIndexParameter = Annotated[int, Query(ge=0, description="of the log")]
+_RaftIndexParameter = Annotated[int, QueryParameter(ge=0, description="of the log")]
 
 
 class RaftEntryLog(Protocol):
-    """The methods of the Raft log that this module uses. `read` and `check_headers_and_footers`
-    block.
+    """The methods of the Raft log that this module uses. `read` and
+    `verify_segment_headers_and_footers` block.
     """
 
     def first_index(self) -> int: ...
     def last_index(self) -> int: ...
     def read(self, lo: int, hi: int, max_bytes: int) -> Sequence[Entry]: ...
-    def check_headers_and_footers(self, lo: int, hi: int) -> None: ...
+    def verify_segment_headers_and_footers(self, lo: int, hi: int) -> None: ...
 
 
-class StorageOperations:
+class RaftLogInspectionOperations:
     """The admin operations that inspect this node's Raft log.
 
     `digest_at` returns the relay state's hash once the given index is applied, or None if the node
@@ -80,10 +80,10 @@ class StorageOperations:
         "GET",
         "/storage/hash",
         name="entries_hash",
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="Compute a hash of a range of this node's Raft log entries",
         error_statuses=(400, 404, 410),
-        responses=_HTTP_410_RESPONSE_DOC,
+        extra_openapi_responses=_HTTP_410_RESPONSE_DOC,
     )
     async def hash(
         self, from_index: _RaftIndexParameter, through_index: _RaftIndexParameter
@@ -101,7 +101,7 @@ class StorageOperations:
     def _hash_entries(self, first: int, through: int) -> replies.HashData:
         total, index, whole, problem = 0, first, sha256(), None
         try:
-            while index <= through and total < HASH_BYTES_MAX:
+            while index <= through and total < HASHED_PER_REQUEST_BYTES_MAX:
                 for entry in self._log.read(index, through + 1, HASH_READ_CHUNK_BYTES):
                     whole.update(
                         _ENTRY_HASH_HEADER_STRUCT.pack(
@@ -111,7 +111,7 @@ class StorageOperations:
                     whole.update(entry.data)
                     total += len(entry.data)
                     index = entry.index + 1
-                    if total >= HASH_BYTES_MAX:
+                    if total >= HASHED_PER_REQUEST_BYTES_MAX:
                         break
         except StorageError as error:
             problem = str(error)
@@ -119,7 +119,7 @@ class StorageOperations:
             raise GoneError(
                 f"cannot compute the hash: Raft log entry {index} was purged meanwhile"
             ) from None
-        self._log.check_headers_and_footers(first, index)
+        self._log.verify_segment_headers_and_footers(first, index)
         return replies.HashData(
             from_index=first,
             next_index=index,
@@ -131,10 +131,10 @@ class StorageOperations:
     @Route(
         "GET",
         "/storage/state",
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="Compute a hash of this node's replicated state at a Raft log index",
         error_statuses=(400, 404, 410, 503),
-        responses=_HTTP_410_RESPONSE_DOC,
+        extra_openapi_responses=_HTTP_410_RESPONSE_DOC,
     )
     async def state(self, index: _RaftIndexParameter) -> replies.StateHashData:
         """Return a hash of this node's replicated state at exactly this Raft log index, for
@@ -155,11 +155,11 @@ class StorageOperations:
     @Route(
         "POST",
         "/storage/entries",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Read Raft log entries from this node, to repair another node",
         error_statuses=(400, 404, 409, 410),
-        responses=_HTTP_410_RESPONSE_DOC,
-        changes_nothing=True,
+        extra_openapi_responses=_HTTP_410_RESPONSE_DOC,
+        is_read_only_post=True,
         has_large_reply=True,
     )
     async def entries(self, request: schema.ReadEntries) -> list[replies.EntryData]:
@@ -186,7 +186,7 @@ class StorageOperations:
                 type=int(entry.type),
                 data=base64.b64encode(entry.data).decode("ascii"),
             )
-            for entry in self._log.read(first, stop, ENTRIES_BYTES_MAX)
+            for entry in self._log.read(first, stop, RAFT_ENTRIES_REPLY_BYTES_MAX)
         ]
 
     def _check_entry_range_stored(self, first: int, last: int, end: int) -> None:

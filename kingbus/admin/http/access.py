@@ -28,8 +28,8 @@ from kingbus.accounts.roles import (
     ANONYMOUS_CALLER,
     CALLER_WITHOUT_AUTH,
     READ_TOKEN_CALLER,
-    Caller,
-    Role,
+    AdminApiCaller,
+    AdminApiRole,
 )
 from kingbus.admin.api.errors import AdminError, BadRequestError, ForbiddenError, TooLargeError
 from kingbus.admin.api.portable_json import fault_of_body
@@ -41,7 +41,7 @@ from kingbus.admin.http.audit_details import (
 )
 from kingbus.admin.http.callers import CallerAuthenticator, Logins
 from kingbus.admin.http.rules import (
-    PRIMARY_PATH,
+    PRIMARY_CHECK_PATH_TEMPLATE,
     READ_ONLY_HTTP_METHODS,
     AccessRule,
     AccessRuleTable,
@@ -57,26 +57,28 @@ from kingbus.security.secrets import Secret
 _log = get_logger("admin")
 
 # This documented limit on a request body is enough for a GTID set of 100,000 intervals.
-BODY_BYTES_MAX = 1 << 20
+REQUEST_BODY_BYTES_MAX = 1 << 20
 # This limits the time to receive a request body. Even a very slow real client sends a full body
 # within this time.
-BODY_SECONDS_MAX = 30.0
-PATHS_WITHOUT_AUTH = frozenset({"/health", "/ready", PRIMARY_PATH, "/authority", "/join", "/"})
+REQUEST_BODY_READ_SECONDS_MAX = 30.0
+PATHS_WITHOUT_AUTH = frozenset(
+    {"/health", "/ready", PRIMARY_CHECK_PATH_TEMPLATE, "/authority", "/join", "/"}
+)
 """The paths that need no credentials.
 
 They are for load balancers and joining nodes, which have no tokens, for clients that must know the
 certificate authority before they send a token, and for the web page, which contains only a form for
 the token and no data.
 """
-HEALTH_PATHS = frozenset({"/health", "/ready", PRIMARY_PATH})
+HEALTH_PATHS = frozenset({"/health", "/ready", PRIMARY_CHECK_PATH_TEMPLATE})
 """The health check paths, which are exempt from the Origin and Host header checks. They reveal
 nothing useful to a malicious web page, and load balancers may use any host name for them.
 """
 CALLER_SCOPE_KEY = "kingbus.caller"
-"""The key in a request's ASGI scope that holds the authenticated `Caller`."""
+"""The key in a request's ASGI scope that holds the authenticated `AdminApiCaller`."""
 TLS_DETAILS_SCOPE_KEY = "kingbus.secured"
 """The key in a request's ASGI scope that holds the client's TLS details, as a
-`requirement.ConnectionTls`.
+`requirement.ConnectionTlsProperties`.
 """
 CERTIFICATE_FAULT_SCOPE_KEY = "kingbus.certificate_fault"
 """The key in a request's ASGI scope for a function that returns why the client's TLS certificate is
@@ -89,10 +91,10 @@ during a long reply, and raises an AdminError if they are no longer accepted.
 # Only these HTTP methods become labels in metrics, because clients may send any text as the method.
 _KNOWN_HTTP_METHODS = READ_ONLY_HTTP_METHODS | {"POST", "PUT", "DELETE", "PATCH"}
 
-Message = MutableMapping[str, Any]
+AsgiMessage = MutableMapping[str, Any]
 AsgiScope = MutableMapping[str, Any]
-AsgiReceive = Callable[[], Awaitable[Message]]
-AsgiSend = Callable[[Message], Awaitable[None]]
+AsgiReceive = Callable[[], Awaitable[AsgiMessage]]
+AsgiSend = Callable[[AsgiMessage], Awaitable[None]]
 AsgiApp = Callable[[AsgiScope, AsgiReceive, AsgiSend], Awaitable[None]]
 
 
@@ -103,8 +105,8 @@ class AccessSettings:
     """
 
     token: Secret | None = None
-    read_token: Secret | None = None
-    hosts: frozenset[str] | None = None
+    read_only_token: Secret | None = None
+    allowed_host_names: frozenset[str] | None = None
     skips_authentication: bool | None = None
     """Whether the admin API accepts every request without credentials. None means that it does if
     no token is configured.
@@ -132,29 +134,31 @@ class AccessSettings:
         """
         host = headers.get(b"host", b"").decode("latin-1")
         is_link = is_front_page and headers.get(b"sec-fetch-mode", b"navigate") == b"navigate"
-        if not is_link and _is_for_other_origin(headers, host):
+        if not is_link and _is_cross_origin_request(headers, host):
             return "requests from pages of other origins are refused"
-        if self.hosts is not None and not _is_allowed_host_header(host, self.hosts):
+        if self.allowed_host_names is not None and not _is_allowed_host_header(
+            host, self.allowed_host_names
+        ):
             return (
                 "the request's Host header is not a host name of this admin API; use the node's "
                 "IP address instead"
             )
         return ""
 
-    def caller_for_token(self, token: bytes) -> Caller | None:
-        """Return the admin or read-only `Caller` if `token` equals this node's configured admin
-        token or read token, and otherwise None.
+    def caller_for_token(self, token: bytes) -> AdminApiCaller | None:
+        """Return the admin or read-only `AdminApiCaller` if `token` equals this node's configured
+        admin token or read token, and otherwise None.
         """
         for known, caller in (
             (self.token, ADMIN_TOKEN_CALLER),
-            (self.read_token, READ_TOKEN_CALLER),
+            (self.read_only_token, READ_TOKEN_CALLER),
         ):
             if known is not None and _matches_token(token, known):
                 return caller
         return None
 
 
-def _is_for_other_origin(headers: dict[bytes, bytes], host: str) -> bool:
+def _is_cross_origin_request(headers: dict[bytes, bytes], host: str) -> bool:
     """Return whether a browser sends the request on behalf of a page of another origin.
 
     A GET for an image, a script or a link has no Origin header. The fetch metadata headers reveal
@@ -173,7 +177,7 @@ def _is_for_other_origin(headers: dict[bytes, bytes], host: str) -> bool:
     return referer is not None and _host_of_url(referer) != host.lower()
 
 
-def _may_follow_link(headers: dict[bytes, bytes]) -> bool:
+def _may_come_from_external_link(headers: dict[bytes, bytes]) -> bool:
     """Return whether a browser may have sent this request by following a link from outside, which
     is assumed unless `Sec-Fetch-Site` is `same-origin`.
 
@@ -193,7 +197,11 @@ def _reject_browser_connect_request(
     """Raise ForbiddenError for a browser's GET request that would make this node connect to a
     database server named in the URL, because an attacker could craft such a link.
     """
-    if rule is None or rule.method not in READ_ONLY_HTTP_METHODS or not _may_follow_link(headers):
+    if (
+        rule is None
+        or rule.method not in READ_ONLY_HTTP_METHODS
+        or not _may_come_from_external_link(headers)
+    ):
         return
     if parse_qs(query.decode("latin-1")).keys() & set(rule.dials or ()):
         raise ForbiddenError(
@@ -256,7 +264,7 @@ class AccessMiddleware:
         started = False
         method = scope["method"] if scope["method"] in _KNOWN_HTTP_METHODS else "other"
 
-        async def note_start(message: Message) -> None:
+        async def note_start(message: AsgiMessage) -> None:
             nonlocal started
             if message["type"] == "http.response.start":
                 started = True
@@ -266,7 +274,7 @@ class AccessMiddleware:
             await send(message)
 
         try:
-            await self._check_and_serve(scope, receive, note_start)
+            await self._authorize_and_serve_request(scope, receive, note_start)
         except AdminError as refusal:
             await _send_json_error(
                 note_start,
@@ -284,7 +292,7 @@ class AccessMiddleware:
                     "internal error while handling the request; see this node's log for details",
                 )
 
-    async def _check_and_serve(
+    async def _authorize_and_serve_request(
         self, scope: AsgiScope, receive: AsgiReceive, send: AsgiSend
     ) -> None:
         headers = {bytes(name).lower(): bytes(value) for name, value in scope["headers"]}
@@ -293,11 +301,11 @@ class AccessMiddleware:
         reason = self._access.browser_refusal_reason(headers, is_front_page=is_front_page)
         if reason and route_template_for_path(scope["path"]) not in HEALTH_PATHS:
             raise ForbiddenError(reason)
-        rule = self._rules.find(asked["method"], asked["path"])
-        is_open = rule is not None and rule.role is Role.NONE
+        rule = self._rules.find_rule_for_request(asked["method"], asked["path"])
+        is_open = rule is not None and rule.role is AdminApiRole.NONE
         caller = ANONYMOUS_CALLER
         if not is_open:
-            caller = await self._callers.identify(
+            caller = await self._callers.authenticate_caller(
                 headers,
                 host=_client_host(scope),
                 client=scope.get(TLS_DETAILS_SCOPE_KEY, NO_TLS_CONNECTION),
@@ -316,7 +324,7 @@ class AccessMiddleware:
             )
         try:
             if not is_open:
-                _check_rights(caller, scope, rule, body)
+                _require_caller_rights(caller, scope, rule, body)
             _reject_browser_connect_request(rule, asked["query_string"], headers)
             _check_body_is_portable_json(body)
         except AdminError as refusal:
@@ -325,7 +333,7 @@ class AccessMiddleware:
             raise
         given = False
 
-        async def replay() -> Message:
+        async def replay() -> AsgiMessage:
             nonlocal given
             if given:
                 return await receive()
@@ -367,12 +375,12 @@ class AccessMiddleware:
         """
         if fault := scope.get(CERTIFICATE_FAULT_SCOPE_KEY, str)():
             raise ForbiddenError(fault)
-        caller = await self._callers.identify_from_local_accounts(
+        caller = await self._callers.authenticate_with_local_accounts(
             headers.get(b"authorization", b""),
             host=_client_host(scope),
             client=scope.get(TLS_DETAILS_SCOPE_KEY, NO_TLS_CONNECTION),
         )
-        _check_rights(caller, scope, rule, body)
+        _require_caller_rights(caller, scope, rule, body)
 
     async def _write_audit_line(
         self,
@@ -403,7 +411,7 @@ async def _perform_with_audit(
     rule: AccessRule,
     perform: Callable[[AsgiSend], Awaitable[None]],
     note: Callable[..., Awaitable[None]],
-) -> list[Message]:
+) -> list[AsgiMessage]:
     """Run an admin request and write its outcome to the audit log. Return the buffered ASGI reply
     messages, so that the client gets the reply only after the audit line is written.
     """
@@ -417,9 +425,9 @@ async def _perform_with_audit(
             if rule.changes
             else note(refusal="")
         )
-    held: list[Message] = []
+    held: list[AsgiMessage] = []
 
-    async def hold(message: Message) -> None:
+    async def hold(message: AsgiMessage) -> None:
         held.append(message)
 
     try:
@@ -437,7 +445,7 @@ def _client_host(scope: AsgiScope) -> str:
     return str((scope.get("client") or ("",))[0])
 
 
-def _error_message_in_reply(reply: Iterable[Message]) -> str:
+def _error_message_in_reply(reply: Iterable[AsgiMessage]) -> str:
     """Return the error message in a buffered reply, or an empty string if the reply is a
     success.
     """
@@ -450,8 +458,10 @@ def _error_message_in_reply(reply: Iterable[Message]) -> str:
         return f"status {start['status']}"
 
 
-def _check_rights(caller: Caller, scope: AsgiScope, rule: AccessRule | None, body: bytes) -> None:
-    _check_role(caller, scope["method"], rule)
+def _require_caller_rights(
+    caller: AdminApiCaller, scope: AsgiScope, rule: AccessRule | None, body: bytes
+) -> None:
+    _require_caller_role(caller, scope["method"], rule)
     if caller.has_table_filter and not (rule is not None and rule.reveals_no_table_data):
         raise ForbiddenError(
             f"user {caller.name} may see only its --tables, but this request could show other "
@@ -459,7 +469,7 @@ def _check_rights(caller: Caller, scope: AsgiScope, rule: AccessRule | None, bod
             hint="repeat the request with an account that is not restricted by --tables",
         )
     if caller.channel and rule is not None:
-        _check_caller_channel(caller, rule, scope["query_string"], body)
+        _require_channel_access(caller, rule, scope["query_string"], body)
 
 
 def _check_body_is_portable_json(body: bytes) -> None:
@@ -467,18 +477,20 @@ def _check_body_is_portable_json(body: bytes) -> None:
         raise BadRequestError(fault)
 
 
-def _check_role(caller: Caller, method: str, rule: AccessRule | None) -> None:
+def _require_caller_role(caller: AdminApiCaller, method: str, rule: AccessRule | None) -> None:
     if caller is READ_TOKEN_CALLER and method not in READ_ONLY_HTTP_METHODS:
         raise ForbiddenError(
             "this token may only read, so changes need the admin token or an account with a "
             "higher role"
         )
-    needed = Role.READ if rule is None else rule.role
+    needed = AdminApiRole.READ if rule is None else rule.role
     if caller.role < needed:
         raise ForbiddenError(f"{caller.name} has the role {caller.role}, but this needs {needed}")
 
 
-def _check_caller_channel(caller: Caller, rule: AccessRule, query: bytes, body: bytes) -> None:
+def _require_channel_access(
+    caller: AdminApiCaller, rule: AccessRule, query: bytes, body: bytes
+) -> None:
     """Raise ForbiddenError if an account that is restricted to one replication channel sends a
     request for another channel, or for all channels.
     """
@@ -534,15 +546,17 @@ async def _read_body(receive: AsgiReceive, headers: dict[bytes, bytes]) -> bytes
     if length.isdigit():
         _check_body_size(int(length))
     try:
-        with trio.fail_after(BODY_SECONDS_MAX):
+        with trio.fail_after(REQUEST_BODY_READ_SECONDS_MAX):
             return await _receive_body_chunks(receive)
     except trio.TooSlowError:
-        raise BadRequestError(f"the body did not arrive within {BODY_SECONDS_MAX:.0f} s") from None
+        raise BadRequestError(
+            f"the body did not arrive within {REQUEST_BODY_READ_SECONDS_MAX:.0f} s"
+        ) from None
 
 
 def _check_body_size(size: int) -> None:
-    if size > BODY_BYTES_MAX:
-        raise TooLargeError(f"the body is larger than {BODY_BYTES_MAX} bytes")
+    if size > REQUEST_BODY_BYTES_MAX:
+        raise TooLargeError(f"the body is larger than {REQUEST_BODY_BYTES_MAX} bytes")
 
 
 async def _receive_body_chunks(receive: AsgiReceive) -> bytes | None:

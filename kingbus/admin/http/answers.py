@@ -20,23 +20,25 @@ def build_success_response(data: object) -> JSONResponse:
         )
 
 
-async def threaded_success_response(data: object) -> JSONResponse:
+async def build_success_response_in_thread(data: object) -> JSONResponse:
     """Build a successful reply like `build_success_response`, but encode it in a thread because the
     data may be large.
     """
     return await trio.to_thread.run_sync(build_success_response, data)
 
 
-async def list_success_response(pieces: AsyncIterator[Sequence[BaseModel]]) -> Response:
+async def build_batched_list_response(pieces: AsyncIterator[Sequence[BaseModel]]) -> Response:
     """Build the admin API's success reply, whose `data` is one JSON list of all the models that
     `pieces` yields in batches. Each batch is encoded in a thread.
     """
-    written = [await trio.to_thread.run_sync(_encode_items, piece) async for piece in pieces]
+    written = [
+        await trio.to_thread.run_sync(_encode_json_list_items, piece) async for piece in pieces
+    ]
     data = b",".join(written)
     return Response(b'{"message":"success","data":[%b]}' % data, media_type="application/json")
 
 
-def _encode_items(piece: Sequence[BaseModel]) -> bytes:
+def _encode_json_list_items(piece: Sequence[BaseModel]) -> bytes:
     """Encode the models as the elements of a JSON list, without the brackets."""
     return b",".join(each.model_dump_json(by_alias=True).encode() for each in piece)
 

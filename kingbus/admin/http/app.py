@@ -13,12 +13,12 @@ from fastapi.responses import HTMLResponse, JSONResponse, Response
 from starlette.exceptions import HTTPException
 
 from kingbus import metrics
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api.errors import body_of, status_of
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.api.portable_json import portable
 from kingbus.admin.api.validation import sentence
-from kingbus.admin.common.operation import RawReply, Route, operations_of_objects
+from kingbus.admin.common.operation import NonJsonReply, Route, operations_of_objects
 from kingbus.admin.http.access import (
     PATHS_WITHOUT_AUTH,
     AccessMiddleware,
@@ -38,7 +38,7 @@ from kingbus.admin.http.find_routes import BinlogSearchRoutes
 from kingbus.admin.http.page.routes import StatusPage, static_file_routes
 from kingbus.admin.http.range_routes import BinlogRangeRoutes
 from kingbus.admin.http.rules import AccessRuleTable, route_template_for_path
-from kingbus.admin.service.operations import Operations
+from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 
@@ -55,7 +55,7 @@ async def _render_default_metrics() -> bytes:
 
 
 def create_app(
-    operations: Operations,
+    operations: AdminOperationRegistry,
     *,
     version: str,
     access: AccessSettings | None = None,
@@ -87,9 +87,11 @@ class _MetricsRoute:
     def __init__(self, exposition: Callable[[], Awaitable[bytes]]) -> None:
         self._exposition = exposition
 
-    @Route("GET", "/metrics", role=Role.READ, summary="Prometheus metrics")
-    async def prometheus(self) -> RawReply:
-        return RawReply(content=await self._exposition(), media_type=metrics.CONTENT_TYPE)
+    @Route("GET", "/metrics", role=AdminApiRole.READ, summary="Prometheus metrics")
+    async def prometheus(self) -> NonJsonReply:
+        return NonJsonReply(
+            content=await self._exposition(), media_type=metrics.PROMETHEUS_CONTENT_TYPE
+        )
 
 
 class _LazyPathRouter:

@@ -10,24 +10,24 @@ from typing import Final, Protocol
 
 import trio
 
-from kingbus.accounts.roles import CALLER_WITHOUT_AUTH, Caller, Role
+from kingbus.accounts.roles import CALLER_WITHOUT_AUTH, AdminApiCaller, AdminApiRole
 from kingbus.accounts.token_verifiers import TokenAuthenticator
-from kingbus.accounts.users import FailedLogins
+from kingbus.accounts.users import FailedLoginThrottle
 from kingbus.admin.api.errors import UnauthorizedError
-from kingbus.admin.common.catch_up import LaggingError
+from kingbus.admin.common.catch_up import NodeLaggingError
 from kingbus.admin.http.rules import AccessRule
 from kingbus.admin.service.anonymity import CLUSTER_NEEDS_AUTH_HINT
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import Authentication
-from kingbus.security.requirement import ConnectionTls
+from kingbus.security.requirement import ConnectionTlsProperties
 from kingbus.security.secrets import Secret
 
 _NO_ADMINISTRATOR_HINT: Final = (
     "there is no administrator yet: start this node with an auth.token-file, and create one with "
     "that token: kingbus user create"
 )
-_NAME_CHARACTERS_MAX: Final = 64
+_USER_NAME_CHARACTERS_MAX: Final = 64
 
 _log = get_logger("admin")
 
@@ -39,13 +39,13 @@ class Logins(Protocol):
 
     @property
     def catch_up(self) -> Callable[[], Awaitable[None]]: ...
-    async def require_recent_accounts(self) -> None: ...
+    async def require_up_to_date_accounts(self) -> None: ...
     def has_user_named(self, name: str) -> bool: ...
     async def authenticate_password(
-        self, name: str, password: str, *, host: str, client: ConnectionTls
-    ) -> Caller | None: ...
-    def certified(self, client: ConnectionTls, *, host: str) -> Caller | None: ...
-    def have_administrator(self) -> bool: ...
+        self, name: str, password: str, *, host: str, client: ConnectionTlsProperties
+    ) -> AdminApiCaller | None: ...
+    def certified(self, client: ConnectionTlsProperties, *, host: str) -> AdminApiCaller | None: ...
+    def has_admin_account(self) -> bool: ...
 
 
 class AuthRequirements(Protocol):
@@ -59,7 +59,7 @@ class AuthRequirements(Protocol):
     def get_cluster_auth_settings(self) -> Callable[[], Awaitable[Authentication]] | None: ...
     @property
     def allows_anonymous(self) -> bool: ...
-    def caller_for_token(self, token: bytes) -> Caller | None: ...
+    def caller_for_token(self, token: bytes) -> AdminApiCaller | None: ...
 
 
 class CallerAuthenticator:
@@ -68,17 +68,17 @@ class CallerAuthenticator:
     def __init__(self, access: AuthRequirements, logins: Logins | None) -> None:
         self._access = access
         self._logins = logins
-        self._failed = FailedLogins()
+        self._failed = FailedLoginThrottle()
         self._tokens = TokenAuthenticator()
 
-    async def identify(
+    async def authenticate_caller(
         self,
         headers: Mapping[bytes, bytes],
         *,
         host: str,
-        client: ConnectionTls,
+        client: ConnectionTlsProperties,
         rule: AccessRule | None,
-    ) -> Caller:
+    ) -> AdminApiCaller:
         """Authenticate the sender of an admin API request. For changes and for access to binlog
         data, first catch up with the Raft leader, so that a dropped account is noticed.
 
@@ -86,9 +86,11 @@ class CallerAuthenticator:
         the current accounts.
         """
         authorization = headers.get(b"authorization", b"")
-        caller = await self.identify_from_local_accounts(authorization, host=host, client=client)
-        is_for_all = rule is None or not (rule.changes or rule.role >= Role.REPLICATION)
-        if not caller.account or is_for_all:
+        caller = await self.authenticate_with_local_accounts(
+            authorization, host=host, client=client
+        )
+        is_for_all = rule is None or not (rule.changes or rule.role >= AdminApiRole.REPLICATION)
+        if not caller.user_name or is_for_all:
             return caller
         assert self._logins is not None, "it knew the account"
         try:
@@ -97,13 +99,13 @@ class CallerAuthenticator:
             # If there is no Raft leader to confirm that this node's accounts are current, still
             # allow read-only requests with the accounts known locally. Refuse changes, and refuse
             # everything if this node is known to lag.
-            if rule is None or rule.changes or isinstance(error, LaggingError):
+            if rule is None or rule.changes or isinstance(error, NodeLaggingError):
                 raise
-        return await self.identify_from_local_accounts(authorization, host=host, client=client)
+        return await self.authenticate_with_local_accounts(authorization, host=host, client=client)
 
-    async def identify_from_local_accounts(
-        self, authorization: bytes, *, host: str, client: ConnectionTls
-    ) -> Caller:
+    async def authenticate_with_local_accounts(
+        self, authorization: bytes, *, host: str, client: ConnectionTlsProperties
+    ) -> AdminApiCaller:
         """Authenticate the sender of a request with the accounts that this node currently knows,
         without first catching up with the leader.
 
@@ -113,17 +115,17 @@ class CallerAuthenticator:
         scheme, _, given = authorization.partition(b" ")
         scheme, given = scheme.lower(), given.strip()
         if self._logins is not None and not given and client.name:
-            await self._logins.require_recent_accounts()
+            await self._logins.require_up_to_date_accounts()
             certified = self._logins.certified(client, host=host)
             if certified is not None:
                 return certified
-        inherited = await self._cluster_authentication()
+        inherited = await self._cluster_auth_settings()
         is_open = self._access.allows_anonymous and not inherited.required
         name, password = _parse_name_and_password(scheme, given)
         is_account = name and self._logins and (not is_open or self._logins.has_user_named(name))
         caller = self._access.caller_for_token(given) if scheme == b"bearer" else None
         if caller is None and self._logins is not None and is_account:
-            await self._logins.require_recent_accounts()
+            await self._logins.require_up_to_date_accounts()
             caller = await self._logins.authenticate_password(
                 name, password, host=host, client=client
             )
@@ -135,14 +137,14 @@ class CallerAuthenticator:
         if is_open and not is_account:
             return CALLER_WITHOUT_AUTH
         if is_account or (scheme == b"bearer" and given):
-            shown_name = name[:_NAME_CHARACTERS_MAX] if is_account else "(token)"
+            shown_name = name[:_USER_NAME_CHARACTERS_MAX] if is_account else "(token)"
             _log.warning("a login was refused", user=shown_name, host=host)
             await trio.sleep(self._failed.record_failure_get_delay(host))
         if is_account:
             raise UnauthorizedError("the name or the password is wrong")
         hint = CLUSTER_NEEDS_AUTH_HINT if inherited.required else ""
         has_token = self._access.token is not None or inherited.tokens
-        if not has_token and self._logins and not self._logins.have_administrator():
+        if not has_token and self._logins and not self._logins.has_admin_account():
             hint = _NO_ADMINISTRATOR_HINT
         if scheme == b"bearer" and given:
             raise UnauthorizedError(
@@ -150,7 +152,7 @@ class CallerAuthenticator:
             )
         raise UnauthorizedError("this needs a bearer token, or a name and a password", hint=hint)
 
-    async def _cluster_authentication(self) -> Authentication:
+    async def _cluster_auth_settings(self) -> Authentication:
         """Return the cluster-wide authentication settings for the admin API. Return empty settings
         if this node's own configuration already requires credentials.
         """

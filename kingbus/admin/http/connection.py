@@ -20,26 +20,26 @@ from kingbus.admin.http.access import (
     CERTIFICATE_FAULT_SCOPE_KEY,
     TLS_DETAILS_SCOPE_KEY,
     AsgiApp,
+    AsgiMessage,
     AsgiScope,
-    Message,
 )
 from kingbus.admin.http.tls import SecureStream, connection_tls_details
 from kingbus.log import get_logger
 from kingbus.net.connection_limits import ConnectionSlot, close_write_side_and_drain
-from kingbus.security.revocations import Revocations
+from kingbus.security.revocations import RevokedClientCertificates
 
 _log = get_logger("http")
 
-HEADER_BYTES_MAX = 64 << 10
-FIRST_REQUEST_SECONDS_MAX = 30.0
+REQUEST_HEADER_BYTES_MAX = 64 << 10
+FIRST_REQUEST_WAIT_SECONDS_MAX = 30.0
 """The timeout for the headers of the first request. It is long because browsers and load balancers
 connect in advance.
 """
 KEEP_ALIVE_IDLE_SECONDS_MAX = 75.0
 """How long a connection may be idle between two requests."""
-SEND_SECONDS_MAX = 60.0
+REPLY_SEND_SECONDS_MAX = 60.0
 """The timeout for sending one part of an HTTP reply to the client."""
-CLOSE_SECONDS_MAX = 2.0
+CONNECTION_CLOSE_SECONDS_MAX = 2.0
 """The timeout for gracefully closing an HTTP connection, including its TLS shutdown."""
 SOCKET_IO_CHUNK_BYTES = 64 << 10
 
@@ -63,7 +63,7 @@ class HttpConnection:
         *,
         is_stopping: Callable[[], bool],
         secure: SecureStream | None = None,
-        revoked: Callable[[], Revocations] = Revocations,
+        revoked: Callable[[], RevokedClientCertificates] = RevokedClientCertificates,
     ) -> None:
         self._app = app
         self._stream: trio.abc.Stream = secure or stream
@@ -73,7 +73,7 @@ class HttpConnection:
         self._scheme = "http" if secure is None else "https"
         self._slot = slot
         self._is_stopping = is_stopping
-        self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=HEADER_BYTES_MAX)
+        self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_HEADER_BYTES_MAX)
         self._client = _host_and_port(stream.socket.getpeername())
         self._server = _host_and_port(stream.socket.getsockname())
         self._secured = connection_tls_details(secure)
@@ -87,7 +87,7 @@ class HttpConnection:
         """Serve this connection's HTTP requests one after another, until the client leaves or the
         server stops. The caller closes the socket.
         """
-        seconds = FIRST_REQUEST_SECONDS_MAX
+        seconds = FIRST_REQUEST_WAIT_SECONDS_MAX
         try:
             while (request := await self._wait_for_next_request(seconds)) is not None:
                 await self._serve_request(request)
@@ -97,11 +97,13 @@ class HttpConnection:
                 seconds = KEEP_ALIVE_IDLE_SECONDS_MAX
         except h11.RemoteProtocolError as error:
             with contextlib.suppress(_ClientGoneError):
-                await self._refuse(error.error_status_hint, f"malformed request: {error}"[:200])
+                await self._send_error_and_mark_closing(
+                    error.error_status_hint, f"malformed request: {error}"[:200]
+                )
         except _ClientGoneError:
             return
         if self._http.our_state is not h11.IDLE:
-            with trio.move_on_after(CLOSE_SECONDS_MAX):
+            with trio.move_on_after(CONNECTION_CLOSE_SECONDS_MAX):
                 await self._part()
 
     def close_if_idle(self) -> None:
@@ -140,14 +142,14 @@ class HttpConnection:
         while data:
             self._slot.mark_idle()
             try:
-                with trio.fail_after(SEND_SECONDS_MAX):
-                    data = data[await self._send_some(data) :]
+                with trio.fail_after(REPLY_SEND_SECONDS_MAX):
+                    data = data[await self._send_partial_data(data) :]
             except (trio.BrokenResourceError, trio.TooSlowError):
                 raise _ClientGoneError from None
             finally:
                 self._slot.mark_active()
 
-    async def _send_some(self, data: memoryview) -> int:
+    async def _send_partial_data(self, data: memoryview) -> int:
         """Send the beginning of `data`, and return the number of bytes sent. A socket without TLS
         is given all the data at once, which saves system calls.
         """
@@ -162,20 +164,20 @@ class HttpConnection:
     async def _serve_request(self, request: h11.Request) -> None:
         self._is_head = request.method == b"HEAD"
         if request.http_version not in {b"1.0", b"1.1"}:
-            await self._refuse(505, "only HTTP/1.1 is supported")
+            await self._send_error_and_mark_closing(505, "only HTTP/1.1 is supported")
             return
         if fault := self._client_certificate_error():
-            await self._refuse(403, fault)
+            await self._send_error_and_mark_closing(403, fault)
             return
         if any(
             name == b"upgrade" and b"websocket" in value.lower() for name, value in request.headers
         ):
-            await self._refuse(403, "websockets are not supported")
+            await self._send_error_and_mark_closing(403, "websockets are not supported")
             return
         try:
             scope = self._build_asgi_scope(request)
         except ValueError:
-            await self._refuse(400, "malformed request: invalid target")
+            await self._send_error_and_mark_closing(400, "malformed request: invalid target")
             return
         self._over = trio.Event()
         try:
@@ -184,7 +186,7 @@ class HttpConnection:
             _log.exception("request failed", method=scope["method"], path=scope["path"])
         if self._failure is not None:
             raise self._failure
-        await self._refuse(
+        await self._send_error_and_mark_closing(
             500, "internal error while handling the request; see this node's log for details"
         )
         self._skip_unread_body()
@@ -196,11 +198,11 @@ class HttpConnection:
         client = self._secured
         if self._revoked().is_certificate_revoked(client):
             return f"the certificate {client.subject} was revoked"
-        if client.is_verified and client.valid_until < time.time():
+        if client.has_verified_certificate and client.valid_until < time.time():
             return f"the certificate {client.subject} has expired"
         return ""
 
-    async def _asgi_receive(self) -> Message:
+    async def _asgi_receive(self) -> AsgiMessage:
         """Implement ASGI's `receive`: deliver the body, then a disconnect once the client leaves or
         has its reply.
         """
@@ -242,7 +244,7 @@ class HttpConnection:
             self._failure = self._failure or _ClientGoneError()
             self._over.set()
 
-    async def _asgi_send(self, message: Message) -> None:
+    async def _asgi_send(self, message: AsgiMessage) -> None:
         """Implement ASGI's `send`. Data for a client that has disconnected is dropped."""
         if self._failure is None:
             try:
@@ -252,7 +254,7 @@ class HttpConnection:
         if self._failure is not None or self._http.our_state is not h11.SEND_BODY:
             self._over.set()
 
-    async def _write_asgi_message(self, message: Message) -> None:
+    async def _write_asgi_message(self, message: AsgiMessage) -> None:
         if message["type"] == "http.response.start":
             headers = [*message.get("headers", ()), (b"date", formatdate(usegmt=True).encode())]
             await self._send_http_event(
@@ -297,7 +299,7 @@ class HttpConnection:
             CERTIFICATE_FAULT_SCOPE_KEY: self._client_certificate_error,
         }
 
-    async def _refuse(self, status: int, message: str) -> None:
+    async def _send_error_and_mark_closing(self, status: int, message: str) -> None:
         """Send an HTTP error with a JSON `message` and `Connection: close`. Do nothing if a reply
         to this request has already begun.
         """

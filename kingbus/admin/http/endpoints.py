@@ -10,23 +10,23 @@ import fastapi
 from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse, Response
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.api.replies import Reply
 from kingbus.admin.common.operation import (
     HttpRequestContext,
     LeaderRoute,
-    Query,
-    RawReply,
+    NonJsonReply,
+    QueryParameter,
     Route,
     call_with_named_arguments,
 )
 from kingbus.admin.failover.approvals import approval_change_for_request, with_address_approvals
 from kingbus.admin.http.access import CALLER_SCOPE_KEY
 from kingbus.admin.http.answers import (
+    build_batched_list_response,
     build_success_response,
-    list_success_response,
-    threaded_success_response,
+    build_success_response_in_thread,
 )
 from kingbus.admin.http.long_reply import run_until_client_disconnects
 
@@ -55,7 +55,7 @@ def add_route_for_openapi(app: FastAPI, route: Route, forward: Forward) -> None:
         each: openapi_error_response(_ERROR_STATUS_DESCRIPTIONS[each])
         for each in route.error_statuses
     }
-    for status, addition in route.responses.items():
+    for status, addition in route.extra_openapi_responses.items():
         responses[status] = {**responses.get(status, {}), **addition}
     response_class, model = _response_class_and_model(route)
     app.add_api_route(
@@ -63,7 +63,7 @@ def add_route_for_openapi(app: FastAPI, route: Route, forward: Forward) -> None:
         _make_fastapi_endpoint(route, forward),
         methods=[route.method],
         name=route.name or route.handler_method.__name__,
-        tags=[route.tag],
+        tags=[route.openapi_tag],
         summary=route.summary,
         description=route.description or None,
         response_class=response_class,
@@ -85,11 +85,11 @@ def openapi_error_response(text: str) -> dict[str, Any]:
 
 def _response_class_and_model(route: Route) -> tuple[type[Response], Any]:
     """Return a route's response class, and the model of its reply if the reply is JSON."""
-    data = route.reply or inspect.signature(route.reply_method).return_annotation
+    data = route.reply_data_type or inspect.signature(route.reply_method).return_annotation
     if get_origin(data) is AsyncIterator:
         (part,) = get_args(data)
         data = list.__class_getitem__(get_args(part))
-    elif data is RawReply:
+    elif data is NonJsonReply:
         return Response, None
     elif get_origin(data) is None and issubclass(data, Response):
         return data, None
@@ -98,7 +98,7 @@ def _response_class_and_model(route: Route) -> tuple[type[Response], Any]:
 
 def _openapi_access_extensions(route: Route) -> dict[str, Any]:
     extra: dict[str, Any] = {"x-role": str(route.role)}
-    if route.changes_nothing:
+    if route.is_read_only_post:
         extra["x-changes-nothing"] = True
     if route.reveals_no_channel_data:
         extra["x-of-no-channel"] = True
@@ -161,7 +161,7 @@ async def _forward_route_to_leader(
     # Forward only the fields that the client has set, because the leader treats an absent field
     # differently from its default value.
     body = None if request is None else request.model_dump(mode="json", exclude_unset=True)
-    is_admin = call.caller.role is Role.ADMIN
+    is_admin = call.caller.role is AdminApiRole.ADMIN
     async with with_address_approvals(
         forward, approval_change_for_request(request), is_admin=is_admin
     ):
@@ -181,13 +181,15 @@ async def _build_http_response(data: Any, *, is_large: bool) -> Response:
     match data:
         case Response():
             return data
-        case RawReply():
+        case NonJsonReply():
             return Response(data.content, media_type=data.media_type, headers=data.headers)
         case AsyncIterator():
-            return await list_success_response(data)
+            return await build_batched_list_response(data)
         case _:
             return (
-                await threaded_success_response(data) if is_large else build_success_response(data)
+                await build_success_response_in_thread(data)
+                if is_large
+                else build_success_response(data)
             )
 
 
@@ -203,7 +205,7 @@ def _build_endpoint_signature(route: Route) -> Signature:
         annotation = each.annotation
         if get_origin(annotation) is Annotated:
             kind, query = get_args(annotation)
-            assert isinstance(query, Query)
+            assert isinstance(query, QueryParameter)
             annotation = Annotated[kind, fastapi.Query(**asdict(query))]
         parameters.append(each.replace(kind=Parameter.KEYWORD_ONLY, annotation=annotation))
     return Signature(parameters)

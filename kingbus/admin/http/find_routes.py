@@ -14,26 +14,26 @@ from typing import Annotated, Final
 import trio
 from fastapi.responses import Response
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies
 from kingbus.admin.api.errors import UnavailableError, body_of
 from kingbus.admin.common.operation import (
     ChannelName,
-    Query,
+    QueryParameter,
     Route,
 )
 from kingbus.admin.http.access import AsgiSend
 from kingbus.admin.http.long_reply import StreamedReply
-from kingbus.admin.service.operations import Operations
-from kingbus.archive.errors import ArchiveKeyError, StoreError
+from kingbus.admin.service.operations import AdminOperationRegistry
+from kingbus.archive.errors import ArchiveEncryptionKeyError, ArchiveStorageError
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.relay.served_rows import ReadableBinlog
 from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
-from kingbus.search.limits import SearchWarningCode, explain_receiver_lag, warnings_as_json
+from kingbus.search.limits import SearchWarningCode, format_relay_lag_warning, warnings_as_json
 from kingbus.search.question import SEARCH_RESULTS_MAX, SearchRequest, run_search_request
 from kingbus.search.whole_log import open_log_with_archive
-from kingbus.state.gaps import purged_before_first_file
+from kingbus.state.gaps import gtids_purged_before_first_file
 
 CONCURRENT_SEARCHES_MAX: Final = 2
 """The maximum number of concurrent binlog searches on one node. Each search occupies a CPU core,
@@ -51,8 +51,8 @@ list of files, or fetching one chunk of a file.
 """
 
 _log = get_logger("admin")
-_SearchTextParameter = Annotated[str, Query(max_length=QUERY_CHARACTERS_MAX)]
-_TIME_QUERY_PARAMETER: Final = Query(
+_SearchTextParameter = Annotated[str, QueryParameter(max_length=QUERY_CHARACTERS_MAX)]
+_TIME_QUERY_PARAMETER: Final = QueryParameter(
     max_length=100, description="a date and time, read as UTC unless it names another time zone"
 )
 _SearchTimeParameter = Annotated[str, _TIME_QUERY_PARAMETER]
@@ -63,14 +63,14 @@ class BinlogSearchRoutes:
 
     TAG = "binlog"
 
-    def __init__(self, operations: Operations) -> None:
+    def __init__(self, operations: AdminOperationRegistry) -> None:
         self._operations = operations
         self._running = trio.Semaphore(CONCURRENT_SEARCHES_MAX)
 
     @Route(
         "GET",
         "/binlog/find",
-        role=Role.REPLICATION,
+        role=AdminApiRole.REPLICATION,
         summary="Search log and archive for transactions",
         description='The reply has one JSON object per line: `{"found": …}` for each '
         'matching transaction, oldest first; `{"read", "size"}` at intervals, as '
@@ -79,7 +79,7 @@ class BinlogSearchRoutes:
         f"with the codes {', '.join(f'`{code}`' for code in SearchWarningCode)}. The last "
         "line repeats the `connection` filter, so that a client can detect an older node "
         "that ignored it.",
-        responses={
+        extra_openapi_responses={
             200: {"content": {NDJSON_MEDIA_TYPE: {}}},
             **{status: {"model": replies.Failure} for status in (400, 404, 409, 503)},
         },
@@ -93,9 +93,9 @@ class BinlogSearchRoutes:
         time: _SearchTimeParameter = "",
         since: Annotated[str, replace(_TIME_QUERY_PARAMETER, alias="from")] = "",
         to: _SearchTimeParameter = "",
-        connection: Annotated[int, Query(ge=0, le=0xFFFFFFFF)] = 0,
-        min_rows: Annotated[int, Query(ge=0, le=1 << 53)] = 0,
-        limit: Annotated[int, Query(ge=1, le=SEARCH_RESULTS_MAX)] = SEARCH_RESULTS_MAX,
+        connection: Annotated[int, QueryParameter(ge=0, le=0xFFFFFFFF)] = 0,
+        min_rows: Annotated[int, QueryParameter(ge=0, le=1 << 53)] = 0,
+        limit: Annotated[int, QueryParameter(ge=1, le=SEARCH_RESULTS_MAX)] = SEARCH_RESULTS_MAX,
         channel: ChannelName = "",
     ) -> Response:
         given = {
@@ -112,17 +112,17 @@ class BinlogSearchRoutes:
         # streamed reply has begun.
         self._operations.channel(channel)
         question = SearchRequest(given, limit=limit, min_rows=min_rows)
-        return _SearchReply(self._operations, channel, question, self._running)
+        return _BinlogSearchResponse(self._operations, channel, question, self._running)
 
 
-class _SearchReply(StreamedReply):
+class _BinlogSearchResponse(StreamedReply):
     """An HTTP response that runs a binlog search and streams each matching transaction as a JSON
     line.
     """
 
     def __init__(
         self,
-        operations: Operations,
+        operations: AdminOperationRegistry,
         channel: str,
         question: SearchRequest,
         searches: trio.Semaphore,
@@ -145,7 +145,7 @@ class _SearchReply(StreamedReply):
         with trio.move_on_after(LEADER_WAIT_SECONDS_MAX), suppress(KingbusError):
             receiver = await self._operations.sources.receiver(self._channel, wait=False)
             await self._operations.catch_up()
-            return explain_receiver_lag(
+            return format_relay_lag_warning(
                 receiver, until=until and until / MICROSECONDS_PER_SECOND, now=now()
             )
         return (
@@ -169,8 +169,8 @@ class _SearchReply(StreamedReply):
                 retry_for_seconds=0,
                 answer_seconds=ARCHIVE_READ_SECONDS_MAX,
             )
-        except StoreError as error:
-            if isinstance(error, ArchiveKeyError) and await self._may_match_purged_files(
+        except ArchiveStorageError as error:
+            if isinstance(error, ArchiveEncryptionKeyError) and await self._may_match_purged_files(
                 found.relay
             ):
                 raise
@@ -183,7 +183,7 @@ class _SearchReply(StreamedReply):
             and found.archive.catalogue.locked
             and await self._may_match_purged_files(log)
         ):
-            found.archive.catalogue.require_keys()
+            found.archive.catalogue.require_all_encryption_keys()
         return log, ""
 
     async def _may_match_purged_files(self, log: ReadableBinlog) -> bool:
@@ -197,7 +197,7 @@ class _SearchReply(StreamedReply):
         if since is not None and since >= (files[0].first_time + 1) * MICROSECONDS_PER_SECOND:
             return False
         return criteria.gtids is None or await log.in_thread(
-            partial(criteria.gtids.overlaps, purged_before_first_file(log.state))
+            partial(criteria.gtids.overlaps, gtids_purged_before_first_file(log.state))
         )
 
     async def write(self, send: AsgiSend) -> None:
@@ -209,7 +209,7 @@ class _SearchReply(StreamedReply):
             nonlocal is_begun
             if not is_begun:
                 is_begun = True
-                await self.begin(send)
+                await self.send_status_and_headers(send)
             body = b"".join(json.dumps(line).encode() + b"\n" for line in lines)
             await send({"type": "http.response.body", "body": body, "more_body": not is_last})
 

@@ -11,10 +11,10 @@ from fastapi.responses import Response
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.http.access import (
     AUTH_RECHECK_SCOPE_KEY,
+    AsgiMessage,
     AsgiReceive,
     AsgiScope,
     AsgiSend,
-    Message,
 )
 from kingbus.errors import KingbusError
 
@@ -44,20 +44,20 @@ class StreamedReply(Response):
 
     async def write(self, send: AsgiSend) -> None:
         """Stream the HTTP reply through `send`; subclasses implement this. An error raised before
-        `begin` is called becomes an ordinary HTTP error reply.
+        `send_status_and_headers` is called becomes an ordinary HTTP error reply.
 
         If the client's credentials become invalid, `send` raises AdminError. Only the final chunk
         can be sent after that, for example to report the error.
         """
         raise NotImplementedError
 
-    async def begin(self, send: AsgiSend) -> None:
+    async def send_status_and_headers(self, send: AsgiSend) -> None:
         """Begin the streamed reply by sending the HTTP status 200 and the headers."""
         await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
 
     async def __call__(self, scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:
 
-        async def send_checked(message: Message) -> None:
+        async def send_checked(message: AsgiMessage) -> None:
             if message.get("more_body"):
                 await scope[AUTH_RECHECK_SCOPE_KEY]()
             await send(message)

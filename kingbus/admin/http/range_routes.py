@@ -13,14 +13,14 @@ from typing import Annotated, Any, Final
 import trio
 from fastapi.responses import Response
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies
 from kingbus.admin.api.errors import BadRequestError, NotFoundError, UnavailableError, body_of
-from kingbus.admin.common.operation import ChannelName, Query, Route
+from kingbus.admin.common.operation import ChannelName, QueryParameter, Route
 from kingbus.admin.http.access import AsgiSend
 from kingbus.admin.http.find_routes import NDJSON_MEDIA_TYPE, QUERY_CHARACTERS_MAX
 from kingbus.admin.http.long_reply import StreamedReply
-from kingbus.admin.service.operations import Operations
+from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
@@ -29,7 +29,7 @@ from kingbus.search.criteria import SearchCriteria
 from kingbus.search.ranges import read_file_ranges
 from kingbus.search.table_log import BinlogChunk, read_table_transactions
 from kingbus.search.whole_log import open_log_with_archive
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 
 CONCURRENT_RANGE_READERS_MAX: Final = 2
 _DATA_BYTES_PER_LINE: Final = 96 << 10
@@ -50,25 +50,25 @@ class BinlogRangeRoutes:
 
     TAG = "binlog"
 
-    def __init__(self, operations: Operations) -> None:
+    def __init__(self, operations: AdminOperationRegistry) -> None:
         self._operations = operations
         self._running = trio.Semaphore(CONCURRENT_RANGE_READERS_MAX)
 
     @Route(
         "GET",
         "/binlog/ranges",
-        role=Role.REPLICATION,
+        role=AdminApiRole.REPLICATION,
         summary="Read byte ranges of a stored or archived binlog file",
         description="`ranges` is a list `START-END,…` of ascending binlog event positions. "
         'The reply has one JSON object per line: first the file\'s `{"has_checksums", '
         '"created"}`, then the events as `{"data"}` in base64, and at the end '
         '`{"message"}`.',
-        responses=_OPENAPI_RESPONSES,
+        extra_openapi_responses=_OPENAPI_RESPONSES,
     )
     def ranges(
         self,
         file: str,
-        ranges: Annotated[str, Query(max_length=QUERY_CHARACTERS_MAX)],
+        ranges: Annotated[str, QueryParameter(max_length=QUERY_CHARACTERS_MAX)],
         channel: ChannelName = "",
     ) -> Response:
         # Validate the replication channel's name now, because a 404 cannot be sent once the
@@ -82,28 +82,27 @@ class BinlogRangeRoutes:
         if not ends or ends != sorted(ends):
             raise BadRequestError("ranges must be START-END,… with rising positions")
         pairs = list(zip(ends[::2], ends[1::2], strict=True))
-        return _RangeReply(
+        return _BinlogRangeResponse(
             self._operations, channel, file, partial(_stream_position_ranges, pairs), self._running
         )
 
     @Route(
         "GET",
         "/binlog/since",
-        role=Role.REPLICATION,
-        summary="Stream the transactions after a binlog position that may change the "
-        "given tables",
+        role=AdminApiRole.REPLICATION,
+        summary="Stream the transactions after a binlog position that may change the given tables",
         description="`tables` is a list of table patterns, or empty for all tables. "
         "Transactions on other tables may be included, so the list is not an access control. "
         'The reply has one JSON object per line: `{"has_checksums", "read", "size"}` '
         'before each chunk, the events as `{"data"}` in base64, and at the end '
         '`{"message"}`.',
-        responses=_OPENAPI_RESPONSES,
+        extra_openapi_responses=_OPENAPI_RESPONSES,
     )
     def since(
         self,
         file: str,
-        position: Annotated[int, Query(ge=0, le=1 << 53)],
-        tables: Annotated[str, Query(max_length=QUERY_CHARACTERS_MAX)] = "",
+        position: Annotated[int, QueryParameter(ge=0, le=1 << 53)],
+        tables: Annotated[str, QueryParameter(max_length=QUERY_CHARACTERS_MAX)] = "",
         channel: ChannelName = "",
     ) -> Response:
         try:
@@ -115,7 +114,7 @@ class BinlogRangeRoutes:
         except ValueError as error:
             raise BadRequestError(f"tables {error}") from error
         read = partial(_stream_table_events_since, position, list(wanted.candidate_tables))
-        return _RangeReply(self._operations, channel, file, read, self._running)
+        return _BinlogRangeResponse(self._operations, channel, file, read, self._running)
 
 
 async def _stream_position_ranges(
@@ -127,10 +126,14 @@ async def _stream_position_ranges(
 
 
 async def _stream_table_events_since(
-    position: int, tables: list[Table], log: ReadableBinlog, file: FileRow, send: _JsonLineSender
+    position: int,
+    tables: list[QualifiedTableName],
+    log: ReadableBinlog,
+    file: FileRow,
+    send: _JsonLineSender,
 ) -> None:
     async def take(part: BinlogChunk) -> None:
-        await send({"has_checksums": part.has_checksums, **asdict(part.progress)})
+        await send({"has_checksums": part.has_checksums, **asdict(part.scan_progress)})
         await _send_base64_lines(send, part.data)
 
     await read_table_transactions(log, file, position, tables, take)
@@ -141,14 +144,14 @@ async def _send_base64_lines(send: _JsonLineSender, data: bytes) -> None:
         await send({"data": base64.b64encode(data[at : at + _DATA_BYTES_PER_LINE]).decode()})
 
 
-class _RangeReply(StreamedReply):
+class _BinlogRangeResponse(StreamedReply):
     """An HTTP response that streams events of one binlog file as JSON lines, reading them from this
     node or from the archive while it sends.
     """
 
     def __init__(
         self,
-        operations: Operations,
+        operations: AdminOperationRegistry,
         channel: str,
         file: str,
         read: _BinlogReadFunction,
@@ -184,9 +187,9 @@ class _RangeReply(StreamedReply):
         file = log.state.find_file_by_name(self._file)
         if file is None:
             if self._channel.archive is not None:
-                self._channel.archive.catalogue.require_keys()
+                self._channel.archive.catalogue.require_all_encryption_keys()
             raise NotFoundError(f"no such file: {self._file}")
-        await self.begin(send)
+        await self.send_status_and_headers(send)
         try:
             await self._read(log, file, send_line)
         except KingbusError as error:

@@ -9,11 +9,11 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.common.operation import Route
 
 READ_ONLY_HTTP_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
-PRIMARY_PATH: Final = "/primary/{address}"
+PRIMARY_CHECK_PATH_TEMPLATE: Final = "/primary/{address}"
 """The path template of the load balancers' check whether a server is the primary. It is the admin
 API's only path with a parameter.
 """
@@ -32,7 +32,7 @@ class AccessRule:
 
     method: str
     path: str
-    role: Role
+    role: AdminApiRole
     changes: bool
     channel: ChannelLocation
     dials: tuple[str, ...] | None = None
@@ -60,19 +60,21 @@ class AccessRuleTable:
     def __iter__(self) -> Iterator[AccessRule]:
         return iter(self._rules.values())
 
-    def find(self, method: str, path: str) -> AccessRule | None:
+    def find_rule_for_request(self, method: str, path: str) -> AccessRule | None:
         """Return the rule for a request, or None if no route matches."""
         return self._rules.get((method, route_template_for_path(path)))
 
 
 def route_template_for_path(path: str) -> str:
     """Return the path template of the route that serves a request's path."""
-    return PRIMARY_PATH if path.startswith("/primary/") else path
+    return PRIMARY_CHECK_PATH_TEMPLATE if path.startswith("/primary/") else path
 
 
 def _access_rule_for_route(route: Route) -> AccessRule:
     only_reads = (
-        route.method in READ_ONLY_HTTP_METHODS or route.changes_nothing or route.role is Role.NONE
+        route.method in READ_ONLY_HTTP_METHODS
+        or route.is_read_only_post
+        or route.role is AdminApiRole.NONE
     )
     return AccessRule(
         method=route.method,

@@ -10,19 +10,19 @@ from kingbus import metrics
 from kingbus.admin.http.access import HEALTH_PATHS, AsgiApp, AsgiReceive, AsgiScope, AsgiSend
 from kingbus.admin.http.connection import HttpConnection
 from kingbus.admin.http.rules import route_template_for_path
-from kingbus.admin.http.tls import PortTls, accept_tls_connection
+from kingbus.admin.http.tls import HttpPortTlsConfig, accept_tls_connection
 from kingbus.net.connection_limits import (
     ConnectionLimiter,
     ConnectionLimits,
     ConnectionSlot,
     close_write_side_and_drain,
 )
-from kingbus.security.revocations import Revocations
+from kingbus.security.revocations import RevokedClientCertificates
 
 HTTP_CONNECTIONS_MAX = 256
 # This limits how long pending HTTP replies may take at shutdown, because the node's whole shutdown
 # has only 10 s.
-SHUTDOWN_SECONDS_MAX = 1.0
+HTTP_SHUTDOWN_SECONDS_MAX = 1.0
 
 
 async def serve_http(
@@ -30,7 +30,7 @@ async def serve_http(
     opened: socket.socket,
     stop: trio.Event,
     limiter: ConnectionLimiter | None = None,
-    tls: PortTls | None = None,
+    tls: HttpPortTlsConfig | None = None,
     *,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
@@ -61,7 +61,7 @@ async def serve_http(
             slot,
             is_stopping=stop.is_set,
             secure=secure,
-            revoked=tls.get_revoked_certificates if tls is not None else Revocations,
+            revoked=tls.get_revoked_certificates if tls is not None else RevokedClientCertificates,
         )
         open_now.add(connection)
         try:
@@ -83,7 +83,7 @@ async def serve_http(
             task_status.started()
             await stop.wait()
             accepting.cancel_scope.cancel()
-        connections.cancel_scope.deadline = trio.current_time() + SHUTDOWN_SECONDS_MAX
+        connections.cancel_scope.deadline = trio.current_time() + HTTP_SHUTDOWN_SECONDS_MAX
         for handshake in handshakes:
             handshake.cancel()
         for connection in open_now:
@@ -125,7 +125,7 @@ def create_metrics_app(
             if found
             else b'{"message": "only GET /metrics, /health, /ready and /primary are here"}'
         )
-        kind = metrics.CONTENT_TYPE if found else "application/json"
+        kind = metrics.PROMETHEUS_CONTENT_TYPE if found else "application/json"
         headers = [
             (b"content-type", kind.encode()),
             (b"content-length", str(len(body)).encode()),

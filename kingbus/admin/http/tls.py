@@ -17,10 +17,13 @@ import trio
 
 from kingbus import metrics
 from kingbus.log import get_logger
-from kingbus.net.connection_limits import LOG_INTERVAL_SECONDS, close_write_side_and_drain
+from kingbus.net.connection_limits import (
+    REPEATED_WARNING_INTERVAL_SECONDS,
+    close_write_side_and_drain,
+)
 from kingbus.security import requirement
-from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTls
-from kingbus.security.revocations import Revocations
+from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTlsProperties
+from kingbus.security.revocations import RevokedClientCertificates
 
 _log = get_logger("http")
 
@@ -37,29 +40,29 @@ _OPENSSL_REASON_TEXTS: Final = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PortTls:
+class HttpPortTlsConfig:
     """The TLS configuration of one HTTP port of this node.
 
-    `context` returns the SSL context for the next connection, and `get_revoked_certificates`
-    returns the revoked client certificates. If `allows_plain_http` is true, the port also accepts
-    HTTP without TLS.
+    `get_ssl_context` returns the SSL context for the next connection, and
+    `get_revoked_certificates` returns the revoked client certificates. If `allows_plain_http` is
+    true, the port also accepts HTTP without TLS.
     """
 
-    context: Callable[[], ssl.SSLContext]
-    get_revoked_certificates: Callable[[], Revocations] = Revocations
+    get_ssl_context: Callable[[], ssl.SSLContext]
+    get_revoked_certificates: Callable[[], RevokedClientCertificates] = RevokedClientCertificates
     allows_plain_http: bool = False
     log_muted_until_by_reason: dict[str, float] = field(default_factory=dict)
     """For each reason why a TLS handshake failed, the time until which that reason is not logged
     again.
     """
 
-    def log_refusal(self, port: str, stream: trio.SocketStream, reason: str) -> None:
+    def log_failed_handshake(self, port: str, stream: trio.SocketStream, reason: str) -> None:
         """Log a failed handshake that points to a misconfigured client, at most once a minute for
         each reason.
         """
         now = trio.current_time()
         if now >= self.log_muted_until_by_reason.get(reason, now):
-            self.log_muted_until_by_reason[reason] = now + LOG_INTERVAL_SECONDS
+            self.log_muted_until_by_reason[reason] = now + REPEATED_WARNING_INTERVAL_SECONDS
             _log.warning("no TLS connection", port=port, host=_peer_host(stream), reason=reason)
 
 
@@ -87,7 +90,7 @@ class _LingeringSocketStream(trio.abc.Stream):
 SecureStream = trio.SSLStream[trio.abc.Stream]
 
 
-def connection_tls_details(stream: SecureStream | None) -> ConnectionTls:
+def connection_tls_details(stream: SecureStream | None) -> ConnectionTlsProperties:
     """Return the client's TLS version, cipher and certificate, or `NO_TLS_CONNECTION` for a
     connection without TLS.
     """
@@ -100,7 +103,7 @@ def connection_tls_details(stream: SecureStream | None) -> ConnectionTls:
 
 
 async def accept_tls_connection(
-    stream: trio.SocketStream, tls: PortTls, port: str
+    stream: trio.SocketStream, tls: HttpPortTlsConfig, port: str
 ) -> SecureStream | None:
     """Perform the server side of the TLS handshake and return the encrypted stream. Return None if
     the client speaks plain HTTP and the port allows that.
@@ -114,13 +117,15 @@ async def accept_tls_connection(
         if not first:
             raise trio.BrokenResourceError("the client has disconnected")
         if first[0] == _TLS_HANDSHAKE_RECORD_TYPE:
-            secure = SecureStream(_LingeringSocketStream(stream), tls.context(), server_side=True)
+            secure = SecureStream(
+                _LingeringSocketStream(stream), tls.get_ssl_context(), server_side=True
+            )
             try:
                 await _handshake_or_send_alert(secure)
             except trio.BrokenResourceError as error:
                 reason = _describe_handshake_failure(error.__cause__)
                 if isinstance(error.__cause__, ssl.SSLError):
-                    tls.log_refusal(port, stream, reason)
+                    tls.log_failed_handshake(port, stream, reason)
                     await close_write_side_and_drain(stream)
             else:
                 return secure
@@ -130,7 +135,7 @@ async def accept_tls_connection(
             reason = "the client does not use TLS"
             if first.isalpha():
                 await _reject_plain_http(stream)
-    metrics.TLS_REFUSED.labels(port).inc()
+    metrics.HTTP_TLS_CONNECTIONS_REFUSED.labels(port).inc()
     raise trio.BrokenResourceError(reason)
 
 

@@ -16,10 +16,19 @@ from typing import Final
 from kingbus.admin.api import schema
 from kingbus.admin.failover.guards import FormerSourceState
 from kingbus.admin.failover.promotion_evidence import ObservedPromotion
-from kingbus.admin.journal.news import FORGET_SUBJECT_AFTER_SECONDS, KIND_SOURCE, JournalObservation
+from kingbus.admin.journal.news import (
+    FORGET_SUBJECT_AFTER_SECONDS,
+    JOURNAL_KIND_SOURCE,
+    JournalObservation,
+)
 from kingbus.pb.command_pb2 import JournalLine, Promotion
 from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_REPLICA, ROLE_SEEDING, DatabaseInstance
-from kingbus.state.promotion import OPEN, PROMOTION_CALLED_OFF, PROMOTION_DONE, PROMOTION_SWITCHED
+from kingbus.state.promotion import (
+    OPEN,
+    PROMOTION_CANCELLED,
+    PROMOTION_DONE,
+    PROMOTION_SOURCE_SWITCHED,
+)
 from kingbus.texts import escape_and_truncate, format_count_with_noun
 
 GUARD_REASONS_WAIT_SECONDS: Final = 2.0
@@ -27,18 +36,18 @@ GUARD_REASONS_WAIT_SECONDS: Final = 2.0
 process can first report why it chose the new source.
 """
 LOGGED_CANCELLED_PROMOTIONS_MAX: Final = 3
-CALL_OFF_WINDOW_SECONDS: Final = 600.0
+CANCELLED_PROMOTION_WINDOW_SECONDS: Final = 600.0
 """The time window in which cancelled promotions are counted. Once `LOGGED_CANCELLED_PROMOTIONS_MAX`
 of them are in the event journal, further automatic failover attempts are recorded only if they
 change the source, so that repeated failures cannot flood the journal.
 """
 _STEP_SOURCE_LOST: Final = "lost"
-_STEP_SOURCE_FENCED: Final = "fenced"
+_STEP_OLD_SOURCE_MADE_READ_ONLY: Final = "fenced"
 _STATE_REJOINED: Final = "rejoined"
 _FINAL_OLD_SOURCE_STATES: Final = frozenset({_STATE_REJOINED, "removed"})
 
 
-class PromotionJournal:
+class PromotionJournalObserver:
     """Works out which steps of recent promotions of a replica to source, on one replication
     channel, are not in the event journal yet.
     """
@@ -49,11 +58,11 @@ class PromotionJournal:
         self._journal = journal
 
     @cached_property
-    def _last_lines(self) -> Mapping[str, JournalLine]:
+    def _latest_entry_by_subject(self) -> Mapping[str, JournalLine]:
         """The latest event journal entry for each subject that concerns the source server, such as
         `promotion 7/lost`, keyed by subject.
         """
-        return {line.subject: line for line in self._journal if line.kind == KIND_SOURCE}
+        return {line.subject: line for line in self._journal if line.kind == JOURNAL_KIND_SOURCE}
 
     def observe_promotion_steps(
         self,
@@ -85,7 +94,7 @@ class PromotionJournal:
         is_explained = (
             found.was_begun_on_this_leader
             or found.guard_candidate_reasons
-            or self._last_line_for_step(record, "choice")
+            or self._latest_journal_entry_for_step(record, "choice")
         )
         is_early = 0 <= self._now - found.first_noticed_at < GUARD_REASONS_WAIT_SECONDS
         return record.by_guard and is_early and not is_explained
@@ -99,18 +108,21 @@ class PromotionJournal:
         record = found.promotion_record
         if not self._should_record_promotion(found):
             return
-        if self._last_line_for_step(record, "choice") is None:
+        if self._latest_journal_entry_for_step(record, "choice") is None:
             if found.source_loss_reason and record.replaces != record.candidate:
                 yield self._source_loss_observation(found)
             for number, text in enumerate(_candidate_choice_reasons(found)):
                 step, state = (f"other-{number}", "not-chosen") if number else ("choice", "chosen")
                 yield self._make_step_observation(record, step, state, text)
-        if record.fenced and self._last_line_for_step(record, _STEP_SOURCE_FENCED) is None:
+        if (
+            record.fenced
+            and self._latest_journal_entry_for_step(record, _STEP_OLD_SOURCE_MADE_READ_ONLY) is None
+        ):
             text = f"the promotion makes {record.fenced[0].address} read-only"
             yield self._make_step_observation(
                 record,
-                _STEP_SOURCE_FENCED,
-                _append_time_to_state(_STEP_SOURCE_FENCED, found.fenced_at),
+                _STEP_OLD_SOURCE_MADE_READ_ONLY,
+                _append_time_to_state(_STEP_OLD_SOURCE_MADE_READ_ONLY, found.old_source_fenced_at),
                 text,
             )
 
@@ -121,10 +133,10 @@ class PromotionJournal:
         record = found.promotion_record
         if record.state in OPEN or not self._should_record_promotion(found):
             return
-        if record.state == PROMOTION_CALLED_OFF:
+        if record.state == PROMOTION_CANCELLED:
             text = f"the promotion of {record.candidate} was called off"
             yield self._make_step_observation(
-                record, PROMOTION_CALLED_OFF, PROMOTION_CALLED_OFF, text
+                record, PROMOTION_CANCELLED, PROMOTION_CANCELLED, text
             )
             return
         by = "a guard" if record.by_guard else "an operator"
@@ -163,7 +175,7 @@ class PromotionJournal:
         """
         recorded = {each.address: each for each in entries}
         followed = [each.address for each in recorded.values() if each.role == ROLE_FORMER_SOURCE]
-        for subject, line in self._last_lines.items():
+        for subject, line in self._latest_entry_by_subject.items():
             address = subject.removeprefix("former-source ").partition(" ")[0]
             if (
                 subject == self._append_channel_name(f"former-source {address}")
@@ -177,7 +189,7 @@ class PromotionJournal:
             followed.append(last.replaces)
         for address in dict.fromkeys(followed):
             is_last = address == last.replaces
-            if is_last and last.state == PROMOTION_SWITCHED:
+            if is_last and last.state == PROMOTION_SOURCE_SWITCHED:
                 # Skip the replaced source until the promotion has finished, because its state may
                 # still change.
                 continue
@@ -195,14 +207,16 @@ class PromotionJournal:
         """Return whether the event journal has an entry about the replaced source server that is
         newer than its entry about the promotion `last`.
         """
-        line = self._last_lines.get(self._append_channel_name(f"former-source {last.replaces}"))
-        promoted = self._last_line_for_step(last, "")
+        line = self._latest_entry_by_subject.get(
+            self._append_channel_name(f"former-source {last.replaces}")
+        )
+        promoted = self._latest_journal_entry_for_step(last, "")
         return line is not None and promoted is not None and line.time > promoted.time
 
     def _should_record_promotion(self, found: ObservedPromotion) -> bool:
         record = found.promotion_record
-        if self._last_line_for_step(record, "") or self._last_line_for_step(
-            record, PROMOTION_CALLED_OFF
+        if self._latest_journal_entry_for_step(record, "") or self._latest_journal_entry_for_step(
+            record, PROMOTION_CANCELLED
         ):
             return False
         # Do not record a promotion that is more than an hour old. Either a later promotion has
@@ -211,17 +225,17 @@ class PromotionJournal:
         since = max(record.time, found.first_noticed_at) if record.state in OPEN else record.time
         if self._now - since > FORGET_SUBJECT_AFTER_SECONDS:
             return False
-        if self._last_line_for_step(record, "choice") or not record.by_guard:
+        if self._latest_journal_entry_for_step(record, "choice") or not record.by_guard:
             return True
-        since = (self._now - CALL_OFF_WINDOW_SECONDS) * 1e6
+        since = (self._now - CANCELLED_PROMOTION_WINDOW_SECONDS) * 1e6
         attempts = sum(
-            line.state == PROMOTION_CALLED_OFF
+            line.state == PROMOTION_CANCELLED
             and line.time > since
-            and line.subject.partition(f"/{PROMOTION_CALLED_OFF}")[2].strip() == self._channel
-            for line in self._last_lines.values()
+            and line.subject.partition(f"/{PROMOTION_CANCELLED}")[2].strip() == self._channel
+            for line in self._latest_entry_by_subject.values()
         )
         if attempts >= LOGGED_CANCELLED_PROMOTIONS_MAX and record.state not in {
-            PROMOTION_SWITCHED,
+            PROMOTION_SOURCE_SWITCHED,
             PROMOTION_DONE,
         }:
             return False
@@ -257,16 +271,20 @@ class PromotionJournal:
             if first is record
             else ObservedPromotion(promotion_record=first, first_noticed_at=0)
         )
-        if own.source_loss_reason or self._last_line_for_step(first, _STEP_SOURCE_LOST):
+        if own.source_loss_reason or self._latest_journal_entry_for_step(first, _STEP_SOURCE_LOST):
             began_at = (
-                _parse_time_from_state(self._last_line_for_step(first, _STEP_SOURCE_LOST))
+                _parse_time_from_state(
+                    self._latest_journal_entry_for_step(first, _STEP_SOURCE_LOST)
+                )
                 or own.old_source_last_alive_at
             )
             start = f"the last known sign of life of {first.replaces}"
         else:
             began_at = (
-                _parse_time_from_state(self._last_line_for_step(first, _STEP_SOURCE_FENCED))
-                or own.fenced_at
+                _parse_time_from_state(
+                    self._latest_journal_entry_for_step(first, _STEP_OLD_SOURCE_MADE_READ_ONLY)
+                )
+                or own.old_source_fenced_at
             )
             start = "the fence of the old source"
             if any("read_only" in each.were_on for each in first.fenced[:1]):
@@ -284,8 +302,8 @@ class PromotionJournal:
             f"{_format_time_in_tenths(began_at)} to {end}"
         )
 
-    def _last_line_for_step(self, record: Promotion, step: str) -> JournalLine | None:
-        return self._last_lines.get(
+    def _latest_journal_entry_for_step(self, record: Promotion, step: str) -> JournalLine | None:
+        return self._latest_entry_by_subject.get(
             self._append_channel_name(_promotion_step_subject(record, step))
         )
 
@@ -297,7 +315,7 @@ class PromotionJournal:
     def _make_source_observation(self, subject: str, state: str, text: str) -> JournalObservation:
         text = f"channel {self._channel}: {text}" if self._channel else text
         return JournalObservation(
-            kind=KIND_SOURCE,
+            kind=JOURNAL_KIND_SOURCE,
             subject=self._append_channel_name(subject),
             state=state,
             text=text,
@@ -353,7 +371,7 @@ def _describe_old_source_state(
     if seen == "down":
         return "down", "is down, and has not rejoined as a replica of the new source"
     return (
-        (_STEP_SOURCE_FENCED, "is fenced: it is read-only, and no replica yet")
+        (_STEP_OLD_SOURCE_MADE_READ_ONLY, "is fenced: it is read-only, and no replica yet")
         if seen
         else ("", "")
     )

@@ -8,18 +8,18 @@ from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kingbus.health.released_texts import code_of_journal_warning
+from kingbus.health.released_texts import derive_journal_warning_code
 from kingbus.pb.command_pb2 import JournalLine
 from kingbus.problems import GENERIC_WARNING_CODE
 from kingbus.texts import escape_and_truncate
 
-KIND_LEADER: Final = "leader"
-KIND_MEMBER: Final = "member"
-KIND_SOURCE: Final = "source"
-KIND_REPLICA: Final = "replica"
-KIND_PURGE: Final = "purge"
+JOURNAL_KIND_LEADER: Final = "leader"
+JOURNAL_KIND_MEMBER: Final = "member"
+JOURNAL_KIND_SOURCE: Final = "source"
+JOURNAL_KIND_REPLICA: Final = "replica"
+JOURNAL_KIND_PURGE: Final = "purge"
 KIND_DATA_REPAIR: Final = "repair"
-KIND_WARNING: Final = "warning"
+JOURNAL_KIND_WARNING: Final = "warning"
 
 SUBJECT_LINES_PER_MINUTE_MAX: Final = 4
 """The maximum number of event journal entries per minute about one node, source or replica, so that
@@ -37,11 +37,11 @@ REPLICAS_NAMED_PER_ENTRY_MAX: Final = 5
 """The maximum number of replicas that get separate event journal entries when they enter the same
 state at once. If there are more, one combined entry names only this many.
 """
-TEXT_CHARACTERS_MAX: Final = 500
+JOURNAL_TEXT_CHARACTERS_MAX: Final = 500
 _STATE_REMOVED: Final = "removed"
 _FINAL_ENTRY_BY_SUBJECT_KIND: Final = {
-    KIND_MEMBER: (_STATE_REMOVED, "{} was removed from the cluster"),
-    KIND_WARNING: ("over", ""),
+    JOURNAL_KIND_MEMBER: (_STATE_REMOVED, "{} was removed from the cluster"),
+    JOURNAL_KIND_WARNING: ("over", ""),
 }
 """The (state, text) of the closing entry that the event journal gets when a cluster member is
 removed or a warning ends. `{}` stands for the member's name, and an empty text repeats the
@@ -79,7 +79,7 @@ class JournalObservation:
         journal. The warning code keeps different warnings about one server apart, even when their
         texts change.
         """
-        code = self.code if self.kind == KIND_WARNING else ""
+        code = self.code if self.kind == JOURNAL_KIND_WARNING else ""
         # Unrelated warnings of one node can share the generic problem code `GENERIC_WARNING_CODE`.
         # Tell them apart by their text, with digits masked so that a changing number does not count
         # as a new warning.
@@ -100,9 +100,9 @@ class _LastJournaledState:
     recent_entry_times: tuple[float, ...] = ()
 
     def rate_limit_allows_entry(self, now: float) -> bool:
-        if self.observation.kind == KIND_LEADER:
+        if self.observation.kind == JOURNAL_KIND_LEADER:
             return True
-        if self.observation.kind == KIND_PURGE:
+        if self.observation.kind == JOURNAL_KIND_PURGE:
             return not any(
                 0 <= now - time < PURGE_ENTRY_INTERVAL_SECONDS for time in self.recent_entry_times
             )
@@ -124,8 +124,8 @@ class JournalChangeDetector:
         self._kinds_seen: set[str] = set()
         for line in lines:
             code = line.code
-            if line.kind == KIND_WARNING and not code:
-                code = code_of_journal_warning(line.subject, line.text)
+            if line.kind == JOURNAL_KIND_WARNING and not code:
+                code = derive_journal_warning_code(line.subject, line.text)
             observation = JournalObservation(
                 kind=line.kind, subject=line.subject, state=line.state, text=line.text, code=code
             )
@@ -155,12 +155,14 @@ class JournalChangeDetector:
             last = self._reported.get(observation.key)
             if not observation.state:
                 continue
-            if last is None and (kind == KIND_PURGE or (is_first and observation.is_normal_state)):
+            if last is None and (
+                kind == JOURNAL_KIND_PURGE or (is_first and observation.is_normal_state)
+            ):
                 self._reported[observation.key] = _LastJournaledState(observation)
             elif last is None or (
                 last.observation.state != observation.state and last.rate_limit_allows_entry(now)
             ):
-                is_new = kind == KIND_MEMBER and (
+                is_new = kind == JOURNAL_KIND_MEMBER and (
                     last is None or last.observation.state == _STATE_REMOVED
                 )
                 joined = f"{observation.subject} has joined the cluster"
@@ -205,7 +207,7 @@ class JournalChangeDetector:
             ):
                 continue
             if state and last.observation.state != state:
-                code = last.observation.code if kind == KIND_WARNING else ""
+                code = last.observation.code if kind == JOURNAL_KIND_WARNING else ""
                 ended = text.format(last.observation.subject) or last.observation.text
                 yield replace(last.observation, state=state, text=ended, code=code)
             elif (
@@ -222,28 +224,30 @@ def build_journal_lines(
     each entry's time is made later than `after`, the previous entry's time in microseconds.
     """
     lines = []
-    for observation in _combine_replicas(observations):
+    for observation in _merge_same_state_replica_entries(observations):
         after = max(after + 1, int(now * 1e6))
         lines.append(
             JournalLine(
                 time=after,
                 kind=observation.kind,
-                subject=escape_and_truncate(observation.subject, TEXT_CHARACTERS_MAX),
+                subject=escape_and_truncate(observation.subject, JOURNAL_TEXT_CHARACTERS_MAX),
                 state=observation.state,
-                text=escape_and_truncate(observation.text, TEXT_CHARACTERS_MAX),
+                text=escape_and_truncate(observation.text, JOURNAL_TEXT_CHARACTERS_MAX),
                 code=escape_and_truncate(observation.code) if with_codes else "",
             )
         )
     return lines
 
 
-def _combine_replicas(observations: Iterable[JournalObservation]) -> Iterator[JournalObservation]:
+def _merge_same_state_replica_entries(
+    observations: Iterable[JournalObservation],
+) -> Iterator[JournalObservation]:
     """Merge the event journal entries of many replicas that enter the same state at once into a
     single entry. Other entries pass through unchanged.
     """
     alike: defaultdict[str, list[JournalObservation]] = defaultdict(list)
     for observation in observations:
-        if observation.kind == KIND_REPLICA:
+        if observation.kind == JOURNAL_KIND_REPLICA:
             alike[observation.state].append(observation)
         else:
             yield observation
@@ -257,5 +261,5 @@ def _combine_replicas(observations: Iterable[JournalObservation]) -> Iterator[Jo
             f"{len(some) - REPLICAS_NAMED_PER_ENTRY_MAX} more"
         )
         yield JournalObservation(
-            kind=KIND_REPLICA, subject="", state=state, text=text, code=some[0].code
+            kind=JOURNAL_KIND_REPLICA, subject="", state=state, text=text, code=some[0].code
         )

@@ -7,28 +7,28 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from kingbus.admin.journal.news import (
-    KIND_LEADER,
-    KIND_MEMBER,
-    KIND_PURGE,
-    KIND_REPLICA,
-    KIND_SOURCE,
-    KIND_WARNING,
+    JOURNAL_KIND_LEADER,
+    JOURNAL_KIND_MEMBER,
+    JOURNAL_KIND_PURGE,
+    JOURNAL_KIND_REPLICA,
+    JOURNAL_KIND_SOURCE,
+    JOURNAL_KIND_WARNING,
     JournalObservation,
     JournalSubjectKey,
 )
 from kingbus.api_types import ArchiveData
 from kingbus.health import replica_states
-from kingbus.health.checks.finding import Finding, group_findings
-from kingbus.health.summary import ReplicaNames
+from kingbus.health.checks.finding import HealthFinding, condense_findings_for_display
+from kingbus.health.summary import ReplicaDisplayNames
 from kingbus.membership.cluster import Cluster
 from kingbus.node.status import NodeStatus
 from kingbus.state.relay_state import RelayState
 
 if TYPE_CHECKING:
-    from kingbus.retention.purger import SeenReplica
+    from kingbus.retention.purger import ReplicaPurgeForecast
     from kingbus.source.status import ReceiverStatus
 
-REPLICA_AWAY_AFTER_SECONDS: Final = 15.0
+REPLICA_DISCONNECTED_AFTER_SECONDS: Final = 15.0
 """A replica counts as disconnected once no node has reported it for this long. This must be longer
 than the 5 s between the nodes' reports of their replicas.
 """
@@ -60,7 +60,7 @@ def observe_leader(cluster: Cluster, status: NodeStatus) -> Iterator[JournalObse
         text = f"{own.name} leads in term {status.term}"
         state = f"{own.name}, term {status.term}"
         yield JournalObservation(
-            kind=KIND_LEADER, subject="", state=state, text=text, is_normal_state=False
+            kind=JOURNAL_KIND_LEADER, subject="", state=state, text=text, is_normal_state=False
         )
 
 
@@ -77,7 +77,7 @@ def members(
         is_up = member.id in status.up
         is_awaited = member.learner and not is_up and member.id not in announced
         yield JournalObservation(
-            kind=KIND_MEMBER,
+            kind=JOURNAL_KIND_MEMBER,
             subject=member.name,
             state="" if is_awaited else "up" if is_up else "down",
             text=f"{member.name} is {'up' if is_up else 'down'}",
@@ -109,7 +109,7 @@ def observe_replication_state(
     text = _channel_prefix(channel) + text
     code = {"stopped": "source-stopped", "error": receiver.error_code}.get(found, "")
     yield JournalObservation(
-        kind=KIND_SOURCE,
+        kind=JOURNAL_KIND_SOURCE,
         subject=channel,
         state=found,
         text=text,
@@ -118,7 +118,7 @@ def observe_replication_state(
     )
 
 
-def observe_semi_sync_lapse(channel: str, receiver: "ReceiverStatus") -> JournalObservation:
+def observe_unacknowledged_commits(channel: str, receiver: "ReceiverStatus") -> JournalObservation:
     """Build the event journal entry for commits that the source completed without a semi-sync
     acknowledgement, for example after a timeout.
 
@@ -127,7 +127,7 @@ def observe_semi_sync_lapse(channel: str, receiver: "ReceiverStatus") -> Journal
     """
     last = receiver.unacknowledged_commits
     return JournalObservation(
-        kind=KIND_SOURCE,
+        kind=JOURNAL_KIND_SOURCE,
         subject=f"semi-sync {channel}".rstrip(),
         state=f"{last.total_commit_count} unacknowledged, {last.address}" if last else "",
         text=f"{_channel_prefix(channel)}{last}" if last else "",
@@ -143,7 +143,7 @@ def purged(channel: str, state: RelayState) -> Iterator[JournalObservation]:
     if state.files:
         first = state.files[0].served_name
         text = f"{_channel_prefix(channel)}binlog files before {first} were purged"
-        yield JournalObservation(kind=KIND_PURGE, subject=channel, state=first, text=text)
+        yield JournalObservation(kind=JOURNAL_KIND_PURGE, subject=channel, state=first, text=text)
 
 
 def _channel_prefix(channel: str) -> str:
@@ -151,12 +151,12 @@ def _channel_prefix(channel: str) -> str:
 
 
 def replicas(
-    seen: Sequence["SeenReplica"], names: dict[int, str], archive: ArchiveData | None
+    seen: Sequence["ReplicaPurgeForecast"], names: dict[int, str], archive: ArchiveData | None
 ) -> Iterator[JournalObservation]:
     """Yield each known replica's state, such as connected or disconnected, for the event journal.
     `names` maps replication channel numbers to channel names.
     """
-    shown = ReplicaNames(
+    shown = ReplicaDisplayNames(
         {"host": each.retention_need.host, "uuid": each.retention_need.replica} for each in seen
     )
     for replica in seen:
@@ -168,13 +168,13 @@ def replicas(
         is_purged = replica.needs_purged_file and not replica_states.does_archive_serve_channel(
             channel, archive
         )
-        state = replica_states.state_from_absence_cause(
+        state = replica_states.state_from_disconnect_cause(
             need.dump_refusal_reason, is_purged=is_purged
         )
-        if state == "away" and need.seen_seconds_ago <= REPLICA_AWAY_AFTER_SECONDS:
+        if state == "away" and need.seen_seconds_ago <= REPLICA_DISCONNECTED_AFTER_SECONDS:
             state = "attached"
         yield JournalObservation(
-            kind=KIND_REPLICA,
+            kind=JOURNAL_KIND_REPLICA,
             subject=f"{need.replica} {channel}".rstrip(),
             name=name,
             state=state,
@@ -184,13 +184,13 @@ def replicas(
         )
 
 
-def problems(findings: Sequence[Finding]) -> list[JournalObservation]:
+def problems(findings: Sequence[HealthFinding]) -> list[JournalObservation]:
     """Convert health problems to warnings for the event journal. Skip problems such as
     `member-down`, which the journal already records as state changes. Replicas with the same
     problem share one warning.
     """
     found: dict[JournalSubjectKey, JournalObservation] = {}
-    for each in group_findings(each for each in findings if each.plural):
+    for each in condense_findings_for_display(each for each in findings if each.plural):
         if each.code not in _PROBLEMS_JOURNALED_AS_STATE:
             observation = replace(_problem_to_observation(each), subject="replicas")
             found.setdefault(observation.key, observation)
@@ -200,9 +200,9 @@ def problems(findings: Sequence[Finding]) -> list[JournalObservation]:
     return list(found.values())
 
 
-def _problem_to_observation(found: Finding) -> JournalObservation:
+def _problem_to_observation(found: HealthFinding) -> JournalObservation:
     return JournalObservation(
-        kind=KIND_WARNING,
+        kind=JOURNAL_KIND_WARNING,
         subject=found.subject,
         state="on",
         text=found.text,

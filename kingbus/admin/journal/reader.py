@@ -5,10 +5,10 @@ state.
 from collections.abc import Sequence
 from typing import Annotated
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.common.operation import (
-    Query,
+    QueryParameter,
     Route,
 )
 from kingbus.pb.command_pb2 import JournalLine
@@ -29,15 +29,15 @@ class JournalReader:
     @Route(
         "GET",
         "/events",
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="What happened in the cluster",
         description="Returns the newest entries of the event journal, oldest first. With "
         "`after`, only later entries than the one with that id are returned.",
     )
     def events(
         self,
-        after: Annotated[int, Query(ge=0)] = 0,
-        limit: Annotated[int, Query(ge=1, le=JOURNAL_LINES_MAX)] = JOURNAL_LINES_MAX,
+        after: Annotated[int, QueryParameter(ge=0)] = 0,
+        limit: Annotated[int, QueryParameter(ge=1, le=JOURNAL_LINES_MAX)] = JOURNAL_LINES_MAX,
     ) -> list[replies.JournalData]:
         return select_journal_entries(self._relays.state.journal, after=after, limit=limit)
 

@@ -16,13 +16,13 @@ import trio
 
 from kingbus.admin.api import replies
 from kingbus.admin.journal.reader import select_journal_entries
-from kingbus.backoff import Backoff
+from kingbus.backoff import ExponentialBackoff
 from kingbus.inputs.addresses import INVALID_HOST_MESSAGE
 from kingbus.inputs.reasons import describe_connection_failure
 from kingbus.log import get_logger
-from kingbus.node.leadership import Leadership
-from kingbus.problems import GENERIC_WARNING_CODE, Problem
-from kingbus.security.certificate_files import set_chain_rules
+from kingbus.node.leadership import LeadershipTracker
+from kingbus.problems import GENERIC_WARNING_CODE, HealthProblem
+from kingbus.security.certificate_files import set_chain_verification_flags
 from kingbus.state.relay_state import RelayState
 
 if TYPE_CHECKING:
@@ -33,13 +33,13 @@ if TYPE_CHECKING:
 JOURNAL_POLL_SECONDS: Final = 1.0
 RESEND_AFTER_ELECTION_SECONDS: Final = 60.0
 WEBHOOK_REPLY_SECONDS_MAX: Final = 10.0
-RETRY_SECONDS_MAX: Final = 60.0
+WEBHOOK_RETRY_DELAY_SECONDS_MAX: Final = 60.0
 EVENTS_PER_POST: Final = 100
 
 _log = get_logger("journal")
 
 
-class Webhook:
+class ClusterEventWebhook:
     """Posts the cluster's events (`kingbus events`) as JSON to the webhook `url`. `token`, if
     given, is sent as a bearer token.
     """
@@ -50,7 +50,7 @@ class Webhook:
         *,
         token: "Secret | None",
         cluster_id: str,
-        leadership: Leadership,
+        leadership: LeadershipTracker,
         state: Callable[[], RelayState],
         clock: Callable[[], float] = time.time,
     ) -> None:
@@ -65,10 +65,10 @@ class Webhook:
         self._clock = clock
         self._problem = ""
 
-    def problems(self) -> Iterator[Problem]:
+    def problems(self) -> Iterator[HealthProblem]:
         """Yield a problem if the last delivery to the webhook has failed."""
         if self._problem:
-            yield Problem(
+            yield HealthProblem(
                 code=GENERIC_WARNING_CODE,
                 text=f"events.webhook: {self._origin} does not accept events: {self._problem}",
                 action="check the program that receives the webhook, and the token in "
@@ -92,14 +92,14 @@ class Webhook:
         ) as client:
             while True:
                 term = await self._leadership.wait_ready()
-                await self._send_during_term(client, term)
+                await self._post_events_while_leader(client, term)
                 # Clear the webhook's error once this node is no longer the Raft leader, because it
                 # stops posting and would otherwise report that error forever.
                 self._problem = ""
 
-    async def _send_during_term(self, client: "httpx.AsyncClient", term: int) -> None:
+    async def _post_events_while_leader(self, client: "httpx.AsyncClient", term: int) -> None:
         sent = int((self._clock() - RESEND_AFTER_ELECTION_SECONDS) * 1e6)
-        backoff = Backoff(2 * JOURNAL_POLL_SECONDS, RETRY_SECONDS_MAX)
+        backoff = ExponentialBackoff(2 * JOURNAL_POLL_SECONDS, WEBHOOK_RETRY_DELAY_SECONDS_MAX)
         while self._leadership.term == term:
             held = self._state().journal
             waiting = [line for line in held if line.time > sent][:EVENTS_PER_POST]
@@ -147,5 +147,5 @@ def _create_webhook_tls_context() -> ssl.SSLContext:
     context = ssl.create_default_context()
     # Require TLS 1.2 explicitly, because Debian's Python sets no minimum version.
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    set_chain_rules(context)
+    set_chain_verification_flags(context)
     return context

@@ -9,20 +9,20 @@ import trio
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.journal import observations
-from kingbus.admin.journal.failovers import PromotionJournal
+from kingbus.admin.journal.failovers import PromotionJournalObserver
 from kingbus.admin.journal.news import (
-    KIND_LEADER,
-    KIND_MEMBER,
-    KIND_PURGE,
-    KIND_REPLICA,
-    KIND_SOURCE,
-    KIND_WARNING,
+    JOURNAL_KIND_LEADER,
+    JOURNAL_KIND_MEMBER,
+    JOURNAL_KIND_PURGE,
+    JOURNAL_KIND_REPLICA,
+    JOURNAL_KIND_SOURCE,
+    JOURNAL_KIND_WARNING,
     JournalChangeDetector,
     JournalObservation,
     build_journal_lines,
 )
 from kingbus.admin.status.examiner import ClusterHealthChecker
-from kingbus.beat import next_aligned_time
+from kingbus.beat import next_aligned_wakeup_time
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
@@ -36,7 +36,7 @@ from kingbus.state.command import (
 from kingbus.state.instances import list_instances
 
 if TYPE_CHECKING:
-    from kingbus.retention.purger import SeenReplica
+    from kingbus.retention.purger import ReplicaPurgeForecast
 
 CLUSTER_POLL_SECONDS: Final = 1.0
 REPLICA_CHECK_INTERVAL_SECONDS: Final = 5.0
@@ -66,7 +66,7 @@ class JournalWriter:
         node: RaftDriver,
         relays: RelayStateMachine,
         channels: Callable[[], Mapping[str, Channel]],
-        seen: Callable[[], Sequence["SeenReplica"]],
+        seen: Callable[[], Sequence["ReplicaPurgeForecast"]],
         examiner: ClusterHealthChecker,
         repairs: Callable[[], Sequence[JournalObservation]] = tuple,
         clock: Callable[[], float] = time.time,
@@ -91,7 +91,7 @@ class JournalWriter:
             next_warnings = next_replicas + NEW_LEADER_WARNING_DELAY_SECONDS
             while leadership.term == term:
                 now = trio.current_time()
-                if self._lowest_member_version >= MIN_VERSION_FOR_EVENT_JOURNAL:
+                if self._common_raft_format_version >= MIN_VERSION_FOR_EVENT_JOURNAL:
                     found = [*self._of_cluster(news), *self._repairs()]
                     if now >= next_replicas:
                         next_replicas = now + REPLICA_CHECK_INTERVAL_SECONDS
@@ -101,11 +101,11 @@ class JournalWriter:
                         found += await self._find_warning_changes(news)
                     if found and not await self._replicate_journal_lines(news, found):
                         break
-                with trio.move_on_at(next_aligned_time(CLUSTER_POLL_SECONDS)):
+                with trio.move_on_at(next_aligned_wakeup_time(CLUSTER_POLL_SECONDS)):
                     await leadership.wait_lost(term)
 
     @property
-    def _lowest_member_version(self) -> int:
+    def _common_raft_format_version(self) -> int:
         members = (member.id for member in self._node.cluster)
         return self._relays.state.highest_common_format_version(members)
 
@@ -113,10 +113,10 @@ class JournalWriter:
         cluster, status, now = self._node.cluster, self._node.status(), self._clock()
         channels = self._channels().items()
         yield from news.find_changed_states(
-            KIND_LEADER, list(observations.observe_leader(cluster, status)), now
+            JOURNAL_KIND_LEADER, list(observations.observe_leader(cluster, status)), now
         )
         yield from news.find_changed_states(
-            KIND_MEMBER,
+            JOURNAL_KIND_MEMBER,
             list(observations.members(cluster, status, self._relays.state.members)),
             now,
         )
@@ -125,13 +125,13 @@ class JournalWriter:
             for name, each in channels
             for found in self._observe_channel_source(name, each, now)
         ]
-        yield from news.find_changed_states(KIND_SOURCE, sources, now)
+        yield from news.find_changed_states(JOURNAL_KIND_SOURCE, sources, now)
         purges = [
             observation
             for name, each in channels
             for observation in observations.purged(name, each.relay.state)
         ]
-        yield from news.find_changed_states(KIND_PURGE, purges, now)
+        yield from news.find_changed_states(JOURNAL_KIND_PURGE, purges, now)
 
     def _observe_channel_source(
         self, name: str, channel: Channel, now: float
@@ -142,12 +142,12 @@ class JournalWriter:
         source, state = channel.source, channel.relay.state
         receiver, evidence = source.receiver_status(), source.promotions.evidence
         pulling = list(observations.observe_replication_state(name, state, receiver))
-        story = PromotionJournal(name, self._relays.state.journal, now)
+        story = PromotionJournalObserver(name, self._relays.state.journal, now)
         promotions = evidence.recent_promotions()
         yield from story.observe_promotion_steps(promotions, pulling, receiver.address)
-        yield observations.observe_semi_sync_lapse(name, receiver)
+        yield observations.observe_unacknowledged_commits(name, receiver)
         yield from story.observe_undone_transactions(evidence.recent_undo_reports)
-        is_recorded = self._lowest_member_version >= MIN_VERSION_FOR_INSTANCE_LIST
+        is_recorded = self._common_raft_format_version >= MIN_VERSION_FOR_INSTANCE_LIST
         if (
             state.choice
             and is_recorded
@@ -164,7 +164,7 @@ class JournalWriter:
         archive = await self._examiner.archive() if needs_archive else None
         names = {each.relay.state.channel: name for name, each in self._channels().items()}
         return news.find_changed_states(
-            KIND_REPLICA, list(observations.replicas(seen, names, archive)), self._clock()
+            JOURNAL_KIND_REPLICA, list(observations.replicas(seen, names, archive)), self._clock()
         )
 
     async def _find_warning_changes(self, news: JournalChangeDetector) -> list[JournalObservation]:
@@ -172,7 +172,7 @@ class JournalWriter:
         status = examination.report["cluster_status"]
         silent = {each["name"] for each in status["members"] if each["problem"]} if status else ()
         found = observations.problems(examination.findings)
-        return news.find_changed_states(KIND_WARNING, found, self._clock(), silent=silent)
+        return news.find_changed_states(JOURNAL_KIND_WARNING, found, self._clock(), silent=silent)
 
     async def _replicate_journal_lines(
         self, news: JournalChangeDetector, found: Sequence[JournalObservation]
@@ -186,7 +186,7 @@ class JournalWriter:
             found,
             last,
             now,
-            with_codes=self._lowest_member_version >= MIN_VERSION_FOR_PROBLEM_CODES,
+            with_codes=self._common_raft_format_version >= MIN_VERSION_FOR_PROBLEM_CODES,
         )
         try:
             await propose(self._node, state, Command(journal=JournalLines(lines=lines)))

@@ -6,7 +6,7 @@ from kingbus.admin.common.proposals import propose
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, PeerTls, ServerCertificate
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 
 
 class KeyAndCertificateAnnouncer:
@@ -18,7 +18,7 @@ class KeyAndCertificateAnnouncer:
         self._node = node
         self._relays = relays
 
-    async def announce_key(self, secret: ClusterSecret) -> None:
+    async def announce_key(self, secret: ClusterKeyring) -> None:
         """Write the id of the cluster's encryption key, and a value for verifying that key, to the
         Raft log. If several nodes propose a key, the first entry wins.
         """

@@ -15,22 +15,26 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError
-from kingbus.admin.keys.cluster_key import KeyDistribution
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.pb.command_pb2 import ClusterKey, IssuedCertificates
-from kingbus.security.authority import AuthorityLineage, ClientKey, ClusterCertificateAuthority
-from kingbus.security.revocations import Revocations
+from kingbus.security.authority import (
+    AuthorityLineage,
+    ClientPublicKey,
+    ClusterCertificateAuthority,
+)
+from kingbus.security.revocations import RevokedClientCertificates
 
 CERTIFIED_CLIENT_NAMES_MAX: Final = 1000
 """The maximum number of client names with valid TLS certificates. Each name adds up to 75 bytes to
 every Raft snapshot.
 """
-CA_ROTATIONS_MAX: Final = 2
+CA_ROTATIONS_UNTIL_CERT_INVALID: Final = 2
 """A client certificate is no longer valid after this many rotations of the cluster's certificate
 authority, unless an operator's CA file still names the old authority.
 """
 
 
-async def wait_for_ca_lineage(keys: KeyDistribution) -> AuthorityLineage:
+async def wait_for_current_and_former_cas(keys: ClusterKeyDistributor) -> AuthorityLineage:
     """Return the cluster's current and former certificate authorities, after waiting for the
     cluster key from which they are derived. Raises UnavailableError if this node does not get the
     key in time.
@@ -42,7 +46,9 @@ async def wait_for_ca_lineage(keys: KeyDistribution) -> AuthorityLineage:
 
 
 def issue_client_certificate(
-    authority: ClusterCertificateAuthority, revoked: Revocations, request: schema.IssueCertificate
+    authority: ClusterCertificateAuthority,
+    revoked: RevokedClientCertificates,
+    request: schema.IssueCertificate,
 ) -> dict[str, Any]:
     """Sign a TLS client certificate for the public key in the request. Earlier revocations of the
     same name do not affect the new certificate. Raises BadRequestError for an unusable public key.
@@ -51,8 +57,8 @@ def issue_client_certificate(
     now = datetime.now(UTC)
     until = now + timedelta(seconds=request.ttl)
     issued = max(now, datetime.fromtimestamp(revoked.earliest_valid_issue_time(request.name), UTC))
-    prefix = revoked.serial_prefixes.get(request.name, 0)
-    certificate = authority.issue_client(
+    prefix = revoked.valid_serial_prefixes_by_name.get(request.name, 0)
+    certificate = authority.issue_client_certificate(
         request.name, key, now=issued, until=until, serial_prefix=prefix
     )
     return replies.IssuedCertificateData(
@@ -62,7 +68,7 @@ def issue_client_certificate(
     ).model_dump()
 
 
-def _parse_client_public_key(pem: str) -> ClientKey:
+def _parse_client_public_key(pem: str) -> ClientPublicKey:
     try:
         key = load_pem_public_key(pem.encode())
     except ValueError:
@@ -96,13 +102,13 @@ def record_issued_certificate(announced: ClusterKey, name: str, *, ttl: int) -> 
 def record_ca_rotation(announced: ClusterKey) -> None:
     """Count one more rotation of the cluster's certificate authority for each issued and each
     revoked client certificate. Drop the records of issued certificates that are now
-    `CA_ROTATIONS_MAX` rotations old, and therefore invalid.
+    `CA_ROTATIONS_UNTIL_CERT_INVALID` rotations old, and therefore invalid.
     """
     for revoked in announced.revoked:
         revoked.changes += 1
     for issued in announced.issued:
         issued.changes += 1
-    left = [each for each in announced.issued if each.changes < CA_ROTATIONS_MAX]
+    left = [each for each in announced.issued if each.changes < CA_ROTATIONS_UNTIL_CERT_INVALID]
     del announced.issued[:]
     announced.issued.extend(left)
 
@@ -111,7 +117,7 @@ def clients_expiring_at_next_rotation(announced: ClusterKey) -> list[str]:
     """Return the names of the clients whose TLS certificates are valid now, but would become
     invalid if the cluster's certificate authority were rotated once more.
     """
-    changes, now = CA_ROTATIONS_MAX - 1 - bool(announced.former_id), time.time()
+    changes, now = CA_ROTATIONS_UNTIL_CERT_INVALID - 1 - bool(announced.former_id), time.time()
     issued = (each for each in announced.issued if each.expires > now)
     return sorted(each.name for each in issued if each.changes == changes)
 

@@ -16,14 +16,19 @@ from pathlib import Path
 import trio
 
 from kingbus.admin.api.errors import UnavailableError
-from kingbus.broadcast import Broadcast
+from kingbus.broadcast import BroadcastNotification
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.node.machine import ThreadRunner
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import ClusterKey
-from kingbus.security.authority import AuthorityLineage, FormerAuthority, TrustedAuthorities
-from kingbus.security.secrets import ClusterKeyWriteError, ClusterSecret, SecretError, WrongKeyError
+from kingbus.security.authority import AuthorityLineage, ReplacedCaCertificates, TrustedAuthorities
+from kingbus.security.secrets import (
+    ClusterKeyring,
+    ClusterKeyWriteError,
+    SecretError,
+    WrongKeyError,
+)
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
 from kingbus.transport.errors import CallRefusedError
@@ -35,10 +40,10 @@ CLUSTER_KEY_RPC_METHOD = "cluster-key"
 _KEY_REQUEST_SECONDS_MAX = 3.0
 # How long an operation waits for this node to get the cluster's encryption key. In a new cluster,
 # the first Raft leader creates that key within seconds.
-KEY_WAIT_SECONDS_MAX = 5.0
+CLUSTER_KEY_WAIT_SECONDS_MAX = 5.0
 
 
-class KeyDistribution:
+class ClusterKeyDistributor:
     """Holds this node's copy of the cluster key, which encrypts stored passwords, and gives it to
     other nodes on request.
 
@@ -54,7 +59,7 @@ class KeyDistribution:
         node: RaftDriver,
         transport: Transport,
         state: Callable[[], RelayState],
-        announce: Callable[[ClusterSecret], Awaitable[None]],
+        announce: Callable[[ClusterKeyring], Awaitable[None]],
         runner: ThreadRunner,
     ) -> None:
         self._path = path
@@ -64,9 +69,9 @@ class KeyDistribution:
         self._state = state
         self._announce = announce
         self._runner = runner
-        self._secret: ClusterSecret | None = None
+        self._secret: ClusterKeyring | None = None
         self._verified: ClusterKey | None = None
-        self._known = Broadcast()
+        self._known = BroadcastNotification()
         self._committed_at_start = 0
         self.is_needed = False
         """Whether any operation on this node has asked for the cluster's encryption key through
@@ -74,7 +79,7 @@ class KeyDistribution:
         """
 
     @property
-    def secret(self) -> ClusterSecret | None:
+    def secret(self) -> ClusterKeyring | None:
         """The cluster's encryption key, or None until this node has verified that its key is the
         one whose id the Raft log records.
         """
@@ -83,7 +88,7 @@ class KeyDistribution:
         return self._secret
 
     @property
-    def expected_cluster_key(self) -> ClusterSecret | None:
+    def expected_cluster_key(self) -> ClusterKeyring | None:
         """The cluster's encryption key, or None if this node has no usable key yet. Unlike
         `secret`, this returns a key from `cluster-key-file` even before it has been verified
         against the Raft log.
@@ -115,19 +120,21 @@ class KeyDistribution:
         trust, announced = self.peer_certificate_authorities, self._verified
         if trust is None or announced is None:
             return (
-                AuthorityLineage(trust=TrustedAuthorities(secret=self.expected_cluster_key))
+                AuthorityLineage(
+                    trusted_authorities=TrustedAuthorities(secret=self.expected_cluster_key)
+                )
                 if self.expected_cluster_key
                 else None
             )
         former = (
-            FormerAuthority(
+            ReplacedCaCertificates(
                 certificate=each.certificate,
                 successor_certificate=each.successor,
                 refuses_client_certificates=each.ends_clients,
             )
             for each in announced.former_authorities
         )
-        return AuthorityLineage(trust=trust, former=tuple(former))
+        return AuthorityLineage(trusted_authorities=trust, former=tuple(former))
 
     @property
     def key_ids(self) -> list[str]:
@@ -138,36 +145,36 @@ class KeyDistribution:
         return self.secret.key_ids if self.secret is not None else []
 
     @property
-    def is_configured(self) -> bool:
+    def has_operator_key_file(self) -> bool:
         """Whether the operator supplies the cluster's encryption key in `cluster-key-file`, rather
         than the cluster generating it.
         """
         return self._configured is not None
 
-    async def wait_for_cluster_key(self) -> ClusterSecret:
+    async def wait_for_cluster_key(self) -> ClusterKeyring:
         """Wait until this node has the cluster's encryption key, and return the key. Raises
-        UnavailableError after `KEY_WAIT_SECONDS_MAX`.
+        UnavailableError after `CLUSTER_KEY_WAIT_SECONDS_MAX`.
         """
         self.is_needed = True
-        with trio.move_on_after(KEY_WAIT_SECONDS_MAX):
+        with trio.move_on_after(CLUSTER_KEY_WAIT_SECONDS_MAX):
             while (secret := self.secret) is None:
-                await self._known.wait()
+                await self._known.wait_for_notification()
             return secret
         raise UnavailableError("this node does not have the cluster key yet")
 
     async def export_keys_for_peer(self) -> bytes:
         """Return the cluster's encryption key as bytes for another node, followed by the former key
         if a rotation is in progress. Waits briefly if this node has no key yet.
-        `ClusterSecret.from_peer_reply` parses the result.
+        `ClusterKeyring.from_peer_reply` parses the result.
         """
         secret, trust = await self.wait_for_cluster_key(), self.peer_certificate_authorities
-        if trust is None or trust.next_secret is None:
+        if trust is None or trust.next_cluster_key is None:
             return secret.key
         # A key rotation is in progress. Send the former cluster key too, because the nodes' TLS
         # certificates are still derived from it.
         return secret.key + trust.secret.key
 
-    async def load(self) -> None:
+    async def load_cluster_key(self) -> None:
         """At startup, load the cluster's encryption key from `cluster-key-file` or the data
         directory, if present.
 
@@ -180,7 +187,7 @@ class KeyDistribution:
             return
         try:
             self._secret = await self._read_key_file()
-            if announced is not None and not self._may_be_outdated_announcement(announced):
+            if announced is not None and not self._may_be_outdated_key_record(announced):
                 await self._install_verified_key(self._secret.taken(announced), announced)
         except SecretError as error:
             if self._configured is not None and isinstance(error, WrongKeyError):
@@ -208,14 +215,14 @@ class KeyDistribution:
         # Keep using the key that the Raft log names, even if it is no longer in the file.
         self._secret = read.with_current_key(self._secret.key_id) or self._secret
 
-    async def prepare_next_key(self) -> ClusterSecret:
+    async def prepare_next_key(self) -> ClusterKeyring:
         """Return the key to rotate to: the first key in `cluster-key-file`, or else a newly
         generated and stored key.
         """
         present = await self.wait_for_cluster_key()
         if self._configured is None:
-            made = ClusterSecret.generate()
-            both = present.with_other_key(made)
+            made = ClusterKeyring.generate_random_key()
+            both = present.with_decrypt_only_key(made)
             await self._runner(both.store, self._path)
             self._secret = both
             return made
@@ -233,20 +240,20 @@ class KeyDistribution:
             if self._node.leadership.is_ready:
                 await self._create_and_announce_key()
             return
-        if self._verified is announced or self._may_be_outdated_announcement(announced):
+        if self._verified is announced or self._may_be_outdated_key_record(announced):
             return
         secret = self._secret
         if secret is not None:
             try:
                 secret = secret.taken(announced)
             except WrongKeyError:
-                secret = await self._handle_unknown_key(announced)
+                secret = await self._reread_file_for_unknown_key(announced)
         if secret is None:
             secret = await self._request_key_from_peers(announced)
         if secret is not None:
             await self._install_verified_key(secret, announced)
 
-    def _may_be_outdated_announcement(self, announced: ClusterKey) -> bool:
+    def _may_be_outdated_key_record(self, announced: ClusterKey) -> bool:
         """Return whether `announced` may describe an old cluster key, because this node is still
         replaying the Raft log and its key file already holds a newer key.
         """
@@ -264,7 +271,7 @@ class KeyDistribution:
             return False
         return node.applied < self._committed_at_start
 
-    async def _handle_unknown_key(self, announced: ClusterKey) -> ClusterSecret | None:
+    async def _reread_file_for_unknown_key(self, announced: ClusterKey) -> ClusterKeyring | None:
         """Handle the case that the Raft log names a cluster key which this node does not have.
 
         With `cluster-key-file`, reread the file in case the key was added since, and raise
@@ -279,7 +286,7 @@ class KeyDistribution:
         except WrongKeyError as error:
             raise self._wrong_key_error(error) from error
 
-    async def _install_verified_key(self, secret: ClusterSecret, announced: ClusterKey) -> None:
+    async def _install_verified_key(self, secret: ClusterKeyring, announced: ClusterKey) -> None:
         if self._configured is None and (
             self._secret is None or secret.key_ids != self._secret.key_ids
         ):
@@ -287,17 +294,17 @@ class KeyDistribution:
         if self._secret is not None and self._secret.key_id != secret.key_id:
             _log.info("the cluster has another key", key_id=secret.key_id)
         self._secret, self._verified = secret, announced
-        self._known.notify()
+        self._known.notify_all_waiters()
 
-    async def _read_key_file(self) -> ClusterSecret:
-        return await self._runner(ClusterSecret.load, self._configured or self._path)
+    async def _read_key_file(self) -> ClusterKeyring:
+        return await self._runner(ClusterKeyring.load, self._configured or self._path)
 
     def _wrong_key_error(self, error: SecretError) -> WrongKeyError:
         return WrongKeyError(f"cluster-key-file {self._configured}: {error}")
 
     async def _create_and_announce_key(self) -> None:
         if self._secret is None:
-            secret = ClusterSecret.generate()
+            secret = ClusterKeyring.generate_random_key()
             # Save the new key to disk before publishing its id in the Raft log, so that a crash
             # cannot lose a key that is already in use.
             await self._runner(secret.store, self._path)
@@ -305,7 +312,7 @@ class KeyDistribution:
         await self._announce(self._secret)
         _log.info("cluster key announced", key_id=self._secret.key_id)
 
-    async def _request_key_from_peers(self, announced: ClusterKey) -> ClusterSecret | None:
+    async def _request_key_from_peers(self, announced: ClusterKey) -> ClusterKeyring | None:
         status = self._node.status()
         others = [member.id for member in self._node.cluster if member.id != status.member_id]
         # Request the cluster key from the Raft leader first, because the leader is the most likely
@@ -318,7 +325,7 @@ class KeyDistribution:
                 )
                 if reply.status != 200:
                     continue
-                secret = ClusterSecret.from_peer_reply(reply.body)
+                secret = ClusterKeyring.from_peer_reply(reply.body)
                 secret.verify(announced)
             except KingbusError as error:
                 _log.debug("no cluster key", peer=f"{member_id:x}", reason=str(error))
@@ -327,7 +334,7 @@ class KeyDistribution:
             return secret
         return None
 
-    async def handle_call(self, _caller: int, _body: bytes) -> bytes:
+    async def handle_key_request(self, _caller: int, _body: bytes) -> bytes:
         """Send the cluster's encryption key to a node that requests it. The transport layer has
         already checked that the caller is a cluster member.
         """

@@ -12,7 +12,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Protocol
 
-from kingbus.admin.keys.cluster_key import KeyDistribution
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.log import get_logger
 from kingbus.node.machine import ThreadRunner
 from kingbus.node.raft_driver import RaftDriver
@@ -24,7 +24,7 @@ from kingbus.state.relay_state import RelayState
 
 _log = get_logger("admin")
 
-SERVER_CERTIFICATE_VERSION = version_needed(Command(server_certificate=ServerCertificate()))
+MIN_VERSION_FOR_SERVER_CERTIFICATE = version_needed(Command(server_certificate=ServerCertificate()))
 
 
 class CertificateConsumer(Protocol):
@@ -48,7 +48,7 @@ class ListenerCertificate:
         self,
         *,
         node: RaftDriver,
-        keys: KeyDistribution,
+        keys: ClusterKeyDistributor,
         state: Callable[[], RelayState],
         lowest_version: Callable[[], int],
         announce: Callable[[ServerCertificate], Awaitable[None]],
@@ -65,7 +65,7 @@ class ListenerCertificate:
         self._shown: GeneratedCertificate | None = None
         self._taken: ServerCertificate | None = None
 
-    async def load(self) -> None:
+    async def install_or_generate_certificate(self) -> None:
         """Install the TLS certificate that the Raft log stores for the replica ports, or generate
         one if there is none yet. Call this before clients can connect.
         """
@@ -84,7 +84,7 @@ class ListenerCertificate:
         secret, shown = self._keys.secret, self._shown
         if secret is None or shown is None or not self._node.leadership.is_ready:
             return
-        if self._lowest_version() < SERVER_CERTIFICATE_VERSION:
+        if self._lowest_version() < MIN_VERSION_FOR_SERVER_CERTIFICATE:
             # Do not write the certificate to the Raft log yet, because some node runs a kingbus
             # version that cannot apply such an entry.
             return
@@ -96,7 +96,7 @@ class ListenerCertificate:
                 replace(shown, number=shown.number + 1).to_encrypted_record(secret)
             )
         elif self._taken is not None and shown.is_due_for_renewal(_utc_now()):
-            renewed = await self._runner(shown.renewed, _utc_now())
+            renewed = await self._runner(shown.generate_renewed_certificate, _utc_now())
             await self._announce(renewed.to_encrypted_record(secret))
             _log.info("the certificate of the listeners was renewed", number=renewed.number)
         await self._install_stored_certificate()

@@ -19,24 +19,24 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError, UnavailableError
-from kingbus.admin.common.catch_up import LaggingError, catch_up
+from kingbus.admin.common.catch_up import NodeLaggingError, catch_up
 from kingbus.admin.common.operation import (
     LeaderRoute,
     Route,
 )
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.client_certificates import (
-    CA_ROTATIONS_MAX,
+    CA_ROTATIONS_UNTIL_CERT_INVALID,
     clients_expiring_at_next_rotation,
     issue_client_certificate,
     list_client_certificates,
     record_ca_rotation,
     record_issued_certificate,
 )
-from kingbus.admin.keys.cluster_key import KeyDistribution
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.log import get_logger
 from kingbus.membership.cluster import Cluster
 from kingbus.node.raft_driver import RaftDriver
@@ -48,18 +48,18 @@ from kingbus.pb.command_pb2 import (
     MemberAttributes,
     RevokedCertificates,
 )
-from kingbus.problems import GENERIC_WARNING_CODE, Problem
+from kingbus.problems import GENERIC_WARNING_CODE, HealthProblem
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.authority import ClusterCertificateAuthority, TrustedAuthorities
-from kingbus.security.revocations import Revocations
+from kingbus.security.revocations import RevokedClientCertificates
 from kingbus.state.command import version_needed
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
-from kingbus.texts import and_more_suffix, format_shell_arguments
+from kingbus.texts import format_and_n_more_suffix, format_shell_arguments
 
 _log = get_logger("admin")
 
-KEY_IDS_VERSION: Final = version_needed(
+MIN_VERSION_FOR_KEY_IDS: Final = version_needed(
     Command(member_attributes=MemberAttributes(key_ids=["some"]))
 )
 """The minimum Raft log format version that all nodes must support before a node may publish the ids
@@ -68,7 +68,7 @@ of the encryption keys that it holds.
 REVOKE_BY_SERIAL_MIN_VERSION: Final = version_needed(
     Command(cluster_key=ClusterKey(revoked=[RevokedCertificates(serial_prefix=1)]))
 )
-FORMER_AUTHORITIES_MAX: Final = 4
+FORMER_CA_CERTIFICATES_MAX: Final = 4
 """How many former CA certificates are kept, so that clients which still trust one can verify its
 successor. Each adds 1 kB to every Raft snapshot.
 """
@@ -77,7 +77,7 @@ REVOKED_MAX: Final = 100
 bytes to every Raft snapshot.
 """
 _CERTIFICATES_PATH: Final = "/authority/certificates"
-CLIENTS_IN_ERROR_MAX: Final = 10
+CLIENT_NAMES_IN_ERROR_MAX: Final = 10
 """The most clients that an error message lists by name."""
 
 
@@ -95,7 +95,7 @@ class KeyRotationOperations:
         *,
         node: RaftDriver,
         relays: RelayStateMachine,
-        keys: KeyDistribution,
+        keys: ClusterKeyDistributor,
         reseal_passwords: Callable[[], Awaitable[None]],
     ) -> None:
         self._node = node
@@ -110,8 +110,8 @@ class KeyRotationOperations:
     @Route(
         "GET",
         "/authority",
-        tag="node",
-        role=Role.NONE,
+        openapi_tag="node",
+        role=AdminApiRole.NONE,
         summary="The cluster's certificate authority",
         reveals_no_channel_data=True,
     )
@@ -129,15 +129,15 @@ class KeyRotationOperations:
         drawn = self._relays.state.drawn_identity
         return replies.AuthorityData(
             identity=hashlib.sha256(b"identity %d" % drawn).hexdigest()[:32] if drawn else None,
-            fingerprint=lineage.trust.authority.fingerprint,
-            certificate=lineage.trust.accepted_authorities_pem(),
+            fingerprint=lineage.trusted_authorities.authority.fingerprint,
+            certificate=lineage.trusted_authorities.accepted_authorities_pem(),
             former=[ssl.DER_cert_to_PEM_cert(each.certificate) for each in lineage.former],
         )
 
     @Route(
         "GET",
         _CERTIFICATES_PATH,
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="List the clients that have valid or revoked TLS certificates",
     )
     def certificates(self) -> list[replies.ClientCertificateData]:
@@ -146,7 +146,7 @@ class KeyRotationOperations:
     @Route(
         "GET",
         "/cluster/key",
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="Show the cluster key's id, and the nodes that a key rotation is waiting for",
     )
     def key_status(self) -> replies.ClusterKeyData:
@@ -154,7 +154,7 @@ class KeyRotationOperations:
         return replies.ClusterKeyData(
             key_id=key.key_id or None,
             former_key_id=key.former_id or None,
-            waits_for=self._members_not_using(key.key_id) if key.former_id else [],
+            waits_for=self._members_not_using_key(key.key_id) if key.former_id else [],
         )
 
     async def _current_key_after_catch_up(self) -> ClusterKey | None:
@@ -166,7 +166,7 @@ class KeyRotationOperations:
         """
         try:
             await catch_up(self._node)
-        except LaggingError:
+        except NodeLaggingError:
             raise
         # Try once more, because replacing a hung leader can take longer than one attempt.
         except UnavailableError:
@@ -185,12 +185,12 @@ class KeyRotationOperations:
     @LeaderRoute(
         "POST",
         "/cluster/key/rotate",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Replace the cluster key",
         description="The secrets in the Raft log are re-encrypted with the new key. Nodes "
         "that are down receive the key when they return.",
         body_is_optional=True,
-        reply=replies.RotatedKeyData,
+        reply_data_type=replies.RotatedKeyData,
         error_statuses=(409, 503),
         prepare_request_method=_add_current_key_id,
     )
@@ -206,7 +206,7 @@ class KeyRotationOperations:
             if request.key_id and present and present.key_id != request.key_id:
                 return self._rotated_key_reply(present)
             announced = self._require_no_rotation_running()
-            _check_client_certs_survive(announced, request)
+            _require_client_certs_stay_valid(announced, request)
             key = await self.keys.prepare_next_key()
             if key.key_id == announced.key_id:
                 raise ConflictError(
@@ -215,14 +215,16 @@ class KeyRotationOperations:
                     hint="add a new key at the top of cluster-key-file on every node",
                 )
             lacking = members_without_key(key.key_id, self._node.cluster, self._relays.state)
-            if self.keys.is_configured and lacking:
+            if self.keys.has_operator_key_file and lacking:
                 raise ConflictError(
                     f"some nodes lack the new cluster key. {', '.join(lacking)}: key {key.key_id} "
                     "is not in cluster-key-file there",
                     hint="on these nodes, add the new key at the top of cluster-key-file, "
                     "then run: kingbus config reload",
                 )
-            change = key.announce_as_replacement(former, handed=not self.keys.is_configured)
+            change = key.build_key_rotation_record(
+                former, handed=not self.keys.has_operator_key_file
+            )
             change.generation = announced.generation
             change.former_authorities.extend(announced.former_authorities)
             change.revoked.extend(announced.revoked)
@@ -234,7 +236,7 @@ class KeyRotationOperations:
     def _rotated_key_reply(self, announced: ClusterKey) -> dict[str, Any]:
         return replies.RotatedKeyData(
             key_id=announced.key_id,
-            waits_for=self._members_not_using(announced.key_id),
+            waits_for=self._members_not_using_key(announced.key_id),
             clients=clients_expiring_at_next_rotation(announced),
         ).model_dump()
 
@@ -253,12 +255,12 @@ class KeyRotationOperations:
     @LeaderRoute(
         "POST",
         "/cluster/ca/rotate",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Issue new TLS certificates for all cluster nodes",
         description="Rotates the cluster's certificate authority. Afterwards, nodes refuse "
         "each other's earlier certificates.",
         body_is_optional=True,
-        reply=replies.RotatedAuthorityData,
+        reply_data_type=replies.RotatedAuthorityData,
         error_statuses=(409, 503),
         prepare_request_method=_add_current_ca_generation,
     )
@@ -277,7 +279,7 @@ class KeyRotationOperations:
             present = max(announced.generation, 1)
             if request.generation and present != request.generation:
                 return _rotated_authority_reply(announced)
-            _check_client_certs_survive(announced, request)
+            _require_client_certs_stay_valid(announced, request)
             announced.generation = present + 1
             former, coming = (
                 ClusterCertificateAuthority.derive_from_cluster_key(secret, each)
@@ -289,21 +291,21 @@ class KeyRotationOperations:
             return _rotated_authority_reply(announced)
 
     @property
-    def revoked(self) -> Revocations:
+    def revoked(self) -> RevokedClientCertificates:
         """The revoked client certificates, as known to this node."""
-        return Revocations.from_key_announcement(self._relays.state.cluster_key)
+        return RevokedClientCertificates.from_key_announcement(self._relays.state.cluster_key)
 
     @LeaderRoute(
         "POST",
         _CERTIFICATES_PATH,
         name="issue_certificate",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Issue a certificate for a client",
         description="The client keeps its private key and sends only the public key. The "
         "certificate satisfies an account's REQUIRE X509. At the admin API, it also replaces "
         "the password of the account with the same name, unless that account has such a "
         "requirement.",
-        reply=replies.IssuedCertificateData,
+        reply_data_type=replies.IssuedCertificateData,
     )
     async def issue(self, request: schema.IssueCertificate) -> dict[str, Any]:
         """Sign a TLS client certificate with the cluster's CA, and record the client's name. Raises
@@ -329,11 +331,11 @@ class KeyRotationOperations:
         "DELETE",
         _CERTIFICATES_PATH,
         name="revoke_certificate",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Revoke the certificates of a client",
         description="Revokes all certificates that the cluster has issued to this client "
         "name so far, and closes the connections that use them.",
-        reply=list[replies.ClientCertificateData],
+        reply_data_type=list[replies.ClientCertificateData],
     )
     async def revoke(self, request: schema.RevokeCertificate) -> list[dict[str, Any]]:
         """Revoke all TLS client certificates that were issued to `request.name` so far.
@@ -396,7 +398,7 @@ class KeyRotationOperations:
             # Wait with completing the key rotation until `ListenerCertificate` has re-encrypted the
             # private key of the TLS certificate that is presented to replicas.
             return
-        if self._members_not_using(announced.key_id):
+        if self._members_not_using_key(announced.key_id):
             return
         # Revoke the unused join tokens before completing the key rotation. They make a joining node
         # trust the former certificate authority, so anyone with the former key could pose as this
@@ -438,15 +440,15 @@ class KeyRotationOperations:
             await propose(self._node, state, Command(join_token=revoked))
             _log.info("join token revoked, because the cluster key has changed", id=token.id)
 
-    def problems(self) -> Iterator[Problem]:
+    def problems(self) -> Iterator[HealthProblem]:
         """During a rotation of the cluster's encryption key, yield a health problem that names the
         nodes which have not switched to the new key yet.
         """
         announced = self._relays.state.cluster_key
         if announced is None or not announced.former_id:
             return
-        if lacking := self._members_not_using(announced.key_id):
-            yield Problem(
+        if lacking := self._members_not_using_key(announced.key_id):
+            yield HealthProblem(
                 code=GENERIC_WARNING_CODE,
                 text=f"the key rotation is waiting for {', '.join(lacking)}: no new cluster "
                 "key yet on these nodes, so certificates derived from the former key stay "
@@ -471,7 +473,7 @@ class KeyRotationOperations:
         """
         announced = self._require_key_record()
         if announced.former_id:
-            lacking = ", ".join(self._members_not_using(announced.key_id)) or "the leader"
+            lacking = ", ".join(self._members_not_using_key(announced.key_id)) or "the leader"
             raise ConflictError(
                 "cannot start another rotation: the last change of the cluster key is not "
                 f"complete, and waits for {lacking}",
@@ -479,7 +481,7 @@ class KeyRotationOperations:
             )
         return announced
 
-    def _members_not_using(self, key_id: str) -> list[str]:
+    def _members_not_using_key(self, key_id: str) -> list[str]:
         """Return the names of the nodes that have not yet switched to the cluster key `key_id`.
 
         Each node publishes its key ids with the active key first. Merely having the key in
@@ -514,13 +516,13 @@ def _record_former_authority(
     signed proof that `present` succeeds it. Clients that trust only the former authority use the
     proof to accept the new one.
     """
-    noted = former.with_successor(present)
+    noted = former.cross_sign_successor_ca(present)
     known = [
         FormerAuthority(certificate=noted.certificate, successor=noted.successor_certificate),
         *announced.former_authorities,
     ]
     announced.ClearField("former_authorities")
-    announced.former_authorities.extend(known[:FORMER_AUTHORITIES_MAX])
+    announced.former_authorities.extend(known[:FORMER_CA_CERTIFICATES_MAX])
     record_ca_rotation(announced)
 
 
@@ -531,7 +533,7 @@ def _rotated_authority_reply(announced: ClusterKey) -> dict[str, Any]:
     ).model_dump()
 
 
-def _check_client_certs_survive(
+def _require_client_certs_stay_valid(
     announced: ClusterKey, request: schema.RotateKey | schema.RotateAuthority
 ) -> None:
     """Raise ConflictError if rotating the cluster key or the certificate authority would invalidate
@@ -541,15 +543,15 @@ def _check_client_certs_survive(
     if ended and not request.force:
         raise ConflictError(
             "the rotation was refused, because it would end the certificates of clients: "
-            f"{_format_names(ended)}",
+            f"{_format_truncated_name_list(ended)}",
             hint="use --force to invalidate these client certificates, or first issue new "
             "ones: kingbus ca issue NAME",
         )
 
 
-def _format_names(names: Sequence[str]) -> str:
-    more = len(names) - CLIENTS_IN_ERROR_MAX
-    return ", ".join(names[:CLIENTS_IN_ERROR_MAX]) + and_more_suffix(more)
+def _format_truncated_name_list(names: Sequence[str]) -> str:
+    more = len(names) - CLIENT_NAMES_IN_ERROR_MAX
+    return ", ".join(names[:CLIENT_NAMES_IN_ERROR_MAX]) + format_and_n_more_suffix(more)
 
 
 def _find_obsolete_revocation(revoked: Iterable[RevokedCertificates]) -> RevokedCertificates:
@@ -559,7 +561,9 @@ def _find_obsolete_revocation(revoked: Iterable[RevokedCertificates]) -> Revoked
     Entries are not dropped earlier, because an operator's CA file may still trust the authority
     that issued the certificates.
     """
-    found = next((each for each in revoked if each.changes >= CA_ROTATIONS_MAX), None)
+    found = next(
+        (each for each in revoked if each.changes >= CA_ROTATIONS_UNTIL_CERT_INVALID), None
+    )
     if found is None:
         raise ConflictError(
             f"cannot revoke another client: the certificates of {REVOKED_MAX} names are revoked "

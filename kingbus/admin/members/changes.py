@@ -6,41 +6,45 @@ import contextlib
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
 from kingbus.admin.api.member_requests import Forward, unpacked
 from kingbus.admin.common import views
 from kingbus.admin.common.audit import AuditLogWriter, redact_request_body
 from kingbus.admin.common.operation import (
-    CHANGE_ERROR_STATUSES,
-    AppliedState,
+    WRITE_ROUTE_ERROR_STATUSES,
+    AppliedRaftState,
+    ForwardedLeaderOperation,
     HttpRequestContext,
-    LeaderCall,
     LeaderRoute,
     LostReplyRetryRule,
     Route,
 )
 from kingbus.admin.common.proposals import propose
-from kingbus.admin.keys.cluster_key import KeyDistribution
-from kingbus.admin.members.renewal import MemberReplacement, revoke_used_tokens
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
+from kingbus.admin.members.renewal import MemberReplacement, revoke_join_tokens_used_by_name
 from kingbus.log import get_logger
 from kingbus.membership.errors import NotALearnerError
 from kingbus.membership.member import Member, normalize_url
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, MemberAttributes
-from kingbus.problems import LOGIN_REFUSAL_CODES, SELF_REMOVAL_AUDIT_TEXT, Problem
+from kingbus.problems import (
+    SELF_REMOVAL_AUDIT_TEXT,
+    SOURCE_LOGIN_REFUSED_PROBLEM_CODES,
+    HealthProblem,
+)
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.secrets import WrongKeyError
-from kingbus.state.authentication import merge_stored_authentication
+from kingbus.state.authentication import carry_over_login_requirement
 
 SET_MEMBER_ATTRIBUTES_PATH: Final = "/internal/attributes"
-_MEMBER_ROUTE_ERROR_STATUSES: Final = (*CHANGE_ERROR_STATUSES, 410)
+_MEMBER_ROUTE_ERROR_STATUSES: Final = (*WRITE_ROUTE_ERROR_STATUSES, 410)
 
 _log = get_logger("admin")
 
 
-def member_list_from_state(applied: AppliedState, _body: object) -> list[dict[str, Any]]:
+def member_list_from_state(applied: AppliedRaftState, _body: object) -> list[dict[str, Any]]:
     """Build the list of cluster members from this node's own state. It serves as the reply to a
     membership change that succeeded although the leader's reply was lost.
     """
@@ -48,13 +52,13 @@ def member_list_from_state(applied: AppliedState, _body: object) -> list[dict[st
     return [member.model_dump(by_alias=True) for member in found]
 
 
-def was_member_added(applied: AppliedState, body: Any) -> bool:
+def was_member_added(applied: AppliedRaftState, body: Any) -> bool:
     """Return whether the member that an `AddMember` body describes is now in the cluster."""
     added = applied.cluster.named(body["name"])
     return added is not None and normalize_url(body["peer_url"]) in added.peer_urls
 
 
-def _was_member_replaced(applied: AppliedState, body: Any) -> bool:
+def _was_member_replaced(applied: AppliedRaftState, body: Any) -> bool:
     by = applied.cluster.named(body.get("new_name") or "")
     return by is not None and not by.learner
 
@@ -75,13 +79,13 @@ class MemberOperations:
         name: str,
         node: RaftDriver,
         relays: RelayStateMachine,
-        keys: KeyDistribution,
+        keys: ClusterKeyDistributor,
         dial_back: Callable[..., Awaitable[None]],
         drain: Callable[[int], Awaitable[None]],
         forward: Forward,
         audit: AuditLogWriter,
         renewal: MemberReplacement,
-        source_problems: Callable[[], Iterable[Problem]],
+        source_problems: Callable[[], Iterable[HealthProblem]],
     ) -> None:
         self._source_problems = source_problems
         self._renewal = renewal
@@ -97,7 +101,7 @@ class MemberOperations:
     @Route(
         "GET",
         "/cluster",
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="List the cluster's members, and show which is the leader",
         reveals_no_channel_data=True,
         reveals_no_table_data=True,
@@ -110,7 +114,7 @@ class MemberOperations:
     @Route(
         "GET",
         "/members",
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="The members",
         reveals_no_channel_data=True,
         reveals_no_table_data=True,
@@ -130,7 +134,7 @@ class MemberOperations:
         not replicate.
         """
         for each in self._source_problems():
-            if each.code in LOGIN_REFUSAL_CODES:
+            if each.code in SOURCE_LOGIN_REFUSED_PROBLEM_CODES:
                 raise ConflictError(
                     f"the node {self._name} must keep leading the cluster, because {each.text}",
                     hint=each.advice,
@@ -147,9 +151,9 @@ class MemberOperations:
     @LeaderRoute(
         "POST",
         "/members",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Add a member",
-        reply=list[replies.MemberData],
+        reply_data_type=list[replies.MemberData],
         needs_peer_port=True,
         dials=("peer_url",),
         prepare_request_method=_resolve_wildcard_peer_url,
@@ -163,29 +167,29 @@ class MemberOperations:
         """Add a node to the Raft cluster and return the list of members. A joining node can safely
         repeat its request.
         """
-        is_added = await self.check_new_member(request)
-        await revoke_used_tokens(self._node, self._relays, request.name)
-        return await self.add_checked_member(request, is_added=is_added)
+        is_added = await self.validate_joining_member(request)
+        await revoke_join_tokens_used_by_name(self._node, self._relays, request.name)
+        return await self.add_validated_member(request, is_added=is_added)
 
-    async def check_new_member(self, request: schema.AddMember) -> bool:
+    async def validate_joining_member(self, request: schema.AddMember) -> bool:
         """Check that a joining node has the right cluster key and is reachable at its peer URL, and
         raise an error if not. Return whether an earlier attempt has already added the node.
         """
-        await self._check_joiner_cluster_key(request)
+        await self._require_joiner_has_cluster_key(request)
         if not request.dial_back:
             return False
         await self._dial_back(request.peer_url, name=request.name, token=request.dial_back)
         known = self._node.cluster.named(request.name)
         if known is None or normalize_url(request.peer_url) not in known.peer_urls:
             return False
-        _check_requested_join_role(request, known)
+        _require_same_role_on_join_retry(request, known)
         return True
 
-    async def add_checked_member(
+    async def add_validated_member(
         self, request: schema.AddMember, *, is_added: bool
     ) -> list[dict[str, Any]]:
-        """Add a member to the cluster after `check_new_member` has accepted it, and return the
-        member list.
+        """Add a member to the cluster after `validate_joining_member` has accepted it, and return
+        the member list.
         """
         if is_added:
             return self._member_list_as_json()
@@ -200,7 +204,7 @@ class MemberOperations:
         _log.info("member added", name=member.name, id=f"{member.id:x}", learner=member.learner)
         return self._member_list_as_json()
 
-    async def _check_joiner_cluster_key(self, request: schema.AddMember) -> None:
+    async def _require_joiner_has_cluster_key(self, request: schema.AddMember) -> None:
         """Raise ConflictError if the joining node is configured with a different encryption key
         than the cluster's. Such a node could not decrypt the stored passwords and would shut down.
         """
@@ -221,9 +225,9 @@ class MemberOperations:
     @LeaderRoute(
         "PUT",
         "/members",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Move a member to another peer URL",
-        reply=list[replies.MemberData],
+        reply_data_type=list[replies.MemberData],
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
         needs_peer_port=True,
         dials=("new_peer_url",),
@@ -259,9 +263,9 @@ class MemberOperations:
     @LeaderRoute(
         "DELETE",
         "/members",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Remove a member",
-        reply=list[replies.MemberData],
+        reply_data_type=list[replies.MemberData],
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
         prepare_request_method=_audit_own_removal,
         retry_rule=LostReplyRetryRule(
@@ -288,9 +292,9 @@ class MemberOperations:
     @LeaderRoute(
         "POST",
         "/members/promote",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Make a learner a voter",
-        reply=list[replies.MemberData],
+        reply_data_type=list[replies.MemberData],
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
     )
     async def promote(self, request: schema.NameMember) -> list[dict[str, Any]]:
@@ -314,10 +318,10 @@ class MemberOperations:
     @LeaderRoute(
         "POST",
         "/members/replace",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Replace a cluster member with an empty node of the same name, or with "
         "another node",
-        reply=list[replies.MemberData],
+        reply_data_type=list[replies.MemberData],
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
         needs_peer_port=True,
         dials=("peer_url",),
@@ -335,7 +339,7 @@ class MemberOperations:
         replaced = self._find_member(request.name)
         if replaced.name == self._name:
             self._check_new_leader_can_replicate()
-        await revoke_used_tokens(self._node, self._relays, request.new_name)
+        await revoke_join_tokens_used_by_name(self._node, self._relays, request.new_name)
         member = await self._node.membership.replace(
             replaced.id,
             request.new_name,
@@ -348,10 +352,10 @@ class MemberOperations:
     @LeaderRoute(
         "POST",
         "/leader/transfer",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Transfer leadership",
         body_is_optional=True,
-        reply=replies.LeaderData,
+        reply_data_type=replies.LeaderData,
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
     )
     async def transfer(self, request: schema.TransferLeader) -> dict[str, Any]:
@@ -368,27 +372,27 @@ class MemberOperations:
         data = replies.LeaderData(id=schema.member_id_text(leader.id), name=leader.name)
         return data.model_dump(by_alias=True)
 
-    async def store_attributes(self, attributes: MemberAttributes) -> None:
+    async def publish_own_attributes(self, attributes: MemberAttributes) -> None:
         """Store the attributes that this node publishes about itself, such as its version and admin
         URLs, in the Raft log, and wait until they are applied here.
         """
         await self._forward("PUT", SET_MEMBER_ATTRIBUTES_PATH, attributes)
 
-    @LeaderCall("PUT", SET_MEMBER_ATTRIBUTES_PATH)
+    @ForwardedLeaderOperation("PUT", SET_MEMBER_ATTRIBUTES_PATH)
     async def set_attributes(self, body: object) -> str:
         """On the leader, store the attributes that a member publishes about itself, such as its
         version and admin URLs.
         """
         attributes = unpacked(body, MemberAttributes())
         self._node.cluster.require(attributes.member_id)
-        merge_stored_authentication(
+        carry_over_login_requirement(
             attributes, self._relays.state.members.get(attributes.member_id)
         )
         await propose(self._node, self._relays.state, Command(member_attributes=attributes))
         return ""
 
 
-def _check_requested_join_role(request: schema.AddMember, known: Member) -> None:
+def _require_same_role_on_join_retry(request: schema.AddMember, known: Member) -> None:
     """When a node repeats its join request, raise ConflictError if it now asks to be a Raft learner
     but was added as a voter, or the reverse.
     """

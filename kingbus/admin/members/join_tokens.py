@@ -15,7 +15,7 @@ import time
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import (
     BadRequestError,
@@ -32,16 +32,16 @@ from kingbus.admin.api.validation import validated
 from kingbus.admin.common import views
 from kingbus.admin.common.audit import AuditLogWriter
 from kingbus.admin.common.operation import (
-    CHANGE_ERROR_STATUSES,
+    WRITE_ROUTE_ERROR_STATUSES,
+    ForwardedLeaderOperation,
     HttpRequestContext,
-    LeaderCall,
     LeaderRoute,
     LostReplyRetryRule,
     Route,
 )
 from kingbus.admin.common.proposals import propose
-from kingbus.admin.keys.client_certificates import wait_for_ca_lineage
-from kingbus.admin.keys.cluster_key import KeyDistribution
+from kingbus.admin.keys.client_certificates import wait_for_current_and_former_cas
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.members.changes import MemberOperations, member_list_from_state, was_member_added
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
@@ -53,7 +53,7 @@ from kingbus.pb.command_pb2 import Command, JoinToken
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.secrets import Secret
 from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.join_tokens import describe_join_token_limit
+from kingbus.state.join_tokens import describe_exceeded_token_limit
 from kingbus.texts import escape_and_truncate
 
 JOIN_RPC_METHOD: Final = "join"
@@ -65,7 +65,7 @@ _CREATE_TOKEN_HINT: Final = "create another one: kingbus token create"
 _log = get_logger("admin")
 
 
-class JoinTokens:
+class JoinTokenOperations:
     """The admin operations for the one-time tokens with which new nodes join the cluster.
 
     `encrypts` says whether this node uses TLS with other nodes. Tokens require TLS, because a
@@ -79,7 +79,7 @@ class JoinTokens:
         *,
         node: RaftDriver,
         relays: RelayStateMachine,
-        keys: KeyDistribution,
+        keys: ClusterKeyDistributor,
         members: MemberOperations,
         forward: Forward,
         encrypts: bool,
@@ -92,7 +92,10 @@ class JoinTokens:
         self._encrypts = encrypts
 
     @Route(
-        "GET", _JOIN_TOKENS_PATH, role=Role.READ, summary="The join tokens, without their secrets"
+        "GET",
+        _JOIN_TOKENS_PATH,
+        role=AdminApiRole.READ,
+        summary="The join tokens, without their secrets",
     )
     def list_tokens(self) -> list[replies.TokenData]:
         """List the join tokens, newest first."""
@@ -103,10 +106,10 @@ class JoinTokens:
     @Route(
         "POST",
         _JOIN_TOKENS_PATH,
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Create a token with which one node may join",
         body_is_optional=True,
-        error_statuses=CHANGE_ERROR_STATUSES,
+        error_statuses=WRITE_ROUTE_ERROR_STATUSES,
     )
     async def create(self, request: schema.CreateToken) -> replies.NewTokenData:
         """Create a one-time token with which a node can join the cluster. Generate the token's
@@ -122,7 +125,7 @@ class JoinTokens:
             token = TokenText(fingerprint=stored["fingerprint"], secret=secret).reveal()
         return replies.NewTokenData(**stored, token=token)
 
-    @LeaderCall("POST", _JOIN_TOKENS_PATH, needs_peer_port=True)
+    @ForwardedLeaderOperation("POST", _JOIN_TOKENS_PATH, needs_peer_port=True)
     async def store(self, request: schema.CreateToken) -> dict[str, Any]:
         """On the leader, write a new join token's hash and expiry time to the Raft log, and return
         the token's description. Repeating the call with the same secret is safe.
@@ -133,7 +136,9 @@ class JoinTokens:
                 " is disabled",
                 hint="join without a token: kingbus join --token-file",
             )
-        authority = (await wait_for_ca_lineage(self._keys)).trust.authority
+        authority = (
+            await wait_for_current_and_former_cas(self._keys)
+        ).trusted_authorities.authority
         now = int(time.time())
         token = JoinToken(
             id=id_of(request.secret_hash),
@@ -142,7 +147,7 @@ class JoinTokens:
             created=now,
             expires=now + request.ttl,
         )
-        if reason := describe_join_token_limit(self._relays.state, token):
+        if reason := describe_exceeded_token_limit(self._relays.state, token):
             raise ConflictError(
                 reason, hint="revoke join tokens that are no longer needed: kingbus token revoke ID"
             )
@@ -156,7 +161,7 @@ class JoinTokens:
     @LeaderRoute(
         "DELETE",
         _JOIN_TOKENS_PATH,
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Revoke a join token",
         build_reply_method=list_tokens,
         retry_rule=LostReplyRetryRule(
@@ -182,12 +187,12 @@ class JoinTokens:
     @LeaderRoute(
         "POST",
         JOIN_PATH,
-        role=Role.NONE,
+        role=AdminApiRole.NONE,
         summary="Give a joining node the cluster's CA certificate and peer URLs",
         description="Needs no credentials: the reply has no secret, and the node verifies it by "
         "the fingerprint in its token.",
-        reply=replies.IntroductionData,
-        changes_nothing=True,
+        reply_data_type=replies.IntroductionData,
+        is_read_only_post=True,
         reveals_no_channel_data=True,
         build_reply_method=_add_client_ip_to_reply,
     )
@@ -196,12 +201,12 @@ class JoinTokens:
         it can verify the cluster before it sends its join token's secret.
         """
         self._find_join_token(request.id)
-        lineage = await wait_for_ca_lineage(self._keys)
+        lineage = await wait_for_current_and_former_cas(self._keys)
         leader_id = self._node.status().leader_id
         members = sorted(self._node.cluster, key=lambda each: each.id != leader_id)
         return {
             "cluster_id": f"{self._node.cluster.cluster_id:x}",
-            "authority": lineage.trust.authority.certificate(),
+            "authority": lineage.trusted_authorities.authority.certificate(),
             "former": [
                 [
                     ssl.DER_cert_to_PEM_cert(der)
@@ -212,7 +217,7 @@ class JoinTokens:
             "peer_urls": [url for each in members for url in each.peer_urls],
         }
 
-    @LeaderCall(
+    @ForwardedLeaderOperation(
         "POST",
         ADMIT_MEMBER_PATH,
         needs_peer_port=True,
@@ -232,7 +237,7 @@ class JoinTokens:
         token = self._require_usable_token(request)
         learner = token.learner or request.member.learner
         member = request.member.model_copy(update={"learner": learner, "promote": not learner})
-        is_added = await self._members.check_new_member(member)
+        is_added = await self._members.validate_joining_member(member)
         if not is_added:
             self._check_name_and_url_unused(member)
         used = copy_protobuf_message(token)
@@ -246,7 +251,7 @@ class JoinTokens:
                 # error.
                 self._require_usable_token(request)
             _log.info("join token used", id=token.id, member=member.name)
-        return await self._members.add_checked_member(member, is_added=is_added)
+        return await self._members.add_validated_member(member, is_added=is_added)
 
     def _check_name_and_url_unused(self, request: schema.AddMember) -> None:
         """Raise MembershipError if another cluster member already has the joining node's name or
@@ -315,14 +320,14 @@ class JoinCallHandler:
         self,
         *,
         forward: Forward,
-        keys: KeyDistribution,
+        keys: ClusterKeyDistributor,
         audit: AuditLogWriter | None = None,
     ) -> None:
         self._forward = forward
         self._keys = keys
         self._audit = audit
 
-    async def handle_call(self, _caller: int, body: bytes) -> bytes:
+    async def handle_join_request(self, _caller: int, body: bytes) -> bytes:
         """Handle a new node's request to join the cluster with a token. Return a JSON reply with
         the members and the cluster's encryption key, or with the error. The call must arrive over
         TLS.

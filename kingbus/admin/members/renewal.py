@@ -18,7 +18,7 @@ from kingbus.log import get_logger
 from kingbus.membership.errors import DuplicateMemberError
 from kingbus.membership.member import Member, normalize_urls
 from kingbus.node.dial_back import is_replacement_member
-from kingbus.node.discovery import CLUSTER_CALL_METHOD, PEER_QUERY_SECONDS_MAX, ClusterAnswer
+from kingbus.node.discovery import CLUSTER_INFO_RPC_METHOD, PEER_QUERY_SECONDS_MAX, ClusterInfoReply
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, JoinToken
 from kingbus.relay.relays import RelayStateMachine
@@ -97,7 +97,7 @@ class MemberReplacement:
                     return
             elif (owner := cluster.at(urls[0])) is not None:
                 raise DuplicateMemberError(f"peer URL {urls[0]} belongs to {owner.name}")
-            await self._check_member_is_down(old)
+            await self._require_member_is_down(old)
             await self._node.membership.remove(old.id)
             new = await self._add_replacement_member(
                 old.name, urls, admin_urls or old.admin_urls, votes=_is_or_will_be_voter(old)
@@ -107,7 +107,7 @@ class MemberReplacement:
     async def _add_replacement_member(
         self, name: str, urls: Iterable[str], admin_urls: Iterable[str], *, votes: bool
     ) -> Member:
-        await revoke_used_tokens(self._node, self._relays, name)
+        await revoke_join_tokens_used_by_name(self._node, self._relays, name)
         member = await self._node.membership.add(
             name, list(urls), list(admin_urls), learner=True, promote=votes
         )
@@ -131,13 +131,13 @@ class MemberReplacement:
         for other in active - {self._node.member_id}:
             with suppress(KingbusError, ValueError):
                 reply = await self._transport.call(
-                    other, CLUSTER_CALL_METHOD, timeout=PEER_QUERY_SECONDS_MAX
+                    other, CLUSTER_INFO_RPC_METHOD, timeout=PEER_QUERY_SECONDS_MAX
                 )
-                if member.id in ClusterAnswer.decode(reply.body).bootstrapped:
+                if member.id in ClusterInfoReply.decode(reply.body).bootstrapped:
                     return False
         return True
 
-    async def _check_member_is_down(self, member: Member) -> None:
+    async def _require_member_is_down(self, member: Member) -> None:
         """Raise ConflictError if the node that is to be replaced is still running. Wait up to two
         election timeouts first, because a node that was just stopped still appears to be up.
         """
@@ -168,7 +168,9 @@ def _is_or_will_be_voter(member: Member) -> bool:
     return member.promote or not member.learner
 
 
-async def revoke_used_tokens(node: RaftDriver, relays: RelayStateMachine, name: str) -> None:
+async def revoke_join_tokens_used_by_name(
+    node: RaftDriver, relays: RelayStateMachine, name: str
+) -> None:
     """Before a member name is reused, revoke the join tokens with which an earlier node of that
     name joined.
 

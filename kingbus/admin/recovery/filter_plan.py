@@ -6,7 +6,7 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.recovery.filter_survey import predict_filter_effects
 from kingbus.recovery.plan import format_gtid_set
-from kingbus.relay.log_end import LogEnd
+from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.relay.served_rows import ReadableBinlog
 from kingbus.state.choice import decode_optional_gtid_set
 
@@ -74,7 +74,7 @@ class FilteredServerData(Data):
 
 
 async def preview_table_filter(
-    log: ReadableBinlog, patterns: TablePatterns, gtids: GtidSet, end: LogEnd
+    log: ReadableBinlog, patterns: TablePatterns, gtids: GtidSet, end: BinlogStopPosition
 ) -> OnlyData:
     """Predict the effects of applying the transactions `gtids` only to the tables that match
     `patterns` in a point-in-time recovery. Errors of `predict_filter_effects` are passed on.
@@ -88,16 +88,16 @@ async def preview_table_filter(
             for gtid, verdict in found.unfilterable_transactions.items()
         ],
         definitions=found.skipped_definition_changes,
-        checksum_tables=found.checksum_tables,
+        checksum_tables=found.pt_checksum_gtids_by_table,
         parents=found.unlisted_parent_tables,
         other_names=[
             OtherNameData(table=table, gtid=gtid, is_created=is_created)
             for table, (gtid, is_created) in found.unlisted_rename_partners.items()
         ],
-        names_at_end=found.names_at_end,
+        names_at_end=found.final_names_by_old_name,
         later_names=found.names_after_recovery_end,
         names_doubt=found.why_renames_are_incomplete,
-        new_schemas=sorted(found.new_schemas),
+        new_schemas=sorted(found.created_schemas),
     )
 
 

@@ -26,22 +26,22 @@ from kingbus.inputs.addresses import Address
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.inputs.units import parse_time
 from kingbus.recovery.by_hand import build_manual_recovery_sql
-from kingbus.recovery.dependence import Dependence
+from kingbus.recovery.dependence import DependencyCertainty
 from kingbus.recovery.dependents import (
-    Dependents,
     DependentTransaction,
-    find_dependents,
+    DependentTransactions,
+    find_dependent_transactions,
     find_transitive_dependents,
 )
 from kingbus.recovery.left_out import (
     decode_gtids_from_request,
-    has_too_many_to_list,
+    has_too_many_gtids_to_list,
     named,
     parse_compressed_gtid_text,
-    split_unless_many,
+    split_into_single_gtids_if_few,
 )
 from kingbus.recovery.plan import (
-    SKIPPED_INDIVIDUALLY_MAX,
+    SKIPPED_GTIDS_LISTED_MAX,
     find_missing_gtids,
     format_gtid_set,
     parse_single_gtid,
@@ -49,21 +49,21 @@ from kingbus.recovery.plan import (
 )
 from kingbus.recovery.plan_start import gtids_before_position
 from kingbus.relay.ended_log import PointInTimeState
-from kingbus.relay.served_rows import ReadableBinlog, ServedState
+from kingbus.relay.served_rows import ReadableBinlog, ReadOnlyChannelState
 from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
 from kingbus.search.ends import (
     NoEarlierTransactionError,
     RecoveryEndAtTime,
     find_end_at_time,
-    find_recovery_end,
+    find_recovery_stop_position,
 )
 from kingbus.search.question import SELECTED_TRANSACTIONS_MAX
 from kingbus.search.whole_log import open_log_with_archive
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.state.choice import decode_optional_gtid_set, select_gtids_written_by
-from kingbus.state.gaps import purged_before_first_file
+from kingbus.state.gaps import gtids_purged_before_first_file
 from kingbus.state.relay_state import RelayState
-from kingbus.statements.statement import DDL
+from kingbus.statements.statement import CHANGE_KIND_DDL
 
 DEPENDENT_TRANSACTIONS_DEFAULT: Final = 20
 DEPENDENT_TRANSACTIONS_LISTED_MAX: Final = 100_000
@@ -72,7 +72,7 @@ Gtid = Annotated[str, Field(min_length=1, max_length=_GTID_CHARACTERS_MAX)]
 GtidSetField = Annotated[str, Field(min_length=1, max_length=GTID_SET_CHARACTERS_MAX)]
 
 
-class PlanRecovery(OfChannel):
+class RecoveryPlanRequest(OfChannel):
     """A request to plan a point-in-time recovery, which rolls a backup forward to just `before` or
     `after` a GTID, or `until` a time.
 
@@ -89,8 +89,8 @@ class PlanRecovery(OfChannel):
     before: Gtid | None = None
     after: Gtid | None = None
     until: str | None = None
-    without: list[GtidSetField] = Field(default_factory=list, max_length=SKIPPED_INDIVIDUALLY_MAX)
-    left_out: list[GtidSetField] = Field(default_factory=list, max_length=SKIPPED_INDIVIDUALLY_MAX)
+    without: list[GtidSetField] = Field(default_factory=list, max_length=SKIPPED_GTIDS_LISTED_MAX)
+    left_out: list[GtidSetField] = Field(default_factory=list, max_length=SKIPPED_GTIDS_LISTED_MAX)
     only: Tables | None = None
     """The only tables whose changes the recovery applies, or null for all. With `search`, the reply
     predicts the effects of this filter.
@@ -231,7 +231,7 @@ class RecoveryPlanData(Data):
 
 async def build_recovery_plan(
     channel: Channel,
-    request: PlanRecovery,
+    request: RecoveryPlanRequest,
     *,
     addresses: Sequence[str],
     received_until: float | None,
@@ -248,7 +248,7 @@ async def build_recovery_plan(
     served = archive if archive is not None and archive.status().serves_replicas else None
     log = await open_log_with_archive(channel.relay, served)
     left_out = _parse_gtid_list("without", request.without)
-    found = await _find_requested_end(log, request, received_until)
+    found = await _find_recovery_target(log, request, received_until)
     backup = await _resolve_backup_gtid_set(log, request)
     # Remove the transactions that an operator discarded with `source give-up` from the target GTID
     # set, unless the backup has them, because the relay never sends them.
@@ -259,35 +259,43 @@ async def build_recovery_plan(
     end = replace(found.end, executed=found.end.executed.subtract(given_up))
     made = await log.in_thread(lambda: plan_recovery(log.state, backup, end, left_out=left_out))
     if made.missing and served is not None:
-        served.catalogue.require_keys()
+        served.catalogue.require_all_encryption_keys()
     stops = [
         (before.subtract(given_up), gtid)
         for before, gtid in await _locate_skipped_transactions(log, left_out)
     ]
     names = [named(gtid) for _, gtid in stops]
     omitted = left_out.union(_parse_gtid_list("left_out", request.left_out))
-    later, only, filtered = Dependents(), _requested_table_patterns(channel, request), None
+    later, only, filtered = (
+        DependentTransactions(),
+        _requested_table_patterns(channel, request),
+        None,
+    )
     if request.search:
-        later = await find_dependents(log, omitted, end, listed_max=request.listed, only=only)
+        later = await find_dependent_transactions(
+            log, omitted, end, listed_max=request.listed, only=only
+        )
         if only is not None:
             filtered = await preview_table_filter(
                 log, only, find_missing_gtids(backup, end.executed), end
             )
     chain = GtidSet()
-    if later.dependent and not has_too_many_to_list(later.dependent):
+    if later.dependent and not has_too_many_gtids_to_list(later.dependent):
         # Allow the chain of dependent transactions to include DDL only if the operator is already
         # skipping DDL. Otherwise, skipping a schema migration just to get rows back would lose all
         # later writes to that table.
-        is_ddl = any(kind == DDL for kind, _ in later.left_out_changes)
+        is_ddl = any(kind == CHANGE_KIND_DDL for kind, _ in later.skipped_table_changes)
         chain = await find_transitive_dependents(log, omitted, end, only, may_have_ddl=is_ddl)
     source, choice = state.source, state.choice
     earlier = (
-        state.possibly_skipped_gtids.intersect(end.executed).subtract(backup).subtract(omitted)
+        state.gtids_possibly_skipped_in_restore.intersect(end.executed)
+        .subtract(backup)
+        .subtract(omitted)
     )
     statements, node = list[str](), request.listener or next(iter(addresses), "")
     if not made.missing and only is None and (stops or not left_out):
         statements = build_manual_recovery_sql(
-            Dialect.from_flavor_and_version(
+            ReplicationSqlDialect.from_flavor_and_version(
                 state.flavor, source.source_version if source is not None else ""
             ),
             start=made.start,
@@ -316,8 +324,8 @@ async def build_recovery_plan(
         chain_gtid_set=str(chain),
         doubtful_gtid_set=str(later.doubtful),
         left_out_tables={
-            kind: [str(table) for done, table in later.left_out_changes if done == kind]
-            for kind, _ in later.left_out_changes
+            kind: [str(table) for done, table in later.skipped_table_changes if done == kind]
+            for kind, _ in later.skipped_table_changes
         },
         backup_file_time=_backup_binlog_file_time(log, request),
         from_=format_gtid_set(made.start),
@@ -362,29 +370,35 @@ async def build_recovery_plan(
     )
 
 
-def _requested_table_patterns(channel: Channel, request: PlanRecovery) -> TablePatterns | None:
+def _requested_table_patterns(
+    channel: Channel, request: RecoveryPlanRequest
+) -> TablePatterns | None:
     if request.only is None:
         return None
     folds = channel.properties.variable("lower_case_table_names") in {"1", "2"}
     return TablePatterns.from_patterns(request.only, ignore_case=folds)
 
 
-async def _find_requested_end(
-    log: ReadableBinlog, request: PlanRecovery, received_until: float | None
+async def _find_recovery_target(
+    log: ReadableBinlog, request: RecoveryPlanRequest, received_until: float | None
 ) -> RecoveryEndAtTime:
     if request.before is not None:
         return RecoveryEndAtTime(
-            end=await find_recovery_end(log, before=_parse_single_gtid("before", request.before))
+            end=await find_recovery_stop_position(
+                log, before=_parse_single_gtid("before", request.before)
+            )
         )
     if request.after is not None:
         return RecoveryEndAtTime(
-            end=await find_recovery_end(log, after=_parse_single_gtid("after", request.after))
+            end=await find_recovery_stop_position(
+                log, after=_parse_single_gtid("after", request.after)
+            )
         )
     assert request.until is not None, "validated"
     return await find_end_at_time(log, parse_time(request.until), received_until=received_until)
 
 
-async def _resolve_backup_gtid_set(log: ReadableBinlog, request: PlanRecovery) -> GtidSet:
+async def _resolve_backup_gtid_set(log: ReadableBinlog, request: RecoveryPlanRequest) -> GtidSet:
     if request.backup_gtids is None:
         return await gtids_before_position(log, request.backup_file, request.backup_position)
     try:
@@ -399,10 +413,11 @@ async def _locate_skipped_transactions(
     """For each transaction that a point-in-time recovery skips, return the GTID set executed before
     it and its own GTID, in binlog order. Return an empty list if there are too many to list.
     """
-    if has_too_many_to_list(left_out):
+    if has_too_many_gtids_to_list(left_out):
         return []
     found = [
-        (*await _locate_transaction_start(log, gtid), gtid) for gtid in split_unless_many(left_out)
+        (*await _locate_transaction_start(log, gtid), gtid)
+        for gtid in split_into_single_gtids_if_few(left_out)
     ]
     found.sort(key=itemgetter(0))
     return [(before, gtids) for _, before, gtids in found]
@@ -415,9 +430,9 @@ async def _locate_transaction_start(
     number, position), and the GTID set executed before it.
     """
     try:
-        end = await find_recovery_end(log, before=gtid)
+        end = await find_recovery_stop_position(log, before=gtid)
     except NoEarlierTransactionError:
-        return (0, 0), purged_before_first_file(log.state)
+        return (0, 0), gtids_purged_before_first_file(log.state)
     return (end.ordinal, end.position), end.executed
 
 
@@ -427,11 +442,13 @@ def _describe_dependent_transaction(found: DependentTransaction) -> LaterData:
         time=time_text(found.time / MICROSECONDS_PER_SECOND),
         kind=found.dependency.kind,
         tables=list(map(str, found.dependency.tables)),
-        is_doubtful=found.dependency.dependence is Dependence.DOUBTFUL,
+        is_doubtful=found.dependency.certainty is DependencyCertainty.DOUBTFUL,
     )
 
 
-def _skipped_gtids_in_backup(state: RelayState, whole: ServedState, backup: GtidSet) -> GtidSet:
+def _skipped_gtids_in_backup(
+    state: RelayState, whole: ReadOnlyChannelState, backup: GtidSet
+) -> GtidSet:
     """Return the transactions that this backup may still contain, although an earlier point-in-time
     recovery skipped them on a server that then became the source.
 
@@ -463,7 +480,7 @@ def _backup_lacks_all(backup: GtidSet, gtids: GtidSet) -> bool:
     return find_missing_gtids(backup, gtids) == gtids
 
 
-def _backup_binlog_file_time(log: ReadableBinlog, request: PlanRecovery) -> str | None:
+def _backup_binlog_file_time(log: ReadableBinlog, request: RecoveryPlanRequest) -> str | None:
     for file in log.state.files if request.backup_file else ():
         is_named = request.backup_file in {file.name, file.served_name}
         if is_named and request.backup_position <= file.end_position:

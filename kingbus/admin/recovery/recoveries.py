@@ -19,8 +19,8 @@ from typing import Final
 
 import trio
 
-from kingbus.accounts.roles import Role
-from kingbus.accounts.users import new_user
+from kingbus.accounts.roles import AdminApiRole
+from kingbus.accounts.users import build_user_record
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError
 from kingbus.admin.api.member_requests import Forward, unpacked
@@ -28,15 +28,15 @@ from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.source_status import SourceStatus
 from kingbus.admin.common.catch_up import catch_up
 from kingbus.admin.common.operation import (
-    CHANGE_ERROR_STATUSES,
-    LeaderCall,
+    WRITE_ROUTE_ERROR_STATUSES,
+    ForwardedLeaderOperation,
     LeaderRoute,
     LostReplyRetryRule,
     Route,
 )
 from kingbus.admin.common.proposals import propose
-from kingbus.admin.recovery.plan import PlanRecovery, RecoveryPlanData, build_recovery_plan
-from kingbus.admin.users.capture import check_total_table_list_size
+from kingbus.admin.recovery.plan import RecoveryPlanData, RecoveryPlanRequest, build_recovery_plan
+from kingbus.admin.users.capture import enforce_table_patterns_size_limit
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.errors import KingbusError
 from kingbus.inputs.units import parse_time
@@ -44,11 +44,11 @@ from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, User, UserChanges
 from kingbus.recovery.left_out import decode_gtids_from_request, format_gtids_as_list
-from kingbus.relay.log_end import last_commit_second
+from kingbus.relay.log_end import get_last_commit_timestamp
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.relay.served_rows import decode_cached_gtid_set
 from kingbus.replicas.nodes.source_nodes import iter_listener_addresses
-from kingbus.search.ends import RecoveryEndAtTime, find_end_at_time, find_recovery_end
+from kingbus.search.ends import RecoveryEndAtTime, find_end_at_time, find_recovery_stop_position
 from kingbus.search.question import transactions
 from kingbus.search.whole_log import open_log_with_archive
 from kingbus.state.contents import copy_protobuf_message
@@ -97,7 +97,7 @@ class RecoveryUserStore:
             )
         return user
 
-    @LeaderCall("POST", STORE_RECOVERY_PATH)
+    @ForwardedLeaderOperation("POST", STORE_RECOVERY_PATH)
     async def store(self, body: object) -> str:
         """On the Raft leader, save the temporary replication user of a new point-in-time recovery
         in the Raft log. Resending the same user changes nothing.
@@ -116,11 +116,11 @@ class RecoveryUserStore:
                     hint="see kingbus recover list, and kingbus recover remove",
                 )
             if stored != user:
-                check_total_table_list_size([*users.values(), user])
+                enforce_table_patterns_size_limit([*users.values(), user])
                 await self._propose_user_changes(UserChanges(users=[user]))
         return ""
 
-    @LeaderCall("PUT", STORE_RECOVERY_PATH)
+    @ForwardedLeaderOperation("PUT", STORE_RECOVERY_PATH)
     async def renew(self, request: schema.RenewRecovery) -> str:
         """Set the time at which a point-in-time recovery expires. Does nothing if the recovery was
         removed meanwhile.
@@ -136,7 +136,7 @@ class RecoveryUserStore:
     @LeaderRoute(
         "DELETE",
         RECOVERIES_PATH,
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Remove a recovery",
         description="The temporary user of the point-in-time recovery is dropped, and its "
         "connections are closed.",
@@ -179,16 +179,16 @@ class RecoveryOperations:
         "POST",
         "/recovery/plan",
         name="plan",
-        role=Role.REPLICATION,
+        role=AdminApiRole.REPLICATION,
         summary="Plan a recovery from a backup to a chosen end",
         description="The plan is computed from this node's binlog files and the archive. "
         "Nothing is changed.",
-        error_statuses=CHANGE_ERROR_STATUSES,
-        changes_nothing=True,
+        error_statuses=WRITE_ROUTE_ERROR_STATUSES,
+        is_read_only_post=True,
         has_large_reply=True,
         cancel_on_disconnect=True,
     )
-    async def plan_recovery(self, request: PlanRecovery) -> RecoveryPlanData:
+    async def plan_recovery(self, request: RecoveryPlanRequest) -> RecoveryPlanData:
         """Plan how to roll a backup forward to a chosen transaction or time, using this node's log
         and the archive.
 
@@ -197,7 +197,7 @@ class RecoveryOperations:
         received_until = None
         if request.until is not None:
             until = parse_time(request.until)
-            received_until = await self._wait_for_received_time(request.channel, until)
+            received_until = await self._wait_for_received_up_to_time(request.channel, until)
         with contextlib.suppress(KingbusError):
             await catch_up(self._node)
         channel = self._channel(request.channel)
@@ -208,7 +208,9 @@ class RecoveryOperations:
             received_until=received_until,
         )
 
-    @Route("GET", RECOVERIES_PATH, name="recoveries", role=Role.READ, summary="The recoveries")
+    @Route(
+        "GET", RECOVERIES_PATH, name="recoveries", role=AdminApiRole.READ, summary="The recoveries"
+    )
     def all(self) -> list[replies.RecoveryData]:
         """List all current point-in-time recoveries, sorted by name."""
         return [
@@ -218,12 +220,12 @@ class RecoveryOperations:
     @Route(
         "POST",
         RECOVERIES_PATH,
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Let a restored server replicate up to a chosen transaction or time",
         description="Creates a replication user that sees the binary log as it was right "
         "before or after a transaction, or at a given time. The user receives only complete "
         "transactions, and never any later ones. The password is shown only once.",
-        error_statuses=CHANGE_ERROR_STATUSES,
+        error_statuses=WRITE_ROUTE_ERROR_STATUSES,
     )
     async def begin(self, request: schema.BeginRecovery) -> replies.NewRecoveryData:
         """Begin a point-in-time recovery: find the requested transaction or time, and create a
@@ -244,7 +246,7 @@ class RecoveryOperations:
         # recognized after the recovery has been removed.
         kind = "recovery-without" if left_out else "recovery"
         name, password = f"{kind}-{secrets.token_hex(4)}", secrets.token_urlsafe(18)
-        user = await trio.to_thread.run_sync(new_user, name, password)
+        user = await trio.to_thread.run_sync(build_user_record, name, password)
         user.channel = self._channel(request.channel).relay.state.channel
         user.end.CopyFrom(end.to_record())
         user.expires = int(time.time()) + UNUSED_RECOVERY_EXPIRY_SECONDS
@@ -264,11 +266,11 @@ class RecoveryOperations:
         self, request: schema.BeginRecovery
     ) -> RecoveryEndAtTime:
         """Find the binlog position at which a point-in-time recovery must stop, after waiting until
-        this node is up to date. Raises LogEndNotFoundError.
+        this node is up to date. Raises RecoveryStopPointNotFoundError.
         """
         received_until = None
         if request.until is not None:
-            received_until = await self._wait_for_received_time(
+            received_until = await self._wait_for_received_up_to_time(
                 request.channel, request.until_seconds
             )
         await catch_up(self._node)
@@ -276,15 +278,15 @@ class RecoveryOperations:
         log = await open_log_with_archive(channel.relay, channel.archive)
         if request.before is not None:
             return RecoveryEndAtTime(
-                end=await find_recovery_end(log, before=transactions(request.before))
+                end=await find_recovery_stop_position(log, before=transactions(request.before))
             )
         if request.after is not None:
             return RecoveryEndAtTime(
-                end=await find_recovery_end(log, after=transactions(request.after))
+                end=await find_recovery_stop_position(log, after=transactions(request.after))
             )
         return await find_end_at_time(log, request.until_seconds, received_until=received_until)
 
-    async def _wait_for_received_time(self, channel: str, until: float) -> float | None:
+    async def _wait_for_received_up_to_time(self, channel: str, until: float) -> float | None:
         """Return the time up to which the relay has received all of the source's transactions, or
         None if unknown.
 
@@ -310,7 +312,7 @@ class RecoveryOperations:
             if is_known or not is_just_over or status["status"] != "running":
                 return found
             files = self._channel(channel).relay.state.files
-            if files and last_commit_second(files[-1]) > until + 1:
+            if files and get_last_commit_timestamp(files[-1]) > until + 1:
                 # Stop waiting, because a later transaction already proves that everything up to
                 # `until` has arrived.
                 return found
@@ -318,7 +320,7 @@ class RecoveryOperations:
                 return found
             await trio.sleep(QUIET_SECONDS_BETWEEN)
 
-    async def renew(self, name: str, expires: int) -> None:
+    async def set_recovery_expiry(self, name: str, expires: int) -> None:
         """Ask the leader to set the time at which a point-in-time recovery expires. Does nothing if
         there is no such recovery.
         """

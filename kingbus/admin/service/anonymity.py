@@ -18,11 +18,13 @@ CLUSTER_NEEDS_AUTH_HINT: Final = (
 
 
 @dataclass(slots=True)
-class _AnonymousFlag:
-    is_set: bool
+class _AnonymousRequestFlag:
+    is_request_anonymous: bool
 
 
-_ANONYMOUS_FLAG_CONTEXT: ContextVar[_AnonymousFlag | None] = ContextVar("anonymous", default=None)
+_ANONYMOUS_FLAG_CONTEXT: ContextVar[_AnonymousRequestFlag | None] = ContextVar(
+    "anonymous", default=None
+)
 
 
 @contextmanager
@@ -30,18 +32,18 @@ def mark_request_anonymous(*, anonymous: bool) -> Iterator[None]:
     """Record for all work in this block whether the admin request that it serves came without
     credentials, so that forwarding can tell the leader.
     """
-    mark = _AnonymousFlag(anonymous)
+    mark = _AnonymousRequestFlag(anonymous)
     before = _ANONYMOUS_FLAG_CONTEXT.set(mark)
     try:
         yield
     finally:
         # Reset the "no credentials" flag itself when the request ends. Background tasks that the
         # request started share this flag, and must not be treated as anonymous afterwards.
-        mark.is_set = False
+        mark.is_request_anonymous = False
         _ANONYMOUS_FLAG_CONTEXT.reset(before)
 
 
 def is_anonymous_request() -> bool:
     """Return whether the current task works for a request without credentials."""
     mark = _ANONYMOUS_FLAG_CONTEXT.get()
-    return mark is not None and mark.is_set
+    return mark is not None and mark.is_request_anonymous

@@ -29,10 +29,10 @@ from kingbus.admin.api.member_requests import packed
 from kingbus.admin.api.validation import validated
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common.operation import (
-    AppliedState,
-    LeaderCall,
+    AdminOperation,
+    AppliedRaftState,
+    ForwardedLeaderOperation,
     LostReplyRetryRule,
-    Operation,
     call_with_named_arguments,
 )
 from kingbus.admin.common.proposals import require_command_version
@@ -40,13 +40,13 @@ from kingbus.admin.files.purges import PURGE_PATH
 from kingbus.admin.service.anonymity import CLUSTER_NEEDS_AUTH_HINT, is_anonymous_request
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
-from kingbus.node.errors import NotLeaderError, ProposalLostError
+from kingbus.node.errors import NotLeaderError, ProposalLeadershipLostError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.authentication import cluster_authentication
-from kingbus.state.command import min_version_for_message
-from kingbus.texts import add_channel_option
+from kingbus.state.authentication import derive_cluster_authentication
+from kingbus.state.command import min_format_version_for_message
+from kingbus.texts import add_channel_option_to_commands
 from kingbus.transport.errors import PeerUnreachableError
 from kingbus.transport.transport import Transport
 
@@ -58,7 +58,7 @@ FORWARD_RPC_METHOD = "admin"
 # a login to the source, and the rest for committing the change.
 FORWARDED_CALL_SECONDS_MAX = 20.0
 LOCAL_APPLY_WAIT_SECONDS_MAX = 10.0
-_RETRY_SECONDS = 0.05
+_FORWARD_RETRY_SECONDS = 0.05
 # The statuses with which a node answers a forwarded admin request that should be retried; clients
 # never see them. 421 means that the node is not the leader and did nothing, and 520 that it is
 # unknown whether the change was committed.
@@ -66,11 +66,11 @@ _STATUS_NOT_LEADER = 421
 _STATUS_OUTCOME_UNKNOWN = 520
 
 
-class _OutcomeUnknownError(KingbusError):
+class _LeaderOutcomeUnknownError(KingbusError):
     """A request was sent to the leader, but it is unknown whether the leader has performed it."""
 
 
-class LeaderForwarding:
+class LeaderRequestForwarder:
     """Forwards admin requests to the Raft leader, and executes the forwarded requests when this
     node is the leader.
 
@@ -100,19 +100,21 @@ class LeaderForwarding:
         """Set when this node shuts down and stops applying Raft log entries. A forwarded request
         then stops waiting for its change to be applied here.
         """
-        self.known: dict[tuple[str, str], LeaderCall] = {}
+        self.known: dict[tuple[str, str], ForwardedLeaderOperation] = {}
         """The operations that a leader performs, keyed by method and path."""
 
-    def register(self, operations: Iterable[Operation]) -> None:
-        """Remember the admin operations that run on the Raft leader (`LeaderCall`), so that
-        forwarded requests can be dispatched by method and path.
+    def register(self, operations: Iterable[AdminOperation]) -> None:
+        """Remember the admin operations that run on the Raft leader (`ForwardedLeaderOperation`),
+        so that forwarded requests can be dispatched by method and path.
         """
         for each in operations:
-            if isinstance(each, LeaderCall):
+            if isinstance(each, ForwardedLeaderOperation):
                 assert (each.method, each.path) not in self.known, each.path
                 self.known[each.method, each.path] = each
 
-    async def forward(self, method: str, path: str, body: object, *, wait: bool = True) -> Any:
+    async def forward_to_leader(
+        self, method: str, path: str, body: object, *, wait: bool = True
+    ) -> Any:
         """Have the Raft leader execute an admin request, and return the reply's data once this node
         has applied the change.
 
@@ -125,19 +127,21 @@ class LeaderForwarding:
         would store its unknown fields unchecked.
         """
         if isinstance(body, Message):
-            require_command_version(self._node, self._relays.state, min_version_for_message(body))
+            require_command_version(
+                self._node, self._relays.state, min_format_version_for_message(body)
+            )
             body = packed(body)
         seconds_left = 2 * self._election_timeout
         deadline = trio.current_time() + FORWARDED_CALL_SECONDS_MAX
         operation = self.known.get((method, path))
-        unknown: _OutcomeUnknownError | None = None
+        unknown: _LeaderOutcomeUnknownError | None = None
         while True:
             done, data = False, None
             try:
                 done, data = await self.try_forward_once(method, path, body, wait=wait)
-            except _OutcomeUnknownError as error:
+            except _LeaderOutcomeUnknownError as error:
                 unknown = error
-                hint = operation.hint_if_unknown(body) if operation is not None else ""
+                hint = operation.lost_reply_hint(body) if operation is not None else ""
                 if hint:
                     raise UnavailableError(str(error), hint=hint) from error
             except KingbusError as error:
@@ -153,12 +157,12 @@ class LeaderForwarding:
             # Count only the pauses between retries against the time limit for finding a leader, not
             # the attempts themselves. A leader that is being removed may take long to hand over,
             # and its successor must still be asked.
-            seconds_left -= _RETRY_SECONDS
+            seconds_left -= _FORWARD_RETRY_SECONDS
             if seconds_left <= 0 or trio.current_time() >= deadline:
                 if unknown is not None:
                     raise UnavailableError(str(unknown), hint="repeating is safe") from unknown
                 raise UnavailableError(data) if data else no_leader()
-            await trio.sleep(_RETRY_SECONDS)
+            await trio.sleep(_FORWARD_RETRY_SECONDS)
 
     async def try_forward_once(
         self, method: str, path: str, body: object, *, wait: bool
@@ -175,23 +179,23 @@ class LeaderForwarding:
             if not self._node.leadership.is_ready:
                 return False, None
             if is_anonymous_request():
-                self._check_anonymous_allowed()
+                self._reject_anonymous_if_auth_required()
             try:
                 data = await self._perform_as_leader(method, path, body)
             except (NotLeaderError, ProposalDroppedError):
                 return False, None
-            except ProposalLostError as error:
+            except ProposalLeadershipLostError as error:
                 if error.outcome_known:
                     return False, None
-                raise _OutcomeUnknownError(
+                raise _LeaderOutcomeUnknownError(
                     f"the request may or may not have taken effect; the outcome is unknown: {error}"
                 ) from error
             return True, data
         if not status.leader_id:
             return False, None
-        return await self._ask_leader(status.leader_id, method, path, body, wait=wait)
+        return await self._send_request_to_leader(status.leader_id, method, path, body, wait=wait)
 
-    async def _ask_leader(
+    async def _send_request_to_leader(
         self, leader_id: int, method: str, path: str, body: object, *, wait: bool
     ) -> tuple[bool, Any]:
         fields = {"method": method, "path": path, "body": body, "lists_files": True}
@@ -204,7 +208,9 @@ class LeaderForwarding:
             )
         except PeerUnreachableError as error:
             if error.was_sent:
-                raise _OutcomeUnknownError(f"the leader's answer is missing: {error}") from error
+                raise _LeaderOutcomeUnknownError(
+                    f"the leader's answer is missing: {error}"
+                ) from error
             return False, f"the leader cannot be reached: {error}"
         except KingbusError as error:
             return False, f"the leader cannot be reached: {error}"
@@ -214,7 +220,7 @@ class LeaderForwarding:
         if answer["status"] == _STATUS_NOT_LEADER:
             return False, None
         if answer["status"] == _STATUS_OUTCOME_UNKNOWN:
-            raise _OutcomeUnknownError(answer["body"]["message"])
+            raise _LeaderOutcomeUnknownError(answer["body"]["message"])
         if answer["status"] != 200:
             message, code = answer["body"]["message"], code_in(answer["body"])
             if code == NO_SUCH_OPERATION:
@@ -233,22 +239,22 @@ class LeaderForwarding:
                 applied_index=answer["applied_index"],
             )
         if wait:
-            await self._wait_applied(answer["applied_index"], is_read=method == "GET")
+            await self._wait_until_index_applied(answer["applied_index"], is_read=method == "GET")
         return True, answer["body"]["data"]
 
-    def _check_anonymous_allowed(self) -> None:
+    def _reject_anonymous_if_auth_required(self) -> None:
         """Refuse a request without credentials, on the leader, if the cluster requires
         credentials.
         """
         present = {member.id for member in self._node.cluster}
-        if cluster_authentication(self._relays.state.members, present).required:
+        if derive_cluster_authentication(self._relays.state.members, present).required:
             raise UnauthorizedError(
                 "this needs a bearer token, or a name and a password", hint=CLUSTER_NEEDS_AUTH_HINT
             )
 
-    def _applied_state_for_request(self, body: Any) -> AppliedState:
+    def _applied_state_for_request(self, body: Any) -> AppliedRaftState:
         name = body.get("channel", "") if isinstance(body, dict) else ""
-        return AppliedState(
+        return AppliedRaftState(
             cluster=self._node.cluster,
             cluster_wide_state=self._relays.state,
             channel=self._channel(name).relay.state,
@@ -261,19 +267,19 @@ class LeaderForwarding:
         error `refusal`, such as "no such user", merely shows that the first attempt succeeded.
         """
         if isinstance(refusal, ForwardedError):
-            await self._wait_applied(refusal.applied_index)
+            await self._wait_until_index_applied(refusal.applied_index)
         if repeat is None or status_of(refusal) != repeat.already_done_http_status:
             return False
         return repeat.is_done(self._applied_state_for_request(body), body)
 
-    async def _wait_applied(self, index: int, *, is_read: bool = False) -> None:
+    async def _wait_until_index_applied(self, index: int, *, is_read: bool = False) -> None:
         applied = False
         with trio.move_on_after(LOCAL_APPLY_WAIT_SECONDS_MAX):
             async with trio.open_nursery() as nursery:
 
                 async def wait_for_node() -> None:
                     nonlocal applied
-                    await self._node.wait_applied(index)
+                    await self._node.wait_until_index_applied(index)
                     applied = True
                     nursery.cancel_scope.cancel()
 
@@ -296,7 +302,7 @@ class LeaderForwarding:
                 hint="repeating is safe",
             )
 
-    async def handle_call(self, caller: int, body: bytes) -> bytes:
+    async def handle_forwarded_request(self, caller: int, body: bytes) -> bytes:
         """Perform a request that another member has forwarded to this leader, and return the
         encoded answer.
         """
@@ -305,7 +311,7 @@ class LeaderForwarding:
             if not self._node.leadership.is_ready:
                 raise NotLeaderError(self._node.status().leader_id)
             if request.get("anonymous"):
-                self._check_anonymous_allowed()
+                self._reject_anonymous_if_auth_required()
             data = await self._perform_as_leader(
                 request["method"], request["path"], request["body"]
             )
@@ -318,7 +324,7 @@ class LeaderForwarding:
             answer = {"status": 200, "body": {"data": data}, "applied_index": index}
         except (NotLeaderError, ProposalDroppedError) as error:
             answer = {"status": _STATUS_NOT_LEADER, "body": body_of(error), "applied_index": 0}
-        except ProposalLostError as error:
+        except ProposalLeadershipLostError as error:
             status = _STATUS_NOT_LEADER if error.outcome_known else _STATUS_OUTCOME_UNKNOWN
             message = f"the outcome is unknown: {error}"
             answer = {"status": status, "body": {"message": message}, "applied_index": 0}
@@ -343,9 +349,9 @@ class LeaderForwarding:
         if operation.needs_peer_port:
             self._require_peer_port()
         name, body = _split_channel_from_body(body)
-        if name and not operation.takes_channel:
+        if name and not operation.accepts_channel_name:
             raise BadRequestError(f"{method} {path} takes no channel")
-        if operation.takes_channel and self._has_identity and not await self._has_identity():
+        if operation.accepts_channel_name and self._has_identity and not await self._has_identity():
             raise UnavailableError(
                 "the cluster is still starting, and has not generated its server id and UUID yet",
                 hint="repeating is safe",
@@ -359,7 +365,7 @@ class LeaderForwarding:
                 operation.handler_method, subject, request=request, body=body, channel=name
             )
         except KingbusError as error:
-            error.hint = add_channel_option(error.hint, name)
+            error.hint = add_channel_option_to_commands(error.hint, name)
             raise
 
     def _require_peer_port(self) -> None:

@@ -13,49 +13,53 @@ from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.leader_status import LeaderSourceStatusReporter
 from kingbus.admin.channels.servers import ListenerConfigStore, ReplicaPortOperations
 from kingbus.admin.channels.source import SourceOperations
-from kingbus.admin.channels.source_report import SourceReporter
+from kingbus.admin.channels.source_report import UnreceivedGtidReporter
 from kingbus.admin.channels.source_status import SourceStatus
 from kingbus.admin.common.audit import AuditLogWriter, LeaderAuditLogAppender
 from kingbus.admin.common.catch_up import catch_up
-from kingbus.admin.common.operation import Operation, operations_of_class, operations_of_objects
+from kingbus.admin.common.operation import (
+    AdminOperation,
+    operations_of_class,
+    operations_of_objects,
+)
 from kingbus.admin.failover.guards import FailoverGuardOperations
 from kingbus.admin.failover.instances import DatabaseServerOperations
 from kingbus.admin.failover.promotions import PromotionOperations
 from kingbus.admin.failover.reach import SourceProbeRpc
-from kingbus.admin.failover.stored_source import StoredSource
-from kingbus.admin.failover.suspects import SuspectServerOperations
+from kingbus.admin.failover.stored_source import StoredSourceSettings
+from kingbus.admin.failover.suspects import PossibleRowLossOperations
 from kingbus.admin.files.archive import ArchiveOperations
 from kingbus.admin.files.backups import BackupOperations
-from kingbus.admin.files.binlog_files import BinlogFiles
+from kingbus.admin.files.binlog_files import BinlogFileRoutes
 from kingbus.admin.files.purges import PurgeOperations
-from kingbus.admin.files.storage import StorageOperations
+from kingbus.admin.files.storage import RaftLogInspectionOperations
 from kingbus.admin.journal.reader import JournalReader
 from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.members.changes import MemberOperations
-from kingbus.admin.members.join_tokens import JoinTokens
+from kingbus.admin.members.join_tokens import JoinTokenOperations
 from kingbus.admin.members.renewal import MemberReplacement
 from kingbus.admin.recovery.recoveries import RecoveryOperations, RecoveryUserStore
-from kingbus.admin.service.forwarding import LeaderForwarding
+from kingbus.admin.service.forwarding import LeaderRequestForwarder
 from kingbus.admin.status.backlogs import BacklogMeter
-from kingbus.admin.status.cluster_status import ClusterStatus
+from kingbus.admin.status.cluster_status import ClusterStatusCollector
 from kingbus.admin.status.examiner import AdminPortProber, ClusterHealthChecker
 from kingbus.admin.status.history import ThroughputHistory
-from kingbus.admin.status.node_health import NodeHealth
+from kingbus.admin.status.node_health import NodeHealthCallbacks
 from kingbus.admin.status.node_status import NodeOperations
-from kingbus.admin.users.capture_checks import capture_option_warnings
+from kingbus.admin.users.capture_checks import tables_and_queries_as_warnings
 from kingbus.admin.users.changes import LeaderUserStore, UserOperations
 from kingbus.admin.users.logins import AdminApiAccountChecker
 from kingbus.admin.users.source_logins import SourceLoginChecker
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import User
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.replicas.proxy.source_access import SourceAccess
-from kingbus.retention.purger import Purger
+from kingbus.replicas.proxy.source_access import SourceProxyConnector
+from kingbus.retention.purger import BinlogPurger
 from kingbus.state.relay_state import RelayState
 from kingbus.transport.transport import Transport
 
 if TYPE_CHECKING:
-    from kingbus.archive.checks import ArchiveChecks
+    from kingbus.archive.checks import ArchiveVerifier
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,15 +90,15 @@ class NodeServices:
     """A function that connects to the admin API ports of the members that Raft cannot reach, to
     find out whether their processes are still running.
     """
-    storage: StorageOperations | None = None
-    archive_checks: "ArchiveChecks | None" = None
+    storage: RaftLogInspectionOperations | None = None
+    archive_checks: "ArchiveVerifier | None" = None
     copy_backup_list_to_archive: Callable[[], Awaitable[str]] | None = None
     """A function that copies the list of registered backups to the archive, and returns a warning
     if that fails.
     """
 
 
-class Operations:
+class AdminOperationRegistry:
     """Holds all objects that implement one node's admin API. Iterating over it yields all their
     operations.
 
@@ -111,18 +115,18 @@ class Operations:
         relays: RelayStateMachine,
         transport: Transport,
         channels: Callable[[], Mapping[str, Channel]],
-        purger: Purger,
+        purger: BinlogPurger,
         rotation: KeyRotationOperations,
         election_timeout: float,
-        health: NodeHealth,
+        health: NodeHealthCallbacks,
         services: NodeServices,
     ) -> None:
         self.name = name
         self._channels = channels
         self._services = services
         channel, keys = self.channel, rotation.keys
-        files = BinlogFiles(channel)
-        self.forwarding = LeaderForwarding(
+        files = BinlogFileRoutes(channel)
+        self.forwarding = LeaderRequestForwarder(
             node=node,
             relays=relays,
             transport=transport,
@@ -131,8 +135,8 @@ class Operations:
             has_identity=services.wait_for_cluster_identity,
             files=files.files,
         )
-        self.forward = forward = self.forwarding.forward
-        self.handle_call = self.forwarding.handle_call
+        self.forward = forward = self.forwarding.forward_to_leader
+        self.handle_call = self.forwarding.handle_forwarded_request
         self.node_ended = self.forwarding.node_ended
         self.catch_up = partial(catch_up, node)
 
@@ -187,7 +191,7 @@ class Operations:
             node=node, relays=relays, channels=channels, purger=purger, users=user_records
         )
         self.backlogs = BacklogMeter(node=node, transport=transport, channels=channels)
-        self.cluster_status = ClusterStatus(
+        self.cluster_status = ClusterStatusCollector(
             backlogs=self.backlogs,
             version=version,
             node=node,
@@ -238,7 +242,7 @@ class Operations:
                 self.node,
                 self.members,
                 self.cluster_status,
-                JoinTokens(
+                JoinTokenOperations(
                     node=node,
                     relays=relays,
                     keys=keys,
@@ -251,7 +255,7 @@ class Operations:
                 self.users,
                 user_records,
                 SourceLoginChecker(
-                    state=lambda: relays.state, access=self._source_access_for_channel
+                    state=lambda: relays.state, access=self._query_forwarder_for_channel
                 ),
                 self.audit,
                 LeaderAuditLogAppender(node=node, relays=relays),
@@ -278,12 +282,12 @@ class Operations:
                 is_per_channel=True,
             ),
             *operations_of_class(
-                SuspectServerOperations,
+                PossibleRowLossOperations,
                 lambda name: channel(name).source.suspects,
                 is_per_channel=True,
             ),
             *operations_of_class(
-                StoredSource, lambda name: channel(name).source.stored, is_per_channel=True
+                StoredSourceSettings, lambda name: channel(name).source.stored, is_per_channel=True
             ),
             *operations_of_class(
                 LeaderSourceStatusReporter,
@@ -296,7 +300,9 @@ class Operations:
                 is_per_channel=True,
             ),
             *operations_of_class(
-                SourceReporter, lambda name: channel(name).source_reporter, is_per_channel=True
+                UnreceivedGtidReporter,
+                lambda name: channel(name).source_reporter,
+                is_per_channel=True,
             ),
             *operations_of_objects(
                 ReplicaPortOperations(node=node, relays=relays, channel=channel, users=self.users),
@@ -307,11 +313,11 @@ class Operations:
                 self.recoveries,
                 RecoveryUserStore(node=node, relays=relays),
             ),
-            *operations_of_class(StorageOperations, self._require_storage_operations),
+            *operations_of_class(RaftLogInspectionOperations, self._require_storage_operations),
         ]
         self.forwarding.register(self._all)
 
-    def __iter__(self) -> Iterator[Operation]:
+    def __iter__(self) -> Iterator[AdminOperation]:
         return iter(self._all)
 
     def channel(self, name: str) -> Channel:
@@ -323,18 +329,18 @@ class Operations:
             raise NotFoundError(f"no such channel: {name}", hint="kingbus channel list")
         return channel
 
-    def _source_access_for_channel(self, name: str) -> SourceAccess | None:
+    def _query_forwarder_for_channel(self, name: str) -> SourceProxyConnector | None:
         channel = self._channels().get(name)
         return None if channel is None else channel.listener.source_access
 
     async def _user_option_warnings(self, user: User, name: str) -> list[str]:
         channel = self.channel(name)
         folds = channel.properties.variable("lower_case_table_names") in {"1", "2"}
-        return await capture_option_warnings(
+        return await tables_and_queries_as_warnings(
             user, channel.relay, channel.listener.source_access, ignore_case=folds
         )
 
-    def _require_storage_operations(self, _channel: str) -> StorageOperations:
+    def _require_storage_operations(self, _channel: str) -> RaftLogInspectionOperations:
         if self._services.storage is None:
             raise ConflictError(
                 "cannot inspect Raft entries, because the log of this node is not open"

@@ -16,7 +16,12 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.accounts.users import ServerUser, allows_native_password, has_password, new_user
+from kingbus.accounts.users import (
+    RelayUserAccount,
+    allows_native_password,
+    build_user_record,
+    matches_stored_password,
+)
 from kingbus.admin.api.errors import status_of
 from kingbus.admin.api.schema import ChangeSource, ChangeUsers, member_id_text
 from kingbus.admin.api.validation import validated
@@ -30,39 +35,39 @@ from kingbus.admin.channels.source_change import apply_change_source_sql
 from kingbus.admin.failover.approvals import ApprovedAddressesChange, with_address_approvals
 from kingbus.admin.failover.instances import FILTERED_REPLICA_PATH
 from kingbus.admin.files.purges import PURGE_PATH
-from kingbus.admin.service.operations import Operations
+from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.admin.users.changes import send_user_change
 from kingbus.admin.users.plan import (
     encode_password_verifiers,
     list_users_for_listener,
-    listener_user_names,
-    remove_listener_users,
-    set_listener_passwords,
+    node_local_user_names,
+    remove_node_local_users,
+    set_node_local_user_passwords,
 )
 from kingbus.errors import KingbusError
-from kingbus.mysql.auth import VerifierError
+from kingbus.mysql.auth import PasswordHashError
 from kingbus.mysql.errors import (
     MySQLError,
-    cannot_create_by_grant,
+    grant_to_unknown_user_error,
     internal_error,
+    io_thread_running_error,
     no_source_configured_error,
-    no_such_grant,
+    no_such_grant_error,
     password_policy_error,
-    receiver_running_error,
     replication_running_error,
-    unknown_log_file,
-    user_operation_failed,
+    unknown_binlog_file_error,
+    user_operation_failed_error,
 )
 from kingbus.node.machine import ThreadRunner
 from kingbus.pb.command_pb2 import ServerConfig, User
 from kingbus.replicas.server.served_properties import ReceiverStatus
-from kingbus.sql.admin_statements import AccountSpecification, UserAction, UserStatement
-from kingbus.sql.administration import ExecutingUser, SourceChange, SqlWarningNote
+from kingbus.sql.admin_statements import AccountSpecification, UserStatement, UserStatementKind
+from kingbus.sql.administration import ExecutingUser, SourceSettingsChange, SqlWarningNote
 from kingbus.state.accounts import ANY_HOST, account_key, get_user_account_key
 from kingbus.state.filtered_replicas import get_table_filter_user
 from kingbus.state.relay_state import RelayState
 
-_SQL_STATEMENT_BY_USER_ACTION: Final[Mapping[UserAction, str]] = {
+_SQL_STATEMENT_BY_USER_ACTION: Final[Mapping[UserStatementKind, str]] = {
     "create": "CREATE USER",
     "password": "ALTER USER",
     "drop": "DROP USER",
@@ -72,7 +77,7 @@ _SQL_STATEMENT_BY_USER_ACTION: Final[Mapping[UserAction, str]] = {
 """Maps each kind of account change to the SQL statement name that MySQL's error 1396 ("Operation
 CREATE USER failed for ...") shows.
 """
-SQL_NOTES_MAX: Final = 64
+SQL_WARNING_NOTES_MAX: Final = 64
 """The maximum number of notes that one statement leaves for SHOW WARNINGS. It equals the default of
 `max_error_count` before MySQL 8.0.
 """
@@ -86,7 +91,7 @@ class _LeaderReceiverStatus:
     seconds_behind_source: int | None
 
 
-class SqlAdministration:
+class AdminSqlStatementExecutor:
     """Executes administrative SQL statements, such as START REPLICA or CREATE USER, for one
     replication channel.
 
@@ -98,7 +103,7 @@ class SqlAdministration:
     def __init__(
         self,
         *,
-        operations: Callable[[], Operations],
+        operations: Callable[[], AdminOperationRegistry],
         state: Callable[[], RelayState],
         receiver: Callable[[], ReceiverStatus],
         own_users: Callable[[], Sequence[User]],
@@ -106,13 +111,13 @@ class SqlAdministration:
         runner: ThreadRunner,
         users: Callable[[], Mapping[str, User]],
         channel: str = "",
-        others: Callable[[], Mapping[str, "SqlAdministration"]] = dict,
+        others: Callable[[], Mapping[str, "AdminSqlStatementExecutor"]] = dict,
     ) -> None:
         """Set up the execution of administrative SQL statements for the replication channel named
         `channel`.
 
         `state` returns that channel's state, `users` returns the cluster-wide accounts, and
-        `others` returns the `SqlAdministration` objects of the other channels by name.
+        `others` returns the `AdminSqlStatementExecutor` objects of the other channels by name.
         """
         self._channel = channel
         self._others = others
@@ -133,9 +138,9 @@ class SqlAdministration:
             return body
         return {**(body if isinstance(body, dict) else {}), "channel": self._channel}
 
-    def for_channel(self, name: str) -> "SqlAdministration | None":
-        """Return the `SqlAdministration` for the replication channel `name`, or None if this node
-        has no such channel.
+    def for_channel(self, name: str) -> "AdminSqlStatementExecutor | None":
+        """Return the `AdminSqlStatementExecutor` for the replication channel `name`, or None if
+        this node has no such channel.
         """
         return self if name == self._channel else self._others().get(name)
 
@@ -161,7 +166,7 @@ class SqlAdministration:
         config = self._state().source_config
         return config is not None and config.started
 
-    async def change_source(self, change: SourceChange, *, is_admin: bool = False) -> None:
+    async def change_source(self, change: SourceSettingsChange, *, is_admin: bool = False) -> None:
         """Execute CHANGE REPLICATION SOURCE TO."""
         body = asdict(change)
         try:
@@ -169,8 +174,8 @@ class SqlAdministration:
                 channel=self._channel, add=self._source_address_in_change(body)
             )
             async with with_address_approvals(self._operations().forward, named, is_admin=is_admin):
-                await self._ask_leader(
-                    ("PUT", CHANGE_SOURCE_PATH, body), conflict=receiver_running_error()
+                await self._run_request_on_leader(
+                    ("PUT", CHANGE_SOURCE_PATH, body), conflict=io_thread_running_error()
                 )
         except MySQLError:
             raise
@@ -196,18 +201,18 @@ class SqlAdministration:
         was_started = config.started
         # Forward START REPLICA to the leader even if replication is already started, because that
         # makes a relay in the state `error` try again.
-        await self._ask_leader(("PUT", START_SOURCE_PATH, {}))
+        await self._run_request_on_leader(("PUT", START_SOURCE_PATH, {}))
         return not was_started
 
     async def stop_receiver(self) -> bool:
         """Execute STOP REPLICA, and return whether replication was started before."""
         was_started = self._is_replication_started
-        await self._ask_leader(("PUT", STOP_SOURCE_PATH, None))
+        await self._run_request_on_leader(("PUT", STOP_SOURCE_PATH, None))
         return was_started
 
     async def forget_source(self) -> None:
         """Execute RESET REPLICA ALL."""
-        await self._ask_leader(
+        await self._run_request_on_leader(
             ("PUT", FORGET_SOURCE_PATH, None), conflict=replication_running_error()
         )
 
@@ -226,7 +231,7 @@ class SqlAdministration:
                 f"cannot record that this replica reads only some tables: {error.explain()}"
             ) from error
 
-    async def _ask_leader(
+    async def _run_request_on_leader(
         self, request: tuple[str, str, object], *, conflict: MySQLError | None = None
     ) -> None:
         try:
@@ -260,7 +265,7 @@ class SqlAdministration:
 
     # --- files ----------------------------------------------------------------------------------
 
-    async def purge(self, *, to: str, before: float | None) -> Sequence[SqlWarningNote]:
+    async def purge_binary_logs(self, *, to: str, before: float | None) -> Sequence[SqlWarningNote]:
         """Execute PURGE BINARY LOGS, and return a SQL note for each replica that can no longer
         replicate because it needs a purged file.
         """
@@ -275,7 +280,9 @@ class SqlAdministration:
             await self._forward_to_leader("POST", PURGE_PATH, body)
         except KingbusError as error:
             raise (
-                unknown_log_file() if status_of(error) == 404 else internal_error(str(error))
+                unknown_binlog_file_error()
+                if status_of(error) == 404
+                else internal_error(str(error))
             ) from error
         return [
             (
@@ -286,12 +293,12 @@ class SqlAdministration:
                     "is cut off from replication"
                 ),
             )
-            for each in lost[:SQL_NOTES_MAX]
+            for each in lost[:SQL_WARNING_NOTES_MAX]
         ]
 
     # --- users ----------------------------------------------------------------------------------
 
-    def users(self) -> Sequence[ServerUser]:
+    def users(self) -> Sequence[RelayUserAccount]:
         """List the accounts that may log in at this node: those from `kingbus server start`, and
         the cluster-wide ones.
         """
@@ -303,14 +310,16 @@ class SqlAdministration:
         """Execute CREATE USER, ALTER USER, DROP USER, GRANT or REVOKE."""
         if order.action in {"drop", "password"} and (own := self._node_local_account_keys(order)):
             if order.action == "drop":
-                await self._change_listener_users(order, partial(remove_listener_users, names=own))
+                await self._change_node_local_users(
+                    order, partial(remove_node_local_users, names=own)
+                )
             else:
                 those = await self._build_change_users_body(
-                    replace(order, users=_users_with_keys(order, own))
+                    replace(order, users=_statement_users_matching_keys(order, own))
                 )
                 request = ChangeUsers.model_validate(those)
-                await self._change_listener_users(
-                    order, partial(set_listener_passwords, order=request)
+                await self._change_node_local_users(
+                    order, partial(set_node_local_user_passwords, order=request)
                 )
             # The node-local accounts from `server start` are handled above. Apply the rest of the
             # statement to the cluster-wide accounts, including any that share a name with a
@@ -320,7 +329,7 @@ class SqlAdministration:
                 for key in _account_keys_in_statement(order)
                 if key not in own - self._account_keys_in_channel(order.within)
             }
-            order = replace(order, users=_users_with_keys(order, others))
+            order = replace(order, users=_statement_users_matching_keys(order, others))
             if not order.users:
                 return []
         body = await self._build_change_users_body(order)
@@ -384,13 +393,13 @@ class SqlAdministration:
         if order.within not in {0, self._state().channel}:
             return set()
         keys = _account_keys_in_statement(order)
-        own = listener_user_names(self._current_listener_configs()) & keys
+        own = node_local_user_names(self._current_listener_configs()) & keys
         if own and not (order.lenient or keys <= own | self._account_keys_in_channel(order.within)):
             accounts = ",".join(map(str, order.users))
-            raise user_operation_failed(_SQL_STATEMENT_BY_USER_ACTION[order.action], accounts)
+            raise user_operation_failed_error(_SQL_STATEMENT_BY_USER_ACTION[order.action], accounts)
         return own
 
-    async def _change_listener_users(
+    async def _change_node_local_users(
         self,
         order: UserStatement,
         change: Callable[[Mapping[int, ServerConfig]], list[ServerConfig]],
@@ -420,9 +429,9 @@ class SqlAdministration:
                 )
                 if made is None:
                     made = await self._runner(
-                        _user_with_password, user.user, user.password or "", native
+                        _build_user_with_password, user.user, user.password or "", native
                     )
-        except VerifierError as error:
+        except PasswordHashError as error:
             raise password_policy_error() from error
         return encode_password_verifiers(made)
 
@@ -448,7 +457,7 @@ class SqlAdministration:
         """
         for each in stored:
             if bool(each.native_verifier) == native and await self._runner(
-                has_password, each, user.password or ""
+                matches_stored_password, each, user.password or ""
             ):
                 return each
         return None
@@ -458,7 +467,7 @@ def _account_keys_in_statement(order: UserStatement) -> set[str]:
     return {account_key(user.user or "", user.host) for user in order.users}
 
 
-def _users_with_keys(
+def _statement_users_matching_keys(
     order: UserStatement, keys: Collection[str]
 ) -> tuple[AccountSpecification, ...]:
     return tuple(each for each in order.users if account_key(each.user or "", each.host) in keys)
@@ -478,18 +487,20 @@ def _sets_password(order: UserStatement, user: AccountSpecification) -> bool:
     return order.action == "create" or (order.action == "password" and user.password is not None)
 
 
-def _user_with_password(name: str, password: str, native: bool) -> User:
-    return new_user(name, password, (), native=native)
+def _build_user_with_password(name: str, password: str, native: bool) -> User:
+    return build_user_record(name, password, (), native=native)
 
 
 def _to_mysql_user_error(order: UserStatement, error: KingbusError) -> MySQLError:
     accounts = ",".join(map(str, order.users))
     match status_of(error), order.action:
         case 404, "grant":
-            return cannot_create_by_grant()
+            return grant_to_unknown_user_error()
         case 404, "revoke":
-            return no_such_grant(order.users[0].user or "", order.users[0].host)
+            return no_such_grant_error(order.users[0].user or "", order.users[0].host)
         case (404, _) | (409, "create"):
-            return user_operation_failed(_SQL_STATEMENT_BY_USER_ACTION[order.action], accounts)
+            return user_operation_failed_error(
+                _SQL_STATEMENT_BY_USER_ACTION[order.action], accounts
+            )
         case _:
             return internal_error(error.explain())

@@ -10,7 +10,7 @@ from typing import Final
 from kingbus.admin.status.open_members import is_remote_loopback_url, make_unverified_connection
 from kingbus.api_types import ClusterMemberData
 from kingbus.health.report import AdminPortProbeResult
-from kingbus.inputs.addresses import Url
+from kingbus.inputs.addresses import MemberUrl
 
 SECONDS_MAX: Final = 1.0
 HEALTH_REPLY_BYTES_MAX: Final = 4096
@@ -32,7 +32,7 @@ def probe_down_members(members: Sequence[ClusterMemberData]) -> dict[str, AdminP
 
 def _probe_admin_port(member: ClusterMemberData) -> AdminPortProbeResult:
     try:
-        url = Url.parse(member["adminURLs"][0], secure=True)
+        url = MemberUrl.parse(member["adminURLs"][0], secure=True)
         if is_remote_loopback_url(url, member["peerURLs"][0]):
             return "unknown"
         with closing(make_unverified_connection(url, SECONDS_MAX)) as connection:

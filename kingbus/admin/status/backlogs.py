@@ -16,7 +16,7 @@ from pydantic import TypeAdapter, ValidationError
 from kingbus.admin.channels.channel import Channel
 from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.transport.transport import Transport
 
 BACKLOG_RPC_METHOD: Final = "backlog"
@@ -25,7 +25,7 @@ BACKLOG_READ_SECONDS_MAX: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Backlog:
+class UnappliedBinlogBacklog:
     """The binary log data that a lagging node has not applied yet: its `size` in bytes, and the age
     of its oldest part in `seconds`.
     """
@@ -36,8 +36,8 @@ class Backlog:
 
 @dataclass(slots=True, kw_only=True)
 class _BacklogRequest:
-    indexes: Sequence[int]
-    backlog_by_index: dict[int, Backlog] | None = None
+    raft_log_indexes: Sequence[int]
+    backlog_by_index: dict[int, UnappliedBinlogBacklog] | None = None
     done: trio.Event = field(default_factory=trio.Event)
 
 
@@ -66,10 +66,12 @@ class BacklogMeter:
         at a time, until cancelled.
         """
         async for lookup in self._asked:
-            lookup.backlog_by_index = await self._read_backlogs_from_log(lookup.indexes)
+            lookup.backlog_by_index = await self._read_backlogs_from_log(lookup.raft_log_indexes)
             lookup.done.set()
 
-    async def measure_backlogs_after(self, indexes: Sequence[int]) -> dict[int, Backlog] | None:
+    async def measure_backlogs_after(
+        self, indexes: Sequence[int]
+    ) -> dict[int, UnappliedBinlogBacklog] | None:
         """Measure how much binary log follows each of these Raft log indexes, which shows how far a
         node at that index is behind. Return None if the log is not read in time.
         """
@@ -85,24 +87,28 @@ class BacklogMeter:
                     repeatable=True,
                 )
                 if reply.status == 200:
-                    return TypeAdapter(dict[int, Backlog]).validate_json(reply.body)
-        return await self._look_up_locally(indexes)
+                    return TypeAdapter(dict[int, UnappliedBinlogBacklog]).validate_json(reply.body)
+        return await self._measure_backlogs_locally(indexes)
 
-    async def handle_call(self, _caller: int, body: bytes) -> bytes:
+    async def handle_backlog_request(self, _caller: int, body: bytes) -> bytes:
         """Handle another node's request to measure how much binary log follows each of the given
         Raft log indexes. Return the results as JSON.
         """
-        found = await self._look_up_locally(TypeAdapter(list[int]).validate_json(body))
-        return TypeAdapter(dict[int, Backlog]).dump_json(found or {})
+        found = await self._measure_backlogs_locally(TypeAdapter(list[int]).validate_json(body))
+        return TypeAdapter(dict[int, UnappliedBinlogBacklog]).dump_json(found or {})
 
-    async def _look_up_locally(self, indexes: Sequence[int]) -> dict[int, Backlog] | None:
-        lookup = _BacklogRequest(indexes=indexes)
+    async def _measure_backlogs_locally(
+        self, indexes: Sequence[int]
+    ) -> dict[int, UnappliedBinlogBacklog] | None:
+        lookup = _BacklogRequest(raft_log_indexes=indexes)
         with trio.move_on_after(BACKLOG_READ_SECONDS_MAX):
             await self._ask.send(lookup)
             await lookup.done.wait()
         return lookup.backlog_by_index
 
-    async def _read_backlogs_from_log(self, indexes: Sequence[int]) -> dict[int, Backlog]:
+    async def _read_backlogs_from_log(
+        self, indexes: Sequence[int]
+    ) -> dict[int, UnappliedBinlogBacklog]:
         status = self._node.status()
         leads = status.leader_id == status.member_id
         found = {}
@@ -112,23 +118,23 @@ class BacklogMeter:
                 with contextlib.suppress(KingbusError):
                     logs = [each.relay for each in self._channels().values()]
                     parts = [await measure_channel_backlog(each, index) for each in logs]
-                    found[index] = Backlog(
+                    found[index] = UnappliedBinlogBacklog(
                         size=sum(each.size for each in parts),
                         seconds=max(each.seconds for each in parts),
                     )
         return found
 
 
-async def measure_channel_backlog(log: ChannelLog, index: int) -> Backlog:
+async def measure_channel_backlog(log: ChannelBinlogReader, index: int) -> UnappliedBinlogBacklog:
     """Measure the size and age of one channel's complete transactions that follow this Raft log
     index. Raises the errors of reading the log.
     """
     if index >= log.state.visible.index:
-        return Backlog()
+        return UnappliedBinlogBacklog()
     with log.guard_long_read():
         rows = await log.read_rows(index, 1)
         if not rows:
-            return Backlog()
+            return UnappliedBinlogBacklog()
         first = rows[0]
         meta = (await log.read_batch(first)).batch_metadata
     size = 0
@@ -137,4 +143,6 @@ async def measure_channel_backlog(log: ChannelLog, index: int) -> Backlog:
             is_first = file.ordinal == first.batch_row.file
             size += file.end_position - (first.batch_row.start_position if is_first else 0)
     since = meta.received_time or meta.last_time
-    return Backlog(size=max(0, size), seconds=max(0.0, time.time() - since) if since else 0.0)
+    return UnappliedBinlogBacklog(
+        size=max(0, size), seconds=max(0.0, time.time() - since) if since else 0.0
+    )

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 from pydantic import ValidationError
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common import views
@@ -20,15 +20,15 @@ from kingbus.admin.common.operation import (
     Route,
 )
 from kingbus.admin.status.backlogs import BacklogMeter
-from kingbus.admin.status.node_health import NodeHealth
+from kingbus.admin.status.node_health import NodeHealthCallbacks
 from kingbus.admin.status.refused_replicas import refused_login_problems
 from kingbus.errors import KingbusError
-from kingbus.health.source_effects import OUTAGE_TIMEOUT_THRESHOLD_SECONDS
+from kingbus.health.source_effects import BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS
 from kingbus.inputs.addresses import Address
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 from kingbus.replicas.attempts import ReplicaAttachAttempt, merge_latest_attempts
-from kingbus.servers.semi_sync import blocks_commits_at_least
+from kingbus.servers.semi_sync import would_block_commits_for_seconds
 from kingbus.state.filtered_replicas import get_table_filter_user
 from kingbus.state.identity import derive_server_identity
 from kingbus.state.relay_state import RelayState
@@ -37,9 +37,9 @@ from kingbus.transport.transport import Transport
 
 if TYPE_CHECKING:
     from kingbus.replicas.connections import ReplicaStatus
-    from kingbus.retention.purger import SeenReplica
+    from kingbus.retention.purger import ReplicaPurgeForecast
 
-_BACKLOG_UNKNOWN_PROBLEM: Final = Problem(
+_BACKLOG_UNKNOWN_PROBLEM: Final = HealthProblem(
     code="request-failed",
     text="this member's Raft log was not read in time, so it is unknown how far the other "
     "members are behind",
@@ -88,7 +88,7 @@ class MemberAnswer(replies.Data):
     copying: replies.CopyData | None = None
 
 
-class ClusterStatus:
+class ClusterStatusCollector:
     """Builds the cluster-wide status by asking every node for a report about itself and its
     connected replicas.
 
@@ -105,9 +105,9 @@ class ClusterStatus:
         node: RaftDriver,
         transport: Transport,
         channels: Callable[[], Mapping[str, Channel]],
-        health: NodeHealth,
+        health: NodeHealthCallbacks,
         backlogs: BacklogMeter,
-        seen: Callable[[], Sequence["SeenReplica"]],
+        seen: Callable[[], Sequence["ReplicaPurgeForecast"]],
     ) -> None:
         self._version = version
         self._node = node
@@ -122,9 +122,11 @@ class ClusterStatus:
         time of the report and the reason.
         """
 
-    async def handle_call(self, _caller: int, _body: bytes) -> bytes:
+    async def handle_status_request(self, _caller: int, _body: bytes) -> bytes:
         """Answer another member's request for this member's status report."""
-        return await trio.to_thread.run_sync(_encode_report, await self._build_own_report())
+        return await trio.to_thread.run_sync(
+            _encode_member_status_report, await self._build_own_report()
+        )
 
     async def handle_exit_report(self, caller: int, body: bytes) -> bytes:
         """Store the reason that another node sends when its process exits, so that the cluster's
@@ -134,7 +136,7 @@ class ClusterStatus:
         self._ends[caller] = trio.current_time(), reason
         return b""
 
-    def _exit_reason(self, member_id: int) -> str:
+    def _get_member_exit_reason(self, member_id: int) -> str:
         """Return the reason that a node sent when its process exited. Return an empty string if it
         sent none, or has restarted since.
         """
@@ -151,7 +153,7 @@ class ClusterStatus:
             for name, channel in channels.items()
             for each in channel.listener.replicas()
         ]
-        raised = [*self._health.problems(), *_archive_problems(channels[""])]
+        raised = [*self._health.problems(), *_find_archive_upload_problems(channels[""])]
         report = MemberAnswer(
             started=self._started,
             version=self._version,
@@ -171,7 +173,7 @@ class ClusterStatus:
         "GET",
         "/cluster/status",
         name="cluster_status",
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="All members and replicas, as reported by all members",
         has_large_reply=True,
     )
@@ -194,23 +196,25 @@ class ClusterStatus:
             if each.retention_need.channel in names
         ]
         members = self._build_member_statuses(answers)
-        await self._add_backlogs(members, answers, asked_at)
+        await self._fill_in_member_backlogs(members, answers, asked_at)
         named = {
             member.name: each
             for member in self._node.cluster
             for each in (answers.get(member.id),)
             if isinstance(each, MemberAnswer)
         }
-        status = await trio.to_thread.run_sync(_combine_reports, members, named, seen, time.time())
+        status = await trio.to_thread.run_sync(
+            _combine_member_status_reports, members, named, seen, time.time()
+        )
         status.removed_members = len(self._node.cluster.removed)
         status.awaited_by = {
             name: address
             for name, channel in self._channels().items()
-            if (address := _source_waiting_for_acks(channel.relay.state))
+            if (address := _source_waiting_for_semi_sync_acks(channel.relay.state))
         }
         return status
 
-    async def _add_backlogs(
+    async def _fill_in_member_backlogs(
         self,
         members: Sequence[replies.MemberStatusData],
         answers: Mapping[int, "MemberAnswer | str"],
@@ -278,10 +282,10 @@ class ClusterStatus:
                 member_id, STATUS_RPC_METHOD, timeout=STATUS_RPC_SECONDS_MAX, repeatable=True
             )
         except KingbusError as error:
-            return self._exit_reason(member_id) or str(error)
+            return self._get_member_exit_reason(member_id) or str(error)
         if reply.status == 404:
             text = "an earlier version runs there, which does not report its replicas"
-            old = views.describe_health_problems([Problem(code="version-old", text=text)])
+            old = views.describe_health_problems([HealthProblem(code="version-old", text=text)])
             return MemberAnswer(started=0, version="", warnings=[text], problems=old, replicas=[])
         if reply.status != 200:
             return reply.message
@@ -308,7 +312,7 @@ class ClusterStatus:
             heard = None if contact is None else now - (steady - contact)
             role = "learner" if member.learner else "voter"
             attributes = announced.get(member.id)
-            clock = list(_clock_problems(link.clock_difference_seconds if link else None))
+            clock = list(_find_clock_skew_problems(link.clock_difference_seconds if link else None))
             problems = [
                 *([] if report is None else report.problems),
                 *views.describe_health_problems(clock),
@@ -328,7 +332,7 @@ class ClusterStatus:
                     listener=server.address if server is not None and server.started else None,
                     stopped_listener=server.address if server and not server.started else None,
                     listener_user=server.users[0].name if server and server.users else None,
-                    has_ended=report is None and bool(self._exit_reason(member.id)),
+                    has_ended=report is None and bool(self._get_member_exit_reason(member.id)),
                     awaits_promotion=member.learner and member.promote,
                     warnings=[
                         *([] if report is None else report.warnings),
@@ -344,7 +348,7 @@ class ClusterStatus:
         return found
 
 
-def _source_waiting_for_acks(state: RelayState) -> str:
+def _source_waiting_for_semi_sync_acks(state: RelayState) -> str:
     """Return the source's address if its semi-sync commits wait a long time for the relay's
     acknowledgement, or else an empty string. This works without a leader.
     """
@@ -353,22 +357,22 @@ def _source_waiting_for_acks(state: RelayState) -> str:
         return ""
     return (
         choice.address
-        if blocks_commits_at_least(choice.semi_sync, OUTAGE_TIMEOUT_THRESHOLD_SECONDS)
+        if would_block_commits_for_seconds(choice.semi_sync, BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS)
         else ""
     )
 
 
-def _clock_problems(difference: float | None) -> Iterator[Problem]:
+def _find_clock_skew_problems(difference: float | None) -> Iterator[HealthProblem]:
     """Yield a problem if a peer's clock differs too much from this node's. `difference` is in
     seconds.
     """
     if difference is not None and abs(difference) >= CLOCK_SKEW_SECONDS_MAX:
         way = "ahead of" if difference > 0 else "behind"
         text = f"its clock is {abs(difference):.0f} s {way} that of the node asked"
-        yield Problem(code="clock-differs", text=text)
+        yield HealthProblem(code="clock-differs", text=text)
 
 
-def _archive_problems(channel: Channel) -> Iterator[Problem]:
+def _find_archive_upload_problems(channel: Channel) -> Iterator[HealthProblem]:
     """Yield a health problem if this node's last attempt to upload binlog files to the archive has
     failed.
     """
@@ -378,7 +382,7 @@ def _archive_problems(channel: Channel) -> Iterator[Problem]:
     if status.error:
         behind = f", {status.files_behind} files behind" if status.files_behind else ""
         text = f"the archive is not written{behind}: {status.error}"
-        yield Problem(code="archive-behind", text=text)
+        yield HealthProblem(code="archive-behind", text=text)
 
 
 def _describe_attached_replicas(
@@ -393,7 +397,7 @@ def _describe_attached_replicas(
     ]
 
 
-def _encode_report(answer: MemberAnswer) -> bytes:
+def _encode_member_status_report(answer: MemberAnswer) -> bytes:
     """Encode a node's status report as JSON. If it exceeds `STATUS_REPORT_BYTES_MAX`, drop replicas
     from the end of its list and count them in `left_out`.
     """
@@ -408,10 +412,10 @@ def _encode_report(answer: MemberAnswer) -> bytes:
     return data
 
 
-def _combine_reports(
+def _combine_member_status_reports(
     members: list[replies.MemberStatusData],
     answers: Mapping[str, MemberAnswer],
-    known: "Sequence[tuple[SeenReplica, str]]",
+    known: "Sequence[tuple[ReplicaPurgeForecast, str]]",
     now: float,
 ) -> replies.ClusterStatusData:
     """Combine the nodes' status reports into the cluster's status, listing connected and

@@ -13,7 +13,7 @@ import trio
 from kingbus.admin.api import replies
 from kingbus.admin.channels.source_status import SourceStatus as Sources
 from kingbus.admin.files.archive import ArchiveOperations
-from kingbus.admin.status.cluster_status import ClusterStatus
+from kingbus.admin.status.cluster_status import ClusterStatusCollector
 from kingbus.api_types import (
     ArchiveData,
     ClusterMemberData,
@@ -24,14 +24,14 @@ from kingbus.api_types import (
 from kingbus.errors import KingbusError
 from kingbus.health.checks.examination import find_problems
 from kingbus.health.checks.failed_requests import check_failed_api_requests
-from kingbus.health.checks.finding import Finding
+from kingbus.health.checks.finding import HealthFinding
 from kingbus.health.report import (
     AdminPortProbeResult,
     ClusterHealthReport,
     SourceStatus,
-    refresh_member_states,
+    merge_newer_member_states,
 )
-from kingbus.health.verdict import Verdict, derive_cluster_verdict
+from kingbus.health.verdict import ClusterHealthVerdict, derive_cluster_verdict
 from kingbus.texts import describe_json_error
 
 CLUSTER_STATUS_PATH: Final = "/cluster/status"
@@ -55,8 +55,8 @@ class HealthCheckResult:
     """
 
     report: ClusterHealthReport
-    findings: Sequence[Finding]
-    verdict: Verdict
+    findings: Sequence[HealthFinding]
+    verdict: ClusterHealthVerdict
 
 
 class ClusterHealthChecker:
@@ -72,7 +72,7 @@ class ClusterHealthChecker:
         name: str,
         members: Callable[[], Sequence[replies.ClusterMemberData]],
         channels: Callable[[], Iterable[str]],
-        status: ClusterStatus,
+        status: ClusterStatusCollector,
         sources: Sources,
         archive: ArchiveOperations,
         ask_ports: AdminPortProber,
@@ -147,7 +147,7 @@ class ClusterHealthChecker:
                 "node": cast("NodeStatusData", {"name": self._name}),
                 "server": cast("ServerStatusData", {}),
                 "channels": [],
-                "cluster": refresh_member_states(status, members),
+                "cluster": merge_newer_member_states(status, members),
                 "cluster_status": status,
                 "archive": self._archive,
                 "source": sources[""],

@@ -23,7 +23,7 @@ from kingbus.transport.transport import Transport
 HISTORY_RPC_METHOD: Final = "history"
 HISTORY_RPC_SECONDS_MAX: Final = 1.0
 SAMPLE_INTERVAL_SECONDS: Final = 5
-KEPT_SAMPLE_COUNT: Final = 120
+HISTORY_SAMPLES_MAX: Final = 120
 
 
 class ThroughputAndLagSample(NamedTuple):
@@ -58,17 +58,17 @@ class Samples(replies.Data):
                 _max_ignoring_none((old.replica_lag, new.replica_lag)),
             )
         kept = range(
-            sample_interval_number(now) - KEPT_SAMPLE_COUNT, sample_interval_number(now) + 1
+            sample_interval_number(now) - HISTORY_SAMPLES_MAX, sample_interval_number(now) + 1
         )
         self.steps = {step: each for step, each in self.steps.items() if step in kept}
 
     def before(self, now: float) -> list[ThroughputAndLagSample]:
-        """Return the throughput and lag samples of the last `KEPT_SAMPLE_COUNT` completed
+        """Return the throughput and lag samples of the last `HISTORY_SAMPLES_MAX` completed
         intervals, oldest first. An interval without data gets an empty sample.
         """
         return [
             self.steps.get(sample_interval_number(now) - back, ThroughputAndLagSample())
-            for back in range(KEPT_SAMPLE_COUNT, 0, -1)
+            for back in range(HISTORY_SAMPLES_MAX, 0, -1)
         ]
 
 
@@ -123,14 +123,14 @@ class ThroughputHistory:
         last = None
         while not stop.is_set():
             now = trio.current_time()
-            self.sample(None if last is None else now - last)
+            self.record_sample(None if last is None else now - last)
             last = now
             with trio.move_on_after(
                 1.5 * SAMPLE_INTERVAL_SECONDS - time.time() % SAMPLE_INTERVAL_SECONDS
             ):
                 await stop.wait()
 
-    def sample(self, seconds: float | None) -> None:
+    def record_sample(self, seconds: float | None) -> None:
         """Record the current throughput and lags. `seconds` is the time since the previous
         sample.
         """
@@ -152,7 +152,7 @@ class ThroughputHistory:
         now = time.time()
         self._samples.add({sample_interval_number(now): sample}, now)
 
-    async def handle_call(self, _caller: int, _body: bytes) -> bytes:
+    async def handle_history_request(self, _caller: int, _body: bytes) -> bytes:
         """Return this node's recent throughput and lag samples as JSON to another node, for the
         charts on its status page.
         """

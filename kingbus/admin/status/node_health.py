@@ -6,19 +6,19 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from kingbus.admin.api.replies import CopyData, MeasuresData
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 from kingbus.replicas.attempts import ReplicaAttachAttempt
 from kingbus.security.reloaded_files import CertificateState
 from kingbus.storage.at_rest import LogEncodingStatus
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NodeHealth:
+class NodeHealthCallbacks:
     """Callbacks that report the condition of a running node. Each returns the current value."""
 
-    problems: Callable[[], Iterable[Problem]] = tuple
+    problems: Callable[[], Iterable[HealthProblem]] = tuple
     """Returns the problems that an operator should look at."""
-    certificates: Callable[[], Iterable[CertificateState]] = tuple
+    get_certificate_states: Callable[[], Iterable[CertificateState]] = tuple
     """A function that returns the state of the TLS certificates that this node uses."""
     measures: Callable[[], MeasuresData | None] = lambda: None
     """A function that returns this node's resource usage, such as open files, free disk space and

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import trio
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.codes import CATCHING_UP
 from kingbus.admin.api.errors import BadRequestError, UnavailableError, no_leader
@@ -16,22 +16,22 @@ from kingbus.admin.channels.source_status import SourceStatus
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import (
     ChannelName,
-    Query,
+    QueryParameter,
     Route,
 )
 from kingbus.admin.recovery.recoveries import RecoveryOperations
 from kingbus.admin.status.backlogs import BacklogMeter
-from kingbus.admin.status.node_health import NodeHealth
+from kingbus.admin.status.node_health import NodeHealthCallbacks
 from kingbus.errors import KingbusError
 from kingbus.health.summary import describe_copy_progress
 from kingbus.inputs.units import parse_duration
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.relay.relays import RelayStateMachine
 
-_LAG_CALL_SECONDS_MAX: Final = 2.0
+_LAG_QUERY_SECONDS_MAX: Final = 2.0
 _LagLimitParameter = Annotated[
     str | None,
-    Query(
+    QueryParameter(
         description="answer with status 503 if this node lags behind the source by more than "
         "this duration"
     ),
@@ -53,7 +53,7 @@ class NodeOperations:
         node: RaftDriver,
         relays: RelayStateMachine,
         channel: Callable[[str], Channel],
-        health: NodeHealth,
+        health: NodeHealthCallbacks,
         sources: SourceStatus,
         backlogs: BacklogMeter,
         recoveries: RecoveryOperations,
@@ -70,7 +70,13 @@ class NodeOperations:
         self._recoveries = recoveries
         self._reload = reload
 
-    @Route("GET", "/status", role=Role.READ, summary="This node's own view", has_large_reply=True)
+    @Route(
+        "GET",
+        "/status",
+        role=AdminApiRole.READ,
+        summary="This node's own view",
+        has_large_reply=True,
+    )
     async def status(self) -> replies.NodeStatusData:
         # Format the GTID sets in advance and yield to the event loop after each, because a set of
         # 100,000 intervals takes 25 ms. Each set caches its text.
@@ -89,13 +95,13 @@ class NodeOperations:
             state_hash=self._relays.digest(),
             recoveries=self._recoveries.all(),
             peer_tls=views.peer_tls(self._node.cluster, self._relays.state),
-            certificates=self._health.certificates(),
+            certificates=self._health.get_certificate_states(),
         )
 
     @Route(
         "POST",
         "/config/reload",
-        role=Role.OPERATE,
+        role=AdminApiRole.OPERATE,
         summary="Read this node's password files again",
         description="The reply lists a warning for each password in the files that does not "
         "take effect.",
@@ -108,7 +114,7 @@ class NodeOperations:
     @Route(
         "GET",
         "/health",
-        role=Role.NONE,
+        role=AdminApiRole.NONE,
         summary="Check whether this node's process is healthy",
         error_statuses=(503,),
         reveals_no_channel_data=True,
@@ -120,12 +126,12 @@ class NodeOperations:
         A missing Raft leader does not fail this check, because a process supervisor would then
         restart the nodes that survived an outage.
         """
-        return await self._check_health(_parse_lag_seconds(lag_seconds), needs_leader=False)
+        return await self._build_health_reply(_parse_lag_seconds(lag_seconds), needs_leader=False)
 
     @Route(
         "GET",
         "/ready",
-        role=Role.NONE,
+        role=AdminApiRole.NONE,
         summary="Check whether this node is ready to serve replicas",
         error_statuses=(404, 503),
         reveals_no_channel_data=True,
@@ -139,7 +145,7 @@ class NodeOperations:
         Raises UnavailableError with the reason if replicas should use another node, and
         NotFoundError for an unknown channel.
         """
-        return await self._check_health(
+        return await self._build_health_reply(
             _parse_lag_seconds(lag_seconds), needs_leader=True, channel=channel
         )
 
@@ -191,7 +197,7 @@ class NodeOperations:
             return UnavailableError("the listener for replicas is about to close")
         return None
 
-    async def _check_health(
+    async def _build_health_reply(
         self, lag_seconds_max: float | None, *, needs_leader: bool, channel: str = ""
     ) -> replies.HealthData:
         status = self._node.status()
@@ -215,7 +221,7 @@ class NodeOperations:
         replication lag plus this node's Raft lag. Return None if unknown.
         """
         try:
-            with trio.fail_after(_LAG_CALL_SECONDS_MAX):
+            with trio.fail_after(_LAG_QUERY_SECONDS_MAX):
                 receiver = await self._sources.receiver(channel, wait=False)
         except (KingbusError, trio.TooSlowError):
             return None

@@ -12,7 +12,7 @@ from contextlib import closing
 from typing import Final, Literal, TypeAlias
 
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE
-from kingbus.inputs.addresses import Url
+from kingbus.inputs.addresses import MemberUrl
 
 AdminApiAuthState: TypeAlias = Literal["open", "protected", "hidden"]
 """Whether another node's admin API accepts anonymous requests (`open`) or requires credentials
@@ -20,7 +20,7 @@ AdminApiAuthState: TypeAlias = Literal["open", "protected", "hidden"]
 machine's loopback interface, which is the default without authentication.
 """
 
-PROBE_SECONDS_MAX: Final = 2.0
+AUTH_PROBE_SECONDS_MAX: Final = 2.0
 
 
 def probe_auth_requirement(admin_url: str, peer_url: str) -> AdminApiAuthState | None:
@@ -28,10 +28,10 @@ def probe_auth_requirement(admin_url: str, peer_url: str) -> AdminApiAuthState |
     blocks.
     """
     try:
-        url = Url.parse(admin_url, secure=True)
+        url = MemberUrl.parse(admin_url, secure=True)
         if is_remote_loopback_url(url, peer_url):
             return "hidden"
-        with closing(make_unverified_connection(url, PROBE_SECONDS_MAX)) as connection:
+        with closing(make_unverified_connection(url, AUTH_PROBE_SECONDS_MAX)) as connection:
             connection.request("GET", "/members")
             status = connection.getresponse().status
     except (OSError, ValueError, http.client.HTTPException):
@@ -39,19 +39,19 @@ def probe_auth_requirement(admin_url: str, peer_url: str) -> AdminApiAuthState |
     return "open" if status == 200 else "protected" if status == 401 else None
 
 
-def is_remote_loopback_url(url: Url, peer_url: str) -> bool:
+def is_remote_loopback_url(url: MemberUrl, peer_url: str) -> bool:
     """Return whether a node's admin URL is a loopback address although its peer URL is not. That
     node may be on another machine, where this node cannot reach its admin API.
     """
-    return url.address.is_loopback and not Url.parse(peer_url).address.is_loopback
+    return url.address.is_loopback and not MemberUrl.parse(peer_url).address.is_loopback
 
 
-def make_unverified_connection(url: Url, seconds: float) -> http.client.HTTPConnection:
+def make_unverified_connection(url: MemberUrl, seconds: float) -> http.client.HTTPConnection:
     """Create an HTTP or HTTPS connection to another node's admin API without verifying its TLS
     certificate. Never send credentials over this connection.
     """
     host, port = url.address.host, url.address.port
-    if not url.is_secure:
+    if not url.is_https:
         return http.client.HTTPConnection(host, port, timeout=seconds)
     # Skip the verification of the certificate, because nothing secret is sent and the answer can
     # only cause a warning.

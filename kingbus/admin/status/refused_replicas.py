@@ -5,16 +5,16 @@ replicas that still cannot log in.
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 from kingbus.replicas.attempts import ReplicaAttachAttempt
-from kingbus.state.retention import ReplicaRetentionNeed
-from kingbus.texts import and_more_suffix
+from kingbus.state.retention import OldestBinlogNeededByReplica
+from kingbus.texts import format_and_n_more_suffix
 
 REFUSED_LOGIN_WARNING_SECONDS: Final = 300.0
 """The minimum time for which the cluster's status warns about a replica's refused login. It spans
 several of the replica's retries, which happen once a minute by default.
 """
-LAST_SEEN_TOLERANCE_SECONDS: Final = 15.0
+REPLICA_LAST_SEEN_MARGIN_SECONDS: Final = 15.0
 """The time at which a replica was last seen can be up to this much later than its real disconnect.
 This margin is allowed when deciding whether a refused login explains the replica's absence.
 """
@@ -23,10 +23,10 @@ ADDRESSES_IN_MESSAGE_MAX: Final = 5
 
 def refused_login_problems(
     attempts: Mapping[str, Sequence[ReplicaAttachAttempt]],
-    away: Sequence[ReplicaRetentionNeed],
+    away: Sequence[OldestBinlogNeededByReplica],
     *,
     has_replicas: bool,
-) -> dict[str, Problem]:
+) -> dict[str, HealthProblem]:
     """Return a health problem for each node that has refused replicas' logins, keyed by node name
     like `attempts`.
 
@@ -52,16 +52,16 @@ def refused_login_problems(
             return False
         return ago < max(
             REFUSED_LOGIN_WARNING_SECONDS,
-            away_for.get(address, any_away_for) + LAST_SEEN_TOLERANCE_SECONDS,
+            away_for.get(address, any_away_for) + REPLICA_LAST_SEEN_MARGIN_SECONDS,
         )
 
     return {
-        name: Problem(code="replicas-login", text=_refused_logins_message(refused))
+        name: HealthProblem(code="replicas-login", text=_refused_logins_message(refused))
         for name, at_member in attempts.items()
         if (refused := sorted(each.address for each in at_member if matters(each)))
     }
 
 
 def _refused_logins_message(addresses: Sequence[str]) -> str:
-    more = and_more_suffix(len(addresses) - ADDRESSES_IN_MESSAGE_MAX)
+    more = format_and_n_more_suffix(len(addresses) - ADDRESSES_IN_MESSAGE_MAX)
     return f"replicas cannot log in from {', '.join(addresses[:ADDRESSES_IN_MESSAGE_MAX])}{more}"

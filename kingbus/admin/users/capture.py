@@ -7,12 +7,16 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from kingbus.accounts.roles import CALLER_WITHOUT_AUTH, Caller
+from kingbus.accounts.roles import CALLER_WITHOUT_AUTH, AdminApiCaller
 from kingbus.accounts.users import REPLICATION, RIGHT_MONITOR, RIGHT_PROCESS
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError
 from kingbus.pb.command_pb2 import SourceAccount, User
-from kingbus.security.secrets import QUERIES_PASSWORD_PURPOSE, ClusterSecret, WrongKeyError
+from kingbus.security.secrets import (
+    FORWARDING_PASSWORD_CIPHER_CONTEXT,
+    ClusterKeyring,
+    WrongKeyError,
+)
 from kingbus.state.contents import copy_protobuf_message
 
 ALL_TABLE_LISTS_BYTES_MAX: Final = 256 << 10
@@ -28,7 +32,7 @@ def encode_source_account(account: SourceAccount) -> str:
     return b64encode(account.SerializeToString()).decode()
 
 
-def apply_capture_options(user: User, order: schema.ChangeUsers) -> User:
+def apply_tables_and_queries_as(user: User, order: schema.ChangeUsers) -> User:
     """Apply the `--tables` and `--queries-as` options of a request to a user. An option that the
     request omits keeps its value.
     """
@@ -41,14 +45,14 @@ def apply_capture_options(user: User, order: schema.ChangeUsers) -> User:
     return user
 
 
-def has_capture_options(user: User) -> bool:
+def has_tables_or_queries_as(user: User) -> bool:
     """Return whether the relay user is limited to some tables (`--tables`) or has its queries
     forwarded to the source (`--queries-as`).
     """
     return bool(user.tables) or user.HasField("queries")
 
 
-def check_total_table_list_size(users: Iterable[User]) -> None:
+def enforce_table_patterns_size_limit(users: Iterable[User]) -> None:
     """Raise ConflictError if the `--tables` patterns of all users together exceed their size
     limit.
     """
@@ -63,7 +67,7 @@ def check_total_table_list_size(users: Iterable[User]) -> None:
         )
 
 
-def check_rights_allow_capture(user: User) -> None:
+def reject_incompatible_user_rights(user: User) -> None:
     """Raise ConflictError if the user has a right that is incompatible with --tables or
     --queries-as.
     """
@@ -82,7 +86,7 @@ def check_rights_allow_capture(user: User) -> None:
         )
 
 
-def check_no_shared_source_account(users: Iterable[User], channel: int, receiver: str) -> None:
+def reject_relay_account_as_queries_as(users: Iterable[User], channel: int, receiver: str) -> None:
     """Raise ConflictError if a user's forwarded queries would run under the account with which the
     relay itself replicates from the source. Such a user could end the relay's binlog dump or change
     its password.
@@ -97,16 +101,16 @@ def check_no_shared_source_account(users: Iterable[User], channel: int, receiver
             )
 
 
-def check_no_listener_user_clash(users: Iterable[User], name: str) -> None:
+def reject_shadowing_restricted_user(users: Iterable[User], name: str) -> None:
     """Raise ConflictError if the account that `kingbus server start` creates would override a
     cluster-wide user of the same name that has `--tables` or `--queries-as`, because that would
     lift the user's restrictions.
     """
-    if any(user.name == name and has_capture_options(user) for user in users):
-        raise shadowed_user_error(name)
+    if any(user.name == name and has_tables_or_queries_as(user) for user in users):
+        raise build_user_name_clash_error(name)
 
 
-def shadowed_user_error(name: str) -> ConflictError:
+def build_user_name_clash_error(name: str) -> ConflictError:
     """Build the error for a user name that is used both by `kingbus server start` and by a user
     with `--tables` or `--queries-as`.
     """
@@ -117,7 +121,7 @@ def shadowed_user_error(name: str) -> ConflictError:
     )
 
 
-def table_filter_bypass_warnings(user: replies.UserData, caller: Caller) -> Iterator[str]:
+def table_filter_bypass_warnings(user: replies.UserData, caller: AdminApiCaller) -> Iterator[str]:
     """Yield warnings if a user's `--tables` restriction can be bypassed, either through an admin
     API without authentication or through queries forwarded to the source.
     """
@@ -133,7 +137,7 @@ def table_filter_bypass_warnings(user: replies.UserData, caller: Caller) -> Iter
         )
 
 
-def reencrypt_passwords(users: Iterable[User], secret: ClusterSecret) -> Iterator[User]:
+def reencrypt_queries_as_passwords(users: Iterable[User], secret: ClusterKeyring) -> Iterator[User]:
     """During a key rotation, yield a copy of each user whose `--queries-as` password is encrypted
     with an older key, re-encrypted with `secret`.
     """
@@ -141,11 +145,13 @@ def reencrypt_passwords(users: Iterable[User], secret: ClusterSecret) -> Iterato
         if not user.HasField("queries") or user.queries.password.key_id == secret.key_id:
             continue
         try:
-            password = secret.open(user.queries.password, QUERIES_PASSWORD_PURPOSE)
+            password = secret.open(user.queries.password, FORWARDING_PASSWORD_CIPHER_CONTEXT)
         except WrongKeyError:
             # Skip a password that cannot be decrypted, because it was unreadable before and must
             # not block the key rotation.
             continue
         changed = copy_protobuf_message(user)
-        changed.queries.password.CopyFrom(secret.seal(password, QUERIES_PASSWORD_PURPOSE))
+        changed.queries.password.CopyFrom(
+            secret.encrypt_text(password, FORWARDING_PASSWORD_CIPHER_CONTEXT)
+        )
         yield changed

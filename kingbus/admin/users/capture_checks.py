@@ -11,16 +11,16 @@ from typing import Final
 
 import trio
 
-from kingbus.accounts.users import SourceAccount, user_from_stored_record
+from kingbus.accounts.users import QueryForwardingAccount, user_from_stored_record
 from kingbus.admin.users import cascades
 from kingbus.errors import KingbusError
-from kingbus.inputs.name_patterns import NamePattern
+from kingbus.inputs.name_patterns import WildcardNamePattern
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.command_pb2 import User
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.served_rows import ReadableBinlog
-from kingbus.replicas.proxy.source_access import SourceAccess, current_source_server
+from kingbus.replicas.proxy.source_access import SourceProxyConnector, current_source_server
 from kingbus.search.criteria import SearchCriteria
 from kingbus.search.search import TransactionSearch
 from kingbus.servers.errors import SourceUnreachableError
@@ -35,7 +35,7 @@ from kingbus.servers.wire.driver import ClientSessionOptions
 from kingbus.texts import escape_and_truncate
 
 SOURCE_QUERY_SECONDS_MAX: Final = 10.0
-LOG_SEARCH_SECONDS_MAX: Final = 4.0
+BINLOG_TABLE_SEARCH_SECONDS_MAX: Final = 4.0
 _MATCHES_PER_PATTERN_MAX: Final = 20
 _LETTER_CASE_WARNINGS_MAX: Final = 5
 _NONEXISTENT_TABLE_NAME: Final = "kingbus_no_such_table"
@@ -44,8 +44,8 @@ _ER_NO_SUCH_TABLE: Final = 1146
 _DatabaseTablePairs = list[tuple[str, str]]
 
 
-async def capture_option_warnings(
-    user: User, log: ChannelLog, access: SourceAccess | None, *, ignore_case: bool
+async def tables_and_queries_as_warnings(
+    user: User, log: ChannelBinlogReader, access: SourceProxyConnector | None, *, ignore_case: bool
 ) -> list[str]:
     """Test a user's `--tables` and `--queries-as` options against the source or the binary log.
     Return warnings about likely mistakes, and about what could not be checked.
@@ -57,7 +57,7 @@ async def capture_option_warnings(
     warnings = []
     if account := user_from_stored_record(user).query_forwarding_account:
         try:
-            return await _warnings_from_source(access, account, patterns)
+            return await _query_source_for_table_warnings(access, account, patterns)
         except KingbusError as error:
             warnings.append(f"--queries-as does not work at present: {error.explain()}")
     if patterns:
@@ -71,7 +71,7 @@ async def capture_option_warnings(
 def _unmatched_pattern_warnings(
     patterns: TablePatterns, names: Sequence[tuple[str, str]], where: str
 ) -> Iterator[str]:
-    yield from sorted({patterns.case_error(*name) for name in names} - {""})[
+    yield from sorted({patterns.describe_letter_case_mismatch(*name) for name in names} - {""})[
         :_LETTER_CASE_WARNINGS_MAX
     ]
     if unmatched := patterns.inclusions_without_match(names) + patterns.exclusions_without_match(
@@ -83,8 +83,8 @@ def _unmatched_pattern_warnings(
         )
 
 
-async def _warnings_from_source(
-    access: SourceAccess, account: SourceAccount, patterns: TablePatterns | None
+async def _query_source_for_table_warnings(
+    access: SourceProxyConnector, account: QueryForwardingAccount, patterns: TablePatterns | None
 ) -> list[str]:
     """Log in to the source with a user's `--queries-as` account, and return warnings about
     `--tables` patterns that match no table and about foreign keys that cascade from unlisted
@@ -92,7 +92,9 @@ async def _warnings_from_source(
     """
     server = access.require_current_source()
     with trio.move_on_after(SOURCE_QUERY_SECONDS_MAX):
-        with closing(await access.open(server, account, ClientSessionOptions())) as link:
+        with closing(
+            await access.open_proxy_connection(server, account, ClientSessionOptions())
+        ) as link:
             if patterns is None:
                 return []
             names, keys = await _query_tables_and_foreign_keys(link, patterns)
@@ -120,7 +122,10 @@ async def _query_tables_and_foreign_keys(
     """Query the source for the tables and foreign keys in the patterns' databases, ignoring
     case.
     """
-    databases = {pattern.db.lower() for pattern in (*patterns.inclusions, *patterns.exclusions)}
+    databases = {
+        pattern.db.lower()
+        for pattern in (*patterns.including_patterns, *patterns.excluding_patterns)
+    }
     found = await link.ask(
         "SELECT table_schema, table_name FROM information_schema.tables"  # noqa: S608
         f" WHERE {_database_filter_sql('table_schema', databases)} AND table_type <> 'VIEW'"
@@ -134,7 +139,7 @@ async def _query_tables_and_foreign_keys(
     return names, parse_foreign_keys(keys.rows if keys else (), rules.rows if rules else ())
 
 
-def _database_filter_sql(column: str, databases: Collection[NamePattern]) -> str:
+def _database_filter_sql(column: str, databases: Collection[WildcardNamePattern]) -> str:
     """Build an SQL condition that `column` names one of these databases, whose patterns are given
     in lower case. The condition may also match a few other databases.
     """
@@ -143,11 +148,13 @@ def _database_filter_sql(column: str, databases: Collection[NamePattern]) -> str
         return f"_utf8mb4 X'{name.encode().hex()}'"
 
     value = f"LOWER(CONVERT({column} USING utf8mb4))"
-    names = [text(db.literal) for db in databases if db.literal]
+    names = [text(db.exact_name) for db in databases if db.exact_name]
     conditions = [f"{value} IN ({','.join(names)})"] if names else []
     # Replace each backslash with the LIKE wildcard _, because the meaning of a backslash depends on
     # the SQL mode.
-    likes = ("%".join(db.literal_pieces).replace("\\", "_") for db in databases if not db.literal)
+    likes = (
+        "%".join(db.literal_pieces).replace("\\", "_") for db in databases if not db.exact_name
+    )
     conditions += (f"{value} LIKE {text(like)}" for like in likes)
     return f"({' OR '.join(conditions)})"
 
@@ -160,8 +167,8 @@ async def _can_read_all_tables(link: PassThroughConnection, patterns: TablePatte
     A pattern for a whole database is tested by selecting from a table that does not exist. Only an
     account that may read the whole database gets "no such table" instead of "access denied".
     """
-    for pattern in patterns.inclusions:
-        db, table = pattern.db.literal, pattern.table.literal
+    for pattern in patterns.including_patterns:
+        db, table = pattern.db.exact_name, pattern.table.exact_name
         # Assume missing privileges for a database wildcard, because it may match databases that are
         # hidden from the account.
         if db is None:
@@ -182,18 +189,18 @@ async def _find_table_names_in_log(
 ) -> _DatabaseTablePairs:
     """Search the binary log for names of tables that match a user's `--tables` patterns, ignoring
     case, in order to detect patterns that match nothing. All patterns together get
-    `LOG_SEARCH_SECONDS_MAX`.
+    `BINLOG_TABLE_SEARCH_SECONDS_MAX`.
     """
     names: _DatabaseTablePairs = []
-    wanted = (*patterns.inclusions, *patterns.exclusions)
-    deadline = trio.current_time() + LOG_SEARCH_SECONDS_MAX
+    wanted = (*patterns.including_patterns, *patterns.excluding_patterns)
+    deadline = trio.current_time() + BINLOG_TABLE_SEARCH_SECONDS_MAX
     for done, pattern in enumerate(wanted):
         share = max(deadline - trio.current_time(), 0) / (len(wanted) - done)
         texts = [pattern.text.removeprefix("!")]
         # Pass the user's excluding (`!`) patterns to the search too, so that excluded tables do not
         # fill the limited number of results.
         if not pattern.text.startswith("!"):
-            texts += (each.text for each in patterns.exclusions)
+            texts += (each.text for each in patterns.excluding_patterns)
         search = TransactionSearch(
             log,
             SearchCriteria.for_table_patterns(TablePatterns.from_patterns(texts)),

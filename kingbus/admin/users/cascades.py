@@ -6,7 +6,7 @@ InnoDB does not log the rows that a cascade changes, so a replica without the pa
 import re
 from collections.abc import Iterable, Iterator, Sequence
 
-from kingbus.inputs.name_patterns import NamePattern
+from kingbus.inputs.name_patterns import WildcardNamePattern
 from kingbus.inputs.table_patterns import TablePattern, TablePatterns, exact_table_pattern
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.texts import escape_and_truncate
@@ -20,11 +20,11 @@ def foreign_key_cascade_warnings(
     miss them.
     """
     outward = [
-        (str(key.child), exact_table_pattern(key.parent.schema, key.parent.name))
+        (str(key.child_table), exact_table_pattern(key.parent_table.schema, key.parent_table.name))
         for key in keys
-        if key.may_change_rows
-        and patterns.matches(key.child.schema, key.child.name)
-        and not patterns.matches(key.parent.schema, key.parent.name)
+        if key.may_change_child_rows
+        and patterns.matches(key.child_table.schema, key.child_table.name)
+        and not patterns.matches(key.parent_table.schema, key.parent_table.name)
     ]
     if outward:
         children, parents = (
@@ -34,7 +34,7 @@ def foreign_key_cascade_warnings(
         yield (
             f"foreign keys may cascade to {children} from tables outside --tables, and the binary "
             f"log lacks the rows that a cascade changes: for a replica, add {parents} to "
-            f"--tables{_exclusion_advice(patterns)}"
+            f"--tables{_advice_to_remove_exclusions(patterns)}"
         )
 
 
@@ -46,38 +46,38 @@ def unchecked_cascades_warning(patterns: TablePatterns) -> str:
     return (
         "could not check for foreign keys that cascade from other tables, whose changes a replica "  # noqa: S608
         "would miss. Run this at the source as an administrator, and add the tables that it lists "
-        f"to --tables{_exclusion_advice(patterns)}: SELECT DISTINCT {', '.join(parent)}"
+        f"to --tables{_advice_to_remove_exclusions(patterns)}: SELECT DISTINCT {', '.join(parent)}"
         " FROM information_schema.referential_constraints"
         " WHERE CONCAT(update_rule, delete_rule) REGEXP 'CASCADE|SET'"
-        f" AND ({_table_is_listed_sql(patterns, 'constraint_schema', 'table_name')})"
-        f" AND NOT ({_table_is_listed_sql(patterns, *parent)});"
+        f" AND ({_sql_condition_for_listed_tables(patterns, 'constraint_schema', 'table_name')})"
+        f" AND NOT ({_sql_condition_for_listed_tables(patterns, *parent)});"
     )
 
 
-def _exclusion_advice(patterns: TablePatterns) -> str:
+def _advice_to_remove_exclusions(patterns: TablePatterns) -> str:
     """Return the extra advice to remove excluding `!` patterns from `--tables`, because adding a
     table does not help while a pattern excludes it.
     """
     return (
         ", and remove any exclusion (a ! pattern) that matches those tables"
-        if patterns.exclusions
+        if patterns.excluding_patterns
         else ""
     )
 
 
-def _table_is_listed_sql(patterns: TablePatterns, *columns: str) -> str:
+def _sql_condition_for_listed_tables(patterns: TablePatterns, *columns: str) -> str:
     """Build the SQL condition that the database and the table in these two columns match a user's
     `--tables` patterns.
     """
     # Compare as bytes, because the information_schema of most servers ignores case and accents.
     form = "CAST(LOWER({}) AS BINARY)" if patterns.ignore_case else "CAST({} AS BINARY)"
     db_column, table_column = map(form.format, columns)
-    included = _matches_any_pattern_sql(patterns.inclusions, db_column, table_column)
-    if not patterns.exclusions:
+    included = _matches_any_pattern_sql(patterns.including_patterns, db_column, table_column)
+    if not patterns.excluding_patterns:
         return included
     return (
         f"({included}) AND NOT "
-        f"({_matches_any_pattern_sql(patterns.exclusions, db_column, table_column)})"
+        f"({_matches_any_pattern_sql(patterns.excluding_patterns, db_column, table_column)})"
     )
 
 
@@ -103,7 +103,7 @@ def _matches_any_pattern_sql(
     return " OR ".join(conditions)
 
 
-def _like_condition_sql(column: str, name: NamePattern) -> str:
+def _like_condition_sql(column: str, name: WildcardNamePattern) -> str:
     """Write a LIKE condition. It escapes with `|`, since a backslash depends on the SQL mode."""
     text = "%".join(re.sub(r"[%_|]", r"|\g<0>", piece) for piece in name.literal_pieces)
     return f"{column} LIKE {_quote_name_literal(text)} ESCAPE '|'"

@@ -16,9 +16,14 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.accounts.hosts import HostError, parse_account_host, split_account
-from kingbus.accounts.roles import Role, highest_role_for_rights, right_required_for_role
-from kingbus.accounts.users import ALL_RIGHTS, REPLICATION, allows_native_password, new_user
+from kingbus.accounts.hosts import InvalidAccountHostError, parse_account_host, split_user_and_host
+from kingbus.accounts.roles import AdminApiRole, highest_role_for_rights, right_required_for_role
+from kingbus.accounts.users import (
+    ALL_RIGHTS,
+    REPLICATION,
+    allows_native_password,
+    build_user_record,
+)
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import (
     BadRequestError,
@@ -29,23 +34,23 @@ from kingbus.admin.api.errors import (
 )
 from kingbus.admin.api.member_requests import Forward, unpacked
 from kingbus.admin.common.operation import (
-    CHANGE_ERROR_STATUSES,
-    AppliedState,
+    WRITE_ROUTE_ERROR_STATUSES,
+    AppliedRaftState,
     ChannelName,
+    ForwardedLeaderOperation,
     HttpRequestContext,
-    LeaderCall,
     LostReplyRetryRule,
     Route,
 )
 from kingbus.admin.common.proposals import propose
-from kingbus.admin.keys.cluster_key import KeyDistribution
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.users import capture
 from kingbus.admin.users.plan import (
     build_change_users_request,
-    listener_user_names,
+    node_local_user_names,
     plan_user_changes,
-    remove_listener_users,
-    set_listener_passwords,
+    remove_node_local_users,
+    set_node_local_user_passwords,
 )
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import has_wildcards_or_exclusions
@@ -54,7 +59,7 @@ from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, ServerConfig, SourceAccount, User, UserChanges
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.security.secrets import QUERIES_PASSWORD_PURPOSE
+from kingbus.security.secrets import FORWARDING_PASSWORD_CIPHER_CONTEXT
 from kingbus.state.accounts import ANY_HOST, account_key, get_user_account_key
 from kingbus.state.relay_state import RelayState
 from kingbus.texts import format_shell_arguments
@@ -126,7 +131,7 @@ def _dict_without_keys(body: Mapping[str, Any], *keys: str) -> dict[str, Any]:
     return {key: value for key, value in body.items() if key not in keys}
 
 
-def _are_users_dropped(applied: AppliedState, body: Any) -> bool:
+def _are_users_dropped(applied: AppliedRaftState, body: Any) -> bool:
     keys = {account_key(user["name"], user.get("host", ANY_HOST)) for user in body["users"]}
     left = keys & set(applied.cluster_wide_state.users)
     return body["action"] == "drop" and not left
@@ -138,7 +143,7 @@ class LeaderUserStore:
     """
 
     def __init__(
-        self, *, node: RaftDriver, relays: RelayStateMachine, keys: KeyDistribution
+        self, *, node: RaftDriver, relays: RelayStateMachine, keys: ClusterKeyDistributor
     ) -> None:
         self._keys = keys
         self._node = node
@@ -148,7 +153,7 @@ class LeaderUserStore:
         concurrent requests cannot, for example, both create the same user.
         """
 
-    @LeaderCall(
+    @ForwardedLeaderOperation(
         "PUT",
         CHANGE_USERS_PATH,
         retry_rule=LostReplyRetryRule(
@@ -164,30 +169,30 @@ class LeaderUserStore:
         async with self.lock:
             change = plan_user_changes(self._relays.state, request)
             if change.changes is not None:
-                self.check_capture_options(change.changes.users)
+                self.validate_tables_and_queries_as(change.changes.users)
                 if request.queries:
                     self._check_password_key_is_current(change.changes.users[0].queries)
                 await propose(self._node, self._relays.state, Command(user_changes=change.changes))
                 _log.info("users changed", action=request.action, users=",".join(request.names))
         return change.skipped_account_keys
 
-    def check_capture_options(self, changed: Iterable[User]) -> None:
+    def validate_tables_and_queries_as(self, changed: Iterable[User]) -> None:
         """Raise ConflictError if the `--tables` or `--queries-as` options of these users are too
         long, conflict with their rights, or use the relay's own account on the source.
         """
         users = {
             get_user_account_key(user): user
             for user in changed
-            if capture.has_capture_options(user)
+            if capture.has_tables_or_queries_as(user)
         }
         if not users:
             return
-        capture.check_total_table_list_size({**self._relays.state.users, **users}.values())
+        capture.enforce_table_patterns_size_limit({**self._relays.state.users, **users}.values())
         for user in users.values():
-            capture.check_rights_allow_capture(user)
+            capture.reject_incompatible_user_rights(user)
         for number, log in self._relays.channels.items():
             if (source := log.state.source_config) is not None:
-                capture.check_no_shared_source_account(users.values(), number, source.user)
+                capture.reject_relay_account_as_queries_as(users.values(), number, source.user)
 
     def _check_password_key_is_current(self, account: SourceAccount) -> None:
         """Raise UnavailableError if a `--queries-as` password was encrypted with a cluster key that
@@ -211,12 +216,14 @@ class LeaderUserStore:
         async with self.lock:
             state, secret = self._relays.state, self._keys.secret
             users = (
-                list(capture.reencrypt_passwords(state.users.values(), secret)) if secret else []
+                list(capture.reencrypt_queries_as_passwords(state.users.values(), secret))
+                if secret
+                else []
             )
             if users:
                 await propose(self._node, state, Command(user_changes=UserChanges(users=users)))
 
-    @LeaderCall("POST", LEGACY_STORE_USER_PATH)
+    @ForwardedLeaderOperation("POST", LEGACY_STORE_USER_PATH)
     async def store_new(self, body: object) -> str:
         """Create a user on behalf of a node that runs kingbus 0.2.0. That version sends a protobuf
         `User` instead of a `ChangeUsers` request.
@@ -224,7 +231,7 @@ class LeaderUserStore:
         await self.change_users(build_change_users_request(unpacked(body, User()), is_new=True))
         return ""
 
-    @LeaderCall("PUT", LEGACY_STORE_USER_PATH)
+    @ForwardedLeaderOperation("PUT", LEGACY_STORE_USER_PATH)
     async def store_changed(self, body: object) -> str:
         """Change an existing user on behalf of a node that runs kingbus 0.2.0. That version sends a
         protobuf `User` instead of a `ChangeUsers` request.
@@ -267,7 +274,7 @@ class UserOperations:
         states: Callable[[], Mapping[str, RelayState]],
         slips: Callable[[User, str], Awaitable[list[str]]],
         forward: Forward,
-        keys: KeyDistribution,
+        keys: ClusterKeyDistributor,
         store_server: Callable[[ServerConfig], Awaitable[None]],
     ) -> None:
         self._node = node
@@ -281,7 +288,7 @@ class UserOperations:
         "GET",
         "/users",
         name="list_users",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="List the users that may log in",
     )
     def all(self, channel: ChannelName = "") -> list[replies.UserData]:
@@ -297,14 +304,14 @@ class UserOperations:
         ]
         if channel:
             return [each for each in found if each.channel == channel]
-        return sorted([*found, *self._list_listener_users()], key=lambda each: each.name)
+        return sorted([*found, *self._list_node_local_users()], key=lambda each: each.name)
 
     @Route(
         "POST",
         "/users",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Create a user for API, command line and SQL",
-        error_statuses=CHANGE_ERROR_STATUSES,
+        error_statuses=WRITE_ROUTE_ERROR_STATUSES,
         dials=(),
     )
     async def create(
@@ -314,27 +321,29 @@ class UserOperations:
         reply; it cannot be retrieved later.
         """
         number, host = self._channel_number(request.channel), request.host or ANY_HOST
-        captured = await self._build_capture_fields(request, request.name, User())
+        captured = await self._build_table_and_query_fields(request, request.name, User())
         password = request.password or secrets.token_urlsafe(_GENERATED_PASSWORD_BYTES)
-        right = right_required_for_role(Role[request.role.upper()])
+        right = right_required_for_role(AdminApiRole[request.role.upper()])
         # Store the weaker, unsalted password digests only for the replication role. Replicas need
         # them for `mysql_native_password` and for logins without TLS; other roles do not.
-        user = await _user_with_password(request.name, password, native=right == REPLICATION)
+        user = await _build_user_with_password(request.name, password, native=right == REPLICATION)
         user.MergeFrom(User(host=host, rights=[right], channel=number))
         await self._send_change_to_leader(
             build_change_users_request(user, is_new=True).model_copy(update=captured)
         )
         reply = self._build_user_reply(request.name, host, "" if request.password else password)
-        reply.warnings = await self._capture_warnings_for_user(reply, call) if captured else []
+        reply.warnings = (
+            await self._table_and_query_option_warnings(reply, call) if captured else []
+        )
         return reply
 
     @Route(
         "PUT",
         "/users",
         name="change_user",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Change a user's role, password, tables or account at the source",
-        error_statuses=CHANGE_ERROR_STATUSES,
+        error_statuses=WRITE_ROUTE_ERROR_STATUSES,
         dials=(),
     )
     async def change(
@@ -358,12 +367,14 @@ class UserOperations:
                 hint="this user's rights change only when the port for replicas is started "
                 "again with `kingbus server start`",
             )
-        captured = await self._build_capture_fields(request, account.name, stored or User())
+        captured = await self._build_table_and_query_fields(request, account.name, stored or User())
         if request.all_tables:
             captured["tables"] = []
         if request.no_queries:
             captured["queries"] = ""
-        rights = [right_required_for_role(Role[request.role.upper()])] if request.role else []
+        rights = (
+            [right_required_for_role(AdminApiRole[request.role.upper()])] if request.role else []
+        )
         password = request.password or ""
         if request.new_password:
             password = secrets.token_urlsafe(_GENERATED_PASSWORD_BYTES)
@@ -375,12 +386,13 @@ class UserOperations:
             native = account.is_node_local or (
                 REPLICATION in rights if rights else allows_native_password(stored)
             )
-            user = await _user_with_password(account.name, password, native=native)
+            user = await _build_user_with_password(account.name, password, native=native)
         user.MergeFrom(User(host=account.host, channel=self._channel_number(request.channel)))
         if account.is_node_local and password:
-            await self._store_listener_users(
+            await self._store_node_local_users(
                 partial(
-                    set_listener_passwords, order=build_change_users_request(user, is_new=False)
+                    set_node_local_user_passwords,
+                    order=build_change_users_request(user, is_new=False),
                 )
             )
         if stored is not None:
@@ -390,21 +402,25 @@ class UserOperations:
             )
         shown = password if request.new_password else ""
         reply = self._build_user_reply(account.name, account.host, shown, is_own=stored is None)
-        reply.warnings = await self._capture_warnings_for_user(reply, call) if captured else []
+        reply.warnings = (
+            await self._table_and_query_option_warnings(reply, call) if captured else []
+        )
         return reply
 
     @Route(
         "DELETE",
         "/users",
-        role=Role.ADMIN,
+        role=AdminApiRole.ADMIN,
         summary="Drop a user",
-        error_statuses=CHANGE_ERROR_STATUSES,
+        error_statuses=WRITE_ROUTE_ERROR_STATUSES,
     )
     async def drop(self, request: schema.NameUser) -> list[replies.UserData]:
         """Drop a user; returns the remaining users."""
         account = self._resolve_account(request, "kingbus user drop", {})
         if account.is_node_local:
-            await self._store_listener_users(partial(remove_listener_users, names={account.name}))
+            await self._store_node_local_users(
+                partial(remove_node_local_users, names={account.name})
+            )
         if account.stored is not None:
             user = schema.ChangedUser(name=account.name, host=account.host)
             within = self._channel_number(request.channel)
@@ -413,7 +429,7 @@ class UserOperations:
             )
         return self.all(request.channel)
 
-    async def _build_capture_fields(
+    async def _build_table_and_query_fields(
         self, request: schema.CaptureOptions, name: str, stored: User
     ) -> dict[str, object]:
         """Convert a request's `--tables` and `--queries-as` options to fields of a `ChangeUsers`
@@ -430,18 +446,18 @@ class UserOperations:
                     "at the source to use it with",
                     hint="name one: --queries-as SOURCE_USER",
                 )
-            sealed = (await self._keys.wait_for_cluster_key()).seal(
-                request.queries_password, QUERIES_PASSWORD_PURPOSE
+            sealed = (await self._keys.wait_for_cluster_key()).encrypt_text(
+                request.queries_password, FORWARDING_PASSWORD_CIPHER_CONTEXT
             )
             account = SourceAccount(user=user, password=sealed, id=secrets.token_bytes(8))
             fields["queries"] = capture.encode_source_account(account)
         if fields and any(
-            name in listener_user_names(each) for each in self._listener_configs_by_channel()
+            name in node_local_user_names(each) for each in self._listener_configs_by_channel()
         ):
-            raise capture.shadowed_user_error(name)
+            raise capture.build_user_name_clash_error(name)
         return fields
 
-    async def _capture_warnings_for_user(
+    async def _table_and_query_option_warnings(
         self, user: replies.UserData, call: HttpRequestContext
     ) -> list[str]:
         stored = self._states()[""].users.get(account_key(user.name, user.host))
@@ -453,13 +469,13 @@ class UserOperations:
 
     def has_admin_named(self, name: str) -> bool:
         """Return whether a user with this name has the role admin, on this node or on another."""
-        return any((each.name, each.role) == (name, str(Role.ADMIN)) for each in self.all())
+        return any((each.name, each.role) == (name, str(AdminApiRole.ADMIN)) for each in self.all())
 
-    def _list_listener_users(self) -> Iterable[replies.UserData]:
+    def _list_node_local_users(self) -> Iterable[replies.UserData]:
         """Yield the node-local accounts that `kingbus server start` created, each with the names of
         the nodes that accept it.
         """
-        nodes: dict[tuple[str, str, Role], list[str]] = defaultdict(list)
+        nodes: dict[tuple[str, str, AdminApiRole], list[str]] = defaultdict(list)
         for channel, state in self._states().items():
             for member in self._node.cluster:
                 server = state.servers.get(member.id)
@@ -485,8 +501,8 @@ class UserOperations:
         name, host = request.name, request.host
         # Try the whole text as a name first, because a name may itself contain an @.
         is_name = host is not None or any(each.name == name for each in listed)
-        if not is_name and (parts := split_account(name)) is not None:
-            with suppress(HostError):
+        if not is_name and (parts := split_user_and_host(name)) is not None:
+            with suppress(InvalidAccountHostError):
                 name, host = parts[0], parse_account_host(parts[1]).text
         hosts = sorted({each.host for each in listed if each.name == name})
         if host is None:
@@ -510,7 +526,7 @@ class UserOperations:
             stored=None if stored is None or stored.HasField("end") else stored,
             is_node_local=not number
             and any(
-                key in listener_user_names(each) for each in self._listener_configs_by_channel()
+                key in node_local_user_names(each) for each in self._listener_configs_by_channel()
             ),
         )
 
@@ -522,7 +538,7 @@ class UserOperations:
         for state in self._states().values():
             yield {number: each for number, each in state.servers.items() if number in members}
 
-    async def _store_listener_users(
+    async def _store_node_local_users(
         self, change: Callable[[Mapping[int, ServerConfig]], Iterable[ServerConfig]]
     ) -> None:
         changed = [
@@ -561,12 +577,12 @@ def _describe_user(user: User, channel: str) -> replies.UserData:
     )
 
 
-async def _user_with_password(name: str, password: str, *, native: bool) -> User:
+async def _build_user_with_password(name: str, password: str, *, native: bool) -> User:
     """Hash a password in a thread and return the user for storing. Raises BadRequestError if it is
     unusable.
     """
     try:
-        make = partial(new_user, name, password, (), native=native)
+        make = partial(build_user_record, name, password, (), native=native)
         return await trio.to_thread.run_sync(make)
     except KingbusError as error:
         raise BadRequestError(f"password: {error}") from error

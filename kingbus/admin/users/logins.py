@@ -9,13 +9,13 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 import trio
 
-from kingbus.accounts.roles import Caller, highest_role_for_rights
-from kingbus.accounts.users import ADMIN, REPLICATION, ServerUser, UserDirectory
-from kingbus.admin.common.catch_up import LaggingError
+from kingbus.accounts.roles import AdminApiCaller, highest_role_for_rights
+from kingbus.accounts.users import ADMIN, REPLICATION, RelayUserAccount, UserDirectory
+from kingbus.admin.common.catch_up import NodeLaggingError
 from kingbus.admin.users.plan import list_users_for_listener
 from kingbus.mysql import auth
 from kingbus.pb.command_pb2 import ServerConfig, User
-from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTls
+from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTlsProperties
 
 
 class AdminApiAccountChecker:
@@ -52,10 +52,10 @@ class AdminApiAccountChecker:
         # occupy more than one core.
         self._hashing = trio.Lock()
 
-    async def require_recent_accounts(self) -> None:
-        """Raise LaggingError while this node is too far behind to know the current accounts."""
+    async def require_up_to_date_accounts(self) -> None:
+        """Raise NodeLaggingError while this node is too far behind to know the current accounts."""
         if self._knows_accounts is not None and not await self._knows_accounts():
-            raise LaggingError(
+            raise NodeLaggingError(
                 "this node is catching up, and does not know the present accounts yet",
                 hint="ask another node",
             )
@@ -65,14 +65,19 @@ class AdminApiAccountChecker:
         self._refresh_users()
         return self._users.has_user_named(name)
 
-    def have_administrator(self) -> bool:
+    def has_admin_account(self) -> bool:
         """Return whether any account has the role admin."""
         self._refresh_users()
         return self._users.any_user_has_right(ADMIN)
 
     async def authenticate_password(
-        self, name: str, password: str, *, host: str, client: ConnectionTls = NO_TLS_CONNECTION
-    ) -> Caller | None:
+        self,
+        name: str,
+        password: str,
+        *,
+        host: str,
+        client: ConnectionTlsProperties = NO_TLS_CONNECTION,
+    ) -> AdminApiCaller | None:
         """Authenticate an admin API request by user name and password, and return the caller with
         its role.
 
@@ -80,31 +85,42 @@ class AdminApiAccountChecker:
         TLS requirement is not met.
         """
         self._refresh_users()
-        user, given = self._users.find(name, host), password.encode()
+        user, given = self._users.find_account_for_login(name, host), password.encode()
         account = self._users.build_auth_account(name, user)
         if not 0 < len(given) <= auth.PASSWORD_BYTES_MAX:
             is_right = False
-        elif not (is_right := _matches_fast_digest(account, given)):
+        elif not (is_right := _matches_sha2_fast_auth_digest(account, given)):
             # The fast digest did not match, so do the slow password check. Do it in every such
             # case, so that the response time does not reveal which users exist.
             async with self._hashing:
-                is_right = await trio.to_thread.run_sync(self._users.check_password, account, given)
+                is_right = await trio.to_thread.run_sync(
+                    self._users.is_password_correct, account, given
+                )
         # Also refuse the temporary user of a point-in-time recovery, because it may see only a part
         # of the binary log, which the API cannot enforce.
-        if user is None or not is_right or user.end is not None or not user.require.is_met(client):
+        if (
+            user is None
+            or not is_right
+            or user.end is not None
+            or not user.require.is_met_by_connection(client)
+        ):
             return None
         self._users.cache_fast_auth_digest(user, given)
         return self._caller_for_user(user)
 
-    def certified(self, client: ConnectionTls, *, host: str) -> Caller | None:
+    def certified(self, client: ConnectionTlsProperties, *, host: str) -> AdminApiCaller | None:
         """Authenticate by client certificate: return the account that the verified certificate
         names, or None if there is no such account or it also needs a password.
         """
         if not client.name:
             return None
         self._refresh_users()
-        user = self._users.find(client.name, host)
-        if user is None or not _certificate_suffices(user) or not user.require.is_met(client):
+        user = self._users.find_account_for_login(client.name, host)
+        if (
+            user is None
+            or not _can_certificate_replace_password(user)
+            or not user.require.is_met_by_connection(client)
+        ):
             return None
         return self._caller_for_user(user)
 
@@ -116,11 +132,13 @@ class AdminApiAccountChecker:
         """
         self._refresh_users()
         named = (user for name in names for user in self._users.named(name))
-        return any(_certificate_suffices(user) or user.rights - {REPLICATION} for user in named)
+        return any(
+            _can_certificate_replace_password(user) or user.rights - {REPLICATION} for user in named
+        )
 
-    def _caller_for_user(self, user: ServerUser) -> Caller:
-        return Caller(
-            account=user.name,
+    def _caller_for_user(self, user: RelayUserAccount) -> AdminApiCaller:
+        return AdminApiCaller(
+            user_name=user.name,
             role=highest_role_for_rights(user.rights),
             channel=self._channel_name_for_number(user.channel),
             has_table_filter=bool(user.tables),
@@ -145,18 +163,18 @@ class AdminApiAccountChecker:
             self._seen = users, listener
 
 
-def _certificate_suffices(user: ServerUser) -> bool:
+def _can_certificate_replace_password(user: RelayUserAccount) -> bool:
     """Return whether a certificate can replace the account's password.
 
     As in MySQL, an account that requires a certificate needs the password too.
     """
-    return user.end is None and not user.require.needs_certificate
+    return user.end is None and not user.require.needs_client_certificate
 
 
-def _matches_fast_digest(account: auth.Account, password: bytes) -> bool:
+def _matches_sha2_fast_auth_digest(account: auth.LoginAccount, password: bytes) -> bool:
     """Return whether the password matches the cached `caching_sha2_password` digest of the
     account's current or secondary password. This avoids the slow password hash.
     """
-    digest = auth.sha2_fast_digest(password)
-    known = (each.fast_digest for each in account.current_and_retained)
+    digest = auth.caching_sha2_fast_auth_digest(password)
+    known = (each.cached_fast_auth_digest for each in account.current_and_retained_passwords)
     return any(each is not None and secrets.compare_digest(digest, each) for each in known)

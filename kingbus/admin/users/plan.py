@@ -11,19 +11,19 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from kingbus.accounts.hosts import HostError
-from kingbus.accounts.users import ServerUser, user_from_stored_record
+from kingbus.accounts.hosts import InvalidAccountHostError
+from kingbus.accounts.users import RelayUserAccount, user_from_stored_record
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
-from kingbus.admin.users.capture import apply_capture_options, has_capture_options
-from kingbus.mysql.auth import VerifierError
+from kingbus.admin.users.capture import apply_tables_and_queries_as, has_tables_or_queries_as
+from kingbus.mysql.auth import PasswordHashError
 from kingbus.pb.command_pb2 import ServerConfig, TlsRequirement, User, UserChanges
 from kingbus.state.accounts import ANY_HOST, get_user_account_key
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
 from kingbus.texts import format_shell_arguments
 
-USERS_MAX: Final = 1000
+USER_ACCOUNTS_MAX: Final = 1000
 """The maximum number of user accounts in a cluster. Each adds about 150 bytes to every Raft
 snapshot.
 """
@@ -48,10 +48,10 @@ def plan_user_changes(state: RelayState, order: schema.ChangeUsers) -> PlannedUs
     an invalid password hash or host.
     """
     if order.action == "create":
-        return _plan_user_creation(state, order, listener_user_names(state.servers))
+        return _plan_user_creation(state, order, node_local_user_names(state.servers))
     seen = {key: user for key, user in state.users.items() if order.within in {0, user.channel}}
     if not order.within:
-        _check_users_are_editable(state, order)
+        _reject_externally_managed_users(state, order)
     missing = [user.key for user in order.users if user.key not in seen]
     if missing and not order.lenient:
         raise NotFoundError(f"no user {', '.join(map(_format_account_key, missing))}")
@@ -69,11 +69,11 @@ def plan_user_changes(state: RelayState, order: schema.ChangeUsers) -> PlannedUs
     )
 
 
-def _check_users_are_editable(state: RelayState, order: schema.ChangeUsers) -> None:
+def _reject_externally_managed_users(state: RelayState, order: schema.ChangeUsers) -> None:
     """Raise ConflictError if the request would change a user that is managed elsewhere: one that
     `server start` created for a node's listener, or the temporary user of a point-in-time recovery.
     """
-    owned = listener_user_names(state.servers)
+    owned = node_local_user_names(state.servers)
     for user in order.users:
         if user.key in owned and order.action != "password":
             raise ConflictError(
@@ -125,9 +125,9 @@ def _plan_user_creation(
             else "",
         )
     new = [user for key, user in requested.items() if key not in taken and key not in done]
-    if len(state.users) + len(new) > USERS_MAX:
+    if len(state.users) + len(new) > USER_ACCOUNTS_MAX:
         raise ConflictError(
-            f"cannot create more users: there may be {USERS_MAX} users at most in a cluster"
+            f"cannot create more users: there may be {USER_ACCOUNTS_MAX} users at most in a cluster"
         )
     return PlannedUserChange(
         changes=UserChanges(users=new) if new else None, skipped_account_keys=taken
@@ -136,7 +136,9 @@ def _plan_user_creation(
 
 def _build_new_user(given: schema.ChangedUser, order: schema.ChangeUsers) -> User:
     host = "" if given.host == ANY_HOST else given.host
-    user = apply_capture_options(User(name=given.name, host=host, channel=order.within), order)
+    user = apply_tables_and_queries_as(
+        User(name=given.name, host=host, channel=order.within), order
+    )
     return _set_password_verifiers(
         _set_user_rights(_with_tls_requirement(user, order), order.only_rights), given
     )
@@ -148,7 +150,7 @@ def _apply_change_to_user(
     changed = copy_protobuf_message(stored)
     if order.action == "password":
         changed = _set_user_rights(_with_tls_requirement(changed, order), order.only_rights)
-        changed = apply_capture_options(changed, order)
+        changed = apply_tables_and_queries_as(changed, order)
         if user.discard:
             changed.ClearField("retained")
         # For RETAIN CURRENT PASSWORD, keep the current password as the secondary one. Skip this if
@@ -221,16 +223,16 @@ def _set_password_verifiers(user: User, given: schema.ChangedUser) -> User:
         user.sha2_digest = b64decode(given.sha2_digest, validate=True)
         user.sha2_digest_of = user.sha2_verifier if user.sha2_digest else b""
         user_from_stored_record(user)
-    except HostError as error:
+    except InvalidAccountHostError as error:
         raise BadRequestError(str(error)) from None
-    except (ValueError, VerifierError):
+    except (ValueError, PasswordHashError):
         raise BadRequestError(
             f"user {given.name} has no usable verifier (password hash) in the request"
         ) from None
     return user
 
 
-def remove_listener_users(
+def remove_node_local_users(
     servers: Mapping[int, ServerConfig], names: Collection[str]
 ) -> list[ServerConfig]:
     """Remove the named node-local accounts, which `kingbus server start` created, from the nodes'
@@ -246,19 +248,19 @@ def remove_listener_users(
                 hint="first restart that port for replicas with a different user: kingbus "
                 "server start --user",
             )
-    return _edit_listener_users(
+    return _edit_node_local_users(
         servers, lambda users: [user for user in users if user.name not in names]
     )
 
 
-def set_listener_passwords(
+def set_node_local_user_passwords(
     servers: Mapping[int, ServerConfig], order: schema.ChangeUsers
 ) -> list[ServerConfig]:
     """Apply new passwords to the node-local accounts that `kingbus server start` created, and
     return the nodes' port configurations that changed.
     """
     given = {user.key: user for user in order.users}
-    return _edit_listener_users(
+    return _edit_node_local_users(
         servers,
         lambda users: [
             _apply_change_to_user(user, given[get_user_account_key(user)], order)
@@ -269,7 +271,7 @@ def set_listener_passwords(
     )
 
 
-def _edit_listener_users(
+def _edit_node_local_users(
     servers: Mapping[int, ServerConfig], change: Callable[[Sequence[User]], Sequence[User]]
 ) -> list[ServerConfig]:
     """Apply `change` to the list of node-local accounts (from `kingbus server start`) in each
@@ -285,7 +287,7 @@ def _edit_listener_users(
     return changed
 
 
-def listener_user_names(servers: Mapping[int, ServerConfig]) -> set[str]:
+def node_local_user_names(servers: Mapping[int, ServerConfig]) -> set[str]:
     """Return the names of the node-local accounts that `kingbus server start` created on any
     node.
     """
@@ -294,7 +296,7 @@ def listener_user_names(servers: Mapping[int, ServerConfig]) -> set[str]:
 
 def list_users_for_listener(
     cluster: Mapping[str, User], own: Sequence[User], channel: int
-) -> list[ServerUser]:
+) -> list[RelayUserAccount]:
     """List the accounts that may log in at a node's port for replicas: the node-local accounts from
     `kingbus server start` (`own`), then the cluster-wide accounts.
 
@@ -304,7 +306,7 @@ def list_users_for_listener(
     own = [
         user
         for user in own
-        if not has_capture_options(cluster.get(get_user_account_key(user), user))
+        if not has_tables_or_queries_as(cluster.get(get_user_account_key(user), user))
     ]
     keys = {get_user_account_key(user) for user in own}
     bound = (replace(user_from_stored_record(user), channel=channel) for user in own)

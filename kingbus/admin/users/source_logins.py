@@ -7,24 +7,24 @@ from typing import Final
 
 import trio
 
-from kingbus.accounts.roles import Role
-from kingbus.accounts.users import SourceAccount, user_from_stored_record
+from kingbus.accounts.roles import AdminApiRole
+from kingbus.accounts.users import QueryForwardingAccount, user_from_stored_record
 from kingbus.admin.api import replies
 from kingbus.admin.common.operation import Route
 from kingbus.mysql.errors import MySQLError
-from kingbus.replicas.proxy.source_access import SourceAccess
+from kingbus.replicas.proxy.source_access import SourceProxyConnector
 from kingbus.servers.wire.driver import ClientSessionOptions
 from kingbus.state.accounts import ANY_HOST
 from kingbus.state.relay_state import RelayState
 
-LOGIN_SECONDS_MAX: Final = 5.0
+SOURCE_TEST_LOGIN_SECONDS_MAX: Final = 5.0
 LOGIN_RESULT_CACHE_SECONDS: Final = 5.0
 """How long the result of a test login to the source is cached, so that API callers cannot flood the
 source with logins.
 """
 _ER_ACCESS_DENIED: Final = 1045
 
-_ChannelAndAccount = tuple[str, SourceAccount]
+_ChannelAndAccount = tuple[str, QueryForwardingAccount]
 """One login to test: the name of a replication channel, and an account on that channel's source."""
 
 
@@ -39,7 +39,10 @@ class SourceLoginChecker:
     TAG = "users"
 
     def __init__(
-        self, *, state: Callable[[], RelayState], access: Callable[[str], SourceAccess | None]
+        self,
+        *,
+        state: Callable[[], RelayState],
+        access: Callable[[str], SourceProxyConnector | None],
     ) -> None:
         self._state = state
         self._access = access
@@ -50,7 +53,7 @@ class SourceLoginChecker:
     @Route(
         "GET",
         "/users/source-logins",
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="Test whether the source accepts the users' --queries-as accounts",
         description="This node logs in to the source with each saved --queries-as account. "
         f"Results are cached for {LOGIN_RESULT_CACHE_SECONDS:g} s.",
@@ -96,14 +99,19 @@ class SourceLoginChecker:
                 )
             return self._results
 
-    async def _try_source_login(self, channel: str, account: SourceAccount) -> tuple[str, str]:
+    async def _try_source_login(
+        self, channel: str, account: QueryForwardingAccount
+    ) -> tuple[str, str]:
         """Try one login to a channel's source, and return the result and its reason."""
         access = self._access(channel)
         if access is None:
             return "unchecked", "this node does not forward statements to the source"
         try:
-            link = await access.open(
-                access.require_current_source(), account, ClientSessionOptions(), LOGIN_SECONDS_MAX
+            link = await access.open_proxy_connection(
+                access.require_current_source(),
+                account,
+                ClientSessionOptions(),
+                SOURCE_TEST_LOGIN_SECONDS_MAX,
             )
         except MySQLError as error:
             result = "refused" if error.code == _ER_ACCESS_DENIED else "unchecked"

@@ -24,17 +24,17 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import FormatDescription, decode_previous_gtids
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import (
-    FILE_MAGIC,
+    BINLOG_FILE_MAGIC,
+    EVENT_HEADER_BYTES,
     FIRST_EVENT_POSITION,
-    FLAG_IN_USE,
-    HEADER_BYTES,
+    FLAG_BINLOG_IN_USE,
     EventHeader,
 )
 from kingbus.binlog.mariadb import decode_gtid_list, position_in_gtid_list
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
-from kingbus.texts import and_more_suffix, format_count_with_noun
+from kingbus.texts import format_and_n_more_suffix, format_count_with_noun
 
-FIRST_EVENTS_BYTES_MAX: Final = 17 << 20
+FILE_HEADER_EVENTS_BYTES_MAX: Final = 17 << 20
 """The maximum number of bytes read at the start of a binlog file to find its FORMAT_DESCRIPTION and
 PREVIOUS_GTIDS events. It is just above 16 MiB, because the relay accepts no GTID list that needs
 more than one MySQL packet.
@@ -43,13 +43,13 @@ ZSTD_WINDOW_BYTES_MAX: Final = 128 << 20
 """The maximum memory that decompressing a zstd file may use. The zstd program has the same
 limit.
 """
-TEXT_FILE_BYTES_MAX: Final = 16 << 20
+INDEX_OR_CNF_FILE_BYTES_MAX: Final = 16 << 20
 FLAG_RELAY_LOG: Final = 0x0040
-ENCRYPTED_MAGIC: Final = b"\xfdbin"
+ENCRYPTED_BINLOG_MAGIC: Final = b"\xfdbin"
 PERCONA_START_ENCRYPTION: Final = 159
 REPLACE_FILE_HINT: Final = "replace it with an intact copy"
 
-_FIRST_EVENT_FLAGS_OFFSET: Final = FIRST_EVENT_POSITION + HEADER_BYTES - 2
+_FIRST_EVENT_FLAGS_OFFSET: Final = FIRST_EVENT_POSITION + EVENT_HEADER_BYTES - 2
 # This pattern matches the magic number of an ordinary or a skippable zstd frame.
 _ZSTD_MAGIC_PATTERN: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
 _FILE_NUMBER_PATTERN: Final = re.compile(r"(?<=(.))\.(\d{6,10})(?![^\W_])")
@@ -66,10 +66,10 @@ class ImportRefusedError(ArchiveError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FileHead:
+class BinlogFileHeaderInfo:
     """The information in the first events of a binlog file."""
 
-    header: EventHeader
+    first_event_header: EventHeader
     description: FormatDescription
     previous_gtids: GtidSet
     """The GTIDs that the server had logged before this file, from its PREVIOUS_GTIDS or GTID_LIST
@@ -90,7 +90,7 @@ class FoundBinlogFile:
 
     path: Path
     display_path: str
-    first_events: FileHead | None = None
+    first_events: BinlogFileHeaderInfo | None = None
     read_error: ImportRefusedError | None = None
     is_truncated: bool = False
     """Whether reading has shown that the file's gzip stream ends early."""
@@ -101,7 +101,9 @@ class FoundBinlogFile:
         has no file number.
         """
         found = min(
-            _FILE_NUMBER_PATTERN.finditer(self.path.name), key=_file_number_rank, default=None
+            _FILE_NUMBER_PATTERN.finditer(self.path.name),
+            key=_binlog_number_likelihood_key,
+            default=None,
         )
         return self.path.name[: found.end()] if found else ""
 
@@ -114,7 +116,7 @@ class FoundBinlogFile:
                 _split_into_equal_chunks(_read_decompressed(self, size), size)
             ):
                 if not at and len(chunk) > _FIRST_EVENT_FLAGS_OFFSET:
-                    chunk[_FIRST_EVENT_FLAGS_OFFSET] &= ~FLAG_IN_USE
+                    chunk[_FIRST_EVENT_FLAGS_OFFSET] &= ~FLAG_BINLOG_IN_USE
                 yield bytes(chunk)
         except (gzip.BadGzipFile, zlib.error, zstandard.ZstdError) as error:
             raise ImportRefusedError(
@@ -129,7 +131,7 @@ class FoundBinlogFile:
 
 
 @dataclass(slots=True, kw_only=True)
-class DirectoryContents:
+class ImportDirectoryContents:
     """The result of searching the import directory: its binlog files, and notes for the user."""
 
     files: list[FoundBinlogFile] = field(default_factory=list)
@@ -140,7 +142,7 @@ class DirectoryContents:
     """The server UUID from each `auto.cnf` file, by folder."""
 
 
-def _file_number_rank(number: re.Match[str]) -> tuple[bool, bool, bool]:
+def _binlog_number_likelihood_key(number: re.Match[str]) -> tuple[bool, bool, bool]:
     """Return a sort key that is lowest for the number in a file name that is most likely the binlog
     sequence number.
 
@@ -158,31 +160,31 @@ def binlog_file_number(name: str) -> int:
     return int(name.rpartition(".")[2] or 0)
 
 
-def find_files(directory: Path, *, without: Path | None = None) -> DirectoryContents:
+def find_binlog_files(directory: Path, *, without: Path | None = None) -> ImportDirectoryContents:
     """Examine every file below a directory, except those in the folder `without`, and return the
     binlog files found.
     """
-    found, others, relay_logs = DirectoryContents(), [], 0
+    found, others, relay_logs = ImportDirectoryContents(), [], 0
     for path in _walk_directory(directory, without, found.notes):
         file = FoundBinlogFile(path=path, display_path=str(path.relative_to(directory)))
         magic = b""
         try:
             magic = next(file.read_chunks(FIRST_EVENT_POSITION), b"")
-            if magic in {FILE_MAGIC, ENCRYPTED_MAGIC}:
+            if magic in {BINLOG_FILE_MAGIC, ENCRYPTED_BINLOG_MAGIC}:
                 file.first_events = _read_first_events(file)
         except ImportRefusedError as error:
             file.read_error = error
-        if magic not in {FILE_MAGIC, ENCRYPTED_MAGIC}:
+        if magic not in {BINLOG_FILE_MAGIC, ENCRYPTED_BINLOG_MAGIC}:
             others.append(file)
         elif (
-            file.first_events.header.flags & FLAG_RELAY_LOG
+            file.first_events.first_event_header.flags & FLAG_RELAY_LOG
             if file.first_events
             else "relay" in path.name
         ):
             relay_logs += 1
         else:
             found.files.append(file)
-    _classify_other_files(others, found)
+    _examine_non_binlog_files(others, found)
     if relay_logs:
         found.notes.append(f"left out {format_count_with_noun(relay_logs, 'relay log')}")
     return found
@@ -207,7 +209,9 @@ def _walk_directory(directory: Path, without: Path | None, notes: list[str]) -> 
                 yield path
 
 
-def _classify_other_files(others: Iterable[FoundBinlogFile], found: DirectoryContents) -> None:
+def _examine_non_binlog_files(
+    others: Iterable[FoundBinlogFile], found: ImportDirectoryContents
+) -> None:
     """Examine the files in the import directory that do not begin like a binlog file. Read `.index`
     and `auto.cnf` files, and note unsupported archive formats.
 
@@ -238,7 +242,7 @@ def _classify_other_files(others: Iterable[FoundBinlogFile], found: DirectoryCon
             for uuid in re.findall(r"server-uuid\s*=\s*([0-9a-f-]{36})", _read_text_file(file)):
                 found.server_uuids_by_folder[file.path.parent] = uuid
     if packed:
-        more = and_more_suffix(len(packed) - 1)
+        more = format_and_n_more_suffix(len(packed) - 1)
         found.notes.append(
             f"did not search {packed[0]}{more}, whose archive format is not supported: unpack any "
             "binlog files in there"
@@ -250,7 +254,7 @@ def _classify_other_files(others: Iterable[FoundBinlogFile], found: DirectoryCon
 
 def _read_text_file(file: FoundBinlogFile) -> str:
     with suppress(OSError), file.path.open("rb") as opened:
-        return opened.read(TEXT_FILE_BYTES_MAX).decode(errors="replace")
+        return opened.read(INDEX_OR_CNF_FILE_BYTES_MAX).decode(errors="replace")
     return ""
 
 
@@ -305,16 +309,18 @@ def compare_stream_lengths(one: Iterable[bytes], other: Iterable[bytes]) -> int 
             return len(left) - len(right)
 
 
-def _read_first_events(file: FoundBinlogFile) -> FileHead:
+def _read_first_events(file: FoundBinlogFile) -> BinlogFileHeaderInfo:
     chunks, data = file.read_chunks(4096), bytearray()
 
     def part(at: int, size: int) -> bytes:
-        while len(data) < min(at + size, FIRST_EVENTS_BYTES_MAX) and (more := next(chunks, b"")):
+        while len(data) < min(at + size, FILE_HEADER_EVENTS_BYTES_MAX) and (
+            more := next(chunks, b"")
+        ):
             data.extend(more)
         return bytes(data[at : at + size])
 
     def event_at(at: int) -> tuple[EventHeader, bytes]:
-        if len(begin := part(at, HEADER_BYTES)) == HEADER_BYTES:
+        if len(begin := part(at, EVENT_HEADER_BYTES)) == EVENT_HEADER_BYTES:
             header = EventHeader.decode(begin)
             if len(event := part(at, header.size)) == header.size:
                 return header, event
@@ -326,12 +332,12 @@ def _read_first_events(file: FoundBinlogFile) -> FileHead:
         """Return the type of the event at this offset; None if there is no valid unencrypted
         header.
         """
-        if len(begin := part(at, HEADER_BYTES)) < HEADER_BYTES:
+        if len(begin := part(at, EVENT_HEADER_BYTES)) < EVENT_HEADER_BYTES:
             return None
         header = EventHeader.decode(begin)
         return header.type if header.log_pos == at + header.size else None
 
-    if part(0, FIRST_EVENT_POSITION) == ENCRYPTED_MAGIC:
+    if part(0, FIRST_EVENT_POSITION) == ENCRYPTED_BINLOG_MAGIC:
         raise _encrypted_file_error(file, "mysqlbinlog")
     try:
         header, event = event_at(FIRST_EVENT_POSITION)
@@ -364,8 +370,11 @@ def _read_first_events(file: FoundBinlogFile) -> FileHead:
         raise ImportRefusedError(
             f"{file.display_path} is damaged: {error}", hint=REPLACE_FILE_HINT
         ) from error
-    return FileHead(
-        header=header, description=description, previous_gtids=listed, mariadb_position=position
+    return BinlogFileHeaderInfo(
+        first_event_header=header,
+        description=description,
+        previous_gtids=listed,
+        mariadb_position=position,
     )
 
 

@@ -11,18 +11,18 @@ from dataclasses import dataclass, field
 
 from kingbus.archive.chunks import CHUNK_BYTES
 from kingbus.archive.errors import DamagedObjectError
-from kingbus.archive.file_stream import FilePackets, create_ingest_stream
+from kingbus.archive.file_stream import BinlogFileToPacketConverter, create_binlog_file_parser
 from kingbus.archive.imports.files import (
     REPLACE_FILE_HINT,
-    FileHead,
+    BinlogFileHeaderInfo,
     FoundBinlogFile,
     ImportRefusedError,
 )
-from kingbus.binlog.errors import MalformedEventError, SourceError
+from kingbus.binlog.errors import MalformedEventError, SourceStreamError
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import Rotate
+from kingbus.binlog.events import RotateEvent
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import HEADER_BYTES, EventHeader
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EventHeader
 from kingbus.binlog.ingest import IngestedBatch
 from kingbus.binlog.mariadb_order import format_out_of_order_domains
 from kingbus.binlog.packet_layout import PACKET_EVENT_OFFSET
@@ -30,7 +30,7 @@ from kingbus.crc import crc32
 from kingbus.mysql.versions import parse_server_version
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.contents import BinlogContentSummary, summarize_batch_contents
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_batch import DecodedEventBatch
 
 
 @dataclass(slots=True, kw_only=True)
@@ -40,7 +40,7 @@ class ScannedBinlogFile:
     """
 
     file: FoundBinlogFile
-    first_events: FileHead
+    first_events: BinlogFileHeaderInfo
     file_metadata: FileRow
     bytes_read: int = 0
     chunk_crcs: list[int] = field(default_factory=list)
@@ -85,24 +85,24 @@ class ScannedBinlogFile:
             yield chunk[: self.size - at]
 
 
-def scan_file(file: FoundBinlogFile) -> ScannedBinlogFile:
+def read_and_verify_binlog_file(file: FoundBinlogFile) -> ScannedBinlogFile:
     """Read and check a whole binlog file. Blocks, and raises ImportRefusedError."""
     if file.read_error is not None:
         raise file.read_error
     try:
         try:
-            return _scan_in_gtid_mode(file, gtid_mode=True)
-        except SourceError:
+            return _scan_binlog_file(file, gtid_mode=True)
+        except SourceStreamError:
             # Parse the file again, this time allowing transactions without GTIDs. The first attempt
             # assumes that all have GTIDs, because that is much faster.
-            return _scan_in_gtid_mode(file, gtid_mode=False)
-    except (SourceError, DamagedObjectError, MalformedEventError) as error:
+            return _scan_binlog_file(file, gtid_mode=False)
+    except (SourceStreamError, DamagedObjectError, MalformedEventError) as error:
         raise ImportRefusedError(
             f"{file.display_path} is damaged: {error}", hint=REPLACE_FILE_HINT
         ) from error
 
 
-def _scan_in_gtid_mode(file: FoundBinlogFile, *, gtid_mode: bool) -> ScannedBinlogFile:
+def _scan_binlog_file(file: FoundBinlogFile, *, gtid_mode: bool) -> ScannedBinlogFile:
     head = file.first_events
     assert head is not None
     # Use a placeholder name, because the real name is derived later from ROTATE events.
@@ -115,8 +115,8 @@ def _scan_in_gtid_mode(file: FoundBinlogFile, *, gtid_mode: bool) -> ScannedBinl
         head.previous_gtids.copy(),
     )
     packets, stream = (
-        FilePackets(row, "it"),
-        create_ingest_stream(row, executed, gtid_mode=gtid_mode),
+        BinlogFileToPacketConverter(row, "it"),
+        create_binlog_file_parser(row, executed, gtid_mode=gtid_mode),
     )
 
     def take(*, idle: bool) -> None:
@@ -154,7 +154,7 @@ def _add_batch_to_scan(scan: ScannedBinlogFile, batch: IngestedBatch) -> None:
         )
     if meta.HasField("file_start"):
         row.start.CopyFrom(meta.file_start)
-    served = ServedBatch.from_decoded_entry(b"", meta, memoryview(batch.packets))
+    served = DecodedEventBatch.from_decoded_entry(b"", meta, memoryview(batch.packets))
     contents = summarize_batch_contents(
         served, served.count, has_checksums=bool(row.start.checksum_algorithm)
     )
@@ -165,7 +165,11 @@ def _add_batch_to_scan(scan: ScannedBinlogFile, batch: IngestedBatch) -> None:
         if first.uuid and not scan.first_gtid:
             scan.first_gtid.add(first.uuid, first.tag, first.first, first.first)
         begin = _events_from_packet(batch, int.from_bytes(meta.transaction_packets[-4:], "little"))
-        if last.uuid and EventHeader.decode(begin).server_id == scan.first_events.header.server_id:
+        if (
+            last.uuid
+            and EventHeader.decode(begin).server_id
+            == scan.first_events.first_event_header.server_id
+        ):
             scan.transaction_counts_by_uuid[last.uuid] += last.last - last.first + 1
     if not meta.visible_packets:
         return
@@ -174,12 +178,17 @@ def _add_batch_to_scan(scan: ScannedBinlogFile, batch: IngestedBatch) -> None:
     row.last_time = meta.last_time or row.last_time
     scan.ends_with_rotate_or_stop, scan.next_file_name = False, ""
     event = _events_from_packet(batch, meta.visible_packets - 1)
-    if meta.last_transaction.end_position != meta.visible_position and len(event) >= HEADER_BYTES:
+    if (
+        meta.last_transaction.end_position != meta.visible_position
+        and len(event) >= EVENT_HEADER_BYTES
+    ):
         header = EventHeader.decode(event)
         scan.ends_with_rotate_or_stop = header.type in {EventType.ROTATE, EventType.STOP}
         if header.type == EventType.ROTATE:
             crc_bytes = scan.first_events.description.crc_bytes
-            scan.next_file_name = Rotate.decode(event[: header.size], crc_bytes=crc_bytes).file_name
+            scan.next_file_name = RotateEvent.decode(
+                event[: header.size], crc_bytes=crc_bytes
+            ).file_name
 
 
 def _events_from_packet(batch: IngestedBatch, packet: int) -> memoryview:

@@ -13,15 +13,15 @@ from typing import Final
 
 from kingbus.archive.imports.files import (
     REPLACE_FILE_HINT,
-    DirectoryContents,
-    FileHead,
+    BinlogFileHeaderInfo,
     FoundBinlogFile,
+    ImportDirectoryContents,
     ImportRefusedError,
     binlog_base_name,
     binlog_file_number,
     compare_stream_lengths,
 )
-from kingbus.archive.imports.scan import ScannedBinlogFile, scan_file
+from kingbus.archive.imports.scan import ScannedBinlogFile, read_and_verify_binlog_file
 from kingbus.archive.origin import offset_binlog_name
 from kingbus.archive.verify import SHOWN_GTID_CHARACTERS_MAX
 from kingbus.binlog.gtid import GtidSet
@@ -29,9 +29,9 @@ from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.mariadb_gtid import split_domain_server_key
 from kingbus.binlog.mariadb_order import last_sequence_by_server
 from kingbus.mysql.versions import server_flavor_of
-from kingbus.texts import and_more_suffix, quote_shell_word
+from kingbus.texts import format_and_n_more_suffix, quote_shell_word
 
-ROTATION_SECONDS_MAX: Final = 3600
+GAP_BETWEEN_FILES_SECONDS_MAX: Final = 3600
 """For imported binlog files without GTIDs: the longest accepted time between the end of one file
 and the start of the next. It is generous because a ROTATE event may carry the start time of a long
 statement before it.
@@ -55,7 +55,7 @@ class ImportOptions:
 
 
 def select_files_to_import(
-    found: DirectoryContents, selection: ImportOptions
+    found: ImportDirectoryContents, selection: ImportOptions
 ) -> list[FoundBinlogFile]:
     """Return the files to import, oldest first and without duplicates. Blocks, and raises
     ImportRefusedError.
@@ -64,7 +64,7 @@ def select_files_to_import(
     files = [
         it
         for it in found.files
-        if not (ids and it.first_events) or it.first_events.header.server_id in ids
+        if not (ids and it.first_events) or it.first_events.first_event_header.server_id in ids
     ]
     if not files:
         raise ImportRefusedError(f"no file has the server id {', '.join(map(str, ids))}")
@@ -75,15 +75,19 @@ def select_files_to_import(
         files.sort(
             key=lambda file: (_file_age_sort_key(file.first_events), binlog_file_number(file.name))
         )
-    begin = _indexes_of_file(files, selection.first_file)[0] if selection.first_file else 0
+    begin = (
+        _find_list_positions_by_name(files, selection.first_file)[0] if selection.first_file else 0
+    )
     end = (
-        _indexes_of_file(files, selection.last_file)[-1] + 1 if selection.last_file else len(files)
+        _find_list_positions_by_name(files, selection.last_file)[-1] + 1
+        if selection.last_file
+        else len(files)
     )
     if begin >= end:
         raise ImportRefusedError(f"{selection.first_file} comes after {selection.last_file}")
     files = files[begin:end]
     servers = {
-        file.first_events.header.server_id: file.display_path
+        file.first_events.first_event_header.server_id: file.display_path
         for file in reversed(files)
         if file.first_events
     }
@@ -96,7 +100,7 @@ def select_files_to_import(
             "server has changed its server id",
         )
     files = _drop_duplicate_files(files, found.notes)
-    if len(files) > 1 and _has_only_first_event(files[-1], files[-2]):
+    if len(files) > 1 and _is_next_file_with_only_one_event(files[-1], files[-2]):
         found.notes.append(
             f"did not import {files.pop().display_path}, which "
             "contains only a FORMAT_DESCRIPTION event"
@@ -104,7 +108,7 @@ def select_files_to_import(
     return files
 
 
-def _has_only_first_event(file: FoundBinlogFile, before: FoundBinlogFile) -> bool:
+def _is_next_file_with_only_one_event(file: FoundBinlogFile, before: FoundBinlogFile) -> bool:
     """Return whether `file` follows `before` and contains only its first event.
 
     Without GTIDs, a new binlog file of MySQL 5.6 has one event, and a relay waits for the second
@@ -112,15 +116,19 @@ def _has_only_first_event(file: FoundBinlogFile, before: FoundBinlogFile) -> boo
     """
     if file.first_events is None or file.name != offset_binlog_name(before.name, 1):
         return False
-    size = FIRST_EVENT_POSITION + file.first_events.header.size
+    size = FIRST_EVENT_POSITION + file.first_events.first_event_header.size
     return len(next(file.read_chunks(size + 1), b"")) == size
 
 
-def _file_age_sort_key(head: FileHead | None) -> tuple[bool, int, int]:
-    return (False, head.previous_gtids.count(), head.header.timestamp) if head else (True, 0, 0)
+def _file_age_sort_key(head: BinlogFileHeaderInfo | None) -> tuple[bool, int, int]:
+    return (
+        (False, head.previous_gtids.count(), head.first_event_header.timestamp)
+        if head
+        else (True, 0, 0)
+    )
 
 
-def _indexes_of_file(files: Sequence[FoundBinlogFile], name: str) -> list[int]:
+def _find_list_positions_by_name(files: Sequence[FoundBinlogFile], name: str) -> list[int]:
     places = [at for at, it in enumerate(files) if name in {it.display_path, it.path.name, it.name}]
     if not places:
         raise ImportRefusedError(f"there is no binlog file {name}")
@@ -145,7 +153,7 @@ def _drop_duplicate_files(
         else:
             kept.append(file)
     if copies:
-        more_copies = and_more_suffix(len(copies) - 1)
+        more_copies = format_and_n_more_suffix(len(copies) - 1)
         notes.append(f"left out copies of other files: {min(copies)}{more_copies}")
     return [file for file in files if file.display_path not in copies]
 
@@ -164,7 +172,7 @@ def scan_and_verify_sequence(
     for at, file in sorted(enumerate(files), key=lambda each: each[1].read_error is None):
         begin(file.display_path)
         try:
-            scans.append(scan_file(file))
+            scans.append(read_and_verify_binlog_file(file))
         except ImportRefusedError as error:
             after = [each for each in files[at + 1 :] if each.read_error is None]
             error.hint = _add_file_range_hints(error.hint, files[:at], after)
@@ -180,7 +188,7 @@ def scan_and_verify_sequence(
                 it.next_file_name,
             )
         )
-    _assign_server_names(scans)
+    _assign_original_file_names(scans)
     files = [scan.file for scan in scans]
     names: dict[str, ScannedBinlogFile] = {}
     for scan in scans:
@@ -192,7 +200,7 @@ def scan_and_verify_sequence(
                 hint=_SEPARATE_SERVERS_HINT,
             )
     for at in range(len(scans) - 1, 0, -1):
-        if broken := _find_gap_between(scans[at - 1], scans[at], selection):
+        if broken := _find_gap_between_files(scans[at - 1], scans[at], selection):
             broken.hint = _add_file_range_hints(broken.hint, files[:at], files[at:])
             raise broken
     last = scans[-1]
@@ -224,7 +232,7 @@ def _add_file_range_hints(
     return "; ".join(ways)
 
 
-def _assign_server_names(scans: Sequence[ScannedBinlogFile]) -> None:
+def _assign_original_file_names(scans: Sequence[ScannedBinlogFile]) -> None:
     """Work out the name that each file had on the server.
 
     Backup tools rename files, so the names in ROTATE events take precedence over the names on disk.
@@ -257,7 +265,7 @@ def _assign_server_names(scans: Sequence[ScannedBinlogFile]) -> None:
         scan.file_metadata.name = scan.file_metadata.served_name = name
 
 
-def diff_previous_gtids(executed: GtidSet, head: FileHead) -> tuple[GtidSet, GtidSet]:
+def diff_previous_gtids(executed: GtidSet, head: BinlogFileHeaderInfo) -> tuple[GtidSet, GtidSet]:
     """Compare a binlog file's PREVIOUS_GTIDS or GTID_LIST with `executed`, the GTID set at the end
     of the preceding files.
 
@@ -273,7 +281,7 @@ def diff_previous_gtids(executed: GtidSet, head: FileHead) -> tuple[GtidSet, Gti
     return head.previous_gtids.subtract(executed), executed.subtract(head.previous_gtids)
 
 
-def _find_gap_between(
+def _find_gap_between_files(
     before: ScannedBinlogFile, after: ScannedBinlogFile, selection: ImportOptions
 ) -> ImportRefusedError | None:
     both = f"{before.file.display_path} and {after.file.display_path}"
@@ -321,10 +329,14 @@ def _find_gap_between(
         )
     if before.incomplete_tail_bytes and not (is_proven or selection.accepts_truncated_file):
         return _truncated_file_error(before)
-    return None if is_proven or selection.accepts_time_jump else _find_time_jump(before, after)
+    return (
+        None
+        if is_proven or selection.accepts_time_jump
+        else _find_timestamp_mismatch(before, after)
+    )
 
 
-def _find_time_jump(
+def _find_timestamp_mismatch(
     before: ScannedBinlogFile, after: ScannedBinlogFile
 ) -> ImportRefusedError | None:
     """Return an error if the timestamps of two consecutive files do not fit together, and otherwise
@@ -332,12 +344,12 @@ def _find_time_jump(
 
     Without GTIDs, only the timestamps can distinguish two histories that have the same file names.
     """
-    began = after.first_events.header.timestamp
-    if (early := before.first_events.header.timestamp - began) > 0:
+    began = after.first_events.first_event_header.timestamp
+    if (early := before.first_events.first_event_header.timestamp - began) > 0:
         when = f"{early} s before {before.file.display_path}"
     elif (
         before.next_file_name
-        and (late := began - before.file_metadata.last_time) > ROTATION_SECONDS_MAX
+        and (late := began - before.file_metadata.last_time) > GAP_BETWEEN_FILES_SECONDS_MAX
     ):
         when = f"{late} s after the end of {before.file.display_path}"
     else:
@@ -406,7 +418,7 @@ def describe_import_caveats(
             "imported"
         )
     if unchecked := [scan for scan in scans if not scan.file_metadata.start.checksum_algorithm]:
-        more = and_more_suffix(len(unchecked) - 1)
+        more = format_and_n_more_suffix(len(unchecked) - 1)
         yield (
             f"no checksums in {unchecked[0].file.display_path}{more}: "
             "only the structure was checked"

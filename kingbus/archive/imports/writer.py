@@ -18,20 +18,24 @@ import trio
 
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.backup_lists import find_backup_list_keys
-from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.errors import ConflictError, StoreError
-from kingbus.archive.file_notes import encode_search_notes
+from kingbus.archive.catalogue import ArchivedFileCatalogue
+from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
+from kingbus.archive.file_notes import encode_search_summary
 from kingbus.archive.file_upload import FileUpload
 from kingbus.archive.imports.files import ImportRefusedError, compare_stream_lengths
 from kingbus.archive.imports.scan import ScannedBinlogFile
 from kingbus.archive.imports.sequence import diff_previous_gtids
-from kingbus.archive.origin import RestoreMetadata, offset_binlog_name, pack_name_runs
+from kingbus.archive.origin import (
+    RestoreMetadata,
+    compress_file_names_to_ranges,
+    offset_binlog_name,
+)
 from kingbus.archive.pieces import (
     MID_TRANSACTION_MERGE_LEVEL,
-    PIECE_OBJECT_BYTES_MAX,
+    PARTIAL_UPLOAD_OBJECT_BYTES_MAX,
     BinlogPiece,
     BinlogPieceSet,
-    decode_piece_object,
+    decode_partial_upload_object,
 )
 from kingbus.archive.store import Store
 from kingbus.archive.verify import find_catalogue_faults
@@ -39,8 +43,8 @@ from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.versions import server_flavor_of
 from kingbus.pb.command_pb2 import ReceiverSession
-from kingbus.servers.server_info import GTID_MODE, POSITION_MODE
-from kingbus.state.by_position import GTIDS_BY_POSITION_KEY, settings_for_next_connection
+from kingbus.servers.server_info import FILE_POSITION_MODE, GTID_MODE
+from kingbus.state.by_position import PRE_GTID_MODE_GTIDS_KEY, settings_for_next_connection
 from kingbus.state.identity import derive_server_identity
 from kingbus.texts import quote_shell_word
 from kingbus.threads import BlockingCallRunner
@@ -68,7 +72,7 @@ class ImportWriter:
     def __init__(self, store: Store, compression: str) -> None:
         self._store = store
         self._compression = compression
-        catalogue = Catalogue(store)
+        catalogue = ArchivedFileCatalogue(store)
         catalogue.update_cache(catalogue.load())
         for fault in find_catalogue_faults(catalogue):
             raise self._build_refusal_error(f"is damaged: {fault.file}: {fault.problem}")
@@ -107,16 +111,21 @@ class ImportWriter:
             held = self._named.get(row.name)
             if held is None or not self._is_fully_archived(held, scan):
                 if not added:
-                    self._check_may_add(scan, held)
+                    self._require_file_fits_archive(scan, held)
                 pieces = (held.open_file_pieces if held else None) or BinlogPieceSet(at, row.name)
                 file = ArchivedFile.from_open_file_pieces(
                     row, pieces, executed, after, origin=origin
                 )
-                (self._write_whole_file if row.closed else self._write_pieces)(scan, file, pieces)
+                (self._write_whole_file if row.closed else self._write_file_as_partial_uploads)(
+                    scan, file, pieces
+                )
                 added += 1
             executed = after
             origin = replace(
-                origin, names=pack_name_runs([(row.name, IMPORTED_FILES_EPOCH)], origin.names)
+                origin,
+                names=compress_file_names_to_ranges(
+                    [(row.name, IMPORTED_FILES_EPOCH)], origin.names
+                ),
             )
         return ImportResult(executed=executed, source=source, added_file_count=added)
 
@@ -129,7 +138,7 @@ class ImportWriter:
         metadata about the source and the earlier file names. Raises ImportRefusedError if the files
         do not continue the files that the archive already has.
         """
-        first, purged = scans[0], _find_unlogged_gtids(scans[-1], purged)
+        first, purged = scans[0], _purged_gtids_not_in_any_file(scans[-1], purged)
         if not self._held:
             return (
                 1,
@@ -163,7 +172,10 @@ class ImportWriter:
             # nothing is missing.
             or not first.first_events.previous_gtids
             or offset_binlog_name(last.row.name, 1) != first.file_metadata.name
-            or (source is not None and source.source_id != first.first_events.header.server_id)
+            or (
+                source is not None
+                and source.source_id != first.first_events.first_event_header.server_id
+            )
         ):
             raise self._build_refusal_error(
                 f"ends with {last.row.served_name}, and "
@@ -172,7 +184,9 @@ class ImportWriter:
                 f"add the server's binlog files from {last.row.name} on to the import directory, "
                 f"or {OTHER_ARCHIVE_HINT}",
             )
-        names = pack_name_runs([(last.row.served_name, last.row.epoch)], last.origin.names)
+        names = compress_file_names_to_ranges(
+            [(last.row.served_name, last.row.epoch)], last.origin.names
+        )
         return last.row.ordinal + 1, last.after, replace(last.origin, names=names)
 
     def _is_fully_archived(self, held: ArchivedFile, scan: ScannedBinlogFile) -> bool:
@@ -202,7 +216,9 @@ class ImportWriter:
             )
         return more <= 0 and (held.row.closed or not scan.file_metadata.closed)
 
-    def _check_may_add(self, scan: ScannedBinlogFile, held: ArchivedFile | None) -> None:
+    def _require_file_fits_archive(
+        self, scan: ScannedBinlogFile, held: ArchivedFile | None
+    ) -> None:
         """Raise ImportRefusedError if the archive was written by a running cluster, whose own file
         numbering an import would disturb, or if it already has a different binlog file at this
         file's place in the sequence.
@@ -240,16 +256,18 @@ class ImportWriter:
         entry = trio.run(upload)
         assert entry is not None
         data = replace(
-            entry, origin=file.origin, notes=encode_search_notes(scan.tables_and_statements)
+            entry, origin=file.origin, notes=encode_search_summary(scan.tables_and_statements)
         ).encode()
-        self._put(entry.catalogue_entry_key, data, lambda found: found == data)
+        self._write_object_unless_identical(
+            entry.catalogue_entry_key, data, lambda found: found == data
+        )
         # Ignore failures to delete the file's earlier partial uploads, because deleting may be
         # forbidden and they do no harm.
-        with suppress(StoreError):
+        with suppress(ArchiveStorageError):
             for piece in pieces.all:
                 self._store.delete(pieces.object_key(piece))
 
-    def _write_pieces(
+    def _write_file_as_partial_uploads(
         self, scan: ScannedBinlogFile, file: ArchivedFile, pieces: BinlogPieceSet
     ) -> None:
         start, end = file.size, 0
@@ -259,23 +277,31 @@ class ImportWriter:
                 piece = BinlogPiece(
                     start, end, 0 if end == scan.size else MID_TRANSACTION_MERGE_LEVEL
                 )
-                self._put_piece(file, pieces.object_key(piece), piece, chunk[start - end :])
+                self._write_partial_upload(
+                    file, pieces.object_key(piece), piece, chunk[start - end :]
+                )
                 start = end
 
-    def _put_piece(self, file: ArchivedFile, key: str, piece: BinlogPiece, data: bytes) -> None:
-        encoded = file.encode_piece(piece, data, self._compression)
-        self._put(key, encoded, lambda found: decode_piece_object(found, key) == data)
+    def _write_partial_upload(
+        self, file: ArchivedFile, key: str, piece: BinlogPiece, data: bytes
+    ) -> None:
+        encoded = file.encode_partial_upload(piece, data, self._compression)
+        self._write_object_unless_identical(
+            key, encoded, lambda found: decode_partial_upload_object(found, key) == data
+        )
 
-    def _put(self, key: str, data: bytes, is_same: Callable[[bytes], bool]) -> None:
+    def _write_object_unless_identical(
+        self, key: str, data: bytes, is_same: Callable[[bytes], bool]
+    ) -> None:
         try:
             self._store.put(key, data)
-        except ConflictError:
+        except ArchiveObjectConflictError:
             # An interrupted import already wrote the object, or the store's reply was lost.
-            if not is_same(self._store.get(key, 0, PIECE_OBJECT_BYTES_MAX)):
+            if not is_same(self._store.get(key, 0, PARTIAL_UPLOAD_OBJECT_BYTES_MAX)):
                 raise
 
 
-def _find_unlogged_gtids(last: ScannedBinlogFile, purged: GtidSet) -> GtidSet:
+def _purged_gtids_not_in_any_file(last: ScannedBinlogFile, purged: GtidSet) -> GtidSet:
     """Return the GTIDs of the --gtid-purged option (`purged`) that no imported binlog file lists or
     contains.
 
@@ -305,7 +331,7 @@ def _infer_source_server(
     source and continues by GTID.
     """
     head = scans[-1].first_events
-    version, server_id = head.description.server_version, head.header.server_id
+    version, server_id = head.description.server_version, head.first_event_header.server_id
     own = next(
         (
             scan.transaction_counts_by_uuid
@@ -322,11 +348,11 @@ def _infer_source_server(
     executed = before.copy()
     for scan in scans:
         if scan.has_anonymous_transactions:
-            mode, variables = POSITION_MODE, {}
-        elif scan.gtids and mode == POSITION_MODE:
+            mode, variables = FILE_POSITION_MODE, {}
+        elif scan.gtids and mode == FILE_POSITION_MODE:
             mode, variables = (
                 GTID_MODE,
-                {GTIDS_BY_POSITION_KEY: str(executed.union(scan.first_gtid))},
+                {PRE_GTID_MODE_GTIDS_KEY: str(executed.union(scan.first_gtid))},
             )
         executed.update(scan.gtids)
     return ReceiverSession(

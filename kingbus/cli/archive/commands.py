@@ -8,13 +8,13 @@ from typing import Annotated
 import typer
 
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.descriptions import archive_fields
+from kingbus.cli.common.descriptions import format_archive_status_fields
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stdout, show_fields, show_json, show_table
 from kingbus.errors import KingbusError
@@ -39,7 +39,7 @@ _ARCHIVE_FILE_COLUMNS = {
 @archive_group.command()
 def status(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Show the state of the binlog archive."""
@@ -50,13 +50,13 @@ def status(
     elif archive is None:
         print_stdout("no archive is configured")
     else:
-        show_fields(archive_fields(archive))
+        show_fields(format_archive_status_fields(archive))
 
 
 @archive_group.command("list")
 def list_files(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """List the archived binlog files. Exits with 1 if some cannot be read."""
@@ -108,9 +108,9 @@ def decrypt(
     key_file: _KeyFileOption = None,
 ) -> None:
     """Write archived files to a directory as plain binlog files. Needs no running node."""
-    from kingbus.cli.archive.encryption import decrypt_files, store_of
+    from kingbus.cli.archive.encryption import decrypt_files, open_archive_from_options
 
-    decrypt_files(store_of(source, config, key_file), files or (), to)
+    decrypt_files(open_archive_from_options(source, config, key_file), files or (), to)
 
 
 @archive_group.command()
@@ -123,10 +123,13 @@ def keys(
     """Show which encryption keys the archive still needs, and exit with 1 if a key is missing.
     Needs no running node.
     """
-    from kingbus.cli.archive.encryption import key_uses, store_of
+    from kingbus.cli.archive.encryption import (
+        count_objects_per_encryption_key,
+        open_archive_from_options,
+    )
 
-    store = store_of(source, config, key_file)
-    uses = key_uses(store)
+    store = open_archive_from_options(source, config, key_file)
+    uses = count_objects_per_encryption_key(store)
     show_json(uses) if as_json else show_table(uses, _KEY_COLUMNS)
     if missing := [each["key"] for each in uses if each["state"] == "missing"]:
         raise store.missing_key_error(missing[0])
@@ -190,7 +193,7 @@ def import_files(
     file, the longest copy is used.
     """
     from kingbus.archive.imports.sequence import ImportOptions
-    from kingbus.cli.archive.file_import import imported
+    from kingbus.cli.archive.file_import import import_binlog_directory
     from kingbus.texts import quote_shell_word
 
     selection = ImportOptions(
@@ -200,7 +203,9 @@ def import_files(
         accepts_truncated_file=accept_cut_off,
         accepts_time_jump=accept_time_jump,
     )
-    done = imported(directory, to, config, selection, uuid=server_uuid, purged=gtid_purged)
+    done = import_binlog_directory(
+        directory, to, config, selection, uuid=server_uuid, purged=gtid_purged
+    )
     if as_json:
         show_json(done)
         return
@@ -246,19 +251,24 @@ def verify(
         ),
     ] = None,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Read and verify all archived files. Exits with 1 if a file is missing or damaged."""
-    from kingbus.cli.archive.verify import ArchiveInStore, ArchiveOfNode, store_at, verified
+    from kingbus.cli.archive.verify import (
+        AdminApiArchiveVerifier,
+        DirectArchiveVerifier,
+        open_archive_store,
+        verify_all_archived_files,
+    )
 
     if source is not None and config is None:
         raise UsageError("--from needs --config FILE, which has the archive's keys")
     if config is not None:
-        found = verified(ArchiveInStore(store_at(source, config)))
+        found = verify_all_archived_files(DirectArchiveVerifier(open_archive_store(source, config)))
     else:
         with create_admin_client(admin, token_file) as api:
-            found = verified(ArchiveOfNode(api))
+            found = verify_all_archived_files(AdminApiArchiveVerifier(api))
     faults = found["faults"]
     if as_json:
         show_json(found)

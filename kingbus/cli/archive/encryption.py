@@ -11,17 +11,21 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final, TypedDict
 
-from kingbus.archive.archived_file import CATALOGUE_KEY_PREFIX, FILES_KEY_PREFIX, ArchivedFile
+from kingbus.archive.archived_file import (
+    BINLOG_FILES_OBJECT_KEY_PREFIX,
+    CATALOGUE_OBJECT_KEY_PREFIX,
+    ArchivedFile,
+)
 from kingbus.archive.backup_lists import find_backup_list_keys
-from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.chunks import CHUNK_BYTES, COMPRESSION_SUFFIXES
+from kingbus.archive.catalogue import ArchivedFileCatalogue
+from kingbus.archive.chunks import CHUNK_BYTES, FILE_SUFFIX_BY_COMPRESSION
 from kingbus.archive.directory import DirectoryStore
 from kingbus.archive.encrypting_store import EncryptingStore
-from kingbus.archive.errors import ArchiveError, DamagedObjectError, FormerKeyError
-from kingbus.archive.pieces import PIECES_KEY_PREFIX
+from kingbus.archive.errors import ArchiveError, DamagedObjectError, MissingFormerKeyError
+from kingbus.archive.pieces import PARTIAL_UPLOADS_KEY_PREFIX
 from kingbus.archive.store import Store
 from kingbus.archive.verify import find_missing_files_and_gaps, index_files_by_name
-from kingbus.cli.archive.verify import store_at
+from kingbus.cli.archive.verify import open_archive_store
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.config.credentials import read_archive_keys
@@ -30,7 +34,7 @@ from kingbus.durable_files import sync_directory
 PARALLEL_HEADER_READS: Final = 8
 
 
-class KeyUse(TypedDict):
+class EncryptionKeyUsageRow(TypedDict):
     """One row of `kingbus archive keys`: an encryption key, and how many archive objects are
     encrypted with that key. `key` is "none" in the row for unencrypted objects.
     """
@@ -42,12 +46,14 @@ class KeyUse(TypedDict):
     state: str
 
 
-def store_of(source: str | None, config: Path | None, key_file: Path | None) -> EncryptingStore:
+def open_archive_from_options(
+    source: str | None, config: Path | None, key_file: Path | None
+) -> EncryptingStore:
     """Open the archive named by --config, or by --from and --key-file. Raises UsageError for other
     combinations.
     """
     if config is not None and key_file is None:
-        return store_at(source, config)
+        return open_archive_store(source, config)
     if config is not None or source is None or source.startswith("s3://"):
         raise UsageError("give either --config FILE, or --from DIRECTORY and --key-file FILE")
     return EncryptingStore(
@@ -57,13 +63,17 @@ def store_of(source: str | None, config: Path | None, key_file: Path | None) -> 
     )
 
 
-def key_uses(store: EncryptingStore) -> list[KeyUse]:
+def count_objects_per_encryption_key(store: EncryptingStore) -> list[EncryptionKeyUsageRow]:
     """Return one row per encryption key for `kingbus archive keys`, by reading from each archive
     object's header which key encrypted the object. Raises ArchiveError.
     """
     names = [
         name
-        for prefix in (FILES_KEY_PREFIX, CATALOGUE_KEY_PREFIX, PIECES_KEY_PREFIX)
+        for prefix in (
+            BINLOG_FILES_OBJECT_KEY_PREFIX,
+            CATALOGUE_OBJECT_KEY_PREFIX,
+            PARTIAL_UPLOADS_KEY_PREFIX,
+        )
         for name in store.names(prefix)
     ]
     names += find_backup_list_keys(store)[-1:]
@@ -72,7 +82,9 @@ def key_uses(store: EncryptingStore) -> list[KeyUse]:
         raise ArchiveError(f"{store.display_location} has no archived file")
     objects: dict[str, list[str]] = defaultdict(list)
     with ThreadPoolExecutor(PARALLEL_HEADER_READS) as threads:
-        for name, found in zip(names, threads.map(store.key_id_of, names), strict=True):
+        for name, found in zip(
+            names, threads.map(store.read_object_encryption_key_id, names), strict=True
+        ):
             if found is not None:
                 objects[found].append(name)
 
@@ -88,11 +100,11 @@ def key_uses(store: EncryptingStore) -> list[KeyUse]:
         return "not needed" if key_id in store.used_key_ids() else "not used yet"
 
     def newest_file(key_id: str) -> str | None:
-        entries = [name for name in objects[key_id] if name.startswith(CATALOGUE_KEY_PREFIX)]
+        entries = [name for name in objects[key_id] if name.startswith(CATALOGUE_OBJECT_KEY_PREFIX)]
         return entries[-1].partition("-")[2].removesuffix(".json") if entries else None
 
     return [
-        KeyUse(
+        EncryptionKeyUsageRow(
             key=key_id or "none",
             line=held.index(key_id) + 1 if key_id in held else None,
             objects=len(objects[key_id]),
@@ -110,15 +122,20 @@ def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
     If a file is damaged or its encryption key is missing, the other files are still written before
     the error is raised.
     """
-    catalogue = Catalogue(store)
+    catalogue = ArchivedFileCatalogue(store)
     catalogue.update_cache(catalogue.load())
-    files, objects = index_files_by_name(catalogue.files()), store.names(FILES_KEY_PREFIX)
-    contents = {name: (name, _verified_file_chunks(store, file)) for name, file in files.items()}
+    files, objects = (
+        index_files_by_name(catalogue.files()),
+        store.names(BINLOG_FILES_OBJECT_KEY_PREFIX),
+    )
+    contents = {
+        name: (name, _iter_verified_file_chunks(store, file)) for name, file in files.items()
+    }
     for key in objects:
-        stored_as = key.removeprefix(FILES_KEY_PREFIX)
-        name = stored_as.removesuffix(COMPRESSION_SUFFIXES["zstd"])
+        stored_as = key.removeprefix(BINLOG_FILES_OBJECT_KEY_PREFIX)
+        name = stored_as.removesuffix(FILE_SUFFIX_BY_COMPRESSION["zstd"])
         if name not in files or not files[name].row.closed:
-            contents[name] = stored_as, _raw_object_chunks(store, key)
+            contents[name] = stored_as, _iter_unverified_object_chunks(store, key)
     locked = next(iter(catalogue.locked.values()), None)
     if unknown := [name for name in names if name not in contents]:
         raise locked or ArchiveError(f"{store.display_location} has no file {unknown[0]}")
@@ -140,7 +157,7 @@ def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
             print_stdout(str(_write_file_atomically(directory, *contents[name])))
         except DamagedObjectError as error:
             faults.append(str(error))
-        except FormerKeyError as error:
+        except MissingFormerKeyError as error:
             print_stderr(
                 f"{name} is left out: decrypting the file needs key {error.key_id}, which is not "
                 "in the key file"
@@ -154,7 +171,7 @@ def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
         raise lacking
 
 
-def _verified_file_chunks(store: Store, file: ArchivedFile) -> Iterator[bytes]:
+def _iter_verified_file_chunks(store: Store, file: ArchivedFile) -> Iterator[bytes]:
     if store.size(file.key) is None:
         raise DamagedObjectError(f"{file.key} is missing")
     checksum = hashlib.sha256()
@@ -169,7 +186,7 @@ def _verified_file_chunks(store: Store, file: ArchivedFile) -> Iterator[bytes]:
         )
 
 
-def _raw_object_chunks(store: Store, key: str) -> Iterator[bytes]:
+def _iter_unverified_object_chunks(store: Store, key: str) -> Iterator[bytes]:
     """Yield the bytes of an archived binlog file whose metadata is missing from the archive. The
     bytes are decrypted, but are neither decompressed nor checked against the file's checksums.
     """

@@ -13,8 +13,8 @@ from typing import Any
 from uuid import UUID
 
 from kingbus.admin.api.schema import time_text
-from kingbus.archive.errors import ConflictError, StoreError
-from kingbus.archive.imports.files import ImportRefusedError, find_files
+from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
+from kingbus.archive.imports.files import ImportRefusedError, find_binlog_files
 from kingbus.archive.imports.sequence import (
     ImportOptions,
     describe_import_caveats,
@@ -24,28 +24,31 @@ from kingbus.archive.imports.sequence import (
 from kingbus.archive.imports.writer import OTHER_ARCHIVE_HINT, ImportWriter
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.cli.archive.verify import store_at
+from kingbus.cli.archive.verify import open_archive_store
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.output import print_stderr
-from kingbus.cli.common.progress_bar import progress_bar
-from kingbus.cli.config.file import load
-from kingbus.cli.storage.restore import PROGRESS_REPORT_SECONDS, with_archive
+from kingbus.cli.common.progress_bar import show_progress_bar
+from kingbus.cli.config.file import load_config_or_print_problems
+from kingbus.cli.storage.restore import (
+    PROGRESS_LINE_INTERVAL_SECONDS,
+    copy_config_with_archive_location,
+)
 from kingbus.config import ArchiveSection, Config
-from kingbus.daemon.startup.archive import open_store
+from kingbus.daemon.startup.archive import create_archive_store
 from kingbus.daemon.startup.options import options_of
-from kingbus.durable_files import make_directory
+from kingbus.durable_files import make_directory_durably
 from kingbus.pb.command_pb2 import ReceiverSession
-from kingbus.servers.server_info import POSITION_MODE
+from kingbus.servers.server_info import FILE_POSITION_MODE
 
 
-def imported(
+def import_binlog_directory(
     directory: Path, to: str, file: Path | None, selection: ImportOptions, *, uuid: str, purged: str
 ) -> dict[str, Any]:
     """Import a directory's binlog files into an archive, and return a summary.
 
     Nothing is written until all files have been checked. Blocks.
     """
-    uuid, before = _parse_server_options(uuid, purged)
+    uuid, before = _parse_uuid_and_gtid_purged(uuid, purged)
     archive, store = _open_archive(to, file)
     folder = None if archive.is_s3 else Path(archive.to)
     if not os.path.isdir(directory):  # noqa: PTH112 - never raises
@@ -58,7 +61,7 @@ def imported(
         # Open the destination archive now, so that a wrong encryption key is reported before the
         # slow check of all binlog files.
         ImportWriter(store, archive.compression)
-    found = find_files(directory, without=folder)
+    found = find_binlog_files(directory, without=folder)
     if not found.files:
         raise ImportRefusedError(
             "; ".join([f"{directory} has no binlog files", *found.notes]),
@@ -70,10 +73,13 @@ def imported(
     last = scans[-1]
     uuid = uuid or found.server_uuids_by_folder.get(last.file.path.parent, "")
     try:
-        with _locked_directory(folder), _show_file_progress("writing", len(files)) as begin:
+        with (
+            _create_and_lock_directory(folder),
+            _show_file_progress("writing", len(files)) as begin,
+        ):
             writer = ImportWriter(store, archive.compression)
             done = writer.write(scans, uuid=uuid, purged=before, begin=begin)
-    except ConflictError as error:
+    except ArchiveObjectConflictError as error:
         raise ImportRefusedError(str(error), hint=OTHER_ARCHIVE_HINT) from error
     except KeyboardInterrupt:
         print_stderr("interrupted: repeat the command to import the rest")
@@ -92,12 +98,12 @@ def imported(
         "notes": [
             *found.notes,
             *describe_import_caveats(scans, found.names_in_index_files),
-            *_notes_about_source(done.source),
+            *_notes_for_files_without_gtids(done.source),
         ],
     }
 
 
-def _parse_server_options(uuid: str, purged: str) -> tuple[str, GtidSet]:
+def _parse_uuid_and_gtid_purged(uuid: str, purged: str) -> tuple[str, GtidSet]:
     try:
         return uuid and str(UUID(uuid)), GtidSet.parse(purged)
     except MalformedGtidSetError as error:
@@ -110,13 +116,19 @@ def _open_archive(to: str, file: Path | None) -> tuple[ArchiveSection, Store]:
     if not to:
         raise UsageError("--to needs a directory or s3://BUCKET/PREFIX")
     bare = {"name": "import", "peer-url": "http://127.0.0.1:9590", "data-dir": os.devnull}
-    config = with_archive(load(file) if file else Config.model_validate(bare), to, option="--to")
+    config = copy_config_with_archive_location(
+        load_config_or_print_problems(file) if file else Config.model_validate(bare),
+        to,
+        option="--to",
+    )
     assert config.archive is not None
-    return config.archive, store_at(to, file) if file else open_store(options_of(config))
+    return config.archive, open_archive_store(to, file) if file else create_archive_store(
+        options_of(config)
+    )
 
 
-def _notes_about_source(source: ReceiverSession) -> Iterator[str]:
-    if source.mode != POSITION_MODE:
+def _notes_for_files_without_gtids(source: ReceiverSession) -> Iterator[str]:
+    if source.mode != FILE_POSITION_MODE:
         return
     yield "the transactions have no GTIDs: the relay needs source.mode: position"
     if not source.source_uuid:
@@ -127,7 +139,7 @@ def _notes_about_source(source: ReceiverSession) -> Iterator[str]:
 
 
 @contextmanager
-def _locked_directory(folder: Path | None) -> Iterator[None]:
+def _create_and_lock_directory(folder: Path | None) -> Iterator[None]:
     """Create the destination directory of `kingbus archive import`, and lock it for the duration of
     the `with` block, so that two imports cannot write the same temporary files. Does nothing if
     `folder` is None (an S3 archive).
@@ -139,10 +151,10 @@ def _locked_directory(folder: Path | None) -> Iterator[None]:
         # Require the parent directory to exist, because a missing parent suggests a typo or an
         # unmounted disk.
         folder.parent.stat()
-        make_directory(folder, mode=0o770)
+        make_directory_durably(folder, mode=0o770)
         descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     except OSError as error:
-        raise StoreError(f"{error.filename}: {error.strerror}") from error
+        raise ArchiveStorageError(f"{error.filename}: {error.strerror}") from error
     try:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -162,7 +174,7 @@ def _show_file_progress(what: str, total: int) -> Iterator[Callable[[str], None]
     call at the start of each file.
     """
     done, reported_at = 0, time.monotonic()
-    with progress_bar(what, total=total, counts_bytes=False) as update:
+    with show_progress_bar(what, total=total, counts_bytes=False) as update:
 
         def begin(name: str) -> None:
             nonlocal done, reported_at
@@ -170,7 +182,7 @@ def _show_file_progress(what: str, total: int) -> Iterator[Callable[[str], None]
             done += 1
             if (
                 not sys.stderr.isatty()
-                and time.monotonic() - reported_at >= PROGRESS_REPORT_SECONDS
+                and time.monotonic() - reported_at >= PROGRESS_LINE_INTERVAL_SECONDS
             ):
                 reported_at = time.monotonic()
                 print_stderr(f"{what} {name}, file {done} of {total}")

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypedDict
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import AcceptedGapData, ArchiveFaultData
-from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.errors import DamagedObjectError, StoreError
+from kingbus.archive.catalogue import ArchivedFileCatalogue
+from kingbus.archive.errors import ArchiveStorageError, DamagedObjectError
 from kingbus.archive.verify import (
     ArchivedFileVerifier,
     find_catalogue_faults,
@@ -20,9 +20,9 @@ from kingbus.archive.verify import (
     was_deleted_or_replaced,
 )
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.progress_bar import progress_bar
-from kingbus.cli.config.file import load
-from kingbus.cli.storage.restore import with_archive
+from kingbus.cli.common.progress_bar import show_progress_bar
+from kingbus.cli.config.file import load_config_or_print_problems
+from kingbus.cli.storage.restore import copy_config_with_archive_location
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -39,7 +39,7 @@ class ArchiveListing(NamedTuple):
 
     files: Sequence[tuple[str, int]]
     faults: list[tuple[str, str]]
-    gaps: Sequence[tuple[str, str]]
+    accepted_gtid_gaps: Sequence[tuple[str, str]]
     """The missing transactions that an operator accepted with `kingbus source accept-gap`, each as
     (name of the binlog file after the gap, missing GTID set).
     """
@@ -68,7 +68,7 @@ class VerifiableArchive(Protocol):
         ...
 
 
-class ArchiveOfNode:
+class AdminApiArchiveVerifier:
     """Lists and verifies archived binlog files through the admin API of a running kingbus node."""
 
     def __init__(self, api: "AdminClient") -> None:
@@ -100,23 +100,23 @@ class ArchiveOfNode:
         return ""
 
 
-class ArchiveInStore:
+class DirectArchiveVerifier:
     """Lists and verifies archived binlog files by reading S3 or the archive directory directly,
     without a running node. Only one chunk of a file is in memory at a time.
     """
 
     def __init__(self, store: "Store") -> None:
-        self._catalogue = Catalogue(store)
+        self._catalogue = ArchivedFileCatalogue(store)
 
     def files(self) -> ArchiveListing:
-        self._refresh()
+        self._reload_catalogue()
         return ArchiveListing(
             [(file.row.served_name, file.size) for file in self._catalogue.files()],
             [(fault.file, fault.problem) for fault in find_catalogue_faults(self._catalogue)],
             list_accepted_gaps(self._catalogue.files()),
         )
 
-    def _refresh(self) -> None:
+    def _reload_catalogue(self) -> None:
         self._catalogue.update_cache(self._catalogue.load())
 
     def check(self, name: str, advance: Callable[[int], None]) -> str:
@@ -126,19 +126,19 @@ class ArchiveInStore:
             try:
                 while not running.is_done:
                     advance(running.read(self._catalogue))
-            except (DamagedObjectError, StoreError) as error:
-                self._refresh()
+            except (DamagedObjectError, ArchiveStorageError) as error:
+                self._reload_catalogue()
                 if was_deleted_or_replaced(self._catalogue, file):
                     file = index_files_by_name(self._catalogue.files()).get(name)
                     continue
-                if isinstance(error, StoreError):
+                if isinstance(error, ArchiveStorageError):
                     raise
                 return str(error)
             break
         return ""
 
 
-def verified(archive: VerifiableArchive) -> ArchiveVerificationResult:
+def verify_all_archived_files(archive: VerifiableArchive) -> ArchiveVerificationResult:
     """Verify every binlog file in an archive. Return the number of files and bytes, the problems
     found, and the missing transactions that an operator has accepted with `kingbus source
     accept-gap`.
@@ -146,7 +146,7 @@ def verified(archive: VerifiableArchive) -> ArchiveVerificationResult:
     files, faults, gaps = archive.files()
     missing = {name for name, problem in faults if problem.endswith("is missing")}
     read = 0
-    with progress_bar(total=sum(size for _, size in files)) as update:
+    with show_progress_bar(total=sum(size for _, size in files)) as update:
 
         def count(size: int) -> None:
             nonlocal read
@@ -164,22 +164,22 @@ def verified(archive: VerifiableArchive) -> ArchiveVerificationResult:
     }
 
 
-def store_at(place: str | None, file: Path) -> "EncryptingStore":
+def open_archive_store(place: str | None, file: Path) -> "EncryptingStore":
     """Open the binlog archive at `place` (an S3 URL or a directory), using the credentials and
     encryption keys from the configuration file `file`. If `place` is None, open the archive that
     the file configures.
     """
     from kingbus.config import AuthSection, TlsSection
-    from kingbus.daemon.startup.archive import open_store
+    from kingbus.daemon.startup.archive import create_archive_store
     from kingbus.daemon.startup.options import options_of
 
-    config = load(file)
+    config = load_config_or_print_problems(file)
     if place is not None:
-        config = with_archive(config, place)
+        config = copy_config_with_archive_location(config, place)
     if config.archive is None:
         raise UsageError(f"{file} has no archive section: name the archive with --from")
     # Drop the source, server, auth and TLS settings from the configuration, so that opening the
     # archive does not require read access to their password and key files.
     without = {"source": None, "server": None, "channels": (), "auth": AuthSection()}
     only = config.model_copy(update={"tls": TlsSection(), **without})
-    return open_store(options_of(only))
+    return create_archive_store(options_of(only))

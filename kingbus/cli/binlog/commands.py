@@ -19,9 +19,9 @@ from kingbus.cli.common.option_values import parse_time_option
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
-    Channel,
+    ChannelOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import (
     format_channel_suffix,
@@ -39,7 +39,7 @@ binlog_group = typer.Typer(
     name="binlog", help="List, search, export or purge the binlog files.", no_args_is_help=True
 )
 
-LISTED_REPLICAS_MAX = 20
+REPLICAS_IN_PURGE_WARNING_MAX = 20
 """Before `kingbus binlog purge` deletes files, it warns about the replicas that still need them. At
 most this many replicas are named.
 """
@@ -65,9 +65,9 @@ _EVENT_COLUMNS = {
 
 @binlog_group.command("list")
 def list_files(
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """List the binlog files that a node holds."""
@@ -94,9 +94,9 @@ def purge(
             help="Purge without confirmation, even if disconnected replicas still need the files.",
         ),
     ] = False,
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Purge binlog files on all members, except the files that replicas are reading.
@@ -112,17 +112,17 @@ def purge(
         before = before and parse_time_option("--before", before, UTC).isoformat()
     until: PurgeBinlogs = {"to": to} if to else {"before": before}
     with create_admin_client(admin, token_file) as api:
-        if _warn_of_cut_off_replicas(api, channel, until) and not yes and is_on_terminal():
+        if _warn_of_replicas_needing_files(api, channel, until) and not yes and is_on_terminal():
             typer.confirm("Purge nevertheless?", abort=True, err=True)
         files = api.post_binlog_purge(until, gtids=as_json, channel=channel)
-    if note := kept_note(to, [each["name"] for each in files]):
+    if note := warning_about_unpurged_files(to, [each["name"] for each in files]):
         print_stderr(f"kingbus: warning: {note}")
     show_json(files) if as_json else show_table(files, _FILE_COLUMNS)
     start = f"now begins with {files[0]['name']}" if files else "has no files"
     report_change(f"the log{format_channel_suffix(channel)} {start}", as_json=as_json)
 
 
-def kept_note(to: str, files: Sequence[str]) -> str:
+def warning_about_unpurged_files(to: str, files: Sequence[str]) -> str:
     """Return a warning if `kingbus binlog purge --to` left older binlog files in place because they
     are still being read; otherwise return "". `files` are the names of the remaining files, oldest
     first.
@@ -135,7 +135,7 @@ def kept_note(to: str, files: Sequence[str]) -> str:
     )
 
 
-def _warn_of_cut_off_replicas(api: "AdminClient", channel: str, until: PurgeBinlogs) -> bool:
+def _warn_of_replicas_needing_files(api: "AdminClient", channel: str, until: PurgeBinlogs) -> bool:
     """Before `kingbus binlog purge`, print a warning for each disconnected replica that still needs
     a binlog file that would be deleted. Return True if there are such replicas, or if the cluster
     cannot tell right now.
@@ -153,15 +153,16 @@ def _warn_of_cut_off_replicas(api: "AdminClient", channel: str, until: PurgeBinl
             return False
         print_stderr(f"kingbus: warning: replicas may still need these files: {error}")
         return True
-    for replica in lost[:LISTED_REPLICAS_MAX]:
+    for replica in lost[:REPLICAS_IN_PURGE_WARNING_MAX]:
         name = " ".join(filter(None, (replica["host"], replica["uuid"])))
         print_stderr(
             f"kingbus: warning: replica {name}, last seen {replica['last_seen']}, was reading a "
             "purged file: it must be rebuilt if it lacks any of that file's transactions"
         )
-    if len(lost) > LISTED_REPLICAS_MAX:
+    if len(lost) > REPLICAS_IN_PURGE_WARNING_MAX:
         print_stderr(
-            f"kingbus: warning: and {len(lost) - LISTED_REPLICAS_MAX} more replicas were reading "
+            f"kingbus: warning: and {len(lost) - REPLICAS_IN_PURGE_WARNING_MAX} "
+            "more replicas were reading "
             "a file that is being purged"
         )
     return bool(lost)
@@ -179,15 +180,20 @@ def events(
     file: Annotated[str, typer.Argument(help="Name of the file, as in `kingbus binlog list`.")],
     position: Annotated[
         int,
-        typer.Option("--from", parser=option_values.integer, help="Position of the first event."),
+        typer.Option(
+            "--from", parser=option_values.parse_integer_option, help="Position of the first event."
+        ),
     ] = 4,
     limit: Annotated[
-        int, typer.Option("--limit", parser=option_values.integer, help="Maximum number of events.")
+        int,
+        typer.Option(
+            "--limit", parser=option_values.parse_integer_option, help="Maximum number of events."
+        ),
     ] = 100,
     rows: Annotated[bool, typer.Option("--rows", help="Decode the rows of row events.")] = False,
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """List the events of a file, as SHOW BINLOG EVENTS does."""
@@ -215,7 +221,7 @@ def add_rows(api: "AdminClient", channel: str, file: str, events: list[dict[str,
     node = RunningNodeBinlogFiles(api, channel)
     decode_rows(
         events,
-        lambda offset, size: node.read(file, offset, size),
+        lambda offset, size: node.read_file_range(file, offset, size),
         gaps=node.fetch_unstored_ranges(file),
     )
 

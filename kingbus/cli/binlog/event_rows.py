@@ -87,11 +87,11 @@ class _BinlogReadBuffer:
 
 def show_rows(event: dict[str, Any]) -> None:
     """Print the decoded rows of a binlog row event, one indented line per row."""
-    for line in row_lines(event):
+    for line in format_decoded_rows(event):
         print_stdout(f"    {line}")
 
 
-def row_lines(event: dict[str, Any]) -> Iterator[str]:
+def format_decoded_rows(event: dict[str, Any]) -> Iterator[str]:
     """Yield one line of text for each decoded row of an event."""
     for row in event["rows"] or ():
         if "error" in row:

@@ -10,17 +10,17 @@ import typer
 
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import check_key_file
+from kingbus.cli.common.option_values import require_data_dir_with_key_file
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
-    Channel,
+    ChannelOption,
     ClusterKeyFileOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stderr, report_change, show_json, show_table
-from kingbus.cli.common.progress_bar import progress_bar
+from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.texts import format_count_with_noun
 
 if TYPE_CHECKING:
@@ -48,9 +48,9 @@ def export(
         ),
     ] = None,
     key_file: ClusterKeyFileOption = None,
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Copy binlog files to a directory, byte-identical to the source's. Repeat the command to
@@ -59,11 +59,11 @@ def export(
     from kingbus.cli.binlog import export_writer
 
     gtids = _parse_gtid_option(gtid)
-    check_key_file(key_file, data_dir)
-    with _open_file_source(admin, token_file, data_dir, key_file, channel) as source:
-        files = export_writer.chosen(source, first=first, last=last, gtids=gtids)
-        gaps = export_writer.gaps_among(source, files, gtids)
-        with progress_bar(total=sum(file.size for file in files)) as update:
+    require_data_dir_with_key_file(key_file, data_dir)
+    with _open_binlog_export_source(admin, token_file, data_dir, key_file, channel) as source:
+        files = export_writer.select_files_to_export(source, first=first, last=last, gtids=gtids)
+        gaps = export_writer.files_preceded_by_gtid_gap(source, files, gtids)
+        with show_progress_bar(total=sum(file.size for file in files)) as update:
 
             def progress(name: str, size: int) -> None:
                 update(description=name, advance=size)
@@ -95,7 +95,7 @@ def _parse_gtid_option(text: str) -> "GtidSet | None":
 
 
 @contextmanager
-def _open_file_source(
+def _open_binlog_export_source(
     admin: str,
     token_file: Path | None,
     data_dir: Path | None,

@@ -22,11 +22,11 @@ EXPORT_READ_BYTES: Final = 4 << 20
 """How many bytes of a binlog file an export reads at a time. This is the most that the admin API
 returns per request.
 """
-COMPARED_HEAD_BYTES: Final = 1 << 10
+RESUME_CHECK_LEADING_BYTES: Final = 1 << 10
 """Before an export continues an existing binlog file on disk, this many leading bytes are compared
 with the relay's copy. They cover the FORMAT_DESCRIPTION event, which has the file's creation time.
 """
-COMPARED_TAIL_BYTES: Final = 64 << 10
+RESUME_CHECK_TRAILING_BYTES: Final = 64 << 10
 """Before an export continues an existing binlog file on disk, this many trailing bytes are compared
 with the relay's copy. That is more than a crash can leave unwritten.
 """
@@ -67,7 +67,7 @@ class BinlogExportSource(Protocol):
         """Return the executed GTID set at the end of the last file."""
         ...
 
-    def read(self, name: str, offset: int, size_max: int) -> bytes:
+    def read_file_range(self, name: str, offset: int, size_max: int) -> bytes:
         """Read up to `size_max` bytes of a file from an offset. Return no bytes beyond the file's
         end.
         """
@@ -87,7 +87,7 @@ class ExportResult:
     complete: bool
 
 
-def chosen(
+def select_files_to_export(
     source: BinlogExportSource, *, first: str = "", last: str = "", gtids: GtidSet | None = None
 ) -> list[ExportableFile]:
     """Select the binlog files to export: the files from `first` to `last` (by default all files),
@@ -119,7 +119,7 @@ def chosen(
     ]
 
 
-def gaps_among(
+def files_preceded_by_gtid_gap(
     source: BinlogExportSource, files: Sequence[ExportableFile], gtids: GtidSet | None
 ) -> list[ExportableFile]:
     """Return the binlog files that are preceded by missing transactions which an operator accepted
@@ -191,7 +191,7 @@ class _FileExporter:
         else:
             outcome = "continued" if present else "written"
             self._write(present)
-        self._update_open_marker()
+        self._update_open_file_marker()
         return ExportResult(
             name=self._file.name,
             size=self._file.size,
@@ -228,21 +228,23 @@ class _FileExporter:
         """Return whether the first `size` bytes of the relay's binlog file match the previously
         exported file at `path`. Only the beginning and the end of that range are compared.
         """
-        head, tail = min(COMPARED_HEAD_BYTES, size), min(COMPARED_TAIL_BYTES, size)
+        head, tail = min(RESUME_CHECK_LEADING_BYTES, size), min(RESUME_CHECK_TRAILING_BYTES, size)
         with path.open("rb") as opened:
             for start, count in ((0, head), (size - tail, tail)):
                 opened.seek(start)
-                if opened.read(count) != self._read(start, count):
+                if opened.read(count) != self._read_source_range(start, count):
                     return False
         return True
 
-    def _read(self, offset: int, size: int) -> bytes:
+    def _read_source_range(self, offset: int, size: int) -> bytes:
         """Read `size` bytes of the binlog file being exported, starting at `offset`. Fewer bytes
         are returned only at the file's end.
         """
         data = b""
         while len(data) < size:
-            more = self._source.read(self._file.name, offset + len(data), size - len(data))
+            more = self._source.read_file_range(
+                self._file.name, offset + len(data), size - len(data)
+            )
             if not more:
                 break
             data += more
@@ -271,7 +273,7 @@ class _FileExporter:
 
     def _copy_from_offset(self, opened: BinaryIO, at: int) -> None:
         while at < self._file.size:
-            data = self._read(at, min(EXPORT_READ_BYTES, self._file.size - at))
+            data = self._read_source_range(at, min(EXPORT_READ_BYTES, self._file.size - at))
             if not data:
                 raise ExportError(
                     f"{self._file.name} ends at {at} bytes instead of {self._file.size}"
@@ -280,7 +282,7 @@ class _FileExporter:
             at += len(data)
             self._progress(self._file.name, len(data))
 
-    def _update_open_marker(self) -> None:
+    def _update_open_file_marker(self) -> None:
         """Create the marker file `NAME.open` next to an exported binlog file that the source is
         still writing, and remove the marker once the binlog file is closed.
         """

@@ -15,9 +15,9 @@ from kingbus.cli.common.output import print_stderr
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
-    from kingbus.relay.channel_log import ChannelLog
+    from kingbus.relay.channel_log import ChannelBinlogReader
     from kingbus.relay.relays import RelayStateMachine
-    from kingbus.storage.log import LogStore
+    from kingbus.storage.log import RaftLogStore
 
 _Ts = TypeVarTuple("_Ts")
 _T = TypeVar("_T")
@@ -57,7 +57,7 @@ class RunningNodeBinlogFiles:
         status = self._api.get_binlog_server_status(channel=self._channel)
         return GtidSet.parse(status["executed_gtid_set"])
 
-    def read(self, name: str, offset: int, size_max: int) -> bytes:
+    def read_file_range(self, name: str, offset: int, size_max: int) -> bytes:
         return self._api.get_binlog_content(
             file=name, from_=offset, limit=size_max, channel=self._channel
         )
@@ -84,12 +84,12 @@ class DataDirectoryBinlogFiles:
         self._channel = channel
         self._key_file = key_file
         self._stack = ExitStack()
-        self._relay: ChannelLog
+        self._relay: ChannelBinlogReader
 
     def __enter__(self) -> Self:
         from kingbus.relay.relays import RelayStateMachine
         from kingbus.storage.directory import DataDirectory
-        from kingbus.storage.log import LogStore
+        from kingbus.storage.log import RaftLogStore
         from kingbus.storage.log_keys import load_log_keys_from_file
         from kingbus.storage.state_store import StateStore
 
@@ -101,14 +101,14 @@ class DataDirectoryBinlogFiles:
                     f"the data directory {self._path} has never been part of a cluster, so it has "
                     "no binlog files"
                 )
-            database = StateStore.open(directory.state_path)
+            database = StateStore.open(directory.rocksdb_path)
             stack.callback(database.close)
             if database.installing() is not None:
                 raise ExportError(
                     f"the node of {self._path} was stopped while it installed a Raft snapshot",
                     hint="start the node once, so that it completes the installation",
                 )
-            log = LogStore.open(
+            log = RaftLogStore.open(
                 directory.log_path,
                 segment_bytes=_READ_ONLY_SEGMENT_BYTES,
                 reserve_bytes=2 * _READ_ONLY_SEGMENT_BYTES,
@@ -136,7 +136,7 @@ class DataDirectoryBinlogFiles:
         self._stack.close()
 
     @property
-    def log(self) -> "ChannelLog":
+    def log(self) -> "ChannelBinlogReader":
         """The stored binlog of the selected replication channel. Only one `trio.run` event loop may
         use the object at a time.
         """
@@ -163,7 +163,7 @@ class DataDirectoryBinlogFiles:
     def executed_gtids(self) -> GtidSet:
         return self._relay.state.executed
 
-    def read(self, name: str, offset: int, size_max: int) -> bytes:
+    def read_file_range(self, name: str, offset: int, size_max: int) -> bytes:
         from kingbus.relay.file_content import read_chunk
 
         chunk = _run_in_trio(lambda: read_chunk(self._relay, name, offset, size_max))
@@ -178,7 +178,7 @@ appended, so a small size avoids requiring the free disk space that a running no
 """
 
 
-def _apply_committed_entries(relays: "RelayStateMachine", log: "LogStore") -> None:
+def _apply_committed_entries(relays: "RelayStateMachine", log: "RaftLogStore") -> None:
     """Apply the committed Raft log entries that the node had not yet indexed when it was killed, so
     that the export includes their events.
     """
@@ -189,7 +189,7 @@ def _apply_committed_entries(relays: "RelayStateMachine", log: "LogStore") -> No
     relays.flush_deferred_writes()
 
 
-def _has_unapplied_batch(relays: "RelayStateMachine", log: "LogStore", channel: int) -> bool:
+def _has_unapplied_batch(relays: "RelayStateMachine", log: "RaftLogStore", channel: int) -> bool:
     from kingbus.state.command import try_decode_event_batch
 
     for index in range(relays.applied_index + 1, log.last_index() + 1):

@@ -6,18 +6,18 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from kingbus.cli.binlog.next_command import suggestion
+from kingbus.cli.binlog.next_command import suggest_follow_up_command
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import check_key_file, parse_time_option
+from kingbus.cli.common.option_values import parse_time_option, require_data_dir_with_key_file
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
-    Channel,
+    ChannelOption,
     ClusterKeyFileOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
     is_explicit_admin_url,
 )
 from kingbus.cli.common.output import (
@@ -27,7 +27,7 @@ from kingbus.cli.common.output import (
     show_json,
     show_table,
 )
-from kingbus.cli.common.progress_bar import progress_bar
+from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.common.selection import (
     ConnectionIdOption,
     FromTimeOption,
@@ -106,15 +106,15 @@ def find(
         ),
     ] = None,
     key_file: ClusterKeyFileOption = None,
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Find transactions in the relay's binlog files and the archive by time, GTID, table,
     connection, statement or size.
     """
-    check_key_file(key_file, data_dir)
+    require_data_dir_with_key_file(key_file, data_dir)
     texts = {"time": time, "from": since, "to": until}
     times = {
         name: parse_time_option(f"--{name}", text) if text else None for name, text in texts.items()
@@ -125,7 +125,7 @@ def find(
     given = {name: text for name, text in given.items() if text}
     transactions: list[dict[str, Any]] = []
     warning: str | None = None
-    with progress_bar() as update:
+    with show_progress_bar() as update:
 
         def take(line: Mapping[str, Any]) -> None:
             if "found" in line:
@@ -134,10 +134,12 @@ def find(
                 update(completed=line["read"], total=line["size"])
 
         if data_dir is not None:
-            is_cut, warning = _search_directory(data_dir, key_file, channel, given, limit, take)
+            is_cut, warning = _search_binlog_in_data_directory(
+                data_dir, key_file, channel, given, limit, take
+            )
         else:
             with create_admin_client(admin, token_file) as api:
-                last = _search_node(api, channel, given, limit, take)
+                last = _search_binlog_via_admin_api(api, channel, given, limit, take)
             is_cut, warning = last["is_cut"], last["warning"]
     if any(each["rows"] is not None and each["rows"] < (min_rows or 0) for each in transactions):
         raise KingbusError(
@@ -164,11 +166,11 @@ def find(
         "--token-file": token_file,
         **current_https_options(),
     }
-    if data_dir is None and (advice := suggestion(transactions, options)):
+    if data_dir is None and (advice := suggest_follow_up_command(transactions, options)):
         report_change(advice, as_json=as_json)
 
 
-def _search_node(
+def _search_binlog_via_admin_api(
     api: "AdminClient",
     channel: str,
     given: Mapping[str, str],
@@ -190,7 +192,7 @@ def _search_node(
         raise
 
 
-def _search_directory(
+def _search_binlog_in_data_directory(
     data_dir: Path,
     key_file: Path | None,
     channel: str,

@@ -8,7 +8,9 @@ from kingbus.texts import quote_shell_words
 _ROW_CHANGE_KINDS: Final = frozenset({"insert", "update", "delete"})
 
 
-def suggestion(transactions: Sequence[Mapping[str, Any]], options: Mapping[str, object]) -> str:
+def suggest_follow_up_command(
+    transactions: Sequence[Mapping[str, Any]], options: Mapping[str, object]
+) -> str:
     """Return a hint with a follow-up command for the last transaction that `kingbus binlog find`
     listed: a dry run of `kingbus recover undo`, or `kingbus recover plan`. Return "" if there is no
     transaction with a GTID.

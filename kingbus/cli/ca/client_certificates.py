@@ -16,7 +16,7 @@ from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stdout, report_change, show_json, show_table
 
@@ -35,7 +35,7 @@ def issue(
         str, typer.Option("--ttl", metavar="DURATION", help="How long the certificate is valid.")
     ] = "365d",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Issue a TLS client certificate, for an account that requires one or that logs in with it
@@ -72,7 +72,7 @@ def issue(
 
 def issued(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """List the clients with valid certificates. Certificates marked as outdated become invalid at
@@ -96,7 +96,7 @@ def revoke(
         typer.Option("--force", help="Revoke even if no certificate is known to have this name."),
     ] = False,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Refuse all client certificates issued for a name until now, and end their connections."""
@@ -109,7 +109,7 @@ def revoke(
 
 def revoked(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """List the revoked client certificates."""

@@ -14,10 +14,10 @@ from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stdout, show_json
-from kingbus.cli.config.file import key_file_of, load
+from kingbus.cli.config.file import cluster_key_file_path, load_config_or_print_problems
 from kingbus.cli.key import ForceRotationOption, warn_of_clients
 
 ca_group = typer.Typer(name="ca", help="The cluster's certificate authority.", no_args_is_help=True)
@@ -36,7 +36,7 @@ _LocalNodeConfigOption = Annotated[
 def show(
     config: _LocalNodeConfigOption = None,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Print the cluster's CA certificate (PEM) and its fingerprint, for use with --ca or in other
@@ -46,7 +46,7 @@ def show(
         with create_admin_client(admin, token_file) as api:
             found = api.get_authority()
     else:
-        found = _authority_of_local_node(config)
+        found = _derive_ca_from_local_cluster_key(config)
     if as_json:
         show_json(found)
         return
@@ -54,18 +54,19 @@ def show(
     print_stdout(*found["certificate"].rstrip().splitlines())
 
 
-def _authority_of_local_node(file: Path) -> AuthorityData:
+def _derive_ca_from_local_cluster_key(file: Path) -> AuthorityData:
     """Compute the cluster's CA certificate and fingerprint from the cluster key of the node whose
     configuration is in `file`, without contacting any node. Raises SecretError if the key cannot be
     read.
     """
     from kingbus.security.authority_note import read_ca_generation_file
-    from kingbus.security.secrets import ClusterSecret
+    from kingbus.security.secrets import ClusterKeyring
     from kingbus.storage.layout import CERTIFICATE_AUTHORITY_FILE
 
-    config = load(file)
+    config = load_config_or_print_problems(file)
     trust = read_ca_generation_file(
-        config.data_dir / CERTIFICATE_AUTHORITY_FILE, ClusterSecret.load(key_file_of(config))
+        config.data_dir / CERTIFICATE_AUTHORITY_FILE,
+        ClusterKeyring.load(cluster_key_file_path(config)),
     )
     return {
         "fingerprint": trust.authority.fingerprint,
@@ -77,7 +78,7 @@ def _authority_of_local_node(file: Path) -> AuthorityData:
 def rotate_authority(
     force: ForceRotationOption = False,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Issue new certificates for the members, and stop accepting their earlier certificates."""

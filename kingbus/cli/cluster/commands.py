@@ -19,10 +19,10 @@ from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stdout, show_json
-from kingbus.cli.common.progress_bar import progress_bar
+from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.errors import REPLACE_MEMBER_ADVICE, KingbusError
 from kingbus.procedures.progress import ProgressBarUpdate
 
@@ -38,7 +38,7 @@ cluster_group = typer.Typer(
 _Reply = TypeVar("_Reply")
 _HTTP_GONE = 410
 STATE_COMPARISON_ATTEMPTS = 20
-COMPARED_INDEX_LEAD_MAX = 4096
+COMPARISON_ENTRIES_AHEAD_MAX = 4096
 """`kingbus cluster scrub` compares the nodes' states at a Raft index that no node has passed yet.
 That index is at most this many entries in the future, which a busy cluster reaches in a second or
 two.
@@ -69,19 +69,19 @@ class RaftIndexUnavailableError(ComparisonIncompleteError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Node:
+class MemberAdminClient:
     """A cluster member's name and the client for its admin API. Only one thread may use the client
     at a time.
     """
 
     name: str
-    api: "AdminClient"
+    admin_client: "AdminClient"
 
 
 @cluster_group.command()
 def scrub(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Check that all nodes have the same Raft log and the same binlog metadata, and show any
@@ -90,7 +90,7 @@ def scrub(
     with ExitStack() as stack:
         nodes = _connect_to_all_nodes(stack, admin, token_file)
         pool = stack.enter_context(ThreadPoolExecutor(len(nodes)))
-        found = _compare_nodes(nodes, pool)
+        found = _compare_logs_and_states(nodes, pool)
     if as_json:
         show_json(found)
     else:
@@ -101,9 +101,11 @@ def scrub(
         raise NodesDifferError("; ".join(found["differ"]))
 
 
-def _connect_to_all_nodes(stack: ExitStack, admin: str, token_file: Path | None) -> list[Node]:
+def _connect_to_all_nodes(
+    stack: ExitStack, admin: str, token_file: Path | None
+) -> list[MemberAdminClient]:
     members = stack.enter_context(create_admin_client(admin, token_file)).get_cluster()
-    nodes: dict[str, Node] = {}
+    nodes: dict[str, MemberAdminClient] = {}
     for member in members:
         if not member["adminURLs"]:
             raise ComparisonIncompleteError(f"{member['name']} has not announced its admin URL")
@@ -114,21 +116,23 @@ def _connect_to_all_nodes(stack: ExitStack, admin: str, token_file: Path | None)
                 hint="give each node an admin-url at which it can be reached from here",
             )
         api = stack.enter_context(create_admin_client(url, token_file, via=admin))
-        nodes[url] = Node(name=member["name"], api=api)
+        nodes[url] = MemberAdminClient(name=member["name"], admin_client=api)
     return list(nodes.values())
 
 
-class _AllNodes:
+class _ParallelNodeRequester:
     """Sends each request to all nodes in parallel, and raises ComparisonIncompleteError if any node
     does not answer.
     """
 
-    def __init__(self, nodes: Sequence[Node], pool: ThreadPoolExecutor) -> None:
+    def __init__(self, nodes: Sequence[MemberAdminClient], pool: ThreadPoolExecutor) -> None:
         self._nodes = nodes
         self._pool = pool
 
-    def _ask_each(self, request: Callable[["AdminClient"], _Reply]) -> dict[str, _Reply]:
-        futures = {node.name: self._pool.submit(request, node.api) for node in self._nodes}
+    def _request_from_all_nodes(
+        self, request: Callable[["AdminClient"], _Reply]
+    ) -> dict[str, _Reply]:
+        futures = {node.name: self._pool.submit(request, node.admin_client) for node in self._nodes}
         answers = {}
         for name, future in futures.items():
             try:
@@ -140,23 +144,27 @@ class _AllNodes:
         return answers
 
     def fetch_statuses(self) -> dict[str, NodeStatusData]:
-        return self._ask_each(lambda api: api.get_status())
+        return self._request_from_all_nodes(lambda api: api.get_status())
 
     def fetch_log_hashes(self, begin: int, end: int) -> dict[str, HashData]:
-        return self._ask_each(lambda api: api.get_storage_hash(from_index=begin, through_index=end))
+        return self._request_from_all_nodes(
+            lambda api: api.get_storage_hash(from_index=begin, through_index=end)
+        )
 
     def fetch_state_hashes(self, index: int) -> dict[str, StateHashData]:
-        return self._ask_each(lambda api: api.get_storage_state(index=index))
+        return self._request_from_all_nodes(lambda api: api.get_storage_state(index=index))
 
 
-def _compare_nodes(nodes: Sequence[Node], pool: ThreadPoolExecutor) -> dict[str, Any]:
-    all_nodes = _AllNodes(nodes, pool)
-    state, differ = _compare_state(all_nodes)
+def _compare_logs_and_states(
+    nodes: Sequence[MemberAdminClient], pool: ThreadPoolExecutor
+) -> dict[str, Any]:
+    all_nodes = _ParallelNodeRequester(nodes, pool)
+    state, differ = _compare_state_hashes(all_nodes)
     views = all_nodes.fetch_statuses()
     first = max(view["first_index"] for view in views.values())
     through = min(view["applied_index"] for view in views.values())
     files = []
-    with progress_bar(total=through - first + 1, counts_bytes=False) as update:
+    with show_progress_bar(total=through - first + 1, counts_bytes=False) as update:
         for name, begin, end in _split_index_range_by_file(nodes[0], first, through):
             compared, wrong = _compare_log_range(all_nodes, begin, end, update)
             is_left = compared <= end
@@ -174,13 +182,13 @@ def _compare_nodes(nodes: Sequence[Node], pool: ThreadPoolExecutor) -> dict[str,
 
 
 def _split_index_range_by_file(
-    node: Node, first: int, through: int
+    node: MemberAdminClient, first: int, through: int
 ) -> Iterator[tuple[str, int, int]]:
     """Split the Raft log indexes from `first` to `through` into one range per binlog file, and
     yield (file name, first index, last index), so that differences between nodes can be reported by
     file.
     """
-    held = node.api.get_binlog_files(gtids=False)
+    held = node.admin_client.get_binlog_files(gtids=False)
     files = [file for file in held if file["first_index"] <= through]
     begins = [("before the first file", first)]
     begins += [(file["name"], max(first, file["first_index"])) for file in files]
@@ -190,7 +198,7 @@ def _split_index_range_by_file(
 
 
 def _compare_log_range(
-    all_nodes: _AllNodes, begin: int, end: int, update: ProgressBarUpdate
+    all_nodes: _ParallelNodeRequester, begin: int, end: int, update: ProgressBarUpdate
 ) -> tuple[int, list[str]]:
     """Compare the hashes of all nodes' Raft log entries from index `begin` to `end`, skipping
     entries that a node has purged in the meantime.
@@ -204,7 +212,7 @@ def _compare_log_range(
         try:
             answers = all_nodes.fetch_log_hashes(at, end)
         except RaftIndexUnavailableError:
-            first = _first_common_index(all_nodes)
+            first = _first_index_stored_on_all_nodes(all_nodes)
             if first <= at:
                 raise
             update(advance=min(first, end + 1) - at)
@@ -223,7 +231,7 @@ def _compare_log_range(
     return begin, list(wrong)
 
 
-def _first_common_index(all_nodes: _AllNodes) -> int:
+def _first_index_stored_on_all_nodes(all_nodes: _ParallelNodeRequester) -> int:
     """Return the first log index that every node still stores."""
     return max(view["first_index"] for view in all_nodes.fetch_statuses().values())
 
@@ -241,7 +249,7 @@ def _find_differing_nodes(values: dict[str, str]) -> list[str]:
     return [name for name, each in values.items() if each != value]
 
 
-def _compare_state(all_nodes: _AllNodes) -> tuple[str, list[str]]:
+def _compare_state_hashes(all_nodes: _ParallelNodeRequester) -> tuple[str, list[str]]:
     """Compare the hashes of all nodes' replicated state (such as binlog files and GTID sets) at the
     same Raft index. Return a summary and a list of the differences.
 
@@ -258,7 +266,7 @@ def _compare_state(all_nodes: _AllNodes) -> tuple[str, list[str]]:
             # further ahead next time. If the nodes never reached the index, the write load has
             # ended, so compare at the current index.
             lead = (
-                min(2 * lead + 1, COMPARED_INDEX_LEAD_MAX)
+                min(2 * lead + 1, COMPARISON_ENTRIES_AHEAD_MAX)
                 if isinstance(error, RaftIndexUnavailableError)
                 else 0
             )

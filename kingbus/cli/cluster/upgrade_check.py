@@ -16,14 +16,14 @@ from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stdout, show_json, show_table
 from kingbus.errors import KingbusError
 from kingbus.health.released_texts import iter_member_problems
 from kingbus.health.source_effects import find_refused_login_problem
 from kingbus.inputs.units import format_size
-from kingbus.problems import NEXT_LOGIN_FAILS_TEXT
+from kingbus.problems import NEXT_LOGIN_FAILS_WARNING_PREFIX
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -49,7 +49,7 @@ class MemberUpgradeState:
     name: str
     role: str
     version: str | None
-    log_version: int | None
+    raft_log_format_version: int | None
     applied_index: int | None
     is_lagging: bool = False
     behind_bytes: int | None = None
@@ -58,37 +58,40 @@ class MemberUpgradeState:
 
 def upgrade_check(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Show which members can be stopped now, one at a time, without stopping the cluster.
 
     Exits with 1 if any member cannot be stopped.
     """
-    from kingbus.node.lag import CAUGHT_UP_LAG_SECONDS
+    from kingbus.node.lag import CAUGHT_UP_LAG_THRESHOLD_SECONDS
 
     members, warnings = _fetch_member_states(admin, token_file)
     if len({each.applied_index for each in members} - {None}) > 1:
         # The members' applied Raft indexes differ. Sample again after a pause to find the members
         # that really lag, because older kingbus versions do not report their lag in seconds.
-        time.sleep(CAUGHT_UP_LAG_SECONDS)
-        members = compared(members, _fetch_member_states(admin, token_file)[0])
+        time.sleep(CAUGHT_UP_LAG_THRESHOLD_SECONDS)
+        members = mark_lagging_members(members, _fetch_member_states(admin, token_file)[0])
     has_leader = any(each.role == "leader" for each in members)
     refusal = _find_source_login_refusal(admin, token_file) if has_leader else None
     if refusal is not None:
         warnings.append(". ".join(refusal))
-    rows = rows_of(members, can_reconnect=refusal is None)
+    rows = build_upgrade_table_rows(members, can_reconnect=refusal is None)
     ready = all(row["can_stop"] for row in rows)
     if as_json:
         show_json({"ready": ready, "program": __version__, "members": rows, "warnings": warnings})
     else:
-        print_stdout(verdict_of(rows))
+        print_stdout(summarize_stoppable_members(rows))
         print_stdout("")
         show_table(
-            [row | {"lacks": _format_lag(row), "stop_now": _stop_now_text(row)} for row in rows],
+            [
+                row | {"lacks": _format_lag(row), "stop_now": _format_can_stop_column(row)}
+                for row in rows
+            ],
             _UPGRADE_TABLE_COLUMNS,
         )
-        if note := note_of(members):
+        if note := explain_mixed_log_versions(members):
             print_stdout("", note)
         for warning in warnings:
             print_stdout("", f"Warning: {warning}")
@@ -126,7 +129,7 @@ def _fetch_member_states(
                 # Prefer the kingbus version that the member reports itself. After an upgrade, the
                 # version in the replicated member list is updated only a moment later.
                 version=(status.get("version") if status else None) or member["version"],
-                log_version=status.get("log_version") if status else None,
+                raft_log_format_version=status.get("log_version") if status else None,
                 applied_index=applied,
                 behind_bytes=status.get("behind_bytes") if status else None,
                 behind_seconds=status.get("behind_seconds") if status else None,
@@ -198,7 +201,7 @@ def _fetch_applied_index(
     return None
 
 
-def compared(
+def mark_lagging_members(
     before: Sequence[MemberUpgradeState], now: Sequence[MemberUpgradeState]
 ) -> list[MemberUpgradeState]:
     """Return the members in the second sample `now`, with `is_lagging` set for each member that has
@@ -211,7 +214,7 @@ def compared(
     ]
 
 
-def rows_of(
+def build_upgrade_table_rows(
     members: Sequence[MemberUpgradeState], *, can_reconnect: bool = True
 ) -> list[dict[str, Any]]:
     """Build the table of `kingbus cluster upgrade-check`: one row per member, in the recommended
@@ -243,13 +246,13 @@ def rows_of(
             ]
             reason = ", ".join(faults) or "the cluster has too few voters to do without one"
         elif member.role == "leader" and not can_reconnect:
-            reason = NEXT_LOGIN_FAILS_TEXT
+            reason = NEXT_LOGIN_FAILS_WARNING_PREFIX
         rows.append(
             {
                 "name": member.name,
                 "role": member.role,
                 "version": member.version,
-                "log_version": member.log_version,
+                "log_version": member.raft_log_format_version,
                 "behind": behind[member.name],
                 "behind_bytes": member.behind_bytes,
                 "behind_seconds": member.behind_seconds,
@@ -268,13 +271,13 @@ def _format_lag(row: Mapping[str, Any]) -> str | None:
     return f"{format_size(row['behind_bytes'])}, {row['behind_seconds']} s"
 
 
-def _stop_now_text(row: Mapping[str, Any]) -> str:
+def _format_can_stop_column(row: Mapping[str, Any]) -> str:
     if not row["can_stop"]:
         return f"no: {row['reason']}"
     return "yes" if row["behind"] is not None else "it does not answer"
 
 
-def verdict_of(rows: Sequence[Mapping[str, Any]]) -> str:
+def summarize_stoppable_members(rows: Sequence[Mapping[str, Any]]) -> str:
     """Return the headline of `kingbus cluster upgrade-check`: one sentence that says which members
     can be stopped now without stopping the cluster.
     """
@@ -290,14 +293,14 @@ def verdict_of(rows: Sequence[Mapping[str, Any]]) -> str:
     return "No member can be stopped now without stopping the cluster"
 
 
-def note_of(members: Sequence[MemberUpgradeState]) -> str:
+def explain_mixed_log_versions(members: Sequence[MemberUpgradeState]) -> str:
     """Explain what it means for a rolling upgrade that the cluster members support different
     versions of the Raft log format. Return "" if all members support the same version.
     """
-    versions = {each.log_version for each in members if each.log_version}
+    versions = {each.raft_log_format_version for each in members if each.raft_log_format_version}
     if len(versions) < 2:
         return ""
-    oldest = [each.name for each in members if each.log_version == min(versions)]
+    oldest = [each.name for each in members if each.raft_log_format_version == min(versions)]
     who = f"{', '.join(oldest)} {'is' if len(oldest) == 1 else 'are'}"
     return (
         f"Until {who} upgraded, the cluster writes only what log version {min(versions)} "

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kingbus.api_types import ClusterMemberData
-from kingbus.cli.common.cluster_identity import identify_announcing_cluster
+from kingbus.cli.common.cluster_identity import fetch_expected_cluster_identity
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.output import print_stderr
 from kingbus.errors import KingbusError
@@ -31,7 +31,7 @@ class ClusterConnection:
         self._token_file = token_file
         self.api: AdminClient = stack.enter_context(create_admin_client(admin, token_file))
         self._members = self.api.get_cluster()
-        self._announcer = identify_announcing_cluster(self.api, self._members)
+        self._announcer = fetch_expected_cluster_identity(self.api, self._members)
 
     def switch_member(self) -> bool:
         """Point `api` at a cluster member that answers, preferring a member that has caught up with
@@ -44,7 +44,7 @@ class ClusterConnection:
         current = [url for url, is_current in found if is_current]
         url = current[0] if current else found[0][0]
         if url != before:
-            self.api = self._stack.enter_context(self._client(url))
+            self.api = self._stack.enter_context(self._create_admin_client(url))
             print_stderr(
                 f"kingbus: switching to another cluster member: going on with {url} instead of "
                 f"{before}"
@@ -59,7 +59,7 @@ class ClusterConnection:
         with suppress(KingbusError):
             self._members = self.api.get_cluster(seconds=MEMBER_REQUEST_SECONDS_MAX)
 
-    def _client(self, url: str) -> "AdminClient":
+    def _create_admin_client(self, url: str) -> "AdminClient":
         return create_admin_client(
             url, self._token_file, via=self._admin, announcer=self._announcer
         )
@@ -74,7 +74,7 @@ class ClusterConnection:
         from kingbus.cli.common.member_client import is_catching_up
 
         for url in member["adminURLs"][:1]:
-            with suppress(KingbusError), self._client(url) as api:
+            with suppress(KingbusError), self._create_admin_client(url) as api:
                 status = api.get_status(seconds=MEMBER_REQUEST_SECONDS_MAX)
                 if status["id"] == member["Id"]:
                     is_behind = is_catching_up(api, seconds=MEMBER_REQUEST_SECONDS_MAX)

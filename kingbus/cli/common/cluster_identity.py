@@ -25,7 +25,7 @@ class ClusterIdentity:
     drawn: str = ""
     fingerprint: str = ""
 
-    def matches(self, other: "ClusterIdentity") -> bool | None:
+    def is_same_cluster(self, other: "ClusterIdentity") -> bool | None:
         """Return whether both identities belong to the same cluster, or None if that cannot be
         determined.
 
@@ -74,7 +74,7 @@ class ExpectedCluster:
     all_members_report_identity: bool
 
 
-def identify_announcing_cluster(
+def fetch_expected_cluster_identity(
     api: "AdminClient", members: "Sequence[ClusterMemberData]"
 ) -> ExpectedCluster:
     """Fetch the cluster identity of the node behind `api`, so that the other nodes in its member

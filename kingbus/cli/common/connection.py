@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from kingbus.cli.common import logins
-from kingbus.cli.common.cluster_identity import ExpectedCluster, identify_announcing_cluster
+from kingbus.cli.common.cluster_identity import ExpectedCluster, fetch_expected_cluster_identity
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import read_token_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, StoredLoginUrl
@@ -46,7 +46,7 @@ def create_admin_client(
       down. Commands about one specific node set `asks_others` to False.
     """
     from kingbus.admin.api.client import AdminApiError, AdminClient
-    from kingbus.cli.common.member_client import MemberClient
+    from kingbus.cli.common.member_client import MemberFailoverAdminClient
     from kingbus.security.secrets import Secret
 
     if not is_http_url(admin):
@@ -54,7 +54,7 @@ def create_admin_client(
             f"{quote_unless_password(admin)} is not an admin URL: write http://HOST:PORT"
         )
     token = read_token_option(token_file)
-    known = logins.load() if not is_public else logins.Logins()
+    known = logins.load_stored_logins() if not is_public else logins.StoredClusterLogins()
     login = known.find_by_url(via or admin, counts_authority=not has_ca_option())
     others = (
         login.fallback_urls(admin)
@@ -90,17 +90,17 @@ def create_admin_client(
     options |= {"token": token, "tls": tls}
     is_own = tls is not None and login is not None and login.is_own and not has_ca_option()
     if via and via.rstrip("/") != admin.rstrip("/"):
-        announcer = announcer or _identify_cluster_at(via, token_file)
-        return MemberClient(
+        announcer = announcer or _fetch_cluster_identity_at_url(via, token_file)
+        return MemberFailoverAdminClient(
             admin,
-            login=logins.Login(urls=(via,), identity=announcer.identity),
+            login=logins.StoredClusterLogin(urls=(via,), identity=announcer.identity),
             is_announced=announcer.all_members_report_identity,
             is_proved_by_tls=is_own,
             **options,
         )
     if login is None or via or not _uses_stored_login(admin, token_file, login):
         return AdminClient(admin, **options)
-    return MemberClient(
+    return MemberFailoverAdminClient(
         admin,
         login=login,
         others=others if asks_others else (),
@@ -111,19 +111,21 @@ def create_admin_client(
     )
 
 
-def _uses_stored_login(admin: str, token_file: Path | None, login: logins.Login) -> bool:
+def _uses_stored_login(
+    admin: str, token_file: Path | None, login: logins.StoredClusterLogin
+) -> bool:
     """Return whether the command's admin URL or token comes from the login that `kingbus login`
     stored. Only then must the node be verified as a member of that login's cluster.
     """
     return isinstance(admin, StoredLoginUrl) or (token_file is None and bool(login.token))
 
 
-def _identify_cluster_at(admin: str, token_file: Path | None) -> ExpectedCluster:
+def _fetch_cluster_identity_at_url(admin: str, token_file: Path | None) -> ExpectedCluster:
     """Ask the node at this admin URL for its cluster's identity, against which other members are
     verified before they are sent credentials. Raises AdminApiError.
     """
     with create_admin_client(admin, token_file) as api:
-        return identify_announcing_cluster(api, api.get_cluster())
+        return fetch_expected_cluster_identity(api, api.get_cluster())
 
 
 def is_http_url(text: str) -> bool:

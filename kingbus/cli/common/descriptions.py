@@ -29,7 +29,7 @@ _SUMMARY_FIELD_LABELS: Final = {
 }
 
 
-def source_fields(source: ApiStatusData) -> dict[str, object]:
+def format_source_status_fields(source: ApiStatusData) -> dict[str, object]:
     """Convert the admin API's reply from `/binlog/syncer/status` into the label/value pairs that
     `kingbus source status` prints.
     """
@@ -81,7 +81,7 @@ def describe_source_encryption(source: ApiStatusData) -> str:
     return f"{state} (--tls {mode})" if mode else state
 
 
-def listener_fields(listener: ApiStatusData) -> dict[str, object]:
+def format_listener_status_fields(listener: ApiStatusData) -> dict[str, object]:
     """Convert the admin API's reply from `/binlog/server/status` into the label/value pairs that
     `kingbus server status` prints.
     """
@@ -94,7 +94,7 @@ def listener_fields(listener: ApiStatusData) -> dict[str, object]:
     return _non_empty_fields(fields | _binlog_position_fields(listener))
 
 
-def archive_fields(archive: ApiStatusData) -> dict[str, object]:
+def format_archive_status_fields(archive: ApiStatusData) -> dict[str, object]:
     """Convert the admin API's reply from `/archive` into the label/value pairs that `kingbus
     archive status` prints.
     """
@@ -120,7 +120,7 @@ def archive_fields(archive: ApiStatusData) -> dict[str, object]:
     return _non_empty_fields(fields)
 
 
-def summary_fields(summary: ApiStatusData) -> dict[str, object]:
+def label_restore_summary_fields(summary: ApiStatusData) -> dict[str, object]:
     """Convert the result of `kingbus storage recover` or `kingbus storage restore` into label/value
     pairs for printing, by replacing its JSON keys with readable labels.
     """

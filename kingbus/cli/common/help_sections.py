@@ -71,7 +71,7 @@ heading to the space-separated subcommands listed under that heading.
 """
 OTHER_COMMANDS_HEADING: Final = "Other commands"
 
-_RECOVERY_END_OPTIONS: Final = "--before --after --until --without --only"
+_RECOVERY_TARGET_OPTIONS: Final = "--before --after --until --without --only"
 COMMON_OPTIONS_BY_COMMAND: Final = {
     "run": "--config --source --data-dir --server-user --listen",
     "user create": "--role --host --password-file",
@@ -85,10 +85,10 @@ COMMON_OPTIONS_BY_COMMAND: Final = {
     "binlog export": "--to --from --until",
     "binlog find": "--table --kind --statement --time --from --to",
     "archive import": "--to --config",
-    "recover plan": f"--target --backup --backup-gtids {_RECOVERY_END_OPTIONS}",
-    "recover run": f"--target --target-password-file --backup {_RECOVERY_END_OPTIONS}",
+    "recover plan": f"--target --backup --backup-gtids {_RECOVERY_TARGET_OPTIONS}",
+    "recover run": f"--target --target-password-file --backup {_RECOVERY_TARGET_OPTIONS}",
     "recover undo": "--target --target-password-file --from --to --table --apply",
-    "recover begin": _RECOVERY_END_OPTIONS,
+    "recover begin": _RECOVERY_TARGET_OPTIONS,
     "storage restore": "--from --config",
 }
 """The most commonly used options of each command that has many options. `--help` lists them first,
@@ -96,7 +96,7 @@ in this order.
 """
 _CONNECTION_OPTION_NAMES: Final = ("--admin", "--token-file", "--ca", "--cert", "--key")
 _HELP_WIDTH_MIN: Final = 36
-_OPTION_COLUMN_MAX: Final = 30
+_OPTION_COLUMN_WIDTH_MAX: Final = 30
 _HelpRowsByName = dict[str, tuple[str, str]]
 
 
@@ -104,32 +104,36 @@ def add_help_sections(command: Any, path: str = "") -> Any:
     """Make `--help` of a command and all its subcommands group the options and subcommands under
     headings.
     """
-    command.format_help = partial(_fit_to_terminal, command.format_help)
-    command.format_options = partial(_write_sections, command, path)
+    command.format_help = partial(_write_help_at_terminal_width, command.format_help)
+    command.format_options = partial(_write_help_sections, command, path)
     for name, subcommand in getattr(command, "commands", {}).items():
         add_help_sections(subcommand, f"{path} {name}".lstrip())
     return command
 
 
-def _fit_to_terminal(write_help: Callable[[Any, Any], None], context: Any, formatter: Any) -> None:
+def _write_help_at_terminal_width(
+    write_help: Callable[[Any, Any], None], context: Any, formatter: Any
+) -> None:
     """Write the help within the terminal's width; typer alone never wraps below 50 columns."""
     columns = shutil.get_terminal_size().columns
     formatter.width = min(formatter.width, max(columns - 2, _HELP_WIDTH_MIN))
     write_help(context, formatter)
 
 
-def _write_sections(command: Any, path: str, context: Any, formatter: Any) -> None:
+def _write_help_sections(command: Any, path: str, context: Any, formatter: Any) -> None:
     options = {
         parameter.opts[0]: record
         for parameter in command.get_params(context)
         if (record := parameter.get_help_record(context)) is not None
     }
-    arguments = _take_rows(options, [name for name in options if not name.startswith("-")])
+    arguments = _pop_help_rows(options, [name for name in options if not name.startswith("-")])
     # List --token-file and similar options under the heading for reaching the cluster only if the
     # command has --admin. In `kingbus run`, for example, --token-file configures the node itself.
-    connection = _take_rows(options, list(_CONNECTION_OPTION_NAMES)) if "--admin" in options else {}
-    everyday = _take_rows(options, COMMON_OPTIONS_BY_COMMAND.get(path, "").split())
-    column_max = min(_OPTION_COLUMN_MAX, formatter.width * 2 // 5)
+    connection = (
+        _pop_help_rows(options, list(_CONNECTION_OPTION_NAMES)) if "--admin" in options else {}
+    )
+    everyday = _pop_help_rows(options, COMMON_OPTIONS_BY_COMMAND.get(path, "").split())
+    column_max = min(_OPTION_COLUMN_WIDTH_MAX, formatter.width * 2 // 5)
     for title, rows in (
         ("Arguments", arguments),
         ("Options", everyday),
@@ -140,10 +144,10 @@ def _write_sections(command: Any, path: str, context: Any, formatter: Any) -> No
             with formatter.section(title):
                 formatter.write_dl(list(rows.values()), col_max=column_max)
     if subcommands := getattr(command, "commands", {}):
-        _write_commands(subcommands, COMMANDS_BY_HELP_HEADING.get(path, {}), formatter)
+        _write_subcommands_section(subcommands, COMMANDS_BY_HELP_HEADING.get(path, {}), formatter)
 
 
-def _write_commands(
+def _write_subcommands_section(
     subcommands: Mapping[str, Any], purposes: Mapping[str, str], formatter: Any
 ) -> None:
     """Write the "Commands:" section of `--help`: each subcommand under its heading from `purposes`,
@@ -158,7 +162,7 @@ def _write_commands(
         if not subcommand.hidden
     }
     column = max(map(len, rows)) + 4
-    sections = {title: _take_rows(rows, names.split()) for title, names in purposes.items()}
+    sections = {title: _pop_help_rows(rows, names.split()) for title, names in purposes.items()}
     blocks = []
     for title, section in (sections | {OTHER_COMMANDS_HEADING: rows}).items():
         lines = [
@@ -177,7 +181,7 @@ def _write_commands(
     formatter.write("\nCommands:\n" + "\n\n".join(blocks) + "\n")
 
 
-def _take_rows(rows: _HelpRowsByName, names: list[str]) -> _HelpRowsByName:
+def _pop_help_rows(rows: _HelpRowsByName, names: list[str]) -> _HelpRowsByName:
     """Remove the `--help` rows of the named options or subcommands from `rows`, and return them in
     the order of `names`. Unknown names are ignored.
     """

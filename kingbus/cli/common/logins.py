@@ -26,7 +26,7 @@ LOGINS_PATH_ENV_VARIABLE = "KINGBUS_LOGINS"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Login:
+class StoredClusterLogin:
     """The data that `kingbus login` stores for one cluster. `urls` are the members' admin URLs,
     starting with the URL that the user gave.
 
@@ -66,7 +66,7 @@ class Login:
             and (_is_loopback_url(url) or not _is_loopback_url(each))
         )
 
-    def with_members(self, members: "Sequence[MemberData]") -> Self:
+    def copy_with_member_urls(self, members: "Sequence[MemberData]") -> Self:
         """Return a copy of this stored login with the admin URLs of the cluster's current members.
 
         The URL that the user gave to `kingbus login` stays first even if its member was removed,
@@ -82,12 +82,12 @@ def _is_loopback_url(url: str) -> bool:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Logins:
+class StoredClusterLogins:
     """All cluster logins that `kingbus login` has stored for this user, the most recent first."""
 
-    all: tuple[Login, ...] = ()
+    all: tuple[StoredClusterLogin, ...] = ()
 
-    def find_by_url(self, url: str, *, counts_authority: bool = True) -> Login | None:
+    def find_by_url(self, url: str, *, counts_authority: bool = True) -> StoredClusterLogin | None:
         """Return the stored `kingbus login` data for an admin URL, or None.
 
         A member that joined after the login has an unknown URL. For an unknown https URL, the most
@@ -107,7 +107,7 @@ class Logins:
             return latest
         return None
 
-    def with_login(self, login: Login) -> "Logins":
+    def copy_with_login_added(self, login: StoredClusterLogin) -> "StoredClusterLogins":
         """Return a copy of the stored logins with `login` added as the most recent. An older login
         that shares an admin URL is dropped, unless it is known to be for a different cluster and
         was made with a different URL.
@@ -116,11 +116,14 @@ class Logins:
             each
             for each in self.all
             if not set(each.urls) & set(login.urls)
-            or (each.urls[0] != login.urls[0] and each.identity.matches(login.identity) is False)
+            or (
+                each.urls[0] != login.urls[0]
+                and each.identity.is_same_cluster(login.identity) is False
+            )
         )
         return replace(self, all=(login, *others))
 
-    def without(self, url: str) -> "Logins":
+    def without(self, url: str) -> "StoredClusterLogins":
         """Return the logins except those that contain this URL."""
         return replace(self, all=tuple(each for each in self.all if url not in each.urls))
 
@@ -133,7 +136,7 @@ def logins_file_path() -> Path:
     return (Path(base) if base else Path.home() / ".config") / "kingbus" / LOGINS_FILE_NAME
 
 
-def load() -> Logins:
+def load_stored_logins() -> StoredClusterLogins:
     """Read the logins file; a missing file means no logins. Raises UsageError if the file is
     invalid or readable by other users.
     """
@@ -142,7 +145,7 @@ def load() -> Logins:
         status = file.stat()
         text = file.read_text(encoding="utf-8")
     except (FileNotFoundError, NotADirectoryError):
-        return Logins()
+        return StoredClusterLogins()
     except OSError as error:
         raise UsageError(f"{file}: {error.strerror}") from None
     except UnicodeDecodeError:
@@ -153,9 +156,9 @@ def load() -> Logins:
         )
     try:
         data = json.loads(text)
-        found = [Login.from_json(each) for each in data["logins"]]
+        found = [StoredClusterLogin.from_json(each) for each in data["logins"]]
         known = data.get("identities", {})
-        return Logins(
+        return StoredClusterLogins(
             all=tuple(
                 replace(each, identity=ClusterIdentity(**known.get(each.urls[0], {})))
                 for each in found
@@ -167,15 +170,15 @@ def load() -> Logins:
         ) from None
 
 
-def update_stored_login(before: Login, after: Login) -> None:
+def update_stored_login(before: StoredClusterLogin, after: StoredClusterLogin) -> None:
     """Replace the login `before` by `after` in the logins file. Do nothing if another process has
     changed that login in the meantime, or if the file cannot be written.
     """
     with suppress(UsageError):
-        known = load().all
+        known = load_stored_logins().all
         if before in known:
             write_logins_file(
-                Logins(all=tuple(after if each == before else each for each in known))
+                StoredClusterLogins(all=tuple(after if each == before else each for each in known))
             )
 
 
@@ -184,12 +187,12 @@ def add_member_url_to_login(via: str, url: str) -> None:
     the existing member's URL `via`. Do nothing if there is no such login.
     """
     with suppress(UsageError):
-        for login in load().all:
+        for login in load_stored_logins().all:
             if via.rstrip("/") in login.urls and url not in login.urls:
                 update_stored_login(login, replace(login, urls=(*login.urls, url)))
 
 
-def write_logins_file(logins: Logins) -> Path:
+def write_logins_file(logins: StoredClusterLogins) -> Path:
     """Write the logins file atomically with mode 0600, and return its path. Raises UsageError."""
     file = logins_file_path()
     temporary = file.with_name(f"{file.name}.{os.getpid()}")

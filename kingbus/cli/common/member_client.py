@@ -43,7 +43,7 @@ def is_catching_up(api: AdminClient, *, seconds: float) -> bool:
     return False
 
 
-class MemberClient(AdminClient):
+class MemberFailoverAdminClient(AdminClient):
     """An admin API client that sends requests to the cluster member at `url`, and falls back to the
     URLs in `others` while that member is down or catching up.
 
@@ -58,7 +58,7 @@ class MemberClient(AdminClient):
         self,
         url: str,
         *,
-        login: logins.Login,
+        login: logins.StoredClusterLogin,
         others: Sequence[str] = (),
         learns: bool = False,
         is_announced: bool = False,
@@ -110,7 +110,7 @@ class MemberClient(AdminClient):
         """
         if len(self._urls) == 1:
             if not self._is_greeted:
-                self._verify_node(REPLY_SECONDS_MAX)
+                self._verify_node_belongs_to_cluster(REPLY_SECONDS_MAX)
                 self._is_greeted = True
             return request()
         tries_left = len(self._urls)
@@ -147,7 +147,7 @@ class MemberClient(AdminClient):
         for url in sorted(self._urls, key=lambda each: each != before):
             self.move_to(url)
             try:
-                if self._verify_node(GREET_SECONDS_MAX):
+                if self._verify_node_belongs_to_cluster(GREET_SECONDS_MAX):
                     break
                 behind.append(url)
                 failures.append(f"{url} is catching up")
@@ -176,7 +176,7 @@ class MemberClient(AdminClient):
             print_stderr(f"kingbus: {failures[0]}; going on with {self.url}")
         self._is_greeted = True
 
-    def _verify_node(self, seconds: float) -> bool:
+    def _verify_node_belongs_to_cluster(self, seconds: float) -> bool:
         """Check that the current node belongs to the cluster that the user logged in to, and
         refresh the stored member URLs from that node. Return False if the node is still catching up
         with the Raft leader.
@@ -184,7 +184,7 @@ class MemberClient(AdminClient):
         Raises AdminApiError if the node does not answer or may belong to another cluster.
         """
         found = fetch_cluster_identity(self, seconds=seconds)
-        is_member = self._login.identity.matches(found)
+        is_member = self._login.identity.is_same_cluster(found)
         if is_member is None and self._is_proved_by_tls:
             is_member = True
         if is_member is False:
@@ -222,7 +222,7 @@ class MemberClient(AdminClient):
             drawn=self._identity.drawn or known.drawn,
             fingerprint=self._identity.fingerprint or known.fingerprint,
         )
-        fresh = replace(self._login.with_members(members), identity=identity)
+        fresh = replace(self._login.copy_with_member_urls(members), identity=identity)
         if fresh != self._login:
             logins.update_stored_login(self._login, fresh)
             self._login = fresh

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import typer
 
 from kingbus.cli.common.errors import UsageError
-from kingbus.inputs.units import parse_duration, parse_seconds
+from kingbus.inputs.units import parse_duration, parse_whole_seconds
 from kingbus.inputs.user_names import PASSWORD_IN_NAME_MESSAGE, name_contains_password
 from kingbus.inputs.values import parse_integer
 from kingbus.texts import is_valid_utf8
@@ -36,10 +36,10 @@ def _adapt_parser_for_typer(parse: Callable[[object], int]) -> Callable[[object]
 
 
 parse_positive_count = _adapt_parser_for_typer(partial(parse_integer, least=1))
-integer = _adapt_parser_for_typer(parse_integer)
-uint32 = _adapt_parser_for_typer(partial(parse_integer, least=0, most=0xFFFFFFFF))
+parse_integer_option = _adapt_parser_for_typer(parse_integer)
+parse_uint32_option = _adapt_parser_for_typer(partial(parse_integer, least=0, most=0xFFFFFFFF))
 parse_connection_id = _adapt_parser_for_typer(partial(parse_integer, least=1, most=0xFFFFFFFF))
-seconds = _adapt_parser_for_typer(parse_seconds)
+parse_seconds_option = _adapt_parser_for_typer(parse_whole_seconds)
 
 
 def password(file: Path | None, variable: str, option: str = "--password-file") -> str | None:
@@ -82,11 +82,11 @@ def parse_time_option(option: str, text: str, zone: "tzinfo | None" = None) -> "
     """Parse the time given for an option. A time without a zone is taken to be in `zone`, by
     default this machine's.
     """
-    from kingbus.search.times import LocalZone, TimeError, parse_time
+    from kingbus.search.times import LocalTimeZone, TimeParseError, parse_time
 
     try:
-        return parse_time(text, zone=zone or LocalZone())
-    except TimeError as error:
+        return parse_time(text, zone=zone or LocalTimeZone())
+    except TimeParseError as error:
         raise UsageError(f"{option}: {error}", hint=error.hint) from error
 
 
@@ -100,7 +100,7 @@ def parse_duration_option(option: str, text: str) -> float:
         raise UsageError(f"{option} {text}: {error}") from None
 
 
-def check_key_file(key_file: Path | None, data_dir: Path | None) -> None:
+def require_data_dir_with_key_file(key_file: Path | None, data_dir: Path | None) -> None:
     """Raise UsageError if --cluster-key-file is given without --data-dir. The key is needed only to
     read a stopped node's encrypted data.
     """

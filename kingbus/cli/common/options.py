@@ -39,7 +39,7 @@ def _default_to_login_url(
     source = context.get_parameter_source(parameter.name or "")
     if source is None or source.name != "DEFAULT":
         return value
-    latest = logins.load().all[:1]
+    latest = logins.load_stored_logins().all[:1]
     return StoredLoginUrl(latest[0].urls[0]) if latest else value
 
 
@@ -54,15 +54,15 @@ def _default_url_if_login_readable(
         return value
 
 
-_admin = partial(
+_make_admin_url_option = partial(
     typer.Option, "--admin", envvar=ADMIN_URL_ENV_VARIABLE, help="Admin URL of any node."
 )
-AdminUrlOption = Annotated[str, _admin(callback=_default_to_login_url)]
-LazyAdminUrlOption = Annotated[str, _admin(callback=_default_url_if_login_readable)]
+AdminUrlOption = Annotated[str, _make_admin_url_option(callback=_default_to_login_url)]
+LazyAdminUrlOption = Annotated[str, _make_admin_url_option(callback=_default_url_if_login_readable)]
 """The --admin option for commands that can also work without contacting the cluster. An unreadable
 file of stored logins causes an error only when the command does connect.
 """
-TokenFile = Annotated[
+TokenFileOption = Annotated[
     Path | None,
     typer.Option(
         "--token-file",
@@ -80,11 +80,11 @@ ClusterKeyFileOption = Annotated[
         "directory).",
     ),
 ]
-Channel = Annotated[
+ChannelOption = Annotated[
     str, typer.Option("--channel", help="Name of a channel (default: the default channel).")
 ]
 JsonOutputOption = Annotated[bool, typer.Option("--json", help="Print the API's data as JSON.")]
-PasswordFile = Annotated[
+PasswordFileOption = Annotated[
     Path | None, typer.Option("--password-file", help="File whose first line is the password.")
 ]
-ConfigFile = Annotated[Path, typer.Option("--config", help="The node's configuration file.")]
+ConfigFileOption = Annotated[Path, typer.Option("--config", help="The node's configuration file.")]

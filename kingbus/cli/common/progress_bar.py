@@ -10,14 +10,14 @@ from kingbus.texts import escape_to_one_line
 
 
 @contextmanager
-def progress_bar(
+def show_progress_bar(
     description: str = "", *, total: float | None = None, counts_bytes: bool = True
 ) -> Iterator[ProgressBarUpdate]:
     """Show a progress bar on stderr if that is a terminal, and yield the function that updates it.
     The total can be set later.
     """
     if not sys.stderr.isatty():
-        yield _show_nothing
+        yield _ignore_progress_update
         return
     from rich.console import Console
     from rich.progress import (
@@ -44,5 +44,5 @@ def progress_bar(
         yield update
 
 
-def _show_nothing(**_: object) -> None:
+def _ignore_progress_update(**_: object) -> None:
     """Ignore a progress update, because stderr is not a terminal."""

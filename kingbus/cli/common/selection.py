@@ -12,7 +12,7 @@ import typer
 from kingbus.cli.common import option_values
 from kingbus.cli.common.errors import UsageError
 from kingbus.procedures.mistakes.summary import SelectionSummary
-from kingbus.texts import and_more_suffix, escape_to_one_line, format_count_with_noun
+from kingbus.texts import escape_to_one_line, format_and_n_more_suffix, format_count_with_noun
 
 if TYPE_CHECKING:
     from kingbus.binlog.gtid import GtidSet
@@ -49,7 +49,7 @@ def format_utc_time(moment: datetime) -> str:
     return moment.astimezone(UTC).isoformat().replace("+00:00", "Z")
 
 
-def conditions(
+def build_binlog_search_conditions(
     since: str | None,
     until: str | None,
     table: str | None,
@@ -123,13 +123,15 @@ def format_selection_summary(summary: SelectionSummary) -> Iterator[str]:
     times = " to ".join(dict.fromkeys(each or "unknown" for each in (summary.first, summary.last)))
     fields: Mapping[str, str] = {
         "committed": times,
-        "connections": _join_first_names(connections, summary.connection_count),
-        "tables": _join_first_names(tables, len(tables)),
+        "connections": _format_truncated_name_list(connections, summary.connection_count),
+        "tables": _format_truncated_name_list(tables, len(tables)),
         "rows": ", ".join(rows),
     }
     yield f"Selected: {format_count_with_noun(summary.transactions, 'transaction')}"
     yield from (f"  {name:<11}  {text or 'none'}" for name, text in fields.items())
 
 
-def _join_first_names(names: Sequence[str], count: int) -> str:
-    return ", ".join(names[:_LISTED_NAMES_MAX]) + and_more_suffix(count - _LISTED_NAMES_MAX)
+def _format_truncated_name_list(names: Sequence[str], count: int) -> str:
+    return ", ".join(names[:_LISTED_NAMES_MAX]) + format_and_n_more_suffix(
+        count - _LISTED_NAMES_MAX
+    )

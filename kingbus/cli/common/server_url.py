@@ -4,7 +4,7 @@ import re
 from urllib.parse import unquote, urlsplit
 
 from kingbus.cli.common.errors import UsageError
-from kingbus.inputs.addresses import SOURCE_PORT, check_host
+from kingbus.inputs.addresses import SOURCE_PORT, validate_host_name
 
 SERVER_URL_FORMAT_TEXT = "mysql://USER@HOST:PORT or mariadb://USER@HOST:PORT"
 
@@ -30,7 +30,7 @@ def parse_server_url(text: str, name: str, *, password: str) -> tuple[str, str, 
             f"{name} must be {SERVER_URL_FORMAT_TEXT}, with a port up to 65535"
         ) from None
     try:
-        check_host(host or "")
+        validate_host_name(host or "")
     except ValueError as error:
         raise UsageError(f"{name}: {error}") from None
     more = parts.path not in {"", "/"} or parts.query or parts.fragment

@@ -11,7 +11,11 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.trust import all_commands, make_recording_option, read_ca_certificates
+from kingbus.cli.common.trust import (
+    iter_command_and_subcommands,
+    make_value_storing_option_factory,
+    read_ca_certificates,
+)
 
 if TYPE_CHECKING:
     from kingbus.servers.login_policy import LoginPolicy
@@ -30,7 +34,7 @@ class _TargetTlsOptions:
 
 
 _current_tls_options = _TargetTlsOptions()
-_recording_option = make_recording_option(_current_tls_options)
+_recording_option = make_value_storing_option_factory(_current_tls_options)
 _option_template_app = typer.Typer(add_completion=False)
 
 
@@ -67,13 +71,13 @@ def add_target_tls_options(command: Any) -> Any:
     """
     template = typer.main.get_command(_option_template_app)
     options = [each for each in template.params if hasattr(_current_tls_options, each.name or "")]
-    for each in all_commands(command):
+    for each in iter_command_and_subcommands(command):
         if any("--target-password-file" in p.opts for p in each.params):
             each.params.extend(options)
     return command
 
 
-def build_login_policy() -> "LoginPolicy":
+def build_database_login_tls_policy() -> "LoginPolicy":
     """Build the TLS settings for logging in to database servers from --target-tls and
     --target-tls-ca. Raises UsageError.
     """

@@ -18,7 +18,7 @@ from kingbus.cli.common.errors import UsageError
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client_tls import ClientTls
-    from kingbus.cli.common.logins import Login
+    from kingbus.cli.common.logins import StoredClusterLogin
 
 
 @dataclass(slots=True)
@@ -30,7 +30,7 @@ class _HttpsOptions:
     key: Path | None = None
 
 
-def make_recording_option(record: object) -> Callable[..., Any]:
+def make_value_storing_option_factory(record: object) -> Callable[..., Any]:
     """Return a replacement for `typer.Option` whose options store their value as an attribute of
     `record`, named after the parameter.
 
@@ -46,7 +46,7 @@ def make_recording_option(record: object) -> Callable[..., Any]:
 
 
 _current_https_values = _HttpsOptions()
-_recording_option = make_recording_option(_current_https_values)
+_recording_option = make_value_storing_option_factory(_current_https_values)
 _option_template_app = typer.Typer(add_completion=False)
 
 
@@ -104,17 +104,17 @@ def add_https_options(command: Any) -> Any:
     options = [
         each for each in typer.main.get_command(_option_template_app).params if each.name in own
     ]
-    for each in all_commands(command):
+    for each in iter_command_and_subcommands(command):
         if any(parameter.name == "token_file" for parameter in each.params):
             each.params.extend(options)
     return command
 
 
-def all_commands(command: Any) -> Iterator[Any]:
+def iter_command_and_subcommands(command: Any) -> Iterator[Any]:
     """Yield a command and all its subcommands."""
     yield command
     for each in getattr(command, "commands", {}).values():
-        yield from all_commands(each)
+        yield from iter_command_and_subcommands(each)
 
 
 def has_ca_option() -> bool:
@@ -122,7 +122,9 @@ def has_ca_option() -> bool:
     return _current_https_values.ca is not None
 
 
-def build_admin_tls_settings(login: "Login | None", key_files: Sequence[Path] = ()) -> "ClientTls":
+def build_admin_tls_settings(
+    login: "StoredClusterLogin | None", key_files: Sequence[Path] = ()
+) -> "ClientTls":
     """Build the TLS settings for connecting to the admin API. Raises UsageError for unusable
     certificate files.
 
@@ -144,17 +146,17 @@ def build_admin_tls_settings(login: "Login | None", key_files: Sequence[Path] = 
         return replace(tls, authorities=login.authorities, origin=origin)
     for file in key_files:
         if file.exists():
-            from kingbus.security.authority import all_generations_pem
-            from kingbus.security.secrets import ClusterSecret
-            from kingbus.storage.layout import KEY_FILE
+            from kingbus.security.authority import all_ca_generations_pem
+            from kingbus.security.secrets import ClusterKeyring
+            from kingbus.storage.layout import CLUSTER_KEY_FILE
 
-            secret = ClusterSecret.load(file)
+            secret = ClusterKeyring.load(file)
             # Each cluster key yields a CA. During a key rotation, an operator's cluster-key-file
             # may list the next key first, so trust all its keys. The key file in a node's data
             # directory lists the current key first; its former keys may have leaked, so do not
             # trust them.
-            others = secret.decrypt_only_keys if file.name != KEY_FILE else ()
-            text = "".join(all_generations_pem(each) for each in (secret, *others))
+            others = secret.decrypt_only_keys if file.name != CLUSTER_KEY_FILE else ()
+            text = "".join(all_ca_generations_pem(each) for each in (secret, *others))
             origin = f"the authority of the cluster key {file}, or one that this system trusts"
             return replace(tls, authorities=text, also_system=True, origin=origin)
     return tls
@@ -164,15 +166,15 @@ def read_ca_certificates(file: Path, option: str = "--ca") -> str:
     """Read the CA certificates in a PEM file. Raises UsageError if the file is unusable or
     outdated.
     """
-    from kingbus.security.certificate_files import CertificateError, read_authorities
+    from kingbus.security.certificate_files import CertificateError, read_ca_bundle
 
     try:
-        found = read_authorities(file)
+        found = read_ca_bundle(file)
         if problem := found.validity_problem(datetime.now(UTC)):
             raise CertificateError("ca", problem)
     except CertificateError as error:
         raise UsageError(f"{option}: {error}") from None
-    return found.pem
+    return found.reencoded_certificates_pem
 
 
 def _read_client_certificate() -> tuple[str, str]:
@@ -193,4 +195,4 @@ def _read_client_certificate() -> tuple[str, str]:
             raise CertificateError("cert", problem)
     except CertificateError as error:
         raise UsageError(f"--cert: {error}") from None
-    return pair.certificates.decode("latin-1"), pair.key.decode("latin-1")
+    return pair.certificate_chain_pem.decode("latin-1"), pair.key.decode("latin-1")

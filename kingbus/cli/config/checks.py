@@ -19,15 +19,15 @@ if TYPE_CHECKING:
 ARCHIVE_CHECK_SECONDS_MAX: Final = 10.0
 
 
-def start_problems(config: "Config") -> Iterator[ConfigProblem]:
+def find_startup_problems(config: "Config") -> Iterator[ConfigProblem]:
     """Yield the problems that would stop a node from starting although its configuration file is
     valid, such as an unreadable password file or a data-dir that is not a directory.
     """
-    from kingbus.config.credentials import secret_problems
-    from kingbus.daemon.configured.initial import source_problems
+    from kingbus.config.credentials import find_secret_loading_problems
+    from kingbus.daemon.configured.initial import find_source_config_problems
 
-    yield from secret_problems(config, os.environ)
-    yield from source_problems(config)
+    yield from find_secret_loading_problems(config, os.environ)
+    yield from find_source_config_problems(config)
     for key, path in (("data-dir", config.data_dir), ("log-dir", config.log_dir)):
         if path is not None and not (place := _nearest_existing_path(path)).is_dir():
             yield ConfigProblem(key=key, message=f"{place} is not a directory")
@@ -37,7 +37,7 @@ def _nearest_existing_path(path: Path) -> Path:
     return next(each for each in (path, *path.absolute().parents) if os.path.lexists(each))
 
 
-def surroundings(config: "Config", *, joins: bool = False) -> Iterator[str]:
+def find_machine_specific_warnings(config: "Config", *, joins: bool = False) -> Iterator[str]:
     """Yield warnings about settings that are valid but probably wrong on this machine: an
     unwritable directory, a `reserve-data-size` larger than the disk, or a missing
     `initial-cluster`.
@@ -46,7 +46,7 @@ def surroundings(config: "Config", *, joins: bool = False) -> Iterator[str]:
         place = _nearest_existing_path(path) if path is not None else None
         if place is not None and not os.access(place, os.W_OK | os.X_OK):
             yield f"{key}: this user cannot write to {place}; the node's user must be able to"
-    room = _available_bytes(config.data_dir)
+    room = _available_disk_bytes(config.data_dir)
     if room is not None and config.reserve_data_size > room:
         yield (
             f"reserve-data-size: {format_size(config.reserve_data_size)}, but the disk of data-dir "
@@ -62,7 +62,7 @@ def surroundings(config: "Config", *, joins: bool = False) -> Iterator[str]:
         )
 
 
-def archive_key_doubts(config: "Config", credentials: "Credentials") -> Iterator[str]:
+def find_archive_key_warnings(config: "Config", credentials: "Credentials") -> Iterator[str]:
     """Check that the configured encryption key matches the binlog archive, and yield a warning if
     the archive cannot be read. Raises UsageError if the key is wrong or missing.
 
@@ -74,23 +74,25 @@ def archive_key_doubts(config: "Config", credentials: "Credentials") -> Iterator
         return
     import trio
 
-    from kingbus.archive.errors import ArchiveKeyError, StoreError
-    from kingbus.daemon.startup.archive import open_store
+    from kingbus.archive.errors import ArchiveEncryptionKeyError, ArchiveStorageError
+    from kingbus.daemon.startup.archive import create_archive_store
     from kingbus.daemon.startup.options import NodeOptions
 
     def check() -> None:
-        open_store(NodeOptions(config=config, credentials=credentials)).check_keys()
+        create_archive_store(
+            NodeOptions(config=config, credentials=credentials)
+        ).require_needed_encryption_keys()
 
     async def check_in_time() -> None:
         with trio.move_on_after(ARCHIVE_CHECK_SECONDS_MAX):
             return await trio.to_thread.run_sync(check, abandon_on_cancel=True)
-        raise StoreError(f"{archive.to} does not answer")
+        raise ArchiveStorageError(f"{archive.to} does not answer")
 
     try:
         trio.run(check_in_time)
-    except ArchiveKeyError as error:
+    except ArchiveEncryptionKeyError as error:
         raise UsageError(str(error)) from None
-    except StoreError as error:
+    except ArchiveStorageError as error:
         if archive.encrypt is not None:
             yield (
                 "archive.encrypt.key-file: the key was not compared with the archive, which "
@@ -104,7 +106,7 @@ def _data_dir_has_member(config: "Config") -> bool:
     return os.path.lexists(config.data_dir / IDENTITY_FILE)
 
 
-def _available_bytes(data_dir: Path) -> int | None:
+def _available_disk_bytes(data_dir: Path) -> int | None:
     """Return the disk space available to the node: the free bytes plus those that data-dir already
     uses. Return None if that is unknown.
     """

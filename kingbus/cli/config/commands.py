@@ -10,9 +10,9 @@ from typing import Annotated
 import typer
 
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, TokenFile
+from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, TokenFileOption
 from kingbus.cli.common.output import print_stderr, print_stdout
-from kingbus.cli.config.file import load
+from kingbus.cli.config.file import load_config_or_print_problems
 
 config_group = typer.Typer(
     name="config",
@@ -22,7 +22,7 @@ config_group = typer.Typer(
 
 
 @config_group.command()
-def reload(admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFile = None) -> None:
+def reload(admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOption = None) -> None:
     """Make a running node read its password files again, as SIGHUP does."""
     with create_admin_client(admin, token_file, asks_others=False) as api:
         left = api.post_config_reload()
@@ -47,17 +47,17 @@ def check(
     read. It warns if the disk is too small for reserve-data-size, or if the node would start a new
     cluster by itself.
     """
-    from kingbus.cli.config.checks import archive_key_doubts, surroundings
+    from kingbus.cli.config.checks import find_archive_key_warnings, find_machine_specific_warnings
     from kingbus.config.credentials import read_credentials
 
-    found = load(file, joins=join, as_start=True)
+    found = load_config_or_print_problems(file, joins=join, as_start=True)
     credentials, _ = read_credentials(found, os.environ)
     doubts = (
         found.warnings(),
         found.obsolete_setting_warnings(),
         credentials.warnings(),
-        surroundings(found, joins=join),
-        archive_key_doubts(found, credentials),
+        find_machine_specific_warnings(found, joins=join),
+        find_archive_key_warnings(found, credentials),
     )
     for warning in chain(*doubts):
         print_stderr(f"{file}: warning: {warning}")

@@ -12,15 +12,17 @@ if TYPE_CHECKING:
     from kingbus.config import Config
 
 
-def load(path: Path, *, joins: bool = False, as_start: bool = False) -> "Config":
+def load_config_or_print_problems(
+    path: Path, *, joins: bool = False, as_start: bool = False
+) -> "Config":
     """Load a configuration file. If it is invalid, print every problem and raise UsageError.
 
     With `as_start`, also check the secrets, certificates and directories, as a node's start does.
     """
     from kingbus import config
-    from kingbus.cli.config.checks import start_problems
+    from kingbus.cli.config.checks import find_startup_problems
 
-    check = start_problems if as_start else None
+    check = find_startup_problems if as_start else None
     try:
         return config.load(path, joins=joins, check=check)
     except ConfigError as error:
@@ -32,8 +34,8 @@ def load(path: Path, *, joins: bool = False, as_start: bool = False) -> "Config"
         ) from None
 
 
-def key_file_of(config: "Config") -> Path:
+def cluster_key_file_path(config: "Config") -> Path:
     """Return the path of the file with the node's cluster key."""
-    from kingbus.storage.layout import KEY_FILE
+    from kingbus.storage.layout import CLUSTER_KEY_FILE
 
-    return config.cluster_key_file or config.data_dir / KEY_FILE
+    return config.cluster_key_file or config.data_dir / CLUSTER_KEY_FILE

@@ -11,26 +11,26 @@ from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
     JsonOutputOption,
-    PasswordFile,
-    TokenFile,
+    PasswordFileOption,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json
-from kingbus.cli.source.logins import TargetPasswordFile, account_of
-from kingbus.cli.status import fetch_report, findings_of, verdict_as_json
-from kingbus.health.checks.failed_requests import build_node_silent_finding
+from kingbus.cli.source.logins import TargetPasswordFileOption, build_operator_account
+from kingbus.cli.status import fetch_cluster_health_report, find_health_problems, verdict_as_json
+from kingbus.health.checks.failed_requests import build_unreachable_node_finding
 from kingbus.health.checks.finding import (
-    EXIT_CODES,
+    EXIT_CODE_BY_LEVEL,
     OK,
     WARNING,
-    Finding,
-    group_findings,
+    HealthFinding,
+    condense_findings_for_display,
     sort_by_severity,
     worst_finding_level,
 )
-from kingbus.health.checks.source_logins import check_refused_source_logins, format_user_name
-from kingbus.health.report import ClusterHealthReport, attached_replicas
-from kingbus.health.status_rows import replica_names
-from kingbus.health.verdict import DOWN, Verdict, derive_cluster_verdict
+from kingbus.health.checks.source_logins import find_refused_queries_as_logins, format_user_name
+from kingbus.health.report import ClusterHealthReport, list_connected_replicas
+from kingbus.health.status_rows import build_replica_display_names
+from kingbus.health.verdict import DOWN, ClusterHealthVerdict, derive_cluster_verdict
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -52,7 +52,7 @@ def doctor(
             "ready for the relay, semi-sync, automatic failover and undo.",
         ),
     ] = None,
-    target_password_file: TargetPasswordFile = None,
+    target_password_file: TargetPasswordFileOption = None,
     replica_user: Annotated[
         str,
         typer.Option(
@@ -61,7 +61,7 @@ def doctor(
             "CLIENT, and check which transactions the replica has applied.",
         ),
     ] = "",
-    password_file: PasswordFile = None,
+    password_file: PasswordFileOption = None,
     send_password: Annotated[
         bool,
         typer.Option(
@@ -71,7 +71,7 @@ def doctor(
         ),
     ] = False,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Find problems in the whole cluster and print each with its cause and solution, the worst
@@ -90,34 +90,34 @@ def doctor(
     secret = _read_replica_password(replica_user, password_file)
     if user is None and target_password_file is not None:
         raise UsageError("--target-password-file is for --as")
-    account = None if user is None else account_of("--as", user, target_password_file)
+    account = None if user is None else build_operator_account("--as", user, target_password_file)
     not_asked: list[dict[str, str]] = []
     is_alone, report = False, None
     try:
-        report = fetch_report(admin, token_file)
+        report = fetch_cluster_health_report(admin, token_file)
         if account is not None:
-            from kingbus.cli.doctor.readiness import examine_restarts
+            from kingbus.cli.doctor.readiness import report_crashes_of_restarted_servers
 
-            if examine_restarts(report, admin, token_file, account):
-                report = fetch_report(admin, token_file)
+            if report_crashes_of_restarted_servers(report, admin, token_file, account):
+                report = fetch_cluster_health_report(admin, token_file)
     except AdminApiError as error:
         if error.status or isinstance(error, UntrustedError):
             # Do not report the cluster as down: the node answered, so the cause is more likely a
             # wrong token or --ca.
             raise
-        findings = [build_node_silent_finding(admin, str(error))]
-        verdict = Verdict(status=DOWN, reason=error.explain())
+        findings = [build_unreachable_node_finding(admin, str(error))]
+        verdict = ClusterHealthVerdict(status=DOWN, reason=error.explain())
     else:
-        of_logins, not_asked = _check_forwarding_accounts(admin, token_file)
-        findings = sort_by_severity(findings_of(report, admin, token_file, of_logins))
+        of_logins, not_asked = _find_queries_as_login_problems(admin, token_file)
+        findings = sort_by_severity(find_health_problems(report, admin, token_file, of_logins))
         is_alone = len(report["cluster"]) == 1
         if secret is not None:
-            of_replicas, silent = _check_replica_statuses(
+            of_replicas, silent = _find_replica_status_problems(
                 report, replica_user, secret, is_trusted=send_password
             )
             findings = sort_by_severity([*findings, *of_replicas])
             not_asked += silent
-        elif attached_replicas(report):
+        elif list_connected_replicas(report):
             not_asked.append({"subject": "replicas", "reason": _REPLICA_HINT})
         verdict = derive_cluster_verdict(report["cluster"], findings)
     status = worst_finding_level(findings)
@@ -125,11 +125,15 @@ def doctor(
     if account is not None:
         # Import the readiness checks only here, so that `kingbus doctor` without --as starts
         # quickly.
-        from kingbus.cli.doctor.readiness import ask_readiness, readiness_as_json, show_readiness
+        from kingbus.cli.doctor.readiness import (
+            assess_database_server_readiness,
+            readiness_as_json,
+            show_readiness,
+        )
 
         outage = verdict.reason if verdict.status == DOWN else ""
-        sites = ask_readiness(report, admin, token_file, account, outage=outage)
-        if status == OK and any(each.has_obstacles for each in sites):
+        sites = assess_database_server_readiness(report, admin, token_file, account, outage=outage)
+        if status == OK and any(each.has_blocking_problems for each in sites):
             status = WARNING
     if as_json:
         listed = [_finding_to_json(finding) for finding in findings]
@@ -149,7 +153,7 @@ def doctor(
             show_readiness(site)
         for skipped in not_asked:
             print_stderr(f"kingbus: not checked: {skipped['subject']}: {skipped['reason']}")
-    if code := EXIT_CODES[status]:
+    if code := EXIT_CODE_BY_LEVEL[status]:
         raise typer.Exit(code)
 
 
@@ -170,9 +174,9 @@ def _read_replica_password(user: str, file: "Path | None") -> "Secret | None":
     return Secret(found)
 
 
-def _check_forwarding_accounts(
+def _find_queries_as_login_problems(
     admin: str, token_file: "Path | None"
-) -> tuple[list[Finding], list[dict[str, str]]]:
+) -> tuple[list[HealthFinding], list[dict[str, str]]]:
     """Check the MySQL accounts under which the relay forwards users' SQL queries to the source
     (`--queries-as`). Return a problem for each account whose login the source refuses, and a list
     of the accounts that could not be checked.
@@ -188,26 +192,28 @@ def _check_forwarding_accounts(
         if error.status in {404, 405}:
             return [], []
         return [], [{"subject": "accounts of --queries-as", "reason": str(error)}]
-    return list(check_refused_source_logins(logins)), [
+    return list(find_refused_queries_as_logins(logins)), [
         {"subject": f"--queries-as of {format_user_name(login)}", "reason": login["reason"]}
         for login in logins
         if login["result"] == "unchecked"
     ]
 
 
-def _check_replica_statuses(
+def _find_replica_status_problems(
     report: ClusterHealthReport, user: str, secret: "Secret", *, is_trusted: bool
-) -> tuple[list[Finding], list[dict[str, str]]]:
+) -> tuple[list[HealthFinding], list[dict[str, str]]]:
     """Log in to each attached replica and read its SHOW REPLICA STATUS. Return the replication
     problems found, and a list of the replicas that could not be queried.
     """
-    from kingbus.cli.doctor.replica_servers import ask_all
+    from kingbus.cli.doctor.replica_servers import query_all_replica_statuses
     from kingbus.health.checks.appliers import check_replica_appliers, select_channels_from_relay
 
-    findings: list[Finding] = []
+    findings: list[HealthFinding] = []
     not_asked = []
-    names = replica_names(report)
-    for replica, answer in ask_all(attached_replicas(report), user, secret, is_trusted=is_trusted):
+    names = build_replica_display_names(report)
+    for replica, answer in query_all_replica_statuses(
+        list_connected_replicas(report), user, secret, is_trusted=is_trusted
+    ):
         name = f"replica {names.name_of_replica(replica)}"
         if isinstance(answer, str):
             not_asked.append({"subject": name, "reason": answer})
@@ -216,9 +222,9 @@ def _check_replica_statuses(
     return findings, not_asked
 
 
-def _finding_to_json(finding: Finding) -> dict[str, str | None]:
+def _finding_to_json(finding: HealthFinding) -> dict[str, str | None]:
     return {
-        "severity": finding.level,
+        "severity": finding.doctor_level,
         "code": finding.code,
         "subject": finding.subject,
         "problem": finding.problem,
@@ -227,12 +233,12 @@ def _finding_to_json(finding: Finding) -> dict[str, str | None]:
     }
 
 
-def _print_findings(findings: "Sequence[Finding]", *, is_alone: bool) -> None:
+def _print_findings(findings: "Sequence[HealthFinding]", *, is_alone: bool) -> None:
     if not findings:
         print_stdout(
             "OK nothing found" + ("; a single member has no redundancy" if is_alone else "")
         )
-    for finding in group_findings(findings):
+    for finding in condense_findings_for_display(findings):
         print_stdout(f"{finding.severity.upper()} {finding.subject}: {finding.problem}")
         if finding.cause:
             print_stdout(f"  cause: {finding.cause}")

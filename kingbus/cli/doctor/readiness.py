@@ -15,14 +15,14 @@ from kingbus.health.status_rows import receiver_status_by_channel
 from kingbus.procedures.readiness.runner import (
     ChannelReadiness,
     ServerReadiness,
-    check_channel,
-    describe_uncheckable_channel,
-    report_crash_evidence,
+    assess_channel_readiness,
+    readiness_of_uncheckable_channel,
+    report_whether_server_crashed,
 )
 from kingbus.procedures.readiness.shortfalls import CheckedFeature, UnmetRequirement
 from kingbus.servers.server import OperatorAccount
 from kingbus.state.instances import ROLE_SOURCE
-from kingbus.texts import add_channel_option
+from kingbus.texts import add_channel_option_to_commands
 
 _READINESS_STEP_TITLES: Final = {
     CheckedFeature.RELAY: "1. a relay",
@@ -32,7 +32,7 @@ _READINESS_STEP_TITLES: Final = {
 }
 
 
-def examine_restarts(
+def report_crashes_of_restarted_servers(
     report: ClusterHealthReport, admin: str, token_file: Path | None, account: OperatorAccount
 ) -> bool:
     """Log in to each database server that has restarted since it was last checked, and report to
@@ -50,11 +50,11 @@ def examine_restarts(
     with ExitStack() as stack:
         member = LazyClusterConnection(stack, admin, token_file)
         for channel, address in restarted:
-            report_crash_evidence(member, channel, account, address)
+            report_whether_server_crashed(member, channel, account, address)
     return bool(restarted)
 
 
-def ask_readiness(
+def assess_database_server_readiness(
     report: ClusterHealthReport | None,
     admin: str,
     token_file: Path | None,
@@ -68,7 +68,7 @@ def ask_readiness(
     """
     if report is None:
         return [
-            describe_uncheckable_channel(
+            readiness_of_uncheckable_channel(
                 "", "the node does not answer, so the database servers to check are unknown"
             )
         ]
@@ -77,10 +77,10 @@ def ask_readiness(
         member = LazyClusterConnection(stack, admin, token_file)
         for name in [each["name"] for each in report["channels"] if each["source"]] or [""]:
             try:
-                found.append(check_channel(member, name, account, outage=outage))
+                found.append(assess_channel_readiness(member, name, account, outage=outage))
             except AdminApiError as error:
                 found.append(
-                    describe_uncheckable_channel(
+                    readiness_of_uncheckable_channel(
                         name, f"the servers could not be listed: {error}", error.hint
                     )
                 )
@@ -92,9 +92,9 @@ def readiness_as_json(site: ChannelReadiness) -> dict[str, Any]:
         return [
             {
                 "step": each.feature.value,
-                "is_advice": each.is_advice,
+                "is_advice": each.is_only_recommendation,
                 "problem": each.text,
-                "action": add_channel_option(each.action, site.channel) or None,
+                "action": add_channel_option_to_commands(each.action, site.channel) or None,
             }
             for each in shortfalls
         ]
@@ -105,7 +105,7 @@ def readiness_as_json(site: ChannelReadiness) -> dict[str, Any]:
             {
                 "step": each.feature.value,
                 "ready": each.is_ready,
-                "detail": add_channel_option(each.detail, site.channel),
+                "detail": add_channel_option_to_commands(each.detail, site.channel),
             }
             for each in site.feature_verdicts
         ],
@@ -116,10 +116,10 @@ def readiness_as_json(site: ChannelReadiness) -> dict[str, Any]:
                 "role": each.role,
                 "version": each.version or None,
                 "shortfalls": listed(each.unmet_requirements),
-                "my_cnf": list(each.remedies.my_cnf),
-                "statements": list(each.remedies.statements),
-                "restart_for": list(each.remedies.options_needing_restart),
-                "on_command_line": list(each.remedies.options_on_command_line),
+                "my_cnf": list(each.suggested_fixes.my_cnf),
+                "statements": list(each.suggested_fixes.statements),
+                "restart_for": list(each.suggested_fixes.options_needing_restart),
+                "on_command_line": list(each.suggested_fixes.options_on_command_line),
             }
             for each in site.servers
         ],
@@ -128,7 +128,10 @@ def readiness_as_json(site: ChannelReadiness) -> dict[str, Any]:
 
 def show_readiness(site: ChannelReadiness) -> None:
     print_stdout(
-        *(add_channel_option(line, site.channel) for line in _format_readiness_lines(site))
+        *(
+            add_channel_option_to_commands(line, site.channel)
+            for line in _format_readiness_lines(site)
+        )
     )
 
 
@@ -148,11 +151,11 @@ def _format_readiness_lines(site: ChannelReadiness) -> Iterator[str]:
 
 
 def _format_server_readiness(server: ServerReadiness) -> Iterator[str]:
-    role = "candidate" if server.is_candidate else server.role
+    role = "candidate" if server.is_failover_candidate else server.role
     title = f"{server.address} ({', '.join(filter(None, (role, server.version)))})"
     yield title if server.unmet_requirements else f"{title} lacks nothing"
     yield from _format_unmet_requirements(server.unmet_requirements)
-    remedies = server.remedies
+    remedies = server.suggested_fixes
     if remedies.statements:
         yield "  Run there (on this server) as an administrator, in one session:"
         yield from (f"    {statement};" for statement in remedies.statements)
@@ -179,8 +182,12 @@ def _format_server_readiness(server: ServerReadiness) -> Iterator[str]:
 
 def _format_unmet_requirements(shortfalls: Sequence[UnmetRequirement]) -> Iterator[str]:
     for each in sorted(
-        shortfalls, key=lambda each: (each.is_advice, list(CheckedFeature).index(each.feature))
+        shortfalls,
+        key=lambda each: (each.is_only_recommendation, list(CheckedFeature).index(each.feature)),
     ):
-        yield f"  {'advice for' if each.is_advice else 'BLOCKS'} {each.feature}: {each.text}"
+        yield (
+            f"  {'advice for' if each.is_only_recommendation else 'BLOCKS'} "
+            f"{each.feature}: {each.text}"
+        )
         if each.action:
             yield f"    to do: {each.action}"

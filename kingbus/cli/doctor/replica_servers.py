@@ -11,29 +11,29 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from kingbus.api_types import ReplicaData
-from kingbus.cli.common.target_tls import build_login_policy
+from kingbus.cli.common.target_tls import build_database_login_tls_policy
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.security.secrets import Secret
-from kingbus.servers.client import Client
+from kingbus.servers.client import BlockingDatabaseClient
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.privileges import SEE_REPLICATION
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.wire.clear_login import PasswordWithheldError
 
-LOGIN_SECONDS_MAX: Final = 5.0
-ANSWER_SECONDS_MAX: Final = 10.0
+REPLICA_LOGIN_SECONDS_MAX: Final = 5.0
+REPLICA_QUERY_SECONDS_MAX: Final = 10.0
 PARALLEL_REPLICA_QUERIES: Final = 16
 REQUIRED_PRIVILEGES: Final = SEE_REPLICATION
 
 
-def ask_all(
+def query_all_replica_statuses(
     replicas: Sequence[ReplicaData], user: str, password: Secret, *, is_trusted: bool = False
 ) -> Iterator[tuple[ReplicaData, list[ReplicaStatus] | str]]:
     """Yield each replica with the status of its replication channels, or with the reason why the
     status could not be read.
     """
-    policy = build_login_policy()
+    policy = build_database_login_tls_policy()
 
     def ask(replica: ReplicaData) -> list[ReplicaStatus] | str:
         if not replica["port"]:
@@ -42,12 +42,12 @@ def ask_all(
                 "program, or a server without report_port"
             )
         address = Address(host=replica["host"], port=replica["port"])
-        client = Client(
+        client = BlockingDatabaseClient(
             str(address),
             user=user,
             password=password,
-            login_seconds=LOGIN_SECONDS_MAX,
-            seconds=ANSWER_SECONDS_MAX,
+            login_seconds=REPLICA_LOGIN_SECONDS_MAX,
+            seconds=REPLICA_QUERY_SECONDS_MAX,
             is_trusted=is_trusted,
             policy=policy,
         )
@@ -63,7 +63,7 @@ def ask_all(
         yield from zip(replicas, threads.map(ask, replicas), strict=True)
 
 
-def _read_replica_status(client: Client) -> list[ReplicaStatus]:
+def _read_replica_status(client: BlockingDatabaseClient) -> list[ReplicaStatus]:
     try:
         return client.replica_status()
     except ServerRefusedError as error:

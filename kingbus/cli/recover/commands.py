@@ -17,9 +17,9 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
-    Channel,
+    ChannelOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stderr, print_stdout, show_fields, show_json
 from kingbus.cli.recover import recoveries
@@ -30,17 +30,17 @@ from kingbus.cli.recover.options import (
     EndTimeOption,
     OmittedTransactions,
     OnlyTablesOption,
-    TargetPassword,
-    TargetUrl,
+    TargetPasswordFileOption,
+    TargetUrlOption,
     WithoutConnectionOption,
     WithoutFromOption,
     WithoutGtidsOption,
     WithoutTableOption,
     WithoutToOption,
-    chosen_end,
-    chosen_tables,
-    last_line,
+    format_exactness_verdict,
     opened_target,
+    parse_only_table_patterns,
+    parse_recovery_target_options,
 )
 from kingbus.cli.recover.undo import undo
 from kingbus.errors import KingbusError
@@ -110,15 +110,15 @@ DiscardGtidsOption = Annotated[
     ),
 ]
 
-LISTED_DEPENDENTS_MAX = 100_000
+LISTED_DEPENDENT_TRANSACTIONS_MAX = 100_000
 
 
 @recover_group.command()
 def plan(
     backup_gtids: BackupGtidsOption = None,
     backup: BackupPathOption = None,
-    target: TargetUrl = "",
-    target_password_file: TargetPassword = None,
+    target: TargetUrlOption = "",
+    target_password_file: TargetPasswordFileOption = None,
     before: EndBeforeGtidOption = "",
     after: EndAfterGtidOption = "",
     until: EndTimeOption = "",
@@ -133,9 +133,9 @@ def plan(
     discard_gtids: DiscardGtidsOption = None,
     listener: RelayListenerOption = None,
     last_received: LastReceivedOption = False,
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Show whether a backup can be rolled forward to a chosen time or transaction, and what has to
@@ -150,25 +150,28 @@ def plan(
     omitted = OmittedTransactions(
         without, without_from, without_to, without_table, without_connection
     )
-    end = chosen_end(before, after, until, is_implied=bool(omitted))
+    end = parse_recovery_target_options(before, after, until, is_implied=bool(omitted))
     from kingbus.binlog.gtid import GtidSet
-    from kingbus.procedures.mistakes.history import RelayLogClient
+    from kingbus.procedures.mistakes.history import StoredBinlogApiClient
     from kingbus.procedures.recovery import checks
-    from kingbus.procedures.recovery.migrations import MigrationFindings, read_migrations
+    from kingbus.procedures.recovery.migrations import (
+        MigrationFindings,
+        find_migrations_affected_by_skipping,
+    )
     from kingbus.procedures.recovery.planning import (
         PLAN_REQUEST_SECONDS_MAX,
-        check_start_gtids,
         find_backup_gtid_gaps,
-        plan_fields_for_backup,
-        plan_fields_for_end,
+        plan_request_fields_for_backup,
+        plan_request_from_begin_request,
         recorded_skipped_gtids,
+        reject_unexplained_gtid_gaps,
         server_identity_of,
     )
-    from kingbus.procedures.recovery.scope import determine_recovery_scope
-    from kingbus.procedures.recovery.selection import added_tables_message
-    from kingbus.procedures.recovery.verification import make_table_predicate
+    from kingbus.procedures.recovery.scope import determine_recovery_table_filter
+    from kingbus.procedures.recovery.selection import related_tables_added_message
+    from kingbus.procedures.recovery.verification import make_is_table_recovered_predicate
     from kingbus.procedures.recovery.warnings import (
-        backup_warnings,
+        backup_position_warnings,
         gtid_gap_warnings,
         recovery_target_warnings,
     )
@@ -176,18 +179,18 @@ def plan(
     from kingbus.recovery.plan import find_missing_gtids, format_gtid_set
 
     body: PlanRecovery = {}
-    if tables := chosen_tables(only):
+    if tables := parse_only_table_patterns(only):
         body["only"] = tables
     if list_dependent:
-        body["listed"] = LISTED_DEPENDENTS_MAX
+        body["listed"] = LISTED_DEPENDENT_TRANSACTIONS_MAX
     named, status = _read_backup_from_options(backup_gtids, backup, counts=False), None
     if target:
         with opened_target(target, target_password_file) as server:
             status = server.status()
     if named is not None:
-        body |= plan_fields_for_backup(named) | {"tells_backup": True}
+        body |= plan_request_fields_for_backup(named) | {"tells_backup": True}
     elif status is not None:
-        checks.check_gtids_cover_data(status)
+        checks.require_gtid_set_covers_data(status)
         body["backup_gtids"] = compress_gtid_text(
             format_gtid_set(status.executed.subtract(checks.locally_written_gtids(status)))
         )
@@ -200,13 +203,13 @@ def plan(
         create_admin_client(admin, token_file) as api,
         opened_target(target, target_password_file) if target else nullcontext() as restored,
     ):
-        end, behind = (end, "") if end else _fetch_last_transaction(api, channel)
+        end, behind = (end, "") if end else _fetch_newest_as_recovery_target(api, channel)
         left_out = omitted.find_gtids_to_omit(api, channel, end)
         body["without"] = encode_gtids_for_request(left_out)
 
         def plan_with(fields: PlanRecovery) -> RecoveryPlanData:
             return api.post_recovery_plan(
-                {**fields, **plan_fields_for_end(end)},
+                {**fields, **plan_request_from_begin_request(end)},
                 channel=channel,
                 seconds=PLAN_REQUEST_SECONDS_MAX,
             )
@@ -233,16 +236,18 @@ def plan(
             is_harmless = restored.gtids_only_emptied_memory_tables(
                 checks.locally_written_gtids(status), status
             )
-            checks.check_server_against_sources(
+            checks.require_compatible_with_sources(
                 status, found, names_backup=named is not None or is_harmless
             )
             if not find_missing_gtids(
                 start, status.executed.subtract(checks.locally_written_gtids(status))
             ):
-                check_start_gtids(api, restored, status, start, channel, is_named=named is not None)
+                reject_unexplained_gtid_gaps(
+                    api, restored, status, start, channel, is_named=named is not None
+                )
         else:
             holes = find_backup_gtid_gaps(api, start, channel)
-        scope = determine_recovery_scope(
+        scope = determine_recovery_table_filter(
             tables,
             found,
             plan_with,
@@ -255,11 +260,15 @@ def plan(
             found = plan_with({**body, "only": [*tables, *scope.added_patterns]})
         migrations = MigrationFindings()
         if found["complete"]:
-            history = RelayLogClient(api, channel)
-            migrations = read_migrations(
-                history, restored, found, left_out, make_table_predicate(scope)
+            history = StoredBinlogApiClient(api, channel)
+            migrations = find_migrations_affected_by_skipping(
+                history, restored, found, left_out, make_is_table_recovered_predicate(scope)
             )
-    warnings = [*filter(None, [behind]), *backup_warnings(named, found), *gtid_gap_warnings(holes)]
+    warnings = [
+        *filter(None, [behind]),
+        *backup_position_warnings(named, found),
+        *gtid_gap_warnings(holes),
+    ]
     doubts = [
         doubt for _, doubt in (*migrations.lossy_type_changes, *migrations.not_null_conflicts)
     ]
@@ -271,7 +280,7 @@ def plan(
     warnings += scope.warnings if scope else []
     warnings += recovery_target_warnings({**found, "certain": True})
     if scope is not None and scope.added_patterns:
-        print_stderr(f"kingbus: {added_tables_message(scope.added_patterns)}")
+        print_stderr(f"kingbus: {related_tables_added_message(scope.added_patterns)}")
     show_json(found) if as_json else _print_recovery_plan(found, left_out)
     for warning in warnings:
         print_stderr(f"kingbus: warning: {warning}")
@@ -285,8 +294,8 @@ def plan(
 
 @recover_group.command()
 def run(
-    target: TargetUrl,
-    target_password_file: TargetPassword = None,
+    target: TargetUrlOption,
+    target_password_file: TargetPasswordFileOption = None,
     before: EndBeforeGtidOption = "",
     after: EndAfterGtidOption = "",
     until: EndTimeOption = "",
@@ -302,9 +311,9 @@ def run(
     discard_gtids: DiscardGtidsOption = None,
     listener: RelayListenerOption = None,
     last_received: LastReceivedOption = False,
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Roll a server restored from a backup forward to a chosen time or transaction, check its data,
@@ -319,7 +328,7 @@ def run(
     omitted = OmittedTransactions(
         without, without_from, without_to, without_table, without_connection
     )
-    end = chosen_end(before, after, until, is_implied=bool(omitted))
+    end = parse_recovery_target_options(before, after, until, is_implied=bool(omitted))
     from kingbus.cli.recover.progress import showing
     from kingbus.procedures.recovery.planning import RecoveryOptions
     from kingbus.procedures.recovery.runner import PointInTimeRecovery
@@ -327,7 +336,7 @@ def run(
     options = RecoveryOptions(
         recovery_target=end,
         skipped_gtids=omitted.named,
-        table_patterns=chosen_tables(only),
+        table_patterns=parse_only_table_patterns(only),
         backup=_read_backup_from_options(backup_gtids, backup, counts=True),
         discardable_gtids=None
         if discard_gtids is None
@@ -343,7 +352,7 @@ def run(
         opened_target(target, target_password_file) as server,
         showing() as shown,
     ):
-        end, behind = (end, "") if end else _fetch_last_transaction(api, channel)
+        end, behind = (end, "") if end else _fetch_newest_as_recovery_target(api, channel)
         options = replace(
             options,
             recovery_target=end,
@@ -367,7 +376,9 @@ def run(
                 f"{server.address} may continue to replicate, up to the recovery's end point"
             )
             raise
-        copying = _copy_back_instructions(api, channel, server, recovery, options.table_patterns)
+        copying = _instructions_to_copy_tables_back(
+            api, channel, server, recovery, options.table_patterns
+        )
     if behind:
         behind += (
             ". Once it has caught up, repeat the command with this as the backup: "
@@ -375,7 +386,7 @@ def run(
         )
     warnings = [*filter(None, [behind]), *recovery.verification.warnings]
     if not as_json:
-        _show_result(
+        _print_recovery_result(
             str(server.address), done, recovery, warnings, options.table_patterns, copying=copying
         )
         return
@@ -406,7 +417,7 @@ def _print_failure_as_json() -> Iterator[None]:
         raise
 
 
-def _copy_back_instructions(
+def _instructions_to_copy_tables_back(
     api: "AdminClient",
     channel: str,
     server: "RestoredServer",
@@ -421,7 +432,7 @@ def _copy_back_instructions(
     from kingbus.procedures.recovery.copy_back import (
         build_copy_back_commands,
         list_copy_back_warnings,
-        select_renames_to_follow,
+        select_renames_for_copy_back,
     )
     from kingbus.procedures.recovery.evidence import format_first_names
 
@@ -436,7 +447,7 @@ def _copy_back_instructions(
         source = Address.parse(status["current_addr"] or status["mysql_addr"])
     tables, followed = (
         recovery.wanted,
-        select_renames_to_follow(recovery.renamed, recovery.wanted, only),
+        select_renames_for_copy_back(recovery.renamed, recovery.wanted, only),
     )
     others = {old: new for old, new in recovery.renamed.items() if old not in followed}
     names = format_first_names([str(followed.get(table, table)) for table in tables])
@@ -457,7 +468,7 @@ def _copy_back_instructions(
     ]
 
 
-def _show_result(
+def _print_recovery_result(
     address: str,
     done: RecoveryPlanData,
     recovery: "PointInTimeRecovery",
@@ -511,7 +522,7 @@ def _show_result(
         print_stdout(f"Warning: {warning}")
     if recovery.verification.backfill_file:
         print_stdout(BACKFILL_KEYS_FILE_MESSAGE.format(recovery.verification.backfill_file))
-    print_stdout(last_line(warnings))
+    print_stdout(format_exactness_verdict(warnings))
 
 
 def _print_comparison_summary(recovery: "PointInTimeRecovery") -> None:
@@ -555,7 +566,7 @@ recover_group.command("list")(recoveries.list_recoveries)
 recover_group.command()(recoveries.remove)
 
 
-def _fetch_last_transaction(api: "AdminClient", channel: str) -> tuple[BeginRecovery, str]:
+def _fetch_newest_as_recovery_target(api: "AdminClient", channel: str) -> tuple[BeginRecovery, str]:
     """Return the relay's newest transaction as the point at which a recovery stops, for use when
     the user named only transactions to leave out (--without).
 
@@ -563,11 +574,11 @@ def _fetch_last_transaction(api: "AdminClient", channel: str) -> tuple[BeginReco
     otherwise "".
     """
     from kingbus.admin.api.client import AdminApiError
-    from kingbus.procedures.recovery.warnings import receiver_warning
+    from kingbus.procedures.recovery.warnings import relay_behind_source_warning
 
     try:
         status = api.get_binlog_syncer_status(channel=channel)
-        newest, behind = status["current_gtid"], receiver_warning(status)
+        newest, behind = status["current_gtid"], relay_behind_source_warning(status)
     except AdminApiError as error:
         newest, behind = "", f"what the relay has not received is missing, if anything: {error}"
     newest = newest or api.get_binlog_server_status(channel=channel)["current_gtid"]
@@ -603,24 +614,24 @@ def _read_backup_from_options(
     """Return the GTID set and other metadata of the backup that a recovery starts from, taken from
     --backup-gtids or read from the --backup path. Return None if neither option is given.
     """
-    from kingbus.procedures.recovery.backup import BackupContents, read_backup
+    from kingbus.procedures.recovery.backup import BackupContents, read_backup_metadata
 
     if gtids is not None and backup is not None:
         raise UsageError("give --backup-gtids or --backup, not both")
     if gtids is not None:
         return BackupContents(gtids=_parse_gtid_set_option(gtids, "--backup-gtids"))
-    return read_backup(backup, counts=counts) if backup is not None else None
+    return read_backup_metadata(backup, counts=counts) if backup is not None else None
 
 
 def _print_omitted_transactions(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
     from kingbus.binlog.gtid import GtidSet
-    from kingbus.procedures.recovery.warnings import dependent_gtids_of_plan
+    from kingbus.procedures.recovery.warnings import gtids_depending_on_skipped
     from kingbus.recovery.left_out import named
     from kingbus.texts import escape_and_truncate
 
     if not left_out:
         return
-    dependent = dependent_gtids_of_plan(plan).count()
+    dependent = gtids_depending_on_skipped(plan).count()
     doubtful = GtidSet.parse(plan.get("doubtful_gtid_set", "")).count()
     print_stdout("", f"Left out: {named(left_out)}.")
     also = f"; that may have another result: {doubtful:,}" if doubtful else ""
@@ -655,7 +666,7 @@ def _print_recovery_plan(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
     """Print the output of `kingbus recover plan`: a summary of the transactions to apply, followed
     by the SQL statements for running the recovery manually.
     """
-    from kingbus.procedures.recovery.checks import uncertain_end_error
+    from kingbus.procedures.recovery.checks import missing_commits_before_target_error
 
     archived = sum(file["archived"] for file in plan["files"])
     fields = {
@@ -674,7 +685,7 @@ def _print_recovery_plan(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
         del fields["missing"]
     show_fields(fields)
     _print_omitted_transactions(plan, left_out)
-    error = uncertain_end_error(plan)
+    error = missing_commits_before_target_error(plan)
     if error is not None:
         print_stdout("", f"Uncertain: {error}. To do: {error.hint}.")
     if plan["complete"]:

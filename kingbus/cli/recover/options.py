@@ -14,9 +14,13 @@ from kingbus.cli.common import option_values
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_time_option, password
 from kingbus.cli.common.output import print_stderr
-from kingbus.cli.common.selection import conditions, format_selection_summary, parse_gtid_arguments
+from kingbus.cli.common.selection import (
+    build_binlog_search_conditions,
+    format_selection_summary,
+    parse_gtid_arguments,
+)
 from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT, parse_server_url
-from kingbus.cli.common.target_tls import build_login_policy
+from kingbus.cli.common.target_tls import build_database_login_tls_policy
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.summary import SelectionSummary
 from kingbus.texts import format_count_with_noun
@@ -75,10 +79,10 @@ OnlyTablesOption = Annotated[
         help="Apply only these tables: 'DB.TABLE,DB.PREFIX*,!DB.EXCLUDED'; may be repeated.",
     ),
 ]
-TargetUrl = Annotated[
+TargetUrlOption = Annotated[
     str, typer.Option("--target", help=f"The restored server: {SERVER_URL_FORMAT_TEXT}.")
 ]
-TargetPassword = Annotated[
+TargetPasswordFileOption = Annotated[
     Path | None,
     typer.Option(
         "--target-password-file",
@@ -103,7 +107,7 @@ def opened_target(url: str, password_file: Path | None) -> "Iterator[RestoredSer
         password(password_file, "KINGBUS_TARGET_PASSWORD", "--target-password-file") or ""
     )
     server = RestoredServer(
-        Address.parse(address), user=user, password=secret, policy=build_login_policy()
+        Address.parse(address), user=user, password=secret, policy=build_database_login_tls_policy()
     )
     try:
         yield server
@@ -111,7 +115,7 @@ def opened_target(url: str, password_file: Path | None) -> "Iterator[RestoredSer
         server.close()
 
 
-def chosen_tables(only: list[str] | None) -> list[str]:
+def parse_only_table_patterns(only: list[str] | None) -> list[str]:
     """Parse the table patterns of --only; return an empty list if the option is not given."""
     from kingbus.inputs.table_patterns import TablePatterns
 
@@ -121,7 +125,9 @@ def chosen_tables(only: list[str] | None) -> list[str]:
         raise UsageError(f"--only {error}") from None
 
 
-def chosen_end(before: str, after: str, until: str, *, is_implied: bool = False) -> BeginRecovery:
+def parse_recovery_target_options(
+    before: str, after: str, until: str, *, is_implied: bool = False
+) -> BeginRecovery:
     """Return the point at which a point-in-time recovery stops, from --before, --after or --until.
 
     Raises UsageError unless exactly one of these options is given. With `is_implied`, giving none
@@ -134,11 +140,11 @@ def chosen_end(before: str, after: str, until: str, *, is_implied: bool = False)
         raise UsageError("give the end by one of --before GTID, --after GTID and --until TIME")
     if until:
         return {"until": parse_time_option("--until", until).isoformat()}
-    one_gtid(before or after, "--before" if before else "--after")
+    parse_single_gtid_option(before or after, "--before" if before else "--after")
     return {"before": before} if before else {"after": after}
 
 
-def left_out_by(without: list[str]) -> "GtidSet":
+def parse_without_gtids(without: list[str]) -> "GtidSet":
     """Parse the GTIDs and GTID sets of --without into one set."""
     return parse_gtid_arguments(without, "--without")
 
@@ -157,8 +163,10 @@ class OmittedTransactions:
         table: str | None,
         connection: int | None,
     ) -> None:
-        self.named = left_out_by(without or [])
-        self._conditions = conditions(since, until, table, connection, prefix="--without-")
+        self.named = parse_without_gtids(without or [])
+        self._conditions = build_binlog_search_conditions(
+            since, until, table, connection, prefix="--without-"
+        )
 
     def __bool__(self) -> bool:
         return bool(self.named or self._conditions)
@@ -185,7 +193,8 @@ class OmittedTransactions:
         last = transactions(end.get("before") or end.get("after") or "")
         received = GtidSet.parse(api.get_binlog_server_status(channel=channel)["executed_gtid_set"])
         selection = TransactionSelection(
-            conditions=self._conditions, is_relay_caught_up=bool(last) and received.contains(last)
+            search_conditions=self._conditions,
+            is_relay_caught_up=bool(last) and received.contains(last),
         )
         summary = SelectionSummary()
         try:
@@ -201,7 +210,7 @@ class OmittedTransactions:
         return self.named.union(gtid_set_of_transactions(selected))
 
 
-def one_gtid(text: str, option: str) -> "GtidSet":
+def parse_single_gtid_option(text: str, option: str) -> "GtidSet":
     """Parse an option's value as the GTID of exactly one transaction. Raises UsageError."""
     from kingbus.binlog.gtid import MalformedGtidSetError
     from kingbus.recovery.plan import parse_single_gtid
@@ -217,7 +226,7 @@ BACKFILL_KEYS_FILE_MESSAGE = (
 )
 
 
-def last_line(warnings: Sequence[str], *, skipped: int = 0, verb: str = "is") -> str:
+def format_exactness_verdict(warnings: Sequence[str], *, skipped: int = 0, verb: str = "is") -> str:
     """Return the last output line of an undo or a point-in-time recovery: "The result is exact.",
     or else a request to check the warnings and skipped rows printed above.
     """

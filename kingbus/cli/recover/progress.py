@@ -7,10 +7,10 @@ from contextlib import contextmanager
 from typing import Final
 
 from kingbus.cli.common.output import print_stderr
-from kingbus.cli.common.progress_bar import progress_bar
+from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.procedures.progress import ApplyProgress
 
-PROGRESS_LINE_SECONDS: Final = 10.0
+PROGRESS_LINE_INTERVAL_SECONDS: Final = 10.0
 
 
 @contextmanager
@@ -21,7 +21,7 @@ def showing() -> Iterator[Callable[[ApplyProgress], None]]:
     if not sys.stderr.isatty():
         yield _make_progress_line_printer()
         return
-    with progress_bar("attaching", counts_bytes=False) as update:
+    with show_progress_bar("attaching", counts_bytes=False) as update:
         yield lambda progress: update(
             description=str(progress), total=progress.size, completed=progress.applied_bytes
         )
@@ -33,9 +33,9 @@ def _make_progress_line_printer() -> Callable[[ApplyProgress], None]:
     def show(progress: ApplyProgress) -> None:
         nonlocal last
         now = time.monotonic()
-        if now - last >= PROGRESS_LINE_SECONDS:
+        if now - last >= PROGRESS_LINE_INTERVAL_SECONDS:
             last = now
-            left = progress.seconds_left(now - begun)
+            left = progress.estimate_seconds_left(now - begun)
             print_stderr(f"kingbus: {progress}" + (f", {left} s left" if left is not None else ""))
 
     return show

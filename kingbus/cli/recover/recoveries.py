@@ -12,9 +12,9 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
-    Channel,
+    ChannelOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json, show_table
 from kingbus.cli.recover.options import (
@@ -23,16 +23,16 @@ from kingbus.cli.recover.options import (
     EndTimeOption,
     OmittedTransactions,
     OnlyTablesOption,
-    TargetPassword,
-    TargetUrl,
+    TargetPasswordFileOption,
+    TargetUrlOption,
     WithoutConnectionOption,
     WithoutFromOption,
     WithoutGtidsOption,
     WithoutTableOption,
     WithoutToOption,
-    chosen_end,
-    chosen_tables,
     opened_target,
+    parse_only_table_patterns,
+    parse_recovery_target_options,
 )
 
 RECOVERY_TABLE_COLUMNS = {
@@ -42,7 +42,7 @@ RECOVERY_TABLE_COLUMNS = {
     "position": "POS",
     "expires": "EXPIRES",
 }
-_UNCHECKED_WARNING = (
+_TABLE_PATTERNS_UNCHECKED_WARNING = (
     "nothing was checked: a misspelled pattern, or a foreign key that cascades from a table "
     "outside --only, leaves wrong rows without any error"
 )
@@ -58,8 +58,8 @@ def begin(
     without_table: WithoutTableOption = None,
     without_connection: WithoutConnectionOption = None,
     only: OnlyTablesOption = None,
-    target: TargetUrl = "",
-    target_password_file: TargetPassword = None,
+    target: TargetUrlOption = "",
+    target_password_file: TargetPasswordFileOption = None,
     unchecked: Annotated[
         bool, typer.Option("--unchecked", help="Allow --only without --target.")
     ] = False,
@@ -69,9 +69,9 @@ def begin(
             "--tls", help="Print statements that connect with TLS, for nodes that require it."
         ),
     ] = False,
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Create a replication user for whom the binlog ends at a chosen point, for a manual
@@ -85,8 +85,8 @@ def begin(
     omitted = OmittedTransactions(
         without, without_from, without_to, without_table, without_connection
     )
-    end = chosen_end(before, after, until)
-    if tables := chosen_tables(only):
+    end = parse_recovery_target_options(before, after, until)
+    if tables := parse_only_table_patterns(only):
         end["only"] = tables
     elif target or unchecked:
         raise UsageError("--target and --unchecked go with --only")
@@ -97,25 +97,28 @@ def begin(
         )
     from kingbus.binlog.gtid import iter_gtid_strings
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.recovery.checks import locally_written_gtids, uncertain_end_error
+    from kingbus.procedures.recovery.checks import (
+        locally_written_gtids,
+        missing_commits_before_target_error,
+    )
     from kingbus.procedures.recovery.planning import (
         PLAN_REQUEST_SECONDS_MAX,
-        check_start_gtids,
-        plan_fields_for_end,
+        plan_request_from_begin_request,
+        reject_unexplained_gtid_gaps,
         server_identity_of,
     )
-    from kingbus.procedures.recovery.scope import check_scope_for_manual_attach
+    from kingbus.procedures.recovery.scope import validate_filter_for_manual_setup
     from kingbus.procedures.recovery.warnings import skipped_transaction_warnings
     from kingbus.recovery.left_out import encode_gtids_for_request
-    from kingbus.servers.dialect import HOST_PLACEHOLDER, Dialect
+    from kingbus.servers.dialect import HOST_PLACEHOLDER, ReplicationSqlDialect
     from kingbus.texts import escape_and_truncate
 
-    warnings = [_UNCHECKED_WARNING] if tables else []
+    warnings = [_TABLE_PATTERNS_UNCHECKED_WARNING] if tables else []
     with create_admin_client(admin, token_file) as api:
 
         def plan_with(fields: PlanRecovery) -> RecoveryPlanData:
             return api.post_recovery_plan(
-                {**fields, **plan_fields_for_end(end)},
+                {**fields, **plan_request_from_begin_request(end)},
                 channel=channel,
                 seconds=PLAN_REQUEST_SECONDS_MAX,
             )
@@ -123,7 +126,7 @@ def begin(
         if target:
             with opened_target(target, target_password_file) as server:
                 status = server.status()
-                warnings = check_scope_for_manual_attach(
+                warnings = validate_filter_for_manual_setup(
                     tables,
                     plan_with,
                     target=server,
@@ -132,16 +135,16 @@ def begin(
                     channel=channel,
                 )
                 start = status.executed.subtract(locally_written_gtids(status))
-                check_start_gtids(api, server, status, start, channel)
+                reject_unexplained_gtid_gaps(api, server, status, start, channel)
         source = api.get_binlog_server_nodes(channel=channel)
-        dialect = Dialect.from_flavor_and_version(source["flavor"], source["version"])
+        dialect = ReplicationSqlDialect.from_flavor_and_version(source["flavor"], source["version"])
         if left_out := omitted.find_gtids_to_omit(api, channel, end):
             end["without"] = encode_gtids_for_request(left_out)
             warnings += skipped_transaction_warnings(plan_with({"backup_gtids": ""}))
             if dialect.is_mariadb:
                 end["empties"] = True
         recovery = api.post_recoveries(end, channel=channel, seconds=PLAN_REQUEST_SECONDS_MAX)
-    if error := uncertain_end_error(recovery):
+    if error := missing_commits_before_target_error(recovery):
         print_stderr(f"kingbus: {error}")
     for warning in warnings:
         print_stderr(f"kingbus: warning: {warning}")
@@ -167,7 +170,7 @@ def begin(
 
 def list_recoveries(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """List the active point-in-time recoveries.
@@ -184,7 +187,7 @@ def list_recoveries(
 def remove(
     name: Annotated[str, typer.Argument(metavar="NAME", help="See `kingbus recover list`.")],
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Remove an abandoned point-in-time recovery.
 

@@ -15,33 +15,33 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
-    Channel,
+    ChannelOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
     is_explicit_admin_url,
 )
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json, show_table
-from kingbus.cli.common.progress_bar import progress_bar
+from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.common.selection import (
     ConnectionIdOption,
     FromTimeOption,
     TableFilterOption,
     ToTimeOption,
-    conditions,
+    build_binlog_search_conditions,
     format_selection_summary,
     parse_gtid_arguments,
 )
 from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT, parse_server_url
-from kingbus.cli.common.target_tls import build_login_policy
+from kingbus.cli.common.target_tls import build_database_login_tls_policy
 from kingbus.cli.common.trust import current_https_options
-from kingbus.cli.recover.options import BACKFILL_KEYS_FILE_MESSAGE, last_line
+from kingbus.cli.recover.options import BACKFILL_KEYS_FILE_MESSAGE, format_exactness_verdict
 from kingbus.errors import KingbusError
 from kingbus.procedures.undo.reports import UndoReport, format_row_count
 from kingbus.texts import quote_shell_words
 
 if TYPE_CHECKING:
-    from kingbus.procedures.mistakes.history import RelayLogClient
-    from kingbus.procedures.undo.runner import Undo
+    from kingbus.procedures.mistakes.history import StoredBinlogApiClient
+    from kingbus.procedures.undo.runner import TransactionUndoRunner
 
 _UNKNOWN_OUTCOME_TEXT: Final = "It is unknown whether the undo was committed: repeat the command."
 
@@ -136,9 +136,9 @@ def undo(
             help="List at most this many changed rows of each table.",
         ),
     ] = 100,
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Revert the row changes of transactions on the running source.
@@ -150,15 +150,15 @@ def undo(
     _, user, address = parse_server_url(
         target, "--target", password="--target-password-file or KINGBUS_TARGET_PASSWORD"
     )
-    given = conditions(since, until, table, connection)
+    given = build_binlog_search_conditions(since, until, table, connection)
     if not (gtids or given):
         raise UsageError(
             "name the transactions: by GTID, or by --from, --to, --table or --connection"
         )
     named = parse_gtid_arguments(gtids, "GTID") if gtids else None
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.mistakes.data_migrations import ACCEPT_DEPENDENT_OPTION
-    from kingbus.procedures.mistakes.history import RelayLogClient
+    from kingbus.procedures.mistakes.data_migrations import ACCEPT_DEPENDENT_CLI_FLAG
+    from kingbus.procedures.mistakes.history import StoredBinlogApiClient
     from kingbus.procedures.mistakes.selection import TransactionSelection
     from kingbus.procedures.undo.hazards import (
         ACCEPT_CASCADES_OPTION,
@@ -167,7 +167,7 @@ def undo(
         VALUES_ONLY_OPTION,
     )
     from kingbus.procedures.undo.plans import UndoOptions
-    from kingbus.procedures.undo.runner import Undo
+    from kingbus.procedures.undo.runner import TransactionUndoRunner
     from kingbus.procedures.undo.session import Session
     from kingbus.security.secrets import Secret
 
@@ -176,10 +176,10 @@ def undo(
         ACCEPT_CASCADES_OPTION: accept_cascades,
         ASSUME_UNALTERED_OPTION: assume_unaltered,
         VALUES_ONLY_OPTION: values_only,
-        ACCEPT_DEPENDENT_OPTION: accept_dependent,
+        ACCEPT_DEPENDENT_CLI_FLAG: accept_dependent,
     }
     options = UndoOptions(
-        selection=TransactionSelection(gtids=named, conditions=given),
+        transaction_selection=TransactionSelection(gtids=named, search_conditions=given),
         applies_changes=applies,
         skips_changed_rows=skip_changed,
         accepted_risk_options=frozenset(option for option, is_given in accepts.items() if is_given),
@@ -191,7 +191,7 @@ def undo(
         )
         or ""
     )
-    report, policy = UndoReport(target=address), build_login_policy()
+    report, policy = UndoReport(target=address), build_database_login_tls_policy()
     shown: set[str] = set()
 
     def warn() -> None:
@@ -203,13 +203,13 @@ def undo(
         sys.stdout.flush()
 
     with create_admin_client(admin, token_file) as api:
-        history = RelayLogClient(api, channel)
+        history = StoredBinlogApiClient(api, channel)
         # Query the relay first, so that a wrong node or channel is detected before logging in to
         # the source.
         history.fetch_received_gtids()
         session = Session(Address.parse(address), user=user, password=secret, policy=policy)
         with closing(session):
-            work = Undo(session, options, report, warn)
+            work = TransactionUndoRunner(session, options, report, warn)
             needs_backup = _prepare_and_run_undo(work, history, report, as_json=as_json)
     if needs_backup:
         words = ["--target", "mysql://USER@RESTORED:3306", "--before", report.gtids[-1]]
@@ -238,7 +238,11 @@ def undo(
 
 
 def _prepare_and_run_undo(
-    work: "Undo", history: "RelayLogClient", report: UndoReport, *, as_json: bool
+    work: "TransactionUndoRunner",
+    history: "StoredBinlogApiClient",
+    report: UndoReport,
+    *,
+    as_json: bool,
 ) -> bool:
     """Find the selected transactions and revert their row changes (a dry run without --apply). If
     that is refused or fails, store the reason in `report.refused`. Return True if the user should
@@ -255,8 +259,8 @@ def _prepare_and_run_undo(
     try:
         with tempfile.TemporaryFile() as file, closing(work):
             try:
-                with progress_bar("searching", counts_bytes=False) as bar:
-                    work.prepare(history, file, bar)
+                with show_progress_bar("searching", counts_bytes=False) as bar:
+                    work.build_plan_from_relay(history, file, bar)
             # Print the summary of the selected transactions even if preparing the undo failed,
             # because the summary helps to understand the error.
             finally:
@@ -267,7 +271,7 @@ def _prepare_and_run_undo(
                     *(f"Note: {note}" for note in report.triggers + report.cascades + report.notes)
                 )
                 sys.stdout.flush()
-            with progress_bar(counts_bytes=False) as bar:
+            with show_progress_bar(counts_bytes=False) as bar:
                 work.run(bar)
     except KingbusError as error:
         report.refused = error.explain()
@@ -314,7 +318,7 @@ def _print_undo_report(report: UndoReport, warn: Callable[[], None]) -> None:
         print_stdout(f"Nothing to do{skipped or ': all rows are as before the mistake'}.")
     is_dry = bool(report.planned_row_count) and not report.applied
     print_stdout(
-        last_line(
+        format_exactness_verdict(
             report.warnings,
             skipped=report.rows_changed_since_count,
             verb="would be" if is_dry else "is",

@@ -30,7 +30,7 @@ _LISTENER_RESULT_COLUMNS: Final = {
 }
 
 
-class ListenerResult(TypedDict):
+class ListenerCheckResult(TypedDict):
     member: str
     listener: str | None
     result: str
@@ -45,12 +45,12 @@ class ListenerResult(TypedDict):
 class ListenerCheckReport(TypedDict):
     ok: bool
     channel: str
-    members: list[ListenerResult]
+    members: list[ListenerCheckResult]
     errors: list[str]
     notes: list[str]
 
 
-def login_of(
+def build_probe_login(
     user: str, password: str, *, ca: Path | None, cert: Path | None, key: Path | None
 ) -> ProbeLogin:
     """Build the credentials and TLS context with which `kingbus server check` logs in to each node
@@ -74,10 +74,10 @@ def login_of(
         raise UsageError(
             f"--ssl-cert {cert} or its key cannot be used: {error.strerror}"
         ) from error
-    return ProbeLogin(user=user, password=Secret(password), tls=tls, context=context)
+    return ProbeLogin(user=user, password=Secret(password), tls=tls, ssl_context=context)
 
 
-def check_listeners(
+def probe_replica_ports_of_all_members(
     api: AdminClient, login: ProbeLogin, *, channel: str, seconds: float
 ) -> ListenerCheckReport:
     """Connect to every member's port for replicas in parallel, read the channel's newest
@@ -156,11 +156,13 @@ def _run_probes_in_parallel(probes: list[ListenerProbe], seconds: float) -> None
         thread.join(max(0.0, deadline - time.monotonic()))
 
 
-def _build_listener_result(member: MemberStatusData, probe: ListenerProbe | None) -> ListenerResult:
+def _build_listener_result(
+    member: MemberStatusData, probe: ListenerProbe | None
+) -> ListenerCheckResult:
     error, step = (probe.error, probe.step) if probe else (None, None)
     if error is None and not member["isUp"]:
         error, step = member["problem"] or "it is down", "member"
-    return ListenerResult(
+    return ListenerCheckResult(
         member=member["name"],
         listener=str(probe.address) if probe else None,
         result="failed" if error is not None else "ok" if probe else "no listener",

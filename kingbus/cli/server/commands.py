@@ -9,16 +9,16 @@ import typer
 
 from kingbus.api_types import ReplicaData, StartServer
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.descriptions import listener_fields
+from kingbus.cli.common.descriptions import format_listener_status_fields
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option, password
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
-    Channel,
+    ChannelOption,
     JsonOutputOption,
-    PasswordFile,
-    TokenFile,
+    PasswordFileOption,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import (
     format_channel_suffix,
@@ -58,7 +58,7 @@ _REPLICA_COLUMNS = {
 def start(
     addr: Annotated[str, typer.Option("--addr", help="HOST:PORT to listen on.")],
     user: Annotated[str, typer.Option("--user", help="The user that replicas log in as.")],
-    password_file: PasswordFile = None,
+    password_file: PasswordFileOption = None,
     admin_user: Annotated[
         bool | None,
         typer.Option(
@@ -67,9 +67,9 @@ def start(
             "no for a new user).",
         ),
     ] = None,
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Start listening for replicas on one node.
 
@@ -143,7 +143,9 @@ def _is_listener_admin(api: "AdminClient", user: str) -> bool:
 
 @server_group.command()
 def stop(
-    channel: Channel = "", admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFile = None
+    channel: ChannelOption = "",
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Stop listening for replicas on one node, and end the binlog streams to them."""
     with create_admin_client(admin, token_file, asks_others=False) as api:
@@ -155,9 +157,9 @@ def stop(
 
 @server_group.command()
 def status(
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Show the address on which one node serves replicas, and the replicas connected there."""
@@ -166,7 +168,7 @@ def status(
     if as_json:
         show_json(reply)
         return
-    show_fields(listener_fields(reply))
+    show_fields(format_listener_status_fields(reply))
     if replicas := reply["slaves"]:
         print_stdout("")
         show_replicas(replicas)
@@ -175,7 +177,7 @@ def status(
 @server_group.command()
 def check(
     user: Annotated[str, typer.Option("--user", help="The user that replicas log in as.")],
-    password_file: PasswordFile = None,
+    password_file: PasswordFileOption = None,
     timeout: Annotated[
         str, typer.Option("--timeout", help="Time limit for checking each member's listener.")
     ] = "10s",
@@ -189,9 +191,9 @@ def check(
     key: Annotated[
         Path | None, typer.Option("--ssl-key", help="The private key of --ssl-cert.")
     ] = None,
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
 ) -> None:
     """Connect to every member as a replica does, and read the newest transaction.
@@ -200,16 +202,22 @@ def check(
     member fails, a member is down, or the source refuses the account under which the user's queries
     are forwarded (--queries-as).
     """
-    from kingbus.cli.server.check import check_listeners, login_of, show_report
+    from kingbus.cli.server.check import (
+        build_probe_login,
+        probe_replica_ports_of_all_members,
+        show_report,
+    )
 
     seconds = parse_duration_option("--timeout", timeout)
     if not 0 < seconds <= CHECK_TIMEOUT_SECONDS_MAX:
         raise UsageError(f"--timeout must be above 0 and at most 1h, not {timeout}")
     if not user:
         raise UsageError("--user must not be empty")
-    login = login_of(user, _read_required_password(password_file), ca=ca, cert=cert, key=key)
+    login = build_probe_login(
+        user, _read_required_password(password_file), ca=ca, cert=cert, key=key
+    )
     with create_admin_client(admin, token_file) as api:
-        report = check_listeners(api, login, channel=channel, seconds=seconds)
+        report = probe_replica_ports_of_all_members(api, login, channel=channel, seconds=seconds)
     if as_json:
         show_json(report)
     else:

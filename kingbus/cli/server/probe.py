@@ -24,17 +24,17 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
-from kingbus.servers.wire.driver import Parts, PasswordGuardConnection, enable_connection_tls
+from kingbus.servers.wire.driver import Parts, PasswordWithholdingConnection, enable_connection_tls
 
-RETRY_SECONDS: Final = 0.2
+NEWEST_TRANSACTION_RETRY_SECONDS: Final = 0.2
 """The pause before `kingbus server check` requests the newest transaction again from a node that
 has not received that transaction yet.
 """
-_PASS_THROUGH_QUERY: Final = "SELECT DATABASE()"
+_FORWARDING_TEST_QUERY: Final = "SELECT DATABASE()"
 """A query that the relay forwards to the source instead of answering itself. Running it tests
 whether the source accepts the account that is configured for forwarding (`--queries-as`).
 """
-_POSITION_MODULUS: Final = 1 << 32
+_EVENT_POSITION_MODULUS: Final = 1 << 32
 """The modulus of the position in an event header, which has 32 bits and wraps around."""
 _GTID_EVENT_TYPES: Final = frozenset(
     {EventType.GTID, EventType.GTID_TAGGED, EventType.ANONYMOUS_GTID, EventType.GTID_MARIADB}
@@ -56,19 +56,19 @@ healthy node.
 """
 
 
-class ProbeError(KingbusError):
+class ListenerProbeError(KingbusError):
     """During `kingbus server check`, a node did not send the expected binlog events."""
 
 
 def _raise_on_error_log_record(record: logging.LogRecord) -> bool:
-    """Act as a logging filter for pymysqlreplication: raise ProbeError for an ERROR record, and
-    drop all other records.
+    """Act as a logging filter for pymysqlreplication: raise ListenerProbeError for an ERROR record,
+    and drop all other records.
 
     This is needed because the library only logs a wrong event checksum instead of raising. Its
     warnings concern only row decoding, which is irrelevant here.
     """
     if record.levelno >= logging.ERROR:
-        raise ProbeError(record.getMessage())
+        raise ListenerProbeError(record.getMessage())
     return False
 
 
@@ -77,7 +77,7 @@ class ProbeLogin:
     user: str
     password: Secret
     tls: TlsOptions
-    context: ssl.SSLContext
+    ssl_context: ssl.SSLContext
 
 
 class ListenerProbe:
@@ -117,9 +117,9 @@ class ListenerProbe:
         try:
             while not self._dump_newest_transaction():
                 self.error = "the stream ends before the cluster's newest transaction does"
-                if time.monotonic() + RETRY_SECONDS > self._deadline:
+                if time.monotonic() + NEWEST_TRANSACTION_RETRY_SECONDS > self._deadline:
                     return
-                time.sleep(RETRY_SECONDS)
+                time.sleep(NEWEST_TRANSACTION_RETRY_SECONDS)
         except Exception as error:  # noqa: BLE001 - a parser fails in any way on a wrong stream
             if self.step == "login" and _is_tls_error(error):
                 self.step = "tls"
@@ -139,7 +139,7 @@ class ListenerProbe:
             with self._open:
                 connection = self._connect()
                 self.step = "queries"
-                connection.query(_PASS_THROUGH_QUERY)
+                connection.query(_FORWARDING_TEST_QUERY)
         except Exception as error:  # noqa: BLE001 - as in `run`
             if error.args[:1] != (ER.ACCESS_DENIED_ERROR,):
                 self.unchecked = _describe_probe_error(error)
@@ -168,10 +168,12 @@ class ListenerProbe:
         )
         with self._open:
             if (end := self._newest["end"]) is not None:
-                self.transaction = self._read_transaction(stream, end % _POSITION_MODULUS)
+                self.transaction = self._read_transaction(stream, end % _EVENT_POSITION_MODULUS)
                 return self.transaction is not None
             if not any(isinstance(each, event.FormatDescriptionEvent) for each in stream):
-                raise ProbeError("the relay has no binlog file yet; see kingbus source status")
+                raise ListenerProbeError(
+                    "the relay has no binlog file yet; see kingbus source status"
+                )
         return True
 
     def _read_transaction(self, stream: Any, end: int) -> str | None:
@@ -192,17 +194,19 @@ class ListenerProbe:
                 # GTID.
                 found = getattr(each, "gtid", place)
                 if found not in {place, newest["gtid"]}:
-                    raise ProbeError(f"it sent {found} at {place}, in place of {newest['gtid']}")
+                    raise ListenerProbeError(
+                        f"it sent {found} at {place}, in place of {newest['gtid']}"
+                    )
         return found if stream.log_pos == end else None
 
-    def _connect(self, **settings: Any) -> PasswordGuardConnection:
+    def _connect(self, **settings: Any) -> PasswordWithholdingConnection:
         """Open a MySQL connection to the node under test. pymysqlreplication calls this twice: once
         for the binlog stream, and once for SQL queries.
         """
         self._connections += 1
         # Refuse a third connection, because pymysqlreplication would otherwise reconnect forever.
         if self._connections > 2:
-            raise ProbeError("the connection was lost during the dump")
+            raise ListenerProbeError("the connection was lost during the dump")
         login, address = self._login, self.address
         # Make the socket timeout longer than the check's overall time limit, so that a node that
         # hangs is always reported as "not finished" instead of sometimes as a socket error.
@@ -211,7 +215,7 @@ class ListenerProbe:
         plain = socket.create_connection((address.host, address.port), seconds)
         self._open.enter_context(plain)
         self.step = "login"
-        connection = PasswordGuardConnection(
+        connection = PasswordWithholdingConnection(
             # Allow sending the plain password to this node, because the node's address comes from
             # the cluster's own admin API.
             is_trusted=True,
@@ -232,7 +236,7 @@ class ListenerProbe:
         )
         parts = cast("Parts", connection)
         self._open.callback(parts._force_close)  # noqa: SLF001
-        enable_connection_tls(parts, login.tls, login.context)
+        enable_connection_tls(parts, login.tls, login.ssl_context)
         parts.connect(plain)
         secured = parts._sock  # noqa: SLF001
         self.tls = secured.version() if isinstance(secured, ssl.SSLSocket) else "none"

@@ -9,17 +9,17 @@ import typer
 from kingbus.cli.common import option_values
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import password
-from kingbus.cli.common.options import JsonOutputOption, PasswordFile
+from kingbus.cli.common.options import JsonOutputOption, PasswordFileOption
 from kingbus.cli.common.output import print_stdout, show_json
 from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT, parse_server_url
 from kingbus.cli.source.options import (
     ReplicationModeOption,
     SourceTlsModeOption,
-    TlsCa,
-    TlsCert,
-    TlsKey,
+    TlsCaOption,
+    TlsCertOption,
+    TlsKeyOption,
 )
-from kingbus.inputs.values import SOURCE_MODES, parse_choice
+from kingbus.inputs.values import SOURCE_REPLICATION_MODES, parse_choice
 from kingbus.texts import format_count_with_noun
 
 if TYPE_CHECKING:
@@ -41,15 +41,17 @@ def check(
     server_id: Annotated[
         int,
         typer.Option(
-            "--server-id", parser=option_values.uint32, help="As in `kingbus source set`."
+            "--server-id",
+            parser=option_values.parse_uint32_option,
+            help="As in `kingbus source set`.",
         ),
     ] = 0,
     mode: ReplicationModeOption = None,
     tls: SourceTlsModeOption = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
-    password_file: PasswordFile = None,
+    tls_ca: TlsCaOption = None,
+    tls_cert: TlsCertOption = None,
+    tls_key: TlsKeyOption = None,
+    password_file: PasswordFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Show whether a MySQL server is suitable as the relay's source, and which settings to change.
@@ -62,7 +64,7 @@ def check(
         url, "URL", password="--password-file or KINGBUS_SOURCE_PASSWORD"
     )
     try:
-        mode = parse_choice(mode or "gtid", SOURCE_MODES)
+        mode = parse_choice(mode or "gtid", SOURCE_REPLICATION_MODES)
     except ValueError as error:
         raise UsageError(f"--mode {error}") from None
     import trio
@@ -131,22 +133,24 @@ async def _run_source_checks(
     import time
     from uuid import uuid4
 
-    from kingbus.servers.connection import HEARTBEAT_SECONDS
+    from kingbus.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS
     from kingbus.servers.errors import SourceRefusedError
     from kingbus.source.choice.advice import (
         VERDICT_ERROR,
         SettingCheckResult,
         check_source_settings,
     )
-    from kingbus.source.choice.inquiry import temporary_server_id
+    from kingbus.source.choice.inquiry import generate_temporary_server_id
 
-    info = await connection.ask(replica_uuid=str(uuid4()), heartbeat_seconds=HEARTBEAT_SECONDS)
+    info = await connection.ask(
+        replica_uuid=str(uuid4()), heartbeat_seconds=SOURCE_HEARTBEAT_PERIOD_SECONDS
+    )
     clock = time.time()
     survey = await connection.survey_source_settings()
     right = SettingCheckResult(name="privileges", value="REPLICATION SLAVE")
     try:
         await connection.register(
-            server_id=temporary_server_id(), host=socket.gethostname(), port=0
+            server_id=generate_temporary_server_id(), host=socket.gethostname(), port=0
         )
     except SourceRefusedError as error:
         right = SettingCheckResult(

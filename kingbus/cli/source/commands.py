@@ -11,16 +11,16 @@ import typer
 from kingbus.api_types import ChangedTls, ChangeStoredSource, StartSource
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.descriptions import source_fields
+from kingbus.cli.common.descriptions import format_source_status_fields
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import password
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
-    Channel,
+    ChannelOption,
     JsonOutputOption,
-    PasswordFile,
-    TokenFile,
+    PasswordFileOption,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import (
     format_channel_suffix,
@@ -37,15 +37,15 @@ from kingbus.cli.source.maintenance import maintenance
 from kingbus.cli.source.options import (
     ReplicationModeOption,
     SourceTlsModeOption,
-    TlsCa,
-    TlsCert,
-    TlsKey,
+    TlsCaOption,
+    TlsCertOption,
+    TlsKeyOption,
 )
 from kingbus.cli.source.roles import call_off, fence, rejoin, semi_sync
 from kingbus.errors import KingbusError
 from kingbus.health.source_effects import advise_semi_sync_off, describe_waiting_commits
-from kingbus.inputs.values import parse_list
-from kingbus.texts import add_channel_option
+from kingbus.inputs.values import parse_comma_separated_list
+from kingbus.texts import add_channel_option_to_commands
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -80,7 +80,7 @@ def set_source(
         int | None,
         typer.Option(
             "--server-id",
-            parser=option_values.uint32,
+            parser=option_values.parse_uint32_option,
             help="Server id for the source (0: the cluster's own).",
         ),
     ] = None,
@@ -96,14 +96,14 @@ def set_source(
         typer.Option("--compression", help="Compression of the connection: none, zlib or zstd."),
     ] = "",
     tls: SourceTlsModeOption = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
+    tls_ca: TlsCaOption = None,
+    tls_cert: TlsCertOption = None,
+    tls_key: TlsKeyOption = None,
     connect_timeout: Annotated[
         int | None,
         typer.Option(
             "--connect-timeout",
-            parser=option_values.seconds,
+            parser=option_values.parse_seconds_option,
             metavar="DURATION",
             help="Time for each step of the login, such as 30s (0: 60s).",
         ),
@@ -123,10 +123,10 @@ def set_source(
             help="Accept only a source of this flavor, mysql or mariadb (default: detected).",
         ),
     ] = "",
-    password_file: PasswordFile = None,
-    channel: Channel = "",
+    password_file: PasswordFileOption = None,
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Store the source's connection settings without starting replication. Settings that are not
     given are kept.
@@ -136,7 +136,7 @@ def set_source(
     """
     if user == "":
         raise UsageError("--user must not be empty")
-    addresses = (parse_list(addr) or [addr]) if addr is not None else []
+    addresses = (parse_comma_separated_list(addr) or [addr]) if addr is not None else []
     tls_options: ChangedTls = {"mode": tls or None, "ca": tls_ca, "cert": tls_cert, "key": tls_key}
     settings = {
         "mysql_addr": addresses[0] if addresses else None,
@@ -184,10 +184,10 @@ def _drop_none_values(settings: Mapping[str, object]) -> dict[str, object]:
 
 @source_group.command("password")
 def change_password(
-    password_file: PasswordFile = None,
-    channel: Channel = "",
+    password_file: PasswordFileOption = None,
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Change the password with which the relay logs in to the source.
 
@@ -204,7 +204,9 @@ def change_password(
 
 @source_group.command()
 def start(
-    channel: Channel = "", admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFile = None
+    channel: ChannelOption = "",
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Start replicating from the source that `kingbus source set` configured."""
     with create_admin_client(admin, token_file) as api:
@@ -214,7 +216,9 @@ def start(
 
 @source_group.command()
 def stop(
-    channel: Channel = "", admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFile = None
+    channel: ChannelOption = "",
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Stop replicating from the source. Replication stays stopped after restarts and changes of
     leader.
@@ -230,7 +234,7 @@ def stop(
             source = api.get_binlog_syncer_status(channel=channel)
             if waiting := describe_waiting_commits(source):
                 way_out = advise_semi_sync_off(source["current_addr"] or source["mysql_addr"])
-                ways = add_channel_option(
+                ways = add_channel_option_to_commands(
                     f"To pull again: `kingbus source start`. {way_out}", channel
                 )
                 print_stdout(f"Warning: {waiting}. {ways}")
@@ -245,9 +249,9 @@ def accept_gap(
             help="The missing GTID set, as named by the error in `kingbus source status`.",
         ),
     ],
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Continue after transactions that the source has purged or lost; replicas see the gap."""
     with create_admin_client(admin, token_file) as api:
@@ -261,9 +265,9 @@ def accept_gap(
 @source_group.command()
 def forget(
     addr: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A stored address.")],
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Remove a failover candidate or a former source from the list of source addresses, so that the
     relay no longer contacts that server.
@@ -282,9 +286,9 @@ def reseeded(
             help="The server's server_uuid; for MariaDB, mariadb-server-ID with its server id.",
         ),
     ],
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Declare that a suspect server (one whose rows may differ from the source's) has all rows,
     without comparing them.
@@ -301,7 +305,9 @@ def reseeded(
 
 @source_group.command("clear-incident")
 def clear_incident(
-    channel: Channel = "", admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFile = None
+    channel: ChannelOption = "",
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Stop reporting the source's last INCIDENT event, once the replicas are rebuilt."""
     with create_admin_client(admin, token_file) as api:
@@ -311,9 +317,9 @@ def clear_incident(
 
 @source_group.command()
 def status(
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Show the state of the source and of the relay's replication from it."""
@@ -322,7 +328,7 @@ def status(
     if as_json:
         show_json(reply)
         return
-    show_fields(source_fields(reply))
+    show_fields(format_source_status_fields(reply))
     for each in reply.get("problems", ()):
         print_stdout(f"! {each['text']} ({each['action']})")
 

@@ -17,23 +17,29 @@ from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
-    Channel,
+    ChannelOption,
     JsonOutputOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json, show_table
-from kingbus.cli.source.logins import account_of, address_of, interruptible, run_hook, show_notes
+from kingbus.cli.source.logins import (
+    build_operator_account,
+    interruptible,
+    parse_address_option,
+    run_hook,
+    show_notes,
+)
 from kingbus.errors import KingbusError
 from kingbus.procedures.shared.next_source import (
     API_REQUEST_SECONDS_MAX,
     FailoverRequest,
 )
-from kingbus.texts import add_channel_option
+from kingbus.texts import add_channel_option_to_commands
 
 if TYPE_CHECKING:
     from kingbus.procedures.promotion.runner import PromotionOptions
 
-EXIT_CODE_NOT_READY = 3
+EXIT_CODE_NEW_SOURCE_BEHIND = 3
 """The exit code of `kingbus source failover` if the new source did not catch up within --wait."""
 EXIT_CODE_HOOK_FAILED = 4
 """The exit code of `kingbus source failover` if the relay replicates from the new source, but the
@@ -66,9 +72,9 @@ def candidates(
             "the server asks for it.",
         ),
     ] = False,
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Compare the transactions of each possible new source with the relay's, and list the attached
@@ -83,7 +89,7 @@ def candidates(
             channel=channel,
             seconds=API_REQUEST_SECONDS_MAX,
         )
-    found = [_mark_suspect_unfit(each) for each in found]
+    found = [_mark_unfit_if_rows_may_differ(each) for each in found]
     if as_json:
         show_json(found)
         return
@@ -98,23 +104,23 @@ def candidates(
                 )
 
 
-def _mark_suspect_unfit(row: CandidateData) -> CandidateData:
+def _mark_unfit_if_rows_may_differ(row: CandidateData) -> CandidateData:
     """Change a failover candidate's verdict to "unfit" if the cluster suspects that the server's
     rows differ from the source's, for example after a crash. The CLI must do this itself, because
     for `kingbus source candidates --to` the node compares only GTIDs.
     """
     if row["verdict"] not in {"ready", "behind"} or not (reason := row.get("suspect")):
         return row
-    from kingbus.source.choice.fitness import describe_possible_row_loss
+    from kingbus.source.choice.fitness import build_possible_row_loss_obstacle
     from kingbus.state.instances import DatabaseInstance
 
     identity = (row["server_uuid"] or "").lower()
-    found = describe_possible_row_loss(
+    found = build_possible_row_loss_obstacle(
         DatabaseInstance(address=row["mysql_addr"], identity=identity, suspect=reason)
     )
     return row | {
         "verdict": "unfit",
-        "code": found.flaw,
+        "code": found.obstacle_kind,
         "reason": found.reason,
         "hint": found.hint,
     }
@@ -208,9 +214,9 @@ def failover(
             "one that moves the applications. It gets NEW_SOURCE_HOST and NEW_SOURCE_PORT.",
         ),
     ] = "",
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
     """Switch the relay to another source. With --promote, also promote that replica.
@@ -222,7 +228,7 @@ def failover(
     """
     seconds = parse_duration_option("--wait", wait) if wait else 0.0
     request = FailoverRequest(
-        candidate_address=to and str(address_of("--to", to)),
+        candidate_address=to and str(parse_address_option("--to", to)),
         channel=channel,
         accepted_errant_gtids=accept_errant,
         accept_loss=accept_loss,
@@ -249,7 +255,7 @@ def failover(
         if options is not None:
             reply = _run_promotion(member, options, as_json=as_json)
         elif seconds:
-            reply = _wait_and_switch_source(member, request, seconds, attach)
+            reply = _switch_source_when_caught_up(member, request, seconds, attach)
         else:
             reply = request.switch_relay_to_candidate(member.api)
         address = reply["mysql_addr"]
@@ -284,7 +290,7 @@ def _build_promotion_options(
     attach: str,
     seconds: float,
 ) -> "PromotionOptions":
-    account = account_of("--promote", user, file)
+    account = build_operator_account("--promote", user, file)
     if not request.candidate_address:
         raise UsageError(
             "--promote needs --to, so that repeating the command promotes the same server",
@@ -292,12 +298,12 @@ def _build_promotion_options(
         )
     from kingbus.procedures.promotion.runner import PromotionOptions
 
-    to = str(address_of("--to", request.candidate_address))
+    to = str(parse_address_option("--to", request.candidate_address))
     return PromotionOptions(
         failover_request=replace(request, candidate_address=to),
         account=account,
         timeout_seconds=seconds,
-        relay_addresses=[address_of("--listener", each) for each in listeners],
+        relay_addresses=[parse_address_option("--listener", each) for each in listeners],
         attach_hook=(lambda: _run_attach_command(attach, to)) if attach else None,
     )
 
@@ -305,7 +311,7 @@ def _build_promotion_options(
 def _run_promotion(
     member: ClusterConnection, options: "PromotionOptions", *, as_json: bool
 ) -> FailoverData:
-    from kingbus.procedures.loop import NotReadyError
+    from kingbus.procedures.loop import SourceSwitchTimeoutError
     from kingbus.procedures.promotion.runner import Promotion
 
     promotion = Promotion(member, options, print_stderr if as_json else print_stdout)
@@ -315,36 +321,38 @@ def _run_promotion(
             promotion.run()
     except (KingbusError, KeyboardInterrupt) as error:
         why = error.explain() if isinstance(error, KingbusError) else "interrupted"
-        print_stderr(f"kingbus: {add_channel_option(why, channel)}")
+        print_stderr(f"kingbus: {add_channel_option_to_commands(why, channel)}")
         show_notes(promotion.notes, channel)
-        raise typer.Exit(EXIT_CODE_NOT_READY if isinstance(error, NotReadyError) else 1) from error
+        raise typer.Exit(
+            EXIT_CODE_NEW_SOURCE_BEHIND if isinstance(error, SourceSwitchTimeoutError) else 1
+        ) from error
     return {
         "mysql_addr": options.failover_request.candidate_address,
         "notes": list(dict.fromkeys(promotion.notes)),
     }
 
 
-def _wait_and_switch_source(
+def _switch_source_when_caught_up(
     member: ClusterConnection, request: FailoverRequest, seconds: float, attach: str
 ) -> FailoverData:
-    from kingbus.procedures.loop import NotReadyError
-    from kingbus.procedures.promotion.relay_only import RelayFailover
+    from kingbus.procedures.loop import SourceSwitchTimeoutError
+    from kingbus.procedures.promotion.relay_only import RelaySourceSwitch
 
-    to = request.candidate_address or _next_candidate(member, request.channel)
+    to = request.candidate_address or _default_failover_address(member, request.channel)
     try:
-        return RelayFailover(
+        return RelaySourceSwitch(
             member,
             replace(request, candidate_address=to),
             seconds=seconds,
             attach=(lambda: _run_attach_command(attach, to)) if attach else None,
             report=lambda line: print_stderr(f"kingbus: {line}"),
         ).run()
-    except NotReadyError as error:
+    except SourceSwitchTimeoutError as error:
         print_stderr(f"kingbus: {error.explain()}")
-        raise typer.Exit(EXIT_CODE_NOT_READY) from error
+        raise typer.Exit(EXIT_CODE_NEW_SOURCE_BEHIND) from error
 
 
-def _next_candidate(member: ClusterConnection, channel: str) -> str:
+def _default_failover_address(member: ClusterConnection, channel: str) -> str:
     """Return the address of the server that `kingbus source failover` switches to when --to is not
     given. Raises UsageError if no other possible source is configured.
     """

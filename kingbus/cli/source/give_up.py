@@ -7,10 +7,15 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from kingbus.cli.binlog.commands import add_rows, is_on_terminal
-from kingbus.cli.binlog.event_rows import row_lines
+from kingbus.cli.binlog.event_rows import format_decoded_rows
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, Channel, TokenFile
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    ChannelOption,
+    TokenFileOption,
+)
 from kingbus.cli.common.output import format_table_cell, print_stdout
 from kingbus.texts import escape_and_truncate, format_shell_arguments, quote_shell_word
 
@@ -23,7 +28,7 @@ ROWS_MAX: Final = 10
 the source lacks.
 """
 _FETCHED_EVENTS_MAX: Final = 50
-_DECODED_BYTES_MAX: Final = 1 << 20
+_DECODED_EVENT_BYTES_MAX: Final = 1 << 20
 _LINE_CHARS_MAX: Final = 300
 
 
@@ -39,16 +44,16 @@ def give_up(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only show what these transactions changed.")
     ] = False,
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Continue with a source that lacks these transactions of the relay and will never get them.
 
     The command first shows what the transactions changed, and asks for confirmation on a terminal.
     Replicas need not be rebuilt.
     """
-    searched = _gtids_for_search(gtid_set)
+    searched = _rewrite_gtids_for_binlog_search(gtid_set)
     with create_admin_client(admin, token_file) as api:
         _print_lost_transactions(api, channel, searched)
         if dry_run:
@@ -77,7 +82,7 @@ def give_up(
     )
 
 
-def _gtids_for_search(text: str) -> str:
+def _rewrite_gtids_for_binlog_search(text: str) -> str:
     """Rewrite a GTID set in the syntax that the binlog search expects. In a MariaDB GTID set,
     `0-1-9` means sequence numbers 1 to 9, but the search would read it as one transaction, so it
     becomes `0-1-1..9`.
@@ -144,10 +149,10 @@ def _describe_transaction_changes(
         if error.status != 404:
             raise
         return [*lines, f"the rows are not shown: {file} is only in the archive"]
-    end = start + min(found["size"], _DECODED_BYTES_MAX)
+    end = start + min(found["size"], _DECODED_EVENT_BYTES_MAX)
     events: list[dict[str, Any]] = [dict(each) for each in listed if each["end_position"] <= end]
     add_rows(api, channel, file, events)
-    rows = [line for each in events for line in row_lines(each)][:ROWS_MAX]
+    rows = [line for each in events for line in format_decoded_rows(each)][:ROWS_MAX]
     if len(rows) < (found["rows"] or 0):
         more = "kingbus binlog events " + format_shell_arguments(
             file, rows=True, **{"from": start}, channel=channel

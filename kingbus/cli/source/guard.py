@@ -15,25 +15,30 @@ import typer
 from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, Channel, TokenFile
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    ChannelOption,
+    TokenFileOption,
+)
 from kingbus.cli.common.output import print_stdout
 from kingbus.cli.source.failover import DEFAULT_PROMOTE_WAIT_SECONDS
 from kingbus.cli.source.logins import (
     AdminUserOption,
     RelayListenersOption,
-    ReplicaUser,
+    ReplicaUserOption,
     SaveToDirectoryOption,
-    TargetPasswordFile,
-    account_of,
-    address_of,
+    TargetPasswordFileOption,
+    build_operator_account,
     interruptible,
-    replica_login,
+    parse_address_option,
+    read_replica_user_credentials,
     run_hook,
 )
-from kingbus.inputs.values import parse_list
-from kingbus.texts import add_channel_option
+from kingbus.inputs.values import parse_comma_separated_list
+from kingbus.texts import add_channel_option_to_commands
 
-_RETRY_SECONDS = 1.0
+_CONNECT_RETRY_SECONDS = 1.0
 
 
 def guard(
@@ -73,12 +78,12 @@ def guard(
         ),
     ] = "",
     save_to: SaveToDirectoryOption = Path(),
-    replica_user: ReplicaUser = "",
+    replica_user: ReplicaUserOption = "",
     listener: RelayListenersOption = None,
-    target_password_file: TargetPasswordFile = None,
-    channel: Channel = "",
+    target_password_file: TargetPasswordFileOption = None,
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Run automatic failover: promote a replica when the source dies, and put restarted servers
     back into their roles.
@@ -95,7 +100,8 @@ def guard(
 
     def report(line: str) -> None:
         print_stdout(
-            f"{time.strftime('%FT%TZ', time.gmtime())} {add_channel_option(line, channel)}"
+            f"{time.strftime('%FT%TZ', time.gmtime())} "
+            f"{add_channel_option_to_commands(line, channel)}"
         )
         sys.stdout.flush()
 
@@ -104,10 +110,12 @@ def guard(
             report(f"the hook ended with {status} as its exit code")
 
     texts = [*(candidate or ()), *(more or ())]
-    named = [each for text in texts for each in parse_list(text) or [text]]
-    candidates = list(dict.fromkeys(str(address_of("--candidate", each)) for each in named))
-    account = account_of("--as", user, target_password_file)
-    listeners = [address_of("--listener", each) for each in listener or ()]
+    named = [each for text in texts for each in parse_comma_separated_list(text) or [text]]
+    candidates = list(
+        dict.fromkeys(str(parse_address_option("--candidate", each)) for each in named)
+    )
+    account = build_operator_account("--as", user, target_password_file)
+    listeners = [parse_address_option("--listener", each) for each in listener or ()]
     if not (save_to.is_dir() and os.access(save_to, os.W_OK)):
         raise UsageError(f"--save-to: {save_to.absolute()} is not a writable directory")
     options = GuardOptions(
@@ -127,10 +135,10 @@ def guard(
             account=account,
             channel=channel,
             undo_unreplicated=True,
-            only_unconfirmed=True,
-            save_to=save_to,
-            replica_user=replica_login(replica_user),
-            listeners=listeners,
+            undoes_only_unconfirmed=True,
+            undone_changes_save_path=save_to,
+            replica_credentials=read_replica_user_credentials(replica_user),
+            relay_listener_addresses=listeners,
         ),
         after_promotion_hook=promoted,
     )
@@ -158,4 +166,4 @@ def _connect_when_relay_is_up(
             if error.explain() != said:
                 said = error.explain()
                 report(f"waiting for the relay: {said}")
-        time.sleep(_RETRY_SECONDS)
+        time.sleep(_CONNECT_RETRY_SECONDS)

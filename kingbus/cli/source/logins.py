@@ -16,8 +16,8 @@ import typer
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import password, reject_password_in_user_name
 from kingbus.cli.common.output import print_stderr
-from kingbus.cli.common.target_tls import build_login_policy
-from kingbus.texts import add_channel_option
+from kingbus.cli.common.target_tls import build_database_login_tls_policy
+from kingbus.texts import add_channel_option_to_commands
 
 if TYPE_CHECKING:
     from kingbus.inputs.addresses import Address
@@ -27,14 +27,14 @@ if TYPE_CHECKING:
 AdminUserOption = Annotated[
     str, typer.Option("--as", metavar="USER", help="Log in to the servers as this user.")
 ]
-TargetPasswordFile = Annotated[
+TargetPasswordFileOption = Annotated[
     Path | None,
     typer.Option(
         "--target-password-file",
         help="File with the password of the --as user (or KINGBUS_TARGET_PASSWORD).",
     ),
 ]
-ReplicaUser = Annotated[
+ReplicaUserOption = Annotated[
     str,
     typer.Option(
         "--replica-user",
@@ -63,7 +63,7 @@ SaveToDirectoryOption = Annotated[
 ]
 
 
-def account_of(option: str, user: str, file: Path | None) -> "OperatorAccount":
+def build_operator_account(option: str, user: str, file: Path | None) -> "OperatorAccount":
     if not user:  # Refuse an empty name, which may come from an unset variable in a script.
         raise UsageError(f"{option} needs the name of a user")
     from kingbus.security.secrets import Secret
@@ -71,10 +71,10 @@ def account_of(option: str, user: str, file: Path | None) -> "OperatorAccount":
 
     found = password(file, "KINGBUS_TARGET_PASSWORD", "--target-password-file")
     reject_password_in_user_name(option, user, found)
-    return OperatorAccount(user, Secret(found or ""), build_login_policy())
+    return OperatorAccount(user, Secret(found or ""), build_database_login_tls_policy())
 
 
-def replica_login(user: str) -> "tuple[str, Secret] | None":
+def read_replica_user_credentials(user: str) -> "tuple[str, Secret] | None":
     from kingbus.security.secrets import Secret
 
     if not user:
@@ -85,7 +85,7 @@ def replica_login(user: str) -> "tuple[str, Secret] | None":
     return user, Secret(found)
 
 
-def address_of(option: str, text: str) -> "Address":
+def parse_address_option(option: str, text: str) -> "Address":
     from kingbus.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address
 
     try:
@@ -98,7 +98,7 @@ def address_of(option: str, text: str) -> "Address":
 
 def show_notes(notes: Iterable[str], channel: str) -> None:
     for note in notes:
-        print_stderr(f"kingbus: note: {add_channel_option(note, channel)}")
+        print_stderr(f"kingbus: note: {add_channel_option_to_commands(note, channel)}")
 
 
 @contextmanager

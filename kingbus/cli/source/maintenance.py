@@ -8,7 +8,12 @@ import typer
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, Channel, TokenFile
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    ChannelOption,
+    TokenFileOption,
+)
 from kingbus.cli.common.output import print_stdout
 from kingbus.inputs.values import parse_choice
 
@@ -21,9 +26,9 @@ def maintenance(
         str | None,
         typer.Option("--for", metavar="DURATION", help="How long maintenance lasts (default: 1h)."),
     ] = None,
-    channel: Channel = "",
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Suspend automatic failover and all other changes to the database servers by guards, for
     example during a planned restart.

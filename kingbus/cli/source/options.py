@@ -19,13 +19,13 @@ SourceTlsModeOption = Annotated[
         "verify-ca or verify-identity.",
     ),
 ]
-TlsCa = Annotated[
+TlsCaOption = Annotated[
     str | None, typer.Option("--tls-ca", help="PEM file with the CA of the source's certificate.")
 ]
-TlsCert = Annotated[
+TlsCertOption = Annotated[
     str | None,
     typer.Option("--tls-cert", help="PEM file with a certificate, if the source asks for one."),
 ]
-TlsKey = Annotated[
+TlsKeyOption = Annotated[
     str | None, typer.Option("--tls-key", help="PEM file with the private key of --tls-cert.")
 ]

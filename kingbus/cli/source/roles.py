@@ -15,26 +15,26 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
-    Channel,
+    ChannelOption,
     LazyAdminUrlOption,
-    TokenFile,
+    TokenFileOption,
 )
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.cli.source.logins import (
     AdminUserOption,
     RelayListenersOption,
-    ReplicaUser,
+    ReplicaUserOption,
     SaveToDirectoryOption,
-    TargetPasswordFile,
-    account_of,
-    address_of,
+    TargetPasswordFileOption,
+    build_operator_account,
     interruptible,
-    replica_login,
+    parse_address_option,
+    read_replica_user_credentials,
     show_notes,
 )
 from kingbus.errors import KingbusError
 from kingbus.inputs.values import parse_choice
-from kingbus.texts import add_channel_option
+from kingbus.texts import add_channel_option_to_commands
 
 NonSourceServerArgument = Annotated[
     str, typer.Argument(metavar="HOST:PORT", help="A server that is not the source.")
@@ -53,12 +53,12 @@ def rejoin(
         ),
     ] = False,
     save_to: SaveToDirectoryOption = Path(),
-    replica_user: ReplicaUser = "",
+    replica_user: ReplicaUserOption = "",
     listener: RelayListenersOption = None,
-    target_password_file: TargetPasswordFile = None,
-    channel: Channel = "",
+    target_password_file: TargetPasswordFileOption = None,
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Make a former source a read-only replica of the relay.
 
@@ -66,19 +66,23 @@ def rejoin(
     them in the --save-to directory. It then stops, unless --rewind tells it to revert those
     transactions.
     """
-    from kingbus.procedures.rejoin.runner import Rejoin, RejoinOptions
+    from kingbus.procedures.rejoin.runner import FormerSourceRejoiner, RejoinOptions
 
     options = RejoinOptions(
-        address=str(address_of("HOST:PORT", server)),
-        account=account_of("--as", user, target_password_file),
+        address=str(parse_address_option("HOST:PORT", server)),
+        account=build_operator_account("--as", user, target_password_file),
         channel=channel,
         undo_unreplicated=rewind,
-        save_to=save_to,
-        replica_user=replica_login(replica_user),
-        listeners=[address_of("--listener", each) for each in listener or ()],
+        undone_changes_save_path=save_to,
+        replica_credentials=read_replica_user_credentials(replica_user),
+        relay_listener_addresses=[
+            parse_address_option("--listener", each) for each in listener or ()
+        ],
     )
     with working(channel) as stack:
-        work = Rejoin(ClusterConnection(stack, admin, token_file), options, print_stdout)
+        work = FormerSourceRejoiner(
+            ClusterConnection(stack, admin, token_file), options, print_stdout
+        )
         work.run()
     show_notes(work.notes, channel)
 
@@ -86,39 +90,39 @@ def rejoin(
 def fence(
     server: NonSourceServerArgument,
     user: AdminUserOption,
-    target_password_file: TargetPasswordFile = None,
-    channel: Channel = "",
+    target_password_file: TargetPasswordFileOption = None,
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Make a server read-only that is writable although it is not the source. Commits that are
     waiting there for a semi-sync acknowledgement get an error.
     """
     from kingbus.procedures.rejoin import runner
 
-    address = str(address_of("HOST:PORT", server))
-    account = account_of("--as", user, target_password_file)
+    address = str(parse_address_option("HOST:PORT", server))
+    account = build_operator_account("--as", user, target_password_file)
     with working(channel) as stack:
         runner.fence(
             ClusterConnection(stack, admin, token_file), channel, account, address, print_stdout
         )
-    again = add_channel_option(account.command("rejoin", address), channel)
+    again = add_channel_option_to_commands(account.command("rejoin", address), channel)
     print_stdout(f"{address} takes no writes from applications; to make it a replica: {again}")
 
 
 def call_off(
     user: AdminUserOption,
-    target_password_file: TargetPasswordFile = None,
-    channel: Channel = "",
+    target_password_file: TargetPasswordFileOption = None,
+    channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Cancel an unfinished promotion of a replica to source, and return the old source to its
     previous state.
     """
     from kingbus.procedures.promotion.call_off import call_off as perform
 
-    account = account_of("--as", user, target_password_file)
+    account = build_operator_account("--as", user, target_password_file)
     with working(channel) as stack:
         show_notes(
             perform(ClusterConnection(stack, admin, token_file), channel, account, print_stdout),
@@ -139,19 +143,19 @@ def semi_sync(
             "command then works even if the relay is down.",
         ),
     ] = "",
-    target_password_file: TargetPasswordFile = None,
-    channel: Channel = "",
+    target_password_file: TargetPasswordFileOption = None,
+    channel: ChannelOption = "",
     admin: LazyAdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Switch semi-sync on or off at the source and the relay, while applications keep writing.
 
     When semi-sync is switched off, clients whose commits are waiting for an acknowledgement get an
     error instead of a confirmation.
     """
-    from kingbus.procedures.readiness.notes import candidate_warnings
-    from kingbus.procedures.semi_sync import switch_on
-    from kingbus.procedures.semi_sync_off import switch_off
+    from kingbus.procedures.readiness.notes import promotion_warnings_of_all_candidates
+    from kingbus.procedures.semi_sync import enable_semi_sync_replication
+    from kingbus.procedures.semi_sync_off import disable_semi_sync_replication
 
     try:
         is_on = parse_choice(state, ("on", "off")) == "on"
@@ -162,15 +166,15 @@ def semi_sync(
             "semi-sync is switched on at the relay's current source, so give no server address "
             "with `on`"
         )
-    address = server if server[:1] in {"", "/"} else str(address_of("HOST:PORT", server))
-    account = account_of("--as", user, target_password_file)
+    address = server if server[:1] in {"", "/"} else str(parse_address_option("HOST:PORT", server))
+    account = build_operator_account("--as", user, target_password_file)
     with working(channel) as stack:
         if is_on:
             member = ClusterConnection(stack, admin, token_file)
-            notes = switch_on(member, channel, account, print_stdout)
-            notes += candidate_warnings(member, channel, account)
+            notes = enable_semi_sync_replication(member, channel, account, print_stdout)
+            notes += promotion_warnings_of_all_candidates(member, channel, account)
         else:
-            notes = switch_off(
+            notes = disable_semi_sync_replication(
                 LazyClusterConnection(stack, admin, token_file),
                 channel,
                 account,
@@ -188,17 +192,17 @@ def working(channel: str) -> Iterator[ExitStack]:
     On an error, --channel is added to the commands that the error's hint suggests. If a server must
     be rebuilt, the command for that is printed on a line of its own.
     """
-    from kingbus.procedures.rejoin.errors import RebuildError
+    from kingbus.procedures.rejoin.errors import ReseedRequiredError
 
     try:
         with ExitStack() as stack, interruptible():
             yield stack
-    except RebuildError as error:
+    except ReseedRequiredError as error:
         sys.stdout.flush()
         print_stderr(f"kingbus: {error}. To rebuild it:")
-        print_stderr(f"  {add_channel_option(error.hint, channel)}")
+        print_stderr(f"  {add_channel_option_to_commands(error.hint, channel)}")
         raise typer.Exit(1) from error
     except KingbusError as error:
         sys.stdout.flush()
-        error.hint = add_channel_option(error.hint, channel)
+        error.hint = add_channel_option_to_commands(error.hint, channel)
         raise

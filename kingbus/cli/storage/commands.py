@@ -9,9 +9,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.descriptions import summary_fields
+from kingbus.cli.common.descriptions import label_restore_summary_fields
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import ClusterKeyFileOption, ConfigFile, JsonOutputOption, TokenFile
+from kingbus.cli.common.options import (
+    ClusterKeyFileOption,
+    ConfigFileOption,
+    JsonOutputOption,
+    TokenFileOption,
+)
 from kingbus.cli.common.output import (
     print_stderr,
     print_stdout,
@@ -19,7 +24,7 @@ from kingbus.cli.common.output import (
     show_fields,
     show_json,
 )
-from kingbus.cli.common.progress_bar import progress_bar
+from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.common.work_left import (
     JOIN_OTHER_MEMBERS_STEP,
     RUN_DOCTOR_STEP,
@@ -45,7 +50,7 @@ class DamagedLogError(KingbusError):
     """
 
 
-class NotConfirmedError(KingbusError):
+class NodeNameNotConfirmedError(KingbusError):
     """The user typed the wrong node name when asked to confirm `kingbus storage recover`, so
     nothing was changed.
     """
@@ -66,18 +71,19 @@ def verify(
 
     keys = load_log_keys_from_file(data_dir, key_file)
     with DataDirectory.open_existing(data_dir) as directory:
-        last = _verify_log(directory.log_path, keys)
+        last = _verify_raft_log_records(directory.log_path, keys)
         if last.problem is not None:
             raise DamagedLogError(
                 f"{last.path} is damaged: {last.problem}",
                 hint=last.problem.hint or CorruptRecordError.hint,
             )
         try:
-            applied, unchecked = _check_database(directory, keys)
+            applied, unchecked = _verify_index_matches_raft_log(directory, keys)
         except DamagedDatabaseError as error:
             if can_rebuild_database(directory):
                 error.hint = (
-                    f"check the disk, delete {directory.state_path}, and start the node: it copies"
+                    f"check the disk, delete {directory.rocksdb_path}, "
+                    "and start the node: it copies"
                     " or rebuilds the database"
                 )
             raise
@@ -87,15 +93,15 @@ def verify(
                 "bytes": last.total_bytes,
                 "entries": last.entries,
                 "last_index": last.last_index,
-                "unsynced_tail_bytes": last.tail_bytes,
+                "unsynced_tail_bytes": last.torn_tail_bytes,
                 "unopened_entries": last.unopened,
                 "applied_index": applied,
                 "database_checked": not unchecked,
             }
         )
         return
-    cut = format_size(last.tail_bytes)
-    tail = f"; {cut} at the end was not synced and will be cut" if last.tail_bytes else ""
+    cut = format_size(last.torn_tail_bytes)
+    tail = f"; {cut} at the end was not synced and will be cut" if last.torn_tail_bytes else ""
     size = format_size(last.total_bytes)
     print_stdout(f"{last.entries} entries in {size}, up to index {last.last_index}{tail}")
     if last.unopened:
@@ -111,28 +117,28 @@ def verify(
         print_stdout(f"the database matches the log up to index {applied}")
 
 
-def _check_database(directory: "DataDirectory", keys: Any) -> tuple[int | None, str]:
-    """Check that a stopped node's index database matches its Raft log. Raises StateDiffersError if
-    not.
+def _verify_index_matches_raft_log(directory: "DataDirectory", keys: Any) -> tuple[int | None, str]:
+    """Check that a stopped node's index database matches its Raft log. Raises
+    StateDatabaseMismatchError if not.
 
     Return the last Raft index applied to the database (None if there is no database), and a message
     if the check had to be skipped.
     """
-    from kingbus.relay.check import StateDiffersError, check_state
+    from kingbus.relay.check import StateDatabaseMismatchError, verify_state_against_raft_log
     from kingbus.storage.errors import MissingEncryptionKeyError
-    from kingbus.storage.log import LogStore
+    from kingbus.storage.log import RaftLogStore
     from kingbus.storage.snapshot_files import can_rebuild_database
     from kingbus.storage.state_store import StateStore
 
-    log_path, state_path = directory.log_path, directory.state_path
+    log_path, state_path = directory.log_path, directory.rocksdb_path
     try:
-        log = LogStore.open_for_reading(log_path, keys=keys)
+        log = RaftLogStore.open_for_reading(log_path, keys=keys)
     except MissingEncryptionKeyError as error:
         return None, f"the database was not checked: {error}; --cluster-key-file opens it"
     try:
         if not state_path.exists():
             if log.first_index() > 1 and not can_rebuild_database(directory):
-                raise StateDiffersError(
+                raise StateDatabaseMismatchError(
                     f"there is no database, and the log begins at index {log.first_index()}"
                 )
             return None, ""
@@ -143,8 +149,8 @@ def _check_database(directory: "DataDirectory", keys: Any) -> tuple[int | None, 
                     "the database was not checked: a snapshot was being installed, which the"
                     " next start completes"
                 )
-            with progress_bar("database", counts_bytes=False) as update:
-                for done, total in check_state(database, log):
+            with show_progress_bar("database", counts_bytes=False) as update:
+                for done, total in verify_state_against_raft_log(database, log):
                     update(completed=done, total=total)
             return database.applied(), ""
         finally:
@@ -153,16 +159,16 @@ def _check_database(directory: "DataDirectory", keys: Any) -> tuple[int | None, 
         log.close()
 
 
-def _verify_log(log: Path, keys: Any) -> "VerifyProgress":
+def _verify_raft_log_records(log: Path, keys: Any) -> "VerifyProgress":
     """Verify every record in the Raft log's files while showing a progress bar. Return the last
     progress report, which has the totals and any corruption found.
     """
-    from kingbus.storage.verify import verify_log
+    from kingbus.storage.verify import verify_raft_log_records
 
     report: VerifyProgress | None = None
-    with progress_bar() as update:
-        for report in verify_log(log, keys=keys):
-            update(completed=report.done_bytes, total=report.total_bytes)
+    with show_progress_bar() as update:
+        for report in verify_raft_log_records(log, keys=keys):
+            update(completed=report.verified_bytes, total=report.total_bytes)
     assert report is not None, "it ends with one"
     return report
 
@@ -172,7 +178,7 @@ def repair(
     data_dir: Annotated[Path, typer.Option("--data-dir", help="The node's data directory.")],
     source: Annotated[str, typer.Option("--from", help="Admin URL of a member that is up.")],
     key_file: ClusterKeyFileOption = None,
-    token_file: TokenFile = None,
+    token_file: TokenFileOption = None,
 ) -> None:
     """Repair a stopped node's corrupt Raft log with data from another member.
 
@@ -184,13 +190,13 @@ def repair(
     records of the last segment, or the files FORMAT and identity.json. A running node repairs its
     log by itself.
     """
-    from kingbus.offline.repair import repair_directory
-    from kingbus.storage.layout import KEY_FILE
+    from kingbus.offline.repair import repair_data_directory_from_peer
+    from kingbus.storage.layout import CLUSTER_KEY_FILE
 
     count = 0
-    keys = [data_dir / KEY_FILE] if key_file is None else [key_file]
+    keys = [data_dir / CLUSTER_KEY_FILE] if key_file is None else [key_file]
     with create_admin_client(source, token_file, key_files=keys) as api:
-        for line in repair_directory(data_dir, api, key_file=key_file):
+        for line in repair_data_directory_from_peer(data_dir, api, key_file=key_file):
             print_stdout(line)
             count += 1
     if not count:
@@ -215,18 +221,18 @@ def recover(
     """After most voting members are lost for good, turn one stopped node into a new single-node
     cluster.
     """
-    from kingbus.offline.force_new_cluster import examine_member
+    from kingbus.offline.force_new_cluster import lock_and_inspect_member
 
     if not force_new_cluster:
         raise UsageError(
             "--force-new-cluster is needed, to confirm that this node becomes a new cluster "
             "without the other members"
         )
-    with examine_member(data_dir, key_file=key_file) as member:
+    with lock_and_inspect_member(data_dir, key_file=key_file) as member:
         if as_json:
-            show_json(member.summary)
+            show_json(member.summary_for_operator)
         else:
-            show_fields(summary_fields(member.summary))
+            show_fields(label_restore_summary_fields(member.summary_for_operator))
         _confirm_node_name(member.name, yes_i_am)
         cluster_id = member.create_new_cluster()
     print_stderr(f"{member.name} is the only voter of the new cluster {cluster_id:x}")
@@ -255,7 +261,7 @@ def restore(
     source: Annotated[
         str, typer.Option("--from", help="The archive: s3://BUCKET/PREFIX or a directory.")
     ],
-    config: ConfigFile,
+    config: ConfigFileOption,
     data_dir: Annotated[
         Path | None,
         typer.Option(
@@ -289,15 +295,15 @@ def restore(
     """Create the data directory of a new cluster's first node from an archive, after all nodes were
     lost.
     """
-    from kingbus.cli.storage.restore import restored
+    from kingbus.cli.storage.restore import restore_archive_to_data_dir
 
-    summary, notes, steps = restored(
+    summary, notes, steps = restore_archive_to_data_dir(
         source, config, data_dir, first_file=first_file, last_file=last_file, takes_over=take_over
     )
     if as_json:
         show_json(summary)
     else:
-        show_fields(summary_fields(summary))
+        show_fields(label_restore_summary_fields(summary))
     report_change(f"restored the archive into {summary['data_dir']}", as_json=as_json)
     for note in notes:
         print_stderr(note)
@@ -317,4 +323,6 @@ def _confirm_node_name(name: str, given: str) -> None:
         sys.stderr.flush()
         given = sys.stdin.readline().strip()
     if given != name:
-        raise NotConfirmedError(f"nothing was changed: this node is {name!r}, not {given!r}")
+        raise NodeNameNotConfirmedError(
+            f"nothing was changed: this node is {name!r}, not {given!r}"
+        )

@@ -13,22 +13,22 @@ from pydantic import ValidationError
 
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.output import print_stderr
-from kingbus.cli.common.progress_bar import progress_bar
+from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.common.work_left import (
     JOIN_OTHER_MEMBERS_STEP,
     RUN_DOCTOR_STEP,
     START_OTHER_LISTENERS_STEP,
 )
-from kingbus.cli.config.file import load
+from kingbus.cli.config.file import load_config_or_print_problems
 from kingbus.config import ArchiveSection, Config
 from kingbus.errors import ConfigError
 from kingbus.texts import quote_shell_word
 
-PROGRESS_REPORT_SECONDS: Final = 10.0
+PROGRESS_LINE_INTERVAL_SECONDS: Final = 10.0
 """The time between progress lines if there is no terminal."""
 
 
-def restored(
+def restore_archive_to_data_dir(
     source: str,
     file: Path,
     data_dir: Path | None,
@@ -41,20 +41,20 @@ def restored(
     the operator. Blocks.
     """
     from kingbus.admin.api.schema import time_text
-    from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, UNKNOWN_BACKUPS_WARNING
+    from kingbus.archive.backup_lists import PLACEHOLDER_BACKUP_NAME, UNKNOWN_BACKUPS_WARNING
     from kingbus.daemon.startup.options import options_of
-    from kingbus.daemon.trial import TRIAL_WARNING_TEXT, normalize_archive_location
-    from kingbus.offline.restore import prepare_restore
+    from kingbus.daemon.trial import TRIAL_RESTORE_WARNING_TEXT, normalize_archive_location
+    from kingbus.offline.restore import plan_restore_from_archive
 
-    configured = load(file)
-    config = with_archive(configured, source)
+    configured = load_config_or_print_problems(file)
+    config = copy_config_with_archive_location(configured, source)
     if data_dir is not None:
         config = config.model_copy(update={"data_dir": data_dir})
     try:
         options = options_of(config)
     except ConfigError as error:
         raise UsageError(f"{file}: {error}") from None
-    found = prepare_restore(
+    found = plan_restore_from_archive(
         options, first=first_file, last=last_file, takes_over=takes_over, report=print_stderr
     )
     plan = found.plan
@@ -76,10 +76,10 @@ def restored(
         "last_time": time_text(newest.row.last_time),
         "executed_gtid_set": str(newest.after),
         "files_only_in_archive": len(plan.files_left_in_archive),
-        "backups": len(plan.backups.keys() - {UNKNOWN_BACKUPS_NAME}),
+        "backups": len(plan.registered_backups.keys() - {PLACEHOLDER_BACKUP_NAME}),
     }
     is_growing = newest.size > plan.files_to_restore[-1].size
-    notes = [UNKNOWN_BACKUPS_WARNING] if UNKNOWN_BACKUPS_NAME in plan.backups else []
+    notes = [UNKNOWN_BACKUPS_WARNING] if PLACEHOLDER_BACKUP_NAME in plan.registered_backups else []
     if plan.filtered_replicas is None:
         notes.append(
             "the archive does not say whether any server has only some tables, from --tables or "
@@ -91,21 +91,23 @@ def restored(
     ) != normalize_archive_location(config.archive):
         notes.append(
             "unless archive.to names that archive (the one given with --from) at the node's "
-            f"first start, {TRIAL_WARNING_TEXT}"
+            f"first start, {TRIAL_RESTORE_WARNING_TEXT}"
         )
-    changes = _config_change_steps(
+    changes = _config_change_instructions(
         configured, config, left=len(plan.files_left_in_archive), is_growing=is_growing
     )
     last_source = plan.sources[newest.row.epoch].source_address
     steps = [
         *changes,
-        *_source_mismatch_steps(config, last_source),
-        *_startup_steps(config, file, last_source),
+        *_source_mismatch_instructions(config, last_source),
+        *_startup_instructions(config, file, last_source),
     ]
     return summary, notes, steps
 
 
-def with_archive(config: Config, source: str, *, option: str = "--from") -> Config:
+def copy_config_with_archive_location(
+    config: Config, source: str, *, option: str = "--from"
+) -> Config:
     """Return a copy of the node configuration in which the binlog archive's location is `source`, a
     directory or S3 URL. The other archive settings, such as credentials and endpoint, are kept.
     """
@@ -119,7 +121,7 @@ def with_archive(config: Config, source: str, *, option: str = "--from") -> Conf
     return config.model_copy(update={"archive": archive})
 
 
-def _config_change_steps(
+def _config_change_instructions(
     configured: Config, config: Config, *, left: int, is_growing: bool
 ) -> Iterator[str]:
     """After `kingbus storage restore`, yield instructions for the configuration changes that are
@@ -142,7 +144,7 @@ def _config_change_steps(
         )
 
 
-def _source_mismatch_steps(config: Config, last_source: str) -> Iterator[str]:
+def _source_mismatch_instructions(config: Config, last_source: str) -> Iterator[str]:
     """Yield an instruction for the operator if the configuration does not name the last source
     recorded in the archive, as happens after a failover.
     """
@@ -153,7 +155,7 @@ def _source_mismatch_steps(config: Config, last_source: str) -> Iterator[str]:
         )
 
 
-def _startup_steps(config: Config, file: Path, last_source: str) -> Iterator[str]:
+def _startup_instructions(config: Config, file: Path, last_source: str) -> Iterator[str]:
     """Yield the operator's instructions after `kingbus storage restore`: start the node, and then
     recreate what the archive does not store, such as users and other members.
 
@@ -203,7 +205,7 @@ def _startup_steps(config: Config, file: Path, last_source: str) -> Iterator[str
 def _show_restore_progress(total: int) -> Iterator[Callable[[int], None]]:
     """Yield a function that reports progress: as a bar on a terminal, else as periodic lines."""
     if sys.stderr.isatty():
-        with progress_bar(total=total) as update:
+        with show_progress_bar(total=total) as update:
             yield lambda count: update(advance=count)
         return
     done, reported_at = 0, time.monotonic()
@@ -211,7 +213,7 @@ def _show_restore_progress(total: int) -> Iterator[Callable[[int], None]]:
     def advance(count: int) -> None:
         nonlocal done, reported_at
         done += count
-        if time.monotonic() - reported_at >= PROGRESS_REPORT_SECONDS:
+        if time.monotonic() - reported_at >= PROGRESS_LINE_INTERVAL_SECONDS:
             reported_at = time.monotonic()
             print_stderr(f"restored {done >> 20} of {total >> 20} MiB")
 

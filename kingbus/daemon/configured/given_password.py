@@ -2,7 +2,7 @@
 
 The password in the Raft log is the one in use. The configured password replaces it only if the
 configured password has changed since this node last read it, so an old file never undoes a later
-change by an operator. While the two passwords differ, `ConfiguredPassword.describe_mismatch`
+change by an operator. While the two passwords differ, `ConfiguredPasswordWatcher.describe_mismatch`
 returns a warning.
 """
 
@@ -13,7 +13,7 @@ import trio
 
 from kingbus import log
 from kingbus.admin.api.errors import UnavailableError, status_of
-from kingbus.backoff import Backoff
+from kingbus.backoff import ExponentialBackoff
 from kingbus.daemon.configured.password_memory import PasswordDigestStore
 from kingbus.errors import KingbusError
 from kingbus.node.machine import ThreadRunner
@@ -21,8 +21,8 @@ from kingbus.security.secrets import Secret
 
 _log = log.get_logger("daemon")
 
-RETRY_SECONDS_MIN: Final = 10.0
-RETRY_SECONDS_MAX: Final = 600.0
+PASSWORD_RETRY_DELAY_SECONDS_MIN: Final = 10.0
+PASSWORD_RETRY_DELAY_SECONDS_MAX: Final = 600.0
 """The longest pause before a password that the source refused is tried again. Retries must be rare,
 because MySQL may lock an account after repeated failed logins.
 """
@@ -52,7 +52,7 @@ class StoredPassword(Protocol):
         """
 
 
-class ConfiguredPassword:
+class ConfiguredPasswordWatcher:
     """Watches one password from a file or environment variable, and writes the password to the Raft
     log when the operator has changed it.
 
@@ -88,7 +88,9 @@ class ConfiguredPassword:
         self._refusal = ""
         self._is_refused = False
         self._next_try = -math.inf
-        self._backoff = Backoff(RETRY_SECONDS_MIN, RETRY_SECONDS_MAX)
+        self._backoff = ExponentialBackoff(
+            PASSWORD_RETRY_DELAY_SECONDS_MIN, PASSWORD_RETRY_DELAY_SECONDS_MAX
+        )
 
     def set_configured_password(self, password: Secret | None, origin: str) -> None:
         """Set the password that was just read from the configuration. `origin` is the name of the
@@ -122,15 +124,15 @@ class ConfiguredPassword:
         it, and differs from the password in the log.
         """
         async with self._lock:
-            await self._compare_and_store()
+            await self._store_password_if_changed()
 
-    async def _compare_and_store(self) -> None:
+    async def _store_password_if_changed(self) -> None:
         given, stored = self._given, self._stored.current_value()
         if given is None or stored is None:
             self._differs = False
             return
         if stored != self._compared:
-            await self._compare_with_stored(given, stored)
+            await self._compare_with_stored_password(given, stored)
         if self._is_due and trio.current_time() >= self._next_try:
             await self._store_configured_password(given)
 
@@ -150,12 +152,14 @@ class ConfiguredPassword:
                 return
             if self._refusal != known:
                 _log.warning(self.describe_mismatch())
-            self._next_try = max(self._next_try, trio.current_time() + RETRY_SECONDS_MIN)
+            self._next_try = max(
+                self._next_try, trio.current_time() + PASSWORD_RETRY_DELAY_SECONDS_MIN
+            )
         else:
             self._refusal = ""
             _log.info("a changed password was stored in the log", origin=self._origin)
 
-    async def _compare_with_stored(self, given: Secret, stored: object) -> None:
+    async def _compare_with_stored_password(self, given: Secret, stored: object) -> None:
         """Decide whether the password from the configuration has to replace the password in the
         Raft log.
 

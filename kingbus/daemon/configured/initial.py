@@ -11,16 +11,16 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 
 from kingbus import log
-from kingbus.accounts.users import has_password, stored_fast_auth_digest
+from kingbus.accounts.users import matches_stored_password, stored_fast_auth_digest
 from kingbus.admin.api import schema
-from kingbus.admin.channels.listener import ListenerControl
+from kingbus.admin.channels.listener import ReplicaPortController
 from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.failover.stored_source import CHANGE_PASSWORD_PATH
-from kingbus.admin.keys.cluster_key import KeyDistribution
-from kingbus.admin.service.operations import Operations
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
+from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.config import ChannelServerSection, Config, ServerSection, SourceSection
 from kingbus.config import TlsOptions as ConfiguredTls
-from kingbus.config.credentials import SERVER_PASSWORD_VARIABLE, SOURCE_PASSWORD_VARIABLE
+from kingbus.config.credentials import SERVER_PASSWORD_ENV_VARIABLE, SOURCE_PASSWORD_ENV_VARIABLE
 from kingbus.daemon.configured.password_memory import PasswordDigestStore
 from kingbus.daemon.startup.options import NodeOptions
 from kingbus.errors import ConfigProblem, KingbusError
@@ -28,10 +28,13 @@ from kingbus.inputs.addresses import Address
 from kingbus.node.machine import ThreadRunner
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.secrets import Secret
-from kingbus.servers.session_plan import connect_timeout_for_storage, source_config_problem
+from kingbus.servers.session_plan import (
+    describe_invalid_source_config,
+    encode_connect_timeout_for_raft,
+)
 from kingbus.source.monitor.group_role import encode_follow_option
 
 _log = log.get_logger("daemon")
@@ -50,13 +53,13 @@ class ChannelSettings:
     source_password: Secret | None = None
     source_password_origin: str = ""
     """The name of the file or environment variable that contains the source's password."""
-    listen: Address | None = None
-    advertise: Address | None = None
+    listen_address: Address | None = None
+    advertised_address: Address | None = None
     """The address that is advertised to replicas for connecting to this node. Port 0 stands for the
     port on which the node actually listens.
     """
     listener_user: str = ""
-    server_password: Secret | None = None
+    replica_login_password: Secret | None = None
     server_password_origin: str = ""
     overrides_stored_settings: bool = False
     """Whether these settings override the settings stored in the Raft log. That is the case for the
@@ -75,41 +78,46 @@ def channel_settings(options: NodeOptions, name: str) -> ChannelSettings:
         return ChannelSettings(
             source=_to_stored_source_config(source, config.source_tls_options(source)),
             source_password=credentials.source_password,
-            source_password_origin=_password_origin(source, SOURCE_PASSWORD_VARIABLE),
-            listen=server.addr if server is not None else None,
-            advertise=server.advertise if server is not None else None,
+            source_password_origin=_password_file_or_variable_name(
+                source, SOURCE_PASSWORD_ENV_VARIABLE
+            ),
+            listen_address=server.addr if server is not None else None,
+            advertised_address=server.advertise if server is not None else None,
             listener_user=server.user if server is not None else "",
-            server_password=credentials.server_password,
-            server_password_origin=_password_origin(server, SERVER_PASSWORD_VARIABLE),
-            overrides_stored_settings=options.standalone,
+            replica_login_password=credentials.server_password,
+            server_password_origin=_password_file_or_variable_name(
+                server, SERVER_PASSWORD_ENV_VARIABLE
+            ),
+            overrides_stored_settings=options.is_standalone,
         )
     section = next((each for each in config.channels if each.name == name), None)
     advertise = config.server.advertise if config.server is not None else None
     if advertise is not None:
         advertise = replace(advertise, port=0)
     if section is None:
-        return ChannelSettings(advertise=advertise)
+        return ChannelSettings(advertised_address=advertise)
     return ChannelSettings(
         config_key_prefix=f"channels.{name}.",
         source=_to_stored_source_config(section.source, config.source_tls_options(section.source)),
         source_password=credentials.channels[name].source_password,
-        source_password_origin=_password_origin(section.source),
-        listen=section.server.addr if section.server is not None else None,
-        advertise=(section.server.advertise if section.server is not None else None) or advertise,
+        source_password_origin=_password_file_or_variable_name(section.source),
+        listen_address=section.server.addr if section.server is not None else None,
+        advertised_address=(section.server.advertise if section.server is not None else None)
+        or advertise,
         listener_user=section.server.user if section.server is not None else "",
-        server_password=credentials.channels[name].server_password,
-        server_password_origin=_password_origin(section.server),
+        replica_login_password=credentials.channels[name].server_password,
+        server_password_origin=_password_file_or_variable_name(section.server),
     )
 
 
-def _password_origin(
+def _password_file_or_variable_name(
     section: SourceSection | ServerSection | ChannelServerSection | None, variable: str = ""
 ) -> str:
     file = section.password_file if section is not None else None
     return str(file) if file is not None else variable
 
 
-class SourcePassword:
+class StoredSourcePassword:
     """Reads and replaces the password, stored in the Raft log, with which the relay logs in to its
     source. Implements `StoredPassword`.
 
@@ -122,7 +130,7 @@ class SourcePassword:
         user: str,
         channel: str,
         source: SourceOperations,
-        operations: Callable[[], Operations],
+        operations: Callable[[], AdminOperationRegistry],
     ) -> None:
         self._user = user
         self._channel = channel
@@ -133,7 +141,7 @@ class SourcePassword:
         """Return the source server's password from the Raft log, or None if the log's source uses
         another user than the configuration file does.
         """
-        return self._source.stored.password_of(self._user)
+        return self._source.stored.find_password_for_user(self._user)
 
     async def matches(self, password: Secret) -> bool:
         """Return whether `password` is the stored password."""
@@ -159,12 +167,12 @@ class SourcePassword:
         return bool(reply["status"] != "running")
 
 
-class ListenerPassword:
+class StoredReplicaLoginPassword:
     """Gives access to the replicated password with which replicas log in to this node. Implements
     `StoredPassword`.
     """
 
-    def __init__(self, user: str, listener: ListenerControl, runner: ThreadRunner) -> None:
+    def __init__(self, user: str, listener: ReplicaPortController, runner: ThreadRunner) -> None:
         self._user = user
         self._listener = listener
         self._runner = runner
@@ -181,7 +189,7 @@ class ListenerPassword:
         in. Hashing takes about 50 ms.
         """
         user = self._listener.find_listener_user(self._user)
-        if user is None or not await self._runner(has_password, user, password.reveal()):
+        if user is None or not await self._runner(matches_stored_password, user, password.reveal()):
             return False
         if stored_fast_auth_digest(user) is None:
             # Store the password again, because an earlier version saved no digest for fast
@@ -202,7 +210,7 @@ class ListenerPassword:
         return True
 
 
-class ConfiguredSource:
+class SourceConfigInitializer:
     """Copies a channel's `source` settings from the configuration file into the Raft log at the
     first start, and afterwards warns if the file and the log differ.
     """
@@ -212,9 +220,9 @@ class ConfiguredSource:
         settings: ChannelSettings,
         *,
         node: RaftDriver,
-        relay: ChannelLog,
+        relay: ChannelBinlogReader,
         source: SourceOperations,
-        keys: KeyDistribution,
+        keys: ClusterKeyDistributor,
     ) -> None:
         """Keep the channel's configured `settings`, its replicated state (`relay`), and the object
         that writes source settings to the Raft log (`source`).
@@ -237,7 +245,7 @@ class ConfiguredSource:
         if not self._node.leadership.is_ready:
             return
         await self._source.record_trial_restore()
-        await self._source.record_flavor()
+        await self._source.store_mariadb_flavor()
         if configured is None:
             return
         await self._keys.wait_for_cluster_key()
@@ -268,7 +276,7 @@ class ConfiguredSource:
         )
 
 
-class ConfiguredChannels:
+class ConfiguredChannelCreator:
     """Creates, in the Raft log, the replication channels that the configuration file lists under
     `channels`.
 
@@ -281,7 +289,7 @@ class ConfiguredChannels:
         *,
         node: RaftDriver,
         relays: RelayStateMachine,
-        operations: Callable[[], Operations],
+        operations: Callable[[], AdminOperationRegistry],
         passwords: PasswordDigestStore,
         runner: ThreadRunner,
     ) -> None:
@@ -329,14 +337,18 @@ class ConfiguredChannels:
                 )
 
 
-def source_problems(config: Config) -> Iterator[ConfigProblem]:
+def find_source_config_problems(config: Config) -> Iterator[ConfigProblem]:
     """Yield a configuration problem for each `source` section whose settings are invalid, using the
     same checks that the leader applies before it stores a source.
     """
     sections = {f"channels.{at}.source": each.source for at, each in enumerate(config.channels)}
     for key, section in {"source": config.source, **sections}.items():
         source = _to_stored_source_config(section, config.source_tls_options(section))
-        if source is not None and source.addresses and (problem := source_config_problem(source)):
+        if (
+            source is not None
+            and source.addresses
+            and (problem := describe_invalid_source_config(source))
+        ):
             yield ConfigProblem(key=key, message=problem)
 
 
@@ -359,7 +371,7 @@ def _to_stored_source_config(
         mode=source.mode,
         flavor="" if source.flavor == "auto" else source.flavor,
         compression="" if source.compression == "none" else source.compression,
-        connect_timeout=connect_timeout_for_storage(source.connect_timeout),
+        connect_timeout=encode_connect_timeout_for_raft(source.connect_timeout),
         follow=encode_follow_option(source.follow),
     )
     paths = {"ca": str(tls.ca or ""), "cert": str(tls.cert or ""), "key": str(tls.key or "")}
@@ -367,12 +379,12 @@ def _to_stored_source_config(
     return configured
 
 
-class ConfiguredListener:
+class ReplicaPortInitializer:
     """Opens a channel's port for replicas from the configuration file's `server` settings, and
     warns if those settings later differ from the settings in the Raft log.
     """
 
-    def __init__(self, settings: ChannelSettings, listener: ListenerControl) -> None:
+    def __init__(self, settings: ChannelSettings, listener: ReplicaPortController) -> None:
         self._settings = settings
         self._listener = listener
         self._is_done = False
@@ -385,17 +397,23 @@ class ConfiguredListener:
         if binding the port fails, and may then be called again.
         """
         settings, stored = self._settings, self._listener.stored
-        if self._is_done or settings.listen is None or settings.server_password is None:
+        if (
+            self._is_done
+            or settings.listen_address is None
+            or settings.replica_login_password is None
+        ):
             return
         if stored is None or (
             settings.overrides_stored_settings
             and self._listener.find_listener_user(settings.listener_user) is None
         ):
             await self._listener.open_port_at_startup(
-                settings.listen, settings.listener_user, settings.server_password.reveal()
+                settings.listen_address,
+                settings.listener_user,
+                settings.replica_login_password.reveal(),
             )
         elif settings.overrides_stored_settings:
-            await self._listener.open_port_at_new_address(settings.listen)
+            await self._listener.open_port_at_new_address(settings.listen_address)
         self._is_done = True
 
     def describe_mismatch(self) -> str:
@@ -403,9 +421,9 @@ class ConfiguredListener:
         the settings in the Raft log. Otherwise return an empty string.
         """
         settings, stored = self._settings, self._listener.stored
-        if settings.listen is None or stored is None or not stored.started:
+        if settings.listen_address is None or stored is None or not stored.started:
             return ""
-        is_there = stored.address == str(settings.listen)
+        is_there = stored.address == str(settings.listen_address)
         if is_there and self._listener.find_listener_user(settings.listener_user) is not None:
             return ""
         return (

@@ -36,7 +36,7 @@ class PasswordDigestStore:
     def __init__(self, directory: DataDirectory) -> None:
         self._directory = directory
         self._lock = threading.Lock()
-        self._digests = self._read()
+        self._digests = self._read_digest_file()
 
     def matches_remembered_password(self, name: str, password: Secret) -> bool | None:
         """Return whether `password` matches the digest saved under `name`, or None if no digest is
@@ -73,7 +73,7 @@ class PasswordDigestStore:
         text = json.dumps({name: each.hex() for name, each in self._digests.items()}, indent=2)
         self._directory.write_file(PASSWORD_DIGESTS_FILE, f"{text}\n".encode(), mode=0o600)
 
-    def _read(self) -> dict[str, bytes]:
+    def _read_digest_file(self) -> dict[str, bytes]:
         path = self._directory.path / PASSWORD_DIGESTS_FILE
         try:
             return {

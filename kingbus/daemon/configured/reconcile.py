@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping
 import trio
 
 from kingbus import log
-from kingbus.beat import next_aligned_time
+from kingbus.beat import next_aligned_wakeup_time
 from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
 from kingbus.errors import KingbusError
 from kingbus.security.secrets import SecretError
@@ -50,5 +50,5 @@ async def run_reconcile_loop(
                     raise
                 except KingbusError as error:
                     _log.info("postponed", what=what, reason=error.explain())
-        with trio.move_on_at(next_aligned_time(RECONCILE_INTERVAL_SECONDS)):
+        with trio.move_on_at(next_aligned_wakeup_time(RECONCILE_INTERVAL_SECONDS)):
             await next_change.wait()

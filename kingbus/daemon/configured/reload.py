@@ -74,7 +74,7 @@ class PasswordReloader:
             async for _ in signals:
                 if sys.stdin is not None and sys.stdin.isatty():
                     _log.info("stopping", signal="SIGHUP")
-                    stop.request()
+                    stop.request_shutdown()
                     return
                 # Catch a failed reload inside the loop. If the error ended this task, no SIGHUP
                 # handler would be installed until the task restarts, and a SIGHUP in that time

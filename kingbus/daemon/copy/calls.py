@@ -10,17 +10,17 @@ the donor. All methods are safe to repeat.
 
 from typing import Final
 
-DONOR_STATUS_METHOD: Final = "copy-standing"
-OFFER_FILES_METHOD: Final = "copy-offer"
-READ_FILE_METHOD: Final = "copy-read"
-END_OFFER_METHOD: Final = "copy-end"
+DONOR_STATUS_RPC_METHOD: Final = "copy-standing"
+OFFER_FILES_RPC_METHOD: Final = "copy-offer"
+READ_FILE_RPC_METHOD: Final = "copy-read"
+RELEASE_FILES_RPC_METHOD: Final = "copy-end"
 
 QUIET, BUSY = b"\0", b"\1"
 """The first byte of each reply when a lagging member reads a peer's data files. BUSY means that the
 peer is handling semi-sync commits, so the reader has to pause between reads.
 """
 
-UNKNOWN_METHOD_STATUS: Final = 404
+UNKNOWN_RPC_METHOD_STATUS: Final = 404
 """The reply status from a member whose kingbus version is too old to let peers copy its data
 files.
 """
@@ -30,11 +30,11 @@ EXPIRED_OFFER_STATUS: Final = 410
 The peer may request a new set and continue.
 """
 
-READ_BYTES_MAX: Final = (1 << 20) - 4096
+FILE_COPY_READ_BYTES_MAX: Final = (1 << 20) - 4096
 """The most bytes that a member returns for one read when a peer copies its data files: as many
 whole 4 KiB pages as fit into one RPC reply.
 """
-BUSY_READ_BYTES_MAX: Final = 256 << 10
+FILE_COPY_BUSY_READ_BYTES_MAX: Final = 256 << 10
 """The most bytes that a member returns for one read of its data files while it handles semi-sync
 commits. A read of this size blocks the event loop for less time than a commit takes.
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-COPY_BACKLOG_ENTRIES_MIN: Final = 20_000
+ENTRIES_BEHIND_FOR_FILE_COPY_MIN: Final = 20_000
 """A member must be at least this many Raft entries behind before it copies a peer's data files
 instead of replaying the entries.
 
@@ -39,7 +39,7 @@ class DonorStatus:
     refusal: str = ""
 
 
-def is_copy_worthwhile(peer: DonorStatus, *, applied: int, entries_min: int) -> bool:
+def is_file_copy_cheaper_than_replay(peer: DonorStatus, *, applied: int, entries_min: int) -> bool:
     """Return whether copying the data files of `peer` is cheaper than replaying the Raft entries
     after the index `applied`.
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 import trio
 
 from kingbus import log
-from kingbus.beat import next_aligned_time
+from kingbus.beat import next_aligned_wakeup_time
 from kingbus.daemon.copy import calls
 from kingbus.daemon.copy.choice import DonorStatus
 from kingbus.node.machine import ThreadRunner
@@ -25,21 +25,21 @@ from kingbus.state.command import MIN_VERSION_FOR_SEGMENT_COPY
 from kingbus.storage.copy.donor import FileCopyDonor
 from kingbus.storage.copy.errors import StaleCopyManifestError
 from kingbus.storage.errors import StorageError
-from kingbus.storage.log import LogStore
+from kingbus.storage.log import RaftLogStore
 from kingbus.storage.state_store import StateStore
 from kingbus.transport.errors import CallRefusedError
 from kingbus.transport.transport import Transport
 
 _log = log.get_logger("copy")
 
-POLL_SECONDS: Final = 1.0
-OFFER_IDLE_SECONDS_MAX: Final = 120.0
+IDLE_OFFER_POLL_SECONDS: Final = 1.0
+FILE_OFFER_IDLE_SECONDS_MAX: Final = 120.0
 """A member releases the files that it keeps for a peer's download after this long without a request
 from that peer.
 
 The timeout is long because the peer sends no requests while it verifies a downloaded file.
 """
-BUSY_AFTER_COMMIT_SECONDS: Final = 0.25
+THROTTLE_AFTER_COMMIT_SECONDS: Final = 0.25
 """For this long after applying a commit, a member counts as busy and throttles the peers that
 download its data files.
 """
@@ -57,7 +57,7 @@ class _ActiveFileOffer:
     """
 
 
-class DonorService:
+class DataFileDonorService:
     """Serves this member's data files to lagging peers that copy the files instead of replaying the
     Raft log. Each peer gets its own fixed set of files, called an offer.
 
@@ -70,7 +70,7 @@ class DonorService:
         *,
         node: RaftDriver,
         transport: Transport,
-        store: LogStore,
+        store: RaftLogStore,
         database: StateStore,
         lowest_version: Callable[[], int],
         are_commits_waiting: Callable[[], bool],
@@ -87,10 +87,10 @@ class DonorService:
         self._offering = trio.Lock()
         self._seen_applied = 0
         self._busy_until = float("-inf")
-        transport.register(calls.DONOR_STATUS_METHOD, self._handle_donor_status)
-        transport.register(calls.OFFER_FILES_METHOD, self._handle_offer)
-        transport.register(calls.READ_FILE_METHOD, self._handle_read)
-        transport.register(calls.END_OFFER_METHOD, self._handle_end)
+        transport.register(calls.DONOR_STATUS_RPC_METHOD, self._handle_donor_status)
+        transport.register(calls.OFFER_FILES_RPC_METHOD, self._handle_offer_files_request)
+        transport.register(calls.READ_FILE_RPC_METHOD, self._handle_read_file_request)
+        transport.register(calls.RELEASE_FILES_RPC_METHOD, self._handle_release_files_request)
 
     async def run(self) -> None:
         """Periodically release the files that are kept for a peer's download if that peer has gone
@@ -98,28 +98,28 @@ class DonorService:
         """
         try:
             while True:
-                await trio.sleep_until(next_aligned_time(POLL_SECONDS))
+                await trio.sleep_until(next_aligned_wakeup_time(IDLE_OFFER_POLL_SECONDS))
                 for member_id, gift in list(self._gifts.items()):
                     if (
-                        await self._should_end_offer(member_id, gift)
+                        await self._should_release_offered_files(member_id, gift)
                         and self._gifts.get(member_id) is gift
                     ):
                         await self._close_offer(member_id)
-                await self._account_for_offered_bytes()
+                await self._reserve_space_for_offered_files()
         finally:
             with trio.CancelScope(shield=True):
                 async with self._offering:
                     for member_id in list(self._gifts):
                         await self._close_offer(member_id)
 
-    async def _should_end_offer(self, member_id: int, gift: _ActiveFileOffer) -> bool:
-        is_idle = trio.current_time() > gift.last_request_at + OFFER_IDLE_SECONDS_MAX
+    async def _should_release_offered_files(self, member_id: int, gift: _ActiveFileOffer) -> bool:
+        is_idle = trio.current_time() > gift.last_request_at + FILE_OFFER_IDLE_SECONDS_MAX
         if is_idle or self._node.peers.is_process_down(member_id):
             return True
         gift.retained_disk_bytes = await self._runner(gift.file_reader.deleted_open_file_bytes)
         return gift.retained_disk_bytes > self._store.index_bytes + 2 * self._store.segment_bytes
 
-    async def _account_for_offered_bytes(self) -> None:
+    async def _reserve_space_for_offered_files(self) -> None:
         held = sum(each.retained_disk_bytes for each in self._gifts.values())
         if held:
             # Ignore a disk error here, because the next write to the log reports it.
@@ -133,7 +133,7 @@ class DonorService:
             with trio.CancelScope(shield=True):
                 await self._runner(gift.file_reader.close)
 
-    def _reason_not_to_donate(self) -> str:
+    def _reason_to_refuse_file_copy(self) -> str:
         node = self._node
         if self._lowest_version() < MIN_VERSION_FOR_SEGMENT_COPY:
             # Serve no data files during a rolling upgrade, because the downloading member could
@@ -151,15 +151,15 @@ class DonorService:
             applied=self._node.applied,
             leads=self._node.role == "leader",
             recipients=len(self._gifts.keys() - {caller}),
-            refusal=self._reason_not_to_donate(),
+            refusal=self._reason_to_refuse_file_copy(),
         )
         return json.dumps(asdict(standing)).encode()
 
-    async def _handle_offer(self, caller: int, body: bytes) -> bytes:
-        token = _request(body, token=int)["token"]
+    async def _handle_offer_files_request(self, caller: int, body: bytes) -> bytes:
+        token = _parse_request_body(body, token=int)["token"]
         async with self._offering:
             await self._close_offer(caller)
-            if refusal := self._reason_not_to_donate():
+            if refusal := self._reason_to_refuse_file_copy():
                 raise CallRefusedError(calls.UNUSABLE_DONOR_STATUS, refusal)
             with _refuse_call_on_storage_error():
                 donor = await self._runner(
@@ -172,17 +172,18 @@ class DonorService:
         _log.info("offering files", member=f"{caller:x}", index=donor.offer.applied)
         return donor.offer.encode()
 
-    async def _handle_read(self, caller: int, body: bytes) -> bytes:
-        asked = _request(body, token=int, name=str, offset=int, length=int)
+    async def _handle_read_file_request(self, caller: int, body: bytes) -> bytes:
+        asked = _parse_request_body(body, token=int, name=str, offset=int, length=int)
         gift, now = self._require_open_offer(caller, asked["token"]), trio.current_time()
         if self._node.applied != self._seen_applied:
             self._seen_applied, self._busy_until = (
                 self._node.applied,
-                now + BUSY_AFTER_COMMIT_SECONDS,
+                now + THROTTLE_AFTER_COMMIT_SECONDS,
             )
         is_busy = now < self._busy_until and self._are_commits_waiting()
         length = min(
-            asked["length"], calls.BUSY_READ_BYTES_MAX if is_busy else calls.READ_BYTES_MAX
+            asked["length"],
+            calls.FILE_COPY_BUSY_READ_BYTES_MAX if is_busy else calls.FILE_COPY_READ_BYTES_MAX,
         )
         async with gift.read_lock:
             donor = self._require_open_offer(
@@ -192,11 +193,13 @@ class DonorService:
                 # the wait for the lock.
             ).file_reader
             with _refuse_call_on_storage_error():
-                data = await self._runner(donor.read, asked["name"], asked["offset"], length)
+                data = await self._runner(
+                    donor.read_file_range, asked["name"], asked["offset"], length
+                )
         return (calls.BUSY if is_busy else calls.QUIET) + data
 
-    async def _handle_end(self, caller: int, body: bytes) -> bytes:
-        asked = _request(body, token=int)
+    async def _handle_release_files_request(self, caller: int, body: bytes) -> bytes:
+        asked = _parse_request_body(body, token=int)
         donor = self._require_open_offer(caller, asked["token"]).file_reader
         del self._gifts[caller]
         try:
@@ -219,7 +222,7 @@ class DonorService:
         return gift
 
 
-def _request(body: bytes, **types: type) -> dict[str, Any]:
+def _parse_request_body(body: bytes, **types: type) -> dict[str, Any]:
     """Parse the JSON body of a peer's file download request. Raises CallRefusedError if a field
     named in `types` is missing, has the wrong type, or is a negative integer.
     """

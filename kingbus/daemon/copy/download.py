@@ -14,28 +14,28 @@ import trio
 from kingbus import log
 from kingbus.admin.api.replies import CopyData
 from kingbus.daemon.copy import calls
-from kingbus.daemon.copy.read_ahead import BUFFERED_READS_MAX, FileRangePrefetcher
+from kingbus.daemon.copy.read_ahead import UNWRITTEN_CHUNKS_MAX, FileRangePrefetcher
 from kingbus.health.summary import describe_copy_progress
 from kingbus.node.machine import ThreadRunner
-from kingbus.storage.at_rest import Keyring
+from kingbus.storage.at_rest import LogEncryptionKeyring
 from kingbus.storage.copy.errors import DamagedCopyError, StaleCopyManifestError, UnusableDonorError
 from kingbus.storage.copy.offer import CopyManifest
 from kingbus.storage.copy.staging import FileRangeToFetch, Staging
 from kingbus.storage.errors import StorageError
-from kingbus.storage.log import LogStore
+from kingbus.storage.log import RaftLogStore
 from kingbus.transport.errors import PeerUnreachableError, TransportError
 from kingbus.transport.transport import Transport
 
 _log = log.get_logger("copy")
 
-OFFER_CALL_SECONDS_MAX: Final = 30.0
-READ_SECONDS_MAX: Final = 10.0
-END_CALL_SECONDS_MAX: Final = 1.0
-PROGRESS_LOG_SECONDS: Final = 5.0
+FILE_OFFER_RPC_SECONDS_MAX: Final = 30.0
+FILE_READ_RPC_SECONDS_MAX: Final = 10.0
+RELEASE_FILES_RPC_SECONDS_MAX: Final = 1.0
+PROGRESS_LOG_INTERVAL_SECONDS: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StagedCopy:
+class StagedDataFileCopy:
     """A peer's data files that were downloaded into the staging directory, and that replace this
     member's own files at the next internal restart.
 
@@ -78,7 +78,9 @@ class Download:
         self._fetched = 0
         self.progress: CopyData | None = None
 
-    async def run(self, data_dir: Path, store: LogStore, keys: Keyring | None) -> StagedCopy:
+    async def run(
+        self, data_dir: Path, store: RaftLogStore, keys: LogEncryptionKeyring | None
+    ) -> StagedDataFileCopy:
         """Ask the peer for the list of its data files, and download the files into the staging
         directory.
 
@@ -86,7 +88,7 @@ class Download:
         kept for the next attempt.
         """
         offer = CopyManifest.decode(
-            await self._call(calls.OFFER_FILES_METHOD, OFFER_CALL_SECONDS_MAX)
+            await self._call_donor(calls.OFFER_FILES_RPC_METHOD, FILE_OFFER_RPC_SECONDS_MAX)
         )
         damaged = None
         try:
@@ -103,22 +105,24 @@ class Download:
             raise
         finally:
             with suppress(TransportError, StaleCopyManifestError, UnusableDonorError):
-                await self._call(calls.END_OFFER_METHOD, END_CALL_SECONDS_MAX, damaged=damaged)
-        return StagedCopy(offered_files=offer, donor=self._donor, needs_trim=needs_trim)
+                await self._call_donor(
+                    calls.RELEASE_FILES_RPC_METHOD, RELEASE_FILES_RPC_SECONDS_MAX, damaged=damaged
+                )
+        return StagedDataFileCopy(offered_files=offer, donor=self._donor, needs_trim=needs_trim)
 
     async def _download_files(self, staging: Staging) -> None:
         self._began = trio.current_time()
-        self._note_progress(staging)
+        self._report_download_progress(staging)
         failure = None
         async with trio.open_nursery() as nursery:
             reads = FileRangePrefetcher(
                 nursery,
-                self._read,
+                self._fetch_file_range,
                 round_trip_seconds=self._round_trip_seconds,
                 chunk_bytes=self._chunk_bytes,
             )
             try:
-                await self._store_files(staging, reads)
+                await self._write_fetched_ranges_to_staging(staging, reads)
             except (StorageError, TransportError) as error:
                 # Raise the error after the nursery has ended, because the nursery would wrap it in
                 # an exception group.
@@ -127,13 +131,15 @@ class Download:
         if failure is not None:
             raise failure
 
-    async def _store_files(self, staging: Staging, reads: FileRangePrefetcher) -> None:
+    async def _write_fetched_ranges_to_staging(
+        self, staging: Staging, reads: FileRangePrefetcher
+    ) -> None:
         while (wanted := await self._runner(staging.next_range_to_fetch)) is not None:
             # Update the download progress before reading, because an earlier attempt may already
             # have fetched a part of this file.
-            self._note_progress(staging)
+            self._report_download_progress(staging)
             reads.set_ranges_to_fetch(
-                [wanted, *await self._runner(staging.list_files_to_prefetch, BUFFERED_READS_MAX)]
+                [wanted, *await self._runner(staging.list_files_to_prefetch, UNWRITTEN_CHUNKS_MAX)]
             )
             offset, end = wanted.offset, wanted.offset + wanted.length
             while offset < end:
@@ -141,18 +147,18 @@ class Download:
                 await self._runner(staging.write, wanted.name, offset, data)
                 offset += len(data)
                 self._fetched += len(data)
-                self._note_progress(staging)
+                self._report_download_progress(staging)
 
-    async def _read(self, part: FileRangeToFetch) -> bytes:
-        return await self._call(
-            calls.READ_FILE_METHOD,
-            READ_SECONDS_MAX,
+    async def _fetch_file_range(self, part: FileRangeToFetch) -> bytes:
+        return await self._call_donor(
+            calls.READ_FILE_RPC_METHOD,
+            FILE_READ_RPC_SECONDS_MAX,
             name=part.name,
             offset=part.offset,
             length=part.length,
         )
 
-    def _note_progress(self, staging: Staging) -> None:
+    def _report_download_progress(self, staging: Staging) -> None:
         now, done, total = trio.current_time(), staging.done_bytes, staging.total_bytes
         left = None
         if self._fetched:
@@ -161,10 +167,10 @@ class Download:
             donor=self._donor, done_bytes=done, total_bytes=total, seconds_left=left
         )
         if now >= self._report_at and self._fetched:
-            self._report_at = now + PROGRESS_LOG_SECONDS
+            self._report_at = now + PROGRESS_LOG_INTERVAL_SECONDS
             _log.info(describe_copy_progress(self._donor, done, total, left))
 
-    async def _call(self, method: str, seconds: float, **fields: object) -> bytes:
+    async def _call_donor(self, method: str, seconds: float, **fields: object) -> bytes:
         body = json.dumps({"token": self._token, **fields}).encode()
         reply = await self._transport.call(self._donor_id, method, body, seconds, repeatable=True)
         match reply.status:

@@ -15,7 +15,7 @@ from typing import Final
 
 import trio
 
-from kingbus.broadcast import Broadcast
+from kingbus.broadcast import BroadcastNotification
 from kingbus.daemon.copy import calls
 from kingbus.storage.copy.errors import UnusableDonorError
 from kingbus.storage.copy.staging import FileRangeToFetch
@@ -27,11 +27,11 @@ READS_IN_FLIGHT_MAX: Final = CONNECTIONS_MAX
 """The maximum number of parallel read requests while a member downloads a peer's data files. Each
 request uses its own connection.
 """
-BUFFERED_READS_MAX: Final = 2 * READS_IN_FLIGHT_MAX
+UNWRITTEN_CHUNKS_MAX: Final = 2 * READS_IN_FLIGHT_MAX
 """While a member downloads a peer's data files, the maximum number of chunks that are requested but
 not yet written to disk. They total 8 MiB.
 """
-READS_PER_WRITE_MAX: Final = 4
+CHUNKS_PER_DISK_WRITE_MAX: Final = 4
 """The maximum number of downloaded chunks that are merged into one disk write. Merging saves
 switches to the worker thread.
 """
@@ -47,7 +47,7 @@ IGNORED_ROUND_TRIP_SECONDS: Final = 0.01
 """This many seconds are subtracted from the measured round-trip time to a peer, so that a nearby
 peer under load is not treated as distant and sent more parallel reads.
 """
-ROUND_TRIP_SECONDS_PER_READ: Final = 0.0025
+LATENCY_PER_PARALLEL_READ_SECONDS: Final = 0.0025
 """A download from a peer keeps one more read request in flight for each such interval in the
 round-trip time, which is enough for 100 MB/s.
 
@@ -80,20 +80,22 @@ class ParallelReadLimiter:
     """
 
     def __init__(self, round_trip_seconds: float) -> None:
-        self._for_distance = max(1, math.ceil(round_trip_seconds / ROUND_TRIP_SECONDS_PER_READ))
+        self._for_distance = max(
+            1, math.ceil(round_trip_seconds / LATENCY_PER_PARALLEL_READ_SECONDS)
+        )
         self._busy_read_seconds_max = round_trip_seconds + BUSY_READ_DELAY_SECONDS_MAX
         self._for_link = INITIAL_READS_IN_FLIGHT
         self._is_donor_busy = True
 
     @property
-    def size(self) -> int:
+    def parallel_read_limit(self) -> int:
         """The number of read requests that may currently be outstanding at the peer."""
         useful = max(
             self._for_distance, 1 if self._is_donor_busy else IDLE_DONOR_READS_IN_FLIGHT_MIN
         )
         return min(useful, self._for_link)
 
-    def note_reply(self, seconds: float, *, is_donor_busy: bool) -> None:
+    def adjust_limit_to_reply_time(self, seconds: float, *, is_donor_busy: bool) -> None:
         """Allow one more parallel read after a quick reply, and halve the number of parallel reads
         after a slow reply.
 
@@ -101,9 +103,9 @@ class ParallelReadLimiter:
         out.
         """
         if seconds > (self._busy_read_seconds_max if is_donor_busy else SLOW_READ_SECONDS):
-            self._for_link = max(1, self.size // 2)
+            self._for_link = max(1, self.parallel_read_limit // 2)
         else:
-            self._for_link = min(READS_IN_FLIGHT_MAX, self.size + 1)
+            self._for_link = min(READS_IN_FLIGHT_MAX, self.parallel_read_limit + 1)
         self._is_donor_busy = is_donor_busy
 
 
@@ -137,7 +139,7 @@ class FileRangePrefetcher:
         self._window = ParallelReadLimiter(self._round_trip_seconds)
         self._chunk_bytes = chunk_bytes
         self._running = 0
-        self._changed = Broadcast()
+        self._changed = BroadcastNotification()
         self._reads: deque[_PendingChunkRead] = deque()
         self._unasked: Iterator[FileRangeToFetch] = iter(())
 
@@ -159,14 +161,14 @@ class FileRangePrefetcher:
         """Wait for the next downloaded bytes in file order, and return them. The returned bytes all
         belong to one file. Raises the error of the read request if that request failed.
         """
-        self._start_reads()
+        self._start_more_chunk_reads()
         while not self._reads or not self._reads[0].has_ended:
-            await self._changed.wait()
+            await self._changed.wait_for_notification()
         first = self._reads.popleft()
         if first.error is not None:
             raise first.error
         chunks = [first.data]
-        while self._reads and len(chunks) < READS_PER_WRITE_MAX:
+        while self._reads and len(chunks) < CHUNKS_PER_DISK_WRITE_MAX:
             read = self._reads[0]
             if (
                 not read.has_ended
@@ -177,15 +179,18 @@ class FileRangePrefetcher:
             chunks.append(self._reads.popleft().data)
         return b"".join(chunks)
 
-    def _start_reads(self) -> None:
+    def _start_more_chunk_reads(self) -> None:
         """Start further read requests to the peer, until the limit of parallel requests is reached
         or too many downloaded chunks wait to be written to disk.
         """
-        room = min(self._window.size - self._running, BUFFERED_READS_MAX - len(self._reads))
+        room = min(
+            self._window.parallel_read_limit - self._running,
+            UNWRITTEN_CHUNKS_MAX - len(self._reads),
+        )
         for part in islice(self._unasked, max(0, room)):
             self._running += 1
             self._reads.append(_PendingChunkRead(part))
-            self._nursery.start_soon(self._run, self._reads[-1])
+            self._nursery.start_soon(self._download_whole_chunk, self._reads[-1])
 
     def _split_into_chunks(self, ranges: Sequence[FileRangeToFetch]) -> Iterator[FileRangeToFetch]:
         for each in ranges:
@@ -193,22 +198,22 @@ class FileRangePrefetcher:
             for offset in range(each.offset, end, self._chunk_bytes):
                 yield FileRangeToFetch(each.name, offset, min(self._chunk_bytes, end - offset))
 
-    async def _run(self, read: _PendingChunkRead) -> None:
+    async def _download_whole_chunk(self, read: _PendingChunkRead) -> None:
         part = read.file_range
         try:
             # Repeat the request until the whole byte range has arrived, because the peer may return
             # fewer bytes than requested.
             while (held := len(read.data)) < part.length:
                 missing = FileRangeToFetch(part.name, part.offset + held, part.length - held)
-                read.data += await self._fetch(missing)
+                read.data += await self._request_range_from_peer(missing)
         except (StorageError, TransportError) as error:
             read.error = error
         read.has_ended = True
         self._running -= 1
-        self._start_reads()
-        self._changed.notify()
+        self._start_more_chunk_reads()
+        self._changed.notify_all_waiters()
 
-    async def _fetch(self, part: FileRangeToFetch) -> bytes:
+    async def _request_range_from_peer(self, part: FileRangeToFetch) -> bytes:
         began = trio.current_time()
         reply = await self._ask(part)
         seconds, data = trio.current_time() - began, reply[1:]
@@ -218,7 +223,7 @@ class FileRangePrefetcher:
                 f"instead of {part.length}"
             )
         is_donor_busy = reply.startswith(calls.BUSY)
-        self._window.note_reply(seconds, is_donor_busy=is_donor_busy)
+        self._window.adjust_limit_to_reply_time(seconds, is_donor_busy=is_donor_busy)
         if is_donor_busy:
             rest = min(BUSY_PAUSE_TO_READ_TIME_RATIO * seconds, PAUSE_SECONDS_MAX)
             await trio.sleep(max(0, rest - self._round_trip_seconds))

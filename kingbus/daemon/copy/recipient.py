@@ -17,31 +17,31 @@ import trio
 
 from kingbus import log
 from kingbus.admin.api.replies import CopyData
-from kingbus.backoff import Backoff
-from kingbus.beat import next_aligned_time
+from kingbus.backoff import ExponentialBackoff
+from kingbus.beat import next_aligned_wakeup_time
 from kingbus.daemon.copy import calls
 from kingbus.daemon.copy.choice import (
-    COPY_BACKLOG_ENTRIES_MIN,
+    ENTRIES_BEHIND_FOR_FILE_COPY_MIN,
     DonorStatus,
-    is_copy_worthwhile,
+    is_file_copy_cheaper_than_replay,
     rank_donors,
 )
-from kingbus.daemon.copy.download import Download, StagedCopy
+from kingbus.daemon.copy.download import Download, StagedDataFileCopy
 from kingbus.errors import KingbusError
 from kingbus.node.machine import ThreadRunner
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.storage.at_rest import Keyring
+from kingbus.storage.at_rest import LogEncryptionKeyring
 from kingbus.storage.copy.errors import StaleCopyManifestError
 from kingbus.storage.copy.staging import remove_staged_copy
 from kingbus.storage.directory import remove_damaged_databases
 from kingbus.storage.errors import StorageError
-from kingbus.storage.log import LogStore
+from kingbus.storage.log import RaftLogStore
 from kingbus.transport.errors import TransportError
 from kingbus.transport.transport import Transport
 
 _log = log.get_logger("copy")
 
-POLL_SECONDS: Final = 1.0
+RAFT_LAG_POLL_SECONDS: Final = 1.0
 DONOR_STATUS_CALL_SECONDS_MAX: Final = 2.0
 ROUND_TRIP_SAMPLES: Final = 4
 """The number of requests used to measure the round-trip time to a peer, of which the quickest
@@ -50,12 +50,12 @@ counts.
 One request is not enough: the first may have to open a connection, and any request may find the
 peer busy.
 """
-RETRY_SECONDS: Final = 0.25
-DONOR_WAIT_SECONDS: Final = 5.0
+DOWNLOAD_RETRY_SECONDS: Final = 0.25
+DONOR_SEARCH_SECONDS_MAX: Final = 5.0
 """How long a lagging member declines the leader's Raft entries while it looks for a peer whose
 files it can copy.
 """
-FAILED_ATTEMPTS_MAX: Final = 5
+FAILED_DOWNLOAD_ATTEMPTS_MAX: Final = 5
 """A member stops trying to download a peer's data files after this many failed attempts that made
 no progress.
 """
@@ -79,12 +79,12 @@ class Recipient:
         *,
         node: RaftDriver,
         transport: Transport,
-        store: LogStore,
+        store: RaftLogStore,
         runner: ThreadRunner,
-        keys: Keyring | None = None,
+        keys: LogEncryptionKeyring | None = None,
         needs_index: bool = False,
-        entries_min: int = COPY_BACKLOG_ENTRIES_MIN,
-        chunk_bytes: int = calls.BUSY_READ_BYTES_MAX,
+        entries_min: int = ENTRIES_BEHIND_FOR_FILE_COPY_MIN,
+        chunk_bytes: int = calls.FILE_COPY_BUSY_READ_BYTES_MAX,
     ) -> None:
         self._data_dir = data_dir
         self._node = node
@@ -101,29 +101,29 @@ class Recipient:
         self._download: Download | None = None
         self._may_have_staged = True
 
-    def progress(self) -> CopyData | None:
+    def download_progress(self) -> CopyData | None:
         """Return the progress of the download of a peer's data files, or None if no download is
         running.
         """
         return self._download.progress if self._download is not None else None
 
-    async def run(self) -> StagedCopy:
+    async def run(self) -> StagedDataFileCopy:
         """Wait until this member is far behind the Raft leader, then download a peer's data files
         and return them, ready to be installed.
 
         The caller must close the node to install the files. On a member that keeps up, this method
         never returns.
         """
-        again = Backoff(COPY_RETRY_SECONDS_MIN, COPY_RETRY_SECONDS_MAX)
+        again = ExponentialBackoff(COPY_RETRY_SECONDS_MIN, COPY_RETRY_SECONDS_MAX)
         self._gate.entries_min = self._entries_min
         while True:
-            while not self._is_far_behind():
+            while not self._is_far_behind_leader():
                 again.reset()
                 self._gate.entries_min = self._entries_min
                 if self._node.lag.now().has_caught_up:
                     await self._discard_staged_files()
-                with trio.move_on_at(next_aligned_time(POLL_SECONDS)):
-                    await self._gate.declined.wait()
+                with trio.move_on_at(next_aligned_wakeup_time(RAFT_LAG_POLL_SECONDS)):
+                    await self._gate.declined.wait_for_notification()
             staged = None
             try:
                 staged = await self._download_from_any_donor()
@@ -135,7 +135,7 @@ class Recipient:
             await self._discard_staged_files()
             await trio.sleep(again.next_delay())
 
-    def _is_far_behind(self) -> bool:
+    def _is_far_behind_leader(self) -> bool:
         status = self._node.status()
         committed = max(status.committed, self._gate.committed)
         return self._needs_index or committed - status.applied >= self._entries_min
@@ -145,42 +145,42 @@ class Recipient:
             self._may_have_staged = False
             await self._runner(remove_staged_copy, self._data_dir)
 
-    async def _download_from_any_donor(self) -> StagedCopy | None:
+    async def _download_from_any_donor(self) -> StagedDataFileCopy | None:
         """Download another member's data files, trying one suitable peer after another. Return None
         if no peer can serve them, so that this member replays the Raft log instead.
         """
         setbacks = Counter[int]()
         least_left, waits_since = float("inf"), trio.current_time()
-        while self._is_far_behind():
+        while self._is_far_behind_leader():
             peers = await self._survey_possible_donors()
             donors = [
                 each
                 for each in self._worthwhile_donor_ids(peers)
-                if setbacks[each] < FAILED_ATTEMPTS_MAX
+                if setbacks[each] < FAILED_DOWNLOAD_ATTEMPTS_MAX
             ]
             if donors:
-                if not await self._may_pause_raft():
+                if not await self._may_pause_raft_for_download():
                     break
                 donor_id = min(donors, key=lambda each: setbacks[each] // 2)
                 try:
-                    return await self._copy_from(donor_id)
+                    return await self._download_files_from_donor(donor_id)
                 except (StorageError, TransportError) as error:
                     _log.warning("copying a peer's data files was interrupted", reason=str(error))
-                    made, waits_since = self.progress(), trio.current_time()
+                    made, waits_since = self.download_progress(), trio.current_time()
                     if not isinstance(error, StaleCopyManifestError | TransportError):
-                        setbacks[donor_id] = FAILED_ATTEMPTS_MAX
+                        setbacks[donor_id] = FAILED_DOWNLOAD_ATTEMPTS_MAX
                     elif made is not None and made.total_bytes - made.done_bytes < least_left:
                         least_left = made.total_bytes - made.done_bytes
                     else:
                         setbacks[donor_id] += 1
-                await trio.sleep(RETRY_SECONDS)
+                await trio.sleep(DOWNLOAD_RETRY_SECONDS)
                 continue
             leader_id = self._node.status().leader_id
             if not leader_id:
                 # Keep waiting for a peer whose files can be copied. The timeout restarts because,
                 # without a leader, this member could not catch up through Raft either.
                 waits_since = trio.current_time()
-            elif leader_id in peers or trio.current_time() > waits_since + DONOR_WAIT_SECONDS:
+            elif leader_id in peers or trio.current_time() > waits_since + DONOR_SEARCH_SECONDS_MAX:
                 if refusals := sorted({each.refusal for each in peers.values()} - {""}):
                     _log.info(
                         "no peer offers its data files for copying, so this member replays the "
@@ -188,10 +188,10 @@ class Recipient:
                         reason="; ".join(refusals),
                     )
                 break
-            await trio.sleep(RETRY_SECONDS)
+            await trio.sleep(DOWNLOAD_RETRY_SECONDS)
         return None
 
-    async def _may_pause_raft(self) -> bool:
+    async def _may_pause_raft_for_download(self) -> bool:
         """Return whether this member may stop accepting Raft entries while it downloads a peer's
         data files.
 
@@ -200,7 +200,7 @@ class Recipient:
         source.
         """
         if self._node.role == "leader":
-            with trio.move_on_after(DONOR_WAIT_SECONDS), suppress(KingbusError):
+            with trio.move_on_after(DONOR_SEARCH_SECONDS_MAX), suppress(KingbusError):
                 await self._node.handover.transfer(None)
         return not self._node.leadership.is_ready
 
@@ -210,7 +210,9 @@ class Recipient:
             each
             for each in rank_donors(peers, self._round_trips, entries_min=entries_min)
             if self._needs_index
-            or is_copy_worthwhile(peers[each], applied=applied, entries_min=entries_min)
+            or is_file_copy_cheaper_than_replay(
+                peers[each], applied=applied, entries_min=entries_min
+            )
         ]
 
     async def _survey_possible_donors(self) -> dict[int, DonorStatus]:
@@ -221,13 +223,13 @@ class Recipient:
         the membership may be outdated.
         """
         self._round_trips = {}
-        found = await self._ask_peers(self._transport.peer_names())
+        found = await self._fetch_donor_statuses(self._transport.peer_names())
         if self._worthwhile_donor_ids(found):
             for _ in range(ROUND_TRIP_SAMPLES - 1):
-                found = await self._ask_peers(found)
+                found = await self._fetch_donor_statuses(found)
         return found
 
-    async def _ask_peers(self, member_ids: Iterable[int]) -> dict[int, DonorStatus]:
+    async def _fetch_donor_statuses(self, member_ids: Iterable[int]) -> dict[int, DonorStatus]:
         found = {}
 
         async def ask(member_id: int) -> None:
@@ -235,7 +237,7 @@ class Recipient:
                 began = trio.current_time()
                 reply = await self._transport.call(
                     member_id,
-                    calls.DONOR_STATUS_METHOD,
+                    calls.DONOR_STATUS_RPC_METHOD,
                     b"",
                     DONOR_STATUS_CALL_SECONDS_MAX,
                     repeatable=True,
@@ -247,7 +249,7 @@ class Recipient:
                     found[member_id] = DonorStatus(
                         **{f.name: said[f.name] for f in fields(DonorStatus)}
                     )
-                elif reply.status == calls.UNKNOWN_METHOD_STATUS:
+                elif reply.status == calls.UNKNOWN_RPC_METHOD_STATUS:
                     found[member_id] = DonorStatus(
                         refusal="data files cannot be copied while a member runs an older "
                         "version of kingbus"
@@ -258,7 +260,7 @@ class Recipient:
                 nursery.start_soon(ask, member_id)
         return found
 
-    async def _copy_from(self, donor_id: int) -> StagedCopy:
+    async def _download_files_from_donor(self, donor_id: int) -> StagedDataFileCopy:
         self._token += 1
         self._may_have_staged = True
         self._gate.entries_min = self._entries_min

@@ -7,13 +7,13 @@ from functools import partial
 from pathlib import Path
 
 from kingbus.archive.archiver import Archiver
-from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, UNKNOWN_BACKUPS_WARNING
-from kingbus.archive.backup_mirror import BackupMirror
-from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.checks import ArchiveChecks
+from kingbus.archive.backup_lists import PLACEHOLDER_BACKUP_NAME, UNKNOWN_BACKUPS_WARNING
+from kingbus.archive.backup_mirror import BackupListArchiver
+from kingbus.archive.catalogue import ArchivedFileCatalogue
+from kingbus.archive.checks import ArchiveVerifier
 from kingbus.archive.cleanup import ArchiveCleaner
 from kingbus.archive.directory import DirectoryStore
-from kingbus.archive.dumper import ArchiveDumper
+from kingbus.archive.dumper import ArchiveAwareBinlogDumper
 from kingbus.archive.encrypting_store import EncryptingStore
 from kingbus.archive.keep_policy import RetentionLimits
 from kingbus.archive.key_watch import ArchiveKeyFileWatcher
@@ -24,35 +24,35 @@ from kingbus.config import ArchiveSection
 from kingbus.config.credentials import read_archive_keys
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.daemon.startup.options import NodeOptions
-from kingbus.problems import GENERIC_WARNING_CODE, Problem
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.problems import GENERIC_WARNING_CODE, HealthProblem
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.replicas.server.context import BinlogDumpRunner
-from kingbus.replicas.server.served_properties import ServedProperties
-from kingbus.retention.protocols import MemberCalls
-from kingbus.retention.replica_needs import ARCHIVE_READER_NAME
+from kingbus.replicas.server.served_properties import ClientVisibleProperties
+from kingbus.retention.protocols import MemberRpcClient
+from kingbus.retention.replica_needs import ARCHIVER_PSEUDO_REPLICA_NAME
 from kingbus.security.secrets import Secret
 from kingbus.threads import BlockingCallRunner
 
-ARCHIVE_ENCRYPTION_VERSION = 11
+MIN_VERSION_FOR_ARCHIVE_ENCRYPTION = 11
 """The lowest Raft log format version that a member must support in order to read and write an
 encrypted binlog archive.
 """
-WRITING_THREADS = 3
+ARCHIVE_UPLOAD_THREAD_COUNT = 3
 """The number of threads that upload to the binlog archive: one each for completed files, the file
 that is still growing, and the archive's catalogue. A large upload on a slow connection thus blocks
 none of the others.
 """
-MAINTENANCE_THREADS = 2
+ARCHIVE_MAINTENANCE_THREAD_COUNT = 2
 """The number of threads for maintenance of the binlog archive: one deletes expired files, and one
 verifies archived files.
 """
-READING_THREADS = 4
+ARCHIVE_READ_THREAD_COUNT = 4
 """The number of threads that read archived binlog files for replicas. Each thread can keep one CPU
 core busy with decompression.
 """
 
 
-def open_store(options: NodeOptions) -> EncryptingStore:
+def create_archive_store(options: NodeOptions) -> EncryptingStore:
     """Create the client for the configured binlog archive, a directory or an S3 bucket, without
     contacting it yet.
 
@@ -73,7 +73,7 @@ def _open_unencrypted_store(options: NodeOptions, archive: ArchiveSection) -> St
 
     credentials = options.credentials
     return S3Store(
-        bucket=archive.bucket,
+        bucket=archive.s3_bucket_name,
         prefix=archive.prefix,
         endpoint=archive.endpoint,
         region=archive.region,
@@ -96,9 +96,9 @@ class ArchiveComponents:
         store: EncryptingStore,
         archive: ArchiveSection,
         *,
-        relay: ChannelLog,
+        relay: ChannelBinlogReader,
         view: ClusterView,
-        transport: MemberCalls,
+        transport: MemberRpcClient,
         quiet_at: Callable[[], float | None],
         dumped: Callable[[], Iterable[str]],
     ) -> None:
@@ -110,13 +110,13 @@ class ArchiveComponents:
         self._relay = relay
         self._view = view
         noted = ReadTrackingStore(store)
-        self._catalogue = Catalogue(noted)
+        self._catalogue = ArchivedFileCatalogue(noted)
         self._serves = archive.serve
         self._keep = RetentionLimits(age_seconds_max=archive.keep, size=archive.keep_size)
         self.archiver = Archiver(
             log=relay,
             catalogue=self._catalogue,
-            runner=BlockingCallRunner(WRITING_THREADS, abandoned=True),
+            runner=BlockingCallRunner(ARCHIVE_UPLOAD_THREAD_COUNT, abandoned=True),
             leads=view.leads,
             compression=archive.compression,
             serving=archive.serve,
@@ -126,7 +126,7 @@ class ArchiveComponents:
         self.reads = ArchiveReaderTracker(
             store=noted, dumped=dumped, transport=transport, others=view.other_members
         )
-        self.backups = BackupMirror(
+        self.backups = BackupListArchiver(
             log=relay,
             store=store,
             runner=BlockingCallRunner(1, abandoned=True),
@@ -135,23 +135,23 @@ class ArchiveComponents:
             has_former_key=store.is_not_under_current_key,
         )
         self.archiver.also["backups"] = self.backups.sync_list_if_due
-        runner = BlockingCallRunner(MAINTENANCE_THREADS, abandoned=True)
+        runner = BlockingCallRunner(ARCHIVE_MAINTENANCE_THREAD_COUNT, abandoned=True)
         self._housekeeping = ArchiveCleaner(
             log=relay,
             catalogue=self._catalogue,
             runner=runner,
             leads=view.leads,
-            refresh=self.archiver.refresh,
+            refresh=self.archiver.reload_catalogue,
             read=self.reads.fetch_files_read_in_cluster,
             require_own=self.backups.require_list_from_this_cluster,
             keep=self._keep,
         )
-        self.archiver.also["housekeeping"] = self._housekeeping.poll
-        self.checks = ArchiveChecks(
+        self.archiver.also["housekeeping"] = self._housekeeping.delete_expired_files_if_due
+        self.checks = ArchiveVerifier(
             log=relay,
             catalogue=self._catalogue,
             runner=runner,
-            refresh=self.archiver.refresh,
+            refresh=self.archiver.reload_catalogue,
         )
         self._keys: ArchiveKeyFileWatcher | None = None
         if archive.encrypt is not None:
@@ -159,12 +159,12 @@ class ArchiveComponents:
                 store,
                 BlockingCallRunner(1, abandoned=True),
                 load=partial(read_archive_keys, archive.encrypt.key_file),
-                too_old=partial(view.members_below_version, ARCHIVE_ENCRYPTION_VERSION),
+                too_old=partial(view.members_below_version, MIN_VERSION_FOR_ARCHIVE_ENCRYPTION),
                 knows_versions=view.knows_member_versions,
             )
             self.archiver.also["keys"] = self._keys.step
 
-    def problems(self) -> Iterator[Problem]:
+    def problems(self) -> Iterator[HealthProblem]:
         """Yield status problems of the binlog archive: encryption that cannot be used, a missing
         key, an archive that stays over its retention limit, and backups that must be registered
         again.
@@ -173,14 +173,16 @@ class ArchiveComponents:
         """
         if self._keys is not None and (obstacle := self._keys.describe_encryption_blocker()):
             action = "upgrade the older members, and set archive.encrypt.key-file there"
-            yield Problem(code="archive-clear", text=obstacle, action=action, advice=action)
+            yield HealthProblem(code="archive-clear", text=obstacle, action=action, advice=action)
         if self.archiver.key_error:
-            yield Problem(code="archive-key", text=self.archiver.key_error)
+            yield HealthProblem(code="archive-key", text=self.archiver.key_error)
         if (excess := self._housekeeping.persistent_over_limit_report) is not None:
             yield build_over_limit_problem(excess)
-        if UNKNOWN_BACKUPS_NAME in self._relay.state.backups and not self._keep.keeps_everything:
+        if PLACEHOLDER_BACKUP_NAME in self._relay.state.backups and not self._keep.has_no_limits:
             action = "register the backups again with kingbus backup note"
-            yield Problem(code=GENERIC_WARNING_CODE, text=UNKNOWN_BACKUPS_WARNING, action=action)
+            yield HealthProblem(
+                code=GENERIC_WARNING_CODE, text=UNKNOWN_BACKUPS_WARNING, action=action
+            )
 
     def files_needed_by_archiver(self) -> Iterator[tuple[str, str]]:
         """On the leader, yield the archiver's name and the oldest binlog file that is not archived
@@ -192,12 +194,12 @@ class ArchiveComponents:
         files = self._relay.state.files
         if files and self._view.leads():
             yield (
-                ARCHIVE_READER_NAME,
+                ARCHIVER_PSEUDO_REPLICA_NAME,
                 (self.archiver.unarchived_closed_files() or files[-1:])[0].served_name,
             )
 
     def wrap_dumper_with_archive(
-        self, dumper: BinlogDumpRunner, properties: ServedProperties
+        self, dumper: BinlogDumpRunner, properties: ClientVisibleProperties
     ) -> BinlogDumpRunner:
         """Wrap `dumper`, which streams binlogs to a replica, so that it also serves purged files
         from the archive. Return `dumper` unchanged if `archive.serve` is off.
@@ -207,11 +209,11 @@ class ArchiveComponents:
         """
         if not self._serves:
             return dumper
-        longer = ArchiveDumper(
+        longer = ArchiveAwareBinlogDumper(
             log=self._relay,
             catalogue=self._catalogue,
-            runner=BlockingCallRunner(READING_THREADS, abandoned=True),
-            refresh=self.archiver.refresh,
+            runner=BlockingCallRunner(ARCHIVE_READ_THREAD_COUNT, abandoned=True),
+            refresh=self.archiver.reload_catalogue,
             dumper=dumper,
             identity=properties,
         )

@@ -16,32 +16,32 @@ import trio
 from kingbus import log
 from kingbus.admin.keys.cluster_key import CLUSTER_KEY_RPC_METHOD as KEY_METHOD
 from kingbus.admin.status.cluster_status import EXIT_REPORT_RPC_METHOD, EXIT_REPORT_SECONDS_MAX
-from kingbus.daemon.tls.peer_tls import PeerTls, certificate_identity
+from kingbus.daemon.tls.peer_tls import PeerTlsConnector, certificate_identity
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.net.sockets import listen
-from kingbus.node.bootstrap import JOIN_SECONDS_MAX, BootstrapResult
+from kingbus.net.sockets import open_listening_socket
+from kingbus.node.bootstrap import JOIN_TIMEOUT_SECONDS, BootstrapResult
 from kingbus.node.dial_back import (
-    DIAL_BACK_TOKEN_BYTES,
-    answer_dial_back,
-    dial_back_token,
+    REACHABILITY_TOKEN_BYTES,
+    answer_reachability_checks,
+    derive_reachability_token,
     is_replacement_member,
 )
-from kingbus.node.discovery import PEER_QUERY_SECONDS_MAX, ClusterAnswer, ask_cluster
+from kingbus.node.discovery import PEER_QUERY_SECONDS_MAX, ClusterInfoReply, fetch_cluster_info
 from kingbus.node.errors import BootstrapError
 from kingbus.pb import peer_pb2
 from kingbus.pb.command_pb2 import ClusterKey
 from kingbus.security.authority import TrustedAuthorities
-from kingbus.security.secrets import ClusterSecret, SecretError
+from kingbus.security.secrets import ClusterKeyring, SecretError
 from kingbus.storage.directory import DataDirectory, NodeIdentity
-from kingbus.storage.layout import KEY_FILE, PEER_TLS_FILE
+from kingbus.storage.layout import CLUSTER_KEY_FILE, PEER_TLS_REQUIRED_MARKER_FILE
 from kingbus.threads import BlockingCallRunner
 from kingbus.transport.call import call_url, stranger_hello
 from kingbus.transport.errors import TransportError
 
 _log = log.get_logger("daemon")
 
-_PAUSE_SECONDS = 0.25
+_PEER_RETRY_PAUSE_SECONDS = 0.25
 
 
 class StartupPeerClient:
@@ -56,7 +56,7 @@ class StartupPeerClient:
         self,
         name: str,
         directory: DataDirectory,
-        secret: ClusterSecret | None,
+        secret: ClusterKeyring | None,
         runner: BlockingCallRunner,
         *,
         is_strict: bool,
@@ -75,7 +75,9 @@ class StartupPeerClient:
         self._key = secret
         self._is_strict = is_strict
         self._announced = announced
-        self._security = PeerTls(None, secret=lambda: self._key, trust=self._trusted_authorities)
+        self._security = PeerTlsConnector(
+            None, secret=lambda: self._key, trust=self._trusted_authorities
+        )
 
     def _trusted_authorities(self) -> TrustedAuthorities | None:
         return (
@@ -95,19 +97,19 @@ class StartupPeerClient:
         """Load the cluster's shared secret key from the data directory, unless the configuration
         already provides a `cluster-key-file`.
         """
-        path = self._directory.path / KEY_FILE
+        path = self._directory.path / CLUSTER_KEY_FILE
         if self._key is None and path.exists():
             try:
-                self._key = await self._runner(ClusterSecret.load, path)
+                self._key = await self._runner(ClusterKeyring.load, path)
             except SecretError as error:
                 _log.warning(
                     "the cluster key file in the data directory cannot be used and is ignored",
                     reason=str(error),
                 )
 
-    async def ask_for_membership(self, url: str) -> ClusterAnswer:
+    async def ask_for_membership(self, url: str) -> ClusterInfoReply:
         """Ask the member at `url` for its cluster's id and membership."""
-        return await ask_cluster(url, name=self._name, dial=self._security.dial)
+        return await fetch_cluster_info(url, name=self._name, dial=self._security.dial)
 
     async def fetch_key_after_join(self, prepared: BootstrapResult) -> None:
         """After this node has joined a cluster, fetch the cluster's shared secret key from another
@@ -117,14 +119,16 @@ class StartupPeerClient:
         derived, cannot be fetched.
         """
         if self._key is None and prepared.key_id:
-            problem = await self._fetch_key_as_successor(prepared)
+            problem = await self._fetch_key_as_replacement_member(prepared)
             if problem and prepared.requires_tls:
                 raise BootstrapError(
                     f"cannot join: this node has no cluster key, and cannot get it: {problem}",
                     hint="Copy the cluster-key-file of another member to this node.",
                 )
         if prepared.requires_tls:
-            await self._runner(self._directory.write_file, PEER_TLS_FILE, b"required\n")
+            await self._runner(
+                self._directory.write_file, PEER_TLS_REQUIRED_MARKER_FILE, b"required\n"
+            )
 
     @asynccontextmanager
     async def report_errors_to_peers(self, prepared: BootstrapResult) -> AsyncIterator[None]:
@@ -135,12 +139,12 @@ class StartupPeerClient:
         try:
             yield
         except KingbusError as error:
-            await self._report_exit(prepared, error.explain().encode())
+            await self._send_exit_reason_to_peers(prepared, error.explain().encode())
             raise
 
-    async def _report_exit(self, prepared: BootstrapResult, reason: bytes) -> None:
+    async def _send_exit_reason_to_peers(self, prepared: BootstrapResult, reason: bytes) -> None:
         own, hello = prepared.identity.member_id, _build_hello_message(prepared.identity)
-        security = PeerTls(
+        security = PeerTlsConnector(
             certificate_identity(prepared.identity),
             secret=lambda: self._key,
             trust=self._trusted_authorities,
@@ -164,7 +168,7 @@ class StartupPeerClient:
             ):
                 nursery.start_soon(tell, url)
 
-    async def _fetch_key_as_successor(self, prepared: BootstrapResult) -> str:
+    async def _fetch_key_as_replacement_member(self, prepared: BootstrapResult) -> str:
         """Fetch the cluster key from another member, and return the reason for a failure or an
         empty string.
 
@@ -175,24 +179,29 @@ class StartupPeerClient:
         assert cluster is not None
         own = cluster.require(prepared.identity.member_id)
         if self._listens is None or not is_replacement_member(own, cluster):
-            return await self._fetch_key(prepared)
-        secret = secrets.token_bytes(DIAL_BACK_TOKEN_BYTES)
+            return await self._fetch_and_store_cluster_key(prepared)
+        secret = secrets.token_bytes(REACHABILITY_TOKEN_BYTES)
         answer = partial(
-            answer_dial_back, name=self._name, token=dial_back_token(secret), security=PeerTls(None)
+            answer_reachability_checks,
+            name=self._name,
+            token=derive_reachability_token(secret),
+            security=PeerTlsConnector(None),
         )
-        with listen(self._listens, what="peer-url") as opened:
+        with open_listening_socket(self._listens, what="peer-url") as opened:
             listener = trio.SocketListener(trio.socket.from_stdlib_socket(opened))
             async with listener, trio.open_nursery() as nursery:
                 await nursery.start(answer, listener)
                 try:
-                    problem = await self._fetch_key(prepared, secret)
+                    problem = await self._fetch_and_store_cluster_key(prepared, secret)
                 # This error means that the received cluster key could not be written to disk.
                 except KingbusError as error:
                     problem = str(error)
                 nursery.cancel_scope.cancel()
         return problem
 
-    async def _fetch_key(self, prepared: BootstrapResult, secret: bytes = b"") -> str:
+    async def _fetch_and_store_cluster_key(
+        self, prepared: BootstrapResult, secret: bytes = b""
+    ) -> str:
         """Fetch the cluster's shared secret key from another member, and store the key on disk.
         Return "" on success, and otherwise the reason for the failure.
 
@@ -204,7 +213,7 @@ class StartupPeerClient:
             url for each in prepared.expected_membership if each.id != own for url in each.peer_urls
         ]
         problem = "there is no other member"
-        with trio.move_on_after(JOIN_SECONDS_MAX):
+        with trio.move_on_after(JOIN_TIMEOUT_SECONDS):
             while True:
                 for url in urls:
                     try:
@@ -218,7 +227,7 @@ class StartupPeerClient:
                         )
                         if reply.status == 200:
                             await self._store_received_cluster_key(
-                                ClusterSecret.from_peer_reply(reply.body)
+                                ClusterKeyring.from_peer_reply(reply.body)
                             )
                             with suppress(TransportError):
                                 # Now that this node has the cluster key, contact the member once
@@ -234,20 +243,22 @@ class StartupPeerClient:
                     # certificates, so the node can start without the cluster key and fetch the key
                     # later.
                     break
-                await trio.sleep(_PAUSE_SECONDS)
+                await trio.sleep(_PEER_RETRY_PAUSE_SECONDS)
         return problem
 
-    async def _store_received_cluster_key(self, secret: ClusterSecret) -> None:
-        await self._runner(secret.store, self._directory.path / KEY_FILE)
+    async def _store_received_cluster_key(self, secret: ClusterKeyring) -> None:
+        await self._runner(secret.store, self._directory.path / CLUSTER_KEY_FILE)
         self._key = secret
         _log.info("cluster key received", key_id=secret.key_id)
 
     @property
-    def startup_cluster_key(self) -> ClusterSecret | None:
+    def startup_cluster_key(self) -> ClusterKeyring | None:
         """The cluster key from which this node creates its TLS certificate until it has read the
         key's record in the Raft log. None if the members do not require certificates yet.
         """
-        is_strict = self._is_strict or (self._directory.path / PEER_TLS_FILE).exists()
+        is_strict = (
+            self._is_strict or (self._directory.path / PEER_TLS_REQUIRED_MARKER_FILE).exists()
+        )
         return self._key if is_strict else None
 
 

@@ -22,26 +22,33 @@ from kingbus.admin.api.token_text import TokenText
 from kingbus.admin.api.validation import validated
 from kingbus.api_types import NameToken, RemoveMember
 from kingbus.config import Config
-from kingbus.daemon.startup.replacement import ExistingClusterDetectedError, wait_for_invitation
-from kingbus.daemon.startup.token_join import (
-    AdmissionError,
-    JoinDiscoveryReply,
-    ask_for_admission,
-    create_own_token,
+from kingbus.daemon.startup.replacement import (
+    ExistingClusterDetectedError,
+    wait_for_cluster_invitation,
 )
-from kingbus.daemon.tls.peer_tls import PeerTls
+from kingbus.daemon.startup.token_join import (
+    JoinDiscoveryReply,
+    JoinRequestFailedError,
+    create_join_token_for_self,
+    send_join_request,
+)
+from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import Address, Url
+from kingbus.inputs.addresses import Address, MemberUrl
 from kingbus.inputs.units import format_size
 from kingbus.membership.cluster import parse_initial_cluster
-from kingbus.net.sockets import bind, listen
-from kingbus.node.bootstrap import check_directory_owner, is_marked_removed, read_joined_membership
-from kingbus.node.dial_back import DIAL_BACK_TOKEN_BYTES, answer_dial_back
+from kingbus.net.sockets import open_bound_socket, open_listening_socket
+from kingbus.node.bootstrap import (
+    has_member_removed_marker,
+    read_membership_saved_at_join,
+    require_directory_of_member,
+)
+from kingbus.node.dial_back import REACHABILITY_TOKEN_BYTES, answer_reachability_checks
 from kingbus.security.secrets import ClusterKeyWriteError
 from kingbus.state.retention import limit_segment_size
 from kingbus.storage.directory import DataDirectory, NodeIdentity, read_identity_file
 from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.layout import JOINED_MEMBERS_FILE, KEY_FILE
+from kingbus.storage.layout import CLUSTER_KEY_FILE, MEMBERS_AT_JOIN_FILE
 from kingbus.texts import format_shell_arguments
 
 _log = log.get_logger("daemon")
@@ -60,18 +67,21 @@ class JoinArguments:
     """The arguments of `kingbus join`: the admin API of an existing member, and whether this node
     stays a non-voting learner.
 
-    With a join `token`, no admin API credentials are needed, and the node receives the cluster key.
+    With a join `join_token`, no admin API credentials are needed, and the node receives the cluster
+    key.
     """
 
     admin_client: AdminClient
     stays_learner: bool
-    token: TokenText | None = None
+    join_token: TokenText | None = None
 
     def cluster_id(self) -> int:
         """Ask the member for the id of the cluster to join. Blocks. Raises AdminApiError."""
-        if self.token is None:
+        if self.join_token is None:
             return fetch_cluster_id(self.admin_client)
-        return JoinDiscoveryReply.fetch_from_admin_api(self.admin_client, self.token).cluster_id
+        return JoinDiscoveryReply.fetch_from_admin_api(
+            self.admin_client, self.join_token
+        ).cluster_id
 
 
 async def join_unless_member(
@@ -92,32 +102,33 @@ async def join_unless_member(
     with joining.admin_client:
         if (
             directory.has_log
-            or await _run_in_abandonable_thread(read_joined_membership, directory) is not None
+            or await _run_in_abandonable_thread(read_membership_saved_at_join, directory)
+            is not None
         ):
             _log.info(
                 "this data directory belongs to a member already; starting it without joining"
             )
-            await _check_member_cluster(joining, config, directory.identity)
+            await _require_via_node_in_same_cluster(joining, config, directory.identity)
             return config
-        check_directory_owner(
+        require_directory_of_member(
             config.name,
             directory.identity,
-            is_removed=await _run_in_abandonable_thread(is_marked_removed, directory),
+            is_removed=await _run_in_abandonable_thread(has_member_removed_marker, directory),
         )
-        await _run_in_abandonable_thread(_check_can_start, config, directory)
+        await _run_in_abandonable_thread(_verify_node_can_start, config, directory)
         try:
             members = await _request_membership(
                 joining, config, directory, listens=listens, key_id=key_id
             )
-        except (AdminApiError, AdmissionError):
+        except (AdminApiError, JoinRequestFailedError):
             # The join was refused. After `kingbus member replace`, that is expected if the node is
             # started with its original command, whose join token is already used. So wait for the
             # cluster to connect to this node and invite it.
             has_key = config.cluster_key_file is None or bool(key_id)
             try:
                 found = (
-                    await wait_for_invitation(config, listens)
-                    if joining.token and has_key
+                    await wait_for_cluster_invitation(config, listens)
+                    if joining.join_token and has_key
                     else None
                 )
             except ExistingClusterDetectedError:
@@ -133,14 +144,14 @@ async def join_unless_member(
     known = ",".join(f"{each['name']}={url}" for each in members for url in each["peerURLs"])
     return config.model_copy(
         update={
-            "peer_url": Url.parse(own["peerURLs"][0]),
+            "peer_url": MemberUrl.parse(own["peerURLs"][0]),
             "initial_cluster": parse_initial_cluster(known),
             "initial_cluster_state": "existing",
         }
     )
 
 
-async def _check_member_cluster(
+async def _require_via_node_in_same_cluster(
     joining: JoinArguments, config: Config, identity: NodeIdentity | None
 ) -> None:
     """When `kingbus join` is repeated on a node that is already a member, raise JoinRefusedError if
@@ -155,7 +166,7 @@ async def _check_member_cluster(
             reason=str(error),
         )
         return
-    check_same_cluster(config, identity, cluster_id)
+    require_data_dir_of_same_cluster(config, identity, cluster_id)
 
 
 def fetch_cluster_id(api: AdminClient) -> int:
@@ -163,7 +174,9 @@ def fetch_cluster_id(api: AdminClient) -> int:
     return int(api.get_status(seconds=STATUS_REQUEST_SECONDS_MAX)["cluster_id"], 16)
 
 
-def check_same_cluster(config: Config, identity: NodeIdentity | None, cluster_id: int) -> None:
+def require_data_dir_of_same_cluster(
+    config: Config, identity: NodeIdentity | None, cluster_id: int
+) -> None:
     """Raise JoinRefusedError if the data directory belongs to another cluster."""
     if identity is not None and identity.cluster_id != cluster_id:
         raise JoinRefusedError(
@@ -183,7 +196,7 @@ def build_leave_request(config: Config, api: AdminClient) -> RemoveMember:
     identified.
     """
     identity = read_identity_file(config.data_dir)
-    check_same_cluster(config, identity, fetch_cluster_id(api))
+    require_data_dir_of_same_cluster(config, identity, fetch_cluster_id(api))
     if identity is not None:
         return {"name": identity.name, "id": f"{identity.member_id:x}"}
     if config.peer_url.address.is_wildcard:
@@ -195,7 +208,7 @@ def build_leave_request(config: Config, api: AdminClient) -> RemoveMember:
     return {"name": config.name, "peer_url": str(config.peer_url)}
 
 
-def _check_can_start(config: Config, directory: DataDirectory) -> None:
+def _verify_node_can_start(config: Config, directory: DataDirectory) -> None:
     """Before this node asks to join a cluster, check that it would be able to start: the disk has
     enough space, the port for replicas is free, and the cluster key file can be written. Raises an
     error if not. Blocks.
@@ -208,7 +221,7 @@ def _check_can_start(config: Config, directory: DataDirectory) -> None:
             f"segments of the Raft log, {format_size(needed)}"
         )
     if config.server is not None and config.server.addr is not None:
-        bind(config.server.addr, what="server.addr").close()
+        open_bound_socket(config.server.addr, what="server.addr").close()
     file = config.cluster_key_file
     if file is not None and not file.exists() and not os.access(file.parent, os.W_OK):
         raise JoinRefusedError(f"cluster-key-file {file}: the cluster key cannot be written there")
@@ -223,7 +236,7 @@ async def _request_membership(
     key_id: str,
 ) -> list[dict[str, Any]]:
     """Ask the cluster to add this node, and return the cluster's members."""
-    proof = random.SystemRandom().randbytes(DIAL_BACK_TOKEN_BYTES).hex()
+    proof = random.SystemRandom().randbytes(REACHABILITY_TOKEN_BYTES).hex()
     body: dict[str, object] = {
         "name": config.name,
         "peer_url": str(config.peer_url),
@@ -236,16 +249,19 @@ async def _request_membership(
 
     @asynccontextmanager
     async def asking() -> AsyncIterator[None]:
-        async with _answering_dial_back(config.name, listens, proof), _mark_join_attempt(directory):
+        async with (
+            _answer_leader_reachability_check(config.name, listens, proof),
+            _create_join_marker_file(directory),
+        ):
             yield
 
     api = joining.admin_client
-    if joining.token is not None:
-        return await _join_with_token(api, joining.token, config, directory, body, asking)
-    check_same_cluster(
+    if joining.join_token is not None:
+        return await _join_with_token(api, joining.join_token, config, directory, body, asking)
+    require_data_dir_of_same_cluster(
         config, directory.identity, await _run_in_abandonable_thread(fetch_cluster_id, api)
     )
-    token = await _run_in_abandonable_thread(create_own_token, api)
+    token = await _run_in_abandonable_thread(create_join_token_for_self, api)
     if token is None:
         async with asking():
             return list(await _run_in_abandonable_thread(api.ask, "POST", "/members", body))
@@ -269,14 +285,14 @@ async def _join_with_token(
     introduction = (
         await _run_in_abandonable_thread(JoinDiscoveryReply.fetch_from_admin_api, api, token)
     ).verified(token)
-    check_same_cluster(config, directory.identity, introduction.cluster_id)
+    require_data_dir_of_same_cluster(config, directory.identity, introduction.cluster_id)
     try:
         member = validated(AddMember, body).seen_from(introduction.address)
     except ValueError as error:
         raise JoinRefusedError(str(error)) from None
     async with asking():
-        admission = await ask_for_admission(introduction, token, member.model_dump(mode="json"))
-    file = config.cluster_key_file or directory.path / KEY_FILE
+        admission = await send_join_request(introduction, token, member.model_dump(mode="json"))
+    file = config.cluster_key_file or directory.path / CLUSTER_KEY_FILE
     if config.cluster_key_file is None or not file.exists():
         try:
             await _run_in_abandonable_thread(admission.cluster_key.store, file)
@@ -289,27 +305,29 @@ async def _join_with_token(
 
 
 @asynccontextmanager
-async def _mark_join_attempt(directory: DataDirectory) -> AsyncIterator[None]:
+async def _create_join_marker_file(directory: DataDirectory) -> AsyncIterator[None]:
     """Create a marker file in the data directory before a join request is sent. If the join is
     interrupted, the marker keeps `kingbus run` from founding a second cluster in that directory.
 
     The marker is removed only if the first request is clearly refused. After a timeout or a server
     error, the node may have been added.
     """
-    mark = directory.path / JOINED_MEMBERS_FILE
+    mark = directory.path / MEMBERS_AT_JOIN_FILE
     is_first = not mark.exists()
     if is_first:
-        await trio.to_thread.run_sync(directory.write_file, JOINED_MEMBERS_FILE, b"")
+        await trio.to_thread.run_sync(directory.write_file, MEMBERS_AT_JOIN_FILE, b"")
     try:
         yield
-    except (AdminApiError, AdmissionError) as error:
+    except (AdminApiError, JoinRequestFailedError) as error:
         if is_first and 400 <= error.status < 500:
             mark.unlink()
         raise
 
 
 @asynccontextmanager
-async def _answering_dial_back(name: str, listens: Address, proof: str) -> AsyncIterator[None]:
+async def _answer_leader_reachability_check(
+    name: str, listens: Address, proof: str
+) -> AsyncIterator[None]:
     """During a join request, listen on the peer port and answer the connection with which the
     leader verifies that this node's address is reachable.
 
@@ -317,7 +335,7 @@ async def _answering_dial_back(name: str, listens: Address, proof: str) -> Async
     instead of left waiting. Another socket keeps the address bound, so that no other process can
     take it.
     """
-    opened = listen(listens, what="peer-url")
+    opened = open_listening_socket(listens, what="peer-url")
     listener = trio.SocketListener(trio.socket.from_stdlib_socket(opened))
     try:
         async with trio.open_nursery() as nursery:
@@ -325,11 +343,11 @@ async def _answering_dial_back(name: str, listens: Address, proof: str) -> Async
             # token. No verifiable certificate is used, because this node has none before it has
             # joined.
             answer = partial(
-                answer_dial_back,
+                answer_reachability_checks,
                 listener,
                 name=name,
                 token=proof,
-                security=PeerTls(None),
+                security=PeerTlsConnector(None),
             )
             await nursery.start(answer)
             yield

@@ -25,7 +25,7 @@ class NodeOptions:
     """Everything that a kingbus node is started with: its configuration, its credentials and its
     command-line choices.
 
-    A `standalone` node has no peers, and takes free ports if the default ports are in use.
+    A `is_standalone` node has no peers, and takes free ports if the default ports are in use.
     `peer_listen_address` is the address of the peer port as given in peer-url, or None if there is
     no peer port. After a join, `config` has the peer-url that the cluster knows. `join_arguments`
     holds the arguments of `kingbus join`, if that command started the node.
@@ -33,7 +33,7 @@ class NodeOptions:
 
     config: Config
     credentials: Credentials
-    standalone: bool = False
+    is_standalone: bool = False
     peer_listen_address: Address | None = None
     join_arguments: "JoinArguments | None" = None
 
@@ -61,7 +61,7 @@ def options_of(
     return NodeOptions(
         config=config,
         credentials=credentials,
-        standalone=standalone,
+        is_standalone=standalone,
         peer_listen_address=None if standalone else config.peer_url.address,
         join_arguments=joining,
     )

@@ -15,19 +15,19 @@ import trio
 
 from kingbus import log
 from kingbus.config import Config
-from kingbus.daemon.tls.peer_tls import PeerTls
+from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import Address, Url
-from kingbus.net.sockets import listen
-from kingbus.node.bootstrap import ask_all_members, read_joined_membership
-from kingbus.node.discovery import ClusterAnswer, ask_cluster
+from kingbus.inputs.addresses import Address, MemberUrl
+from kingbus.net.sockets import open_listening_socket
+from kingbus.node.bootstrap import fetch_cluster_info_from_members, read_membership_saved_at_join
+from kingbus.node.discovery import ClusterInfoReply, fetch_cluster_info
 from kingbus.node.invitation import INVITATION_INTERVAL_SECONDS, InvitationListener
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import StorageError
 from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.layout import (
+    CLUSTER_KEY_FILE,
     FILES_CREATED_AS_MEMBER,
-    KEY_FILE,
     LOST_LOG_MARKER_FILE,
     UNCONFIRMED_EMPTY_LOG_FILE,
 )
@@ -42,7 +42,7 @@ before the node founds a new cluster.
 
 This leaves time for a member whose previous connection attempt must first time out.
 """
-LOOPBACK_WAIT_SECONDS: Final = 1.2 * INVITATION_INTERVAL_SECONDS
+LOOPBACK_PEER_CONNECT_WAIT_SECONDS: Final = 1.2 * INVITATION_INTERVAL_SECONDS
 """How long a node with an empty data directory and a loopback address waits for an existing member
 to connect. The wait is short because failed connection attempts on loopback need no timeout.
 """
@@ -52,17 +52,17 @@ this long for the invitation to join that member's cluster.
 """
 
 
-async def wait_for_invitation(config: Config, listens: Address) -> Config | None:
+async def wait_for_cluster_invitation(config: Config, listens: Address) -> Config | None:
     """When a node starts with an empty data directory, wait briefly for an existing cluster to
     connect and invite the node, as happens after `kingbus member replace`.
 
     Return the configuration for joining that cluster, or None if no cluster connects. Raises
     ExistingClusterDetectedError if members connect but send no invitation.
     """
-    visitors = InvitationListener(config.name, PeerTls(None))
-    with listen(listens, what="peer-url") as opened:
+    visitors = InvitationListener(config.name, PeerTlsConnector(None))
+    with open_listening_socket(listens, what="peer-url") as opened:
         with trio.move_on_after(
-            LOOPBACK_WAIT_SECONDS if listens.is_loopback else PEER_CONNECT_WAIT_SECONDS
+            LOOPBACK_PEER_CONNECT_WAIT_SECONDS if listens.is_loopback else PEER_CONNECT_WAIT_SECONDS
         ) as no:
             await trio.lowlevel.wait_readable(opened)
         if no.cancelled_caught:
@@ -86,7 +86,7 @@ async def wait_for_invitation(config: Config, listens: Address) -> Config | None
     _log.info("a cluster has this node as a member", told_by=found.sender_url)
     update = {"initial_cluster": found.members, "initial_cluster_state": "existing"}
     if listens.is_wildcard:
-        return config.model_copy(update={**update, "peer_url": Url.parse(found.peer_url)})
+        return config.model_copy(update={**update, "peer_url": MemberUrl.parse(found.peer_url)})
     return config.model_copy(update=update)
 
 
@@ -111,19 +111,19 @@ async def has_only_failed_start_files(
     known = [*config.initial_members]
     known += [
         (each.name, each.peer_urls)
-        for each in await runner(read_joined_membership, directory) or ()
+        for each in await runner(read_membership_saved_at_join, directory) or ()
     ]
     others = {url for name, urls in known if name != config.name for url in urls}
-    security = PeerTls(None)
+    security = PeerTlsConnector(None)
 
-    async def ask(url: str) -> ClusterAnswer:
-        return await ask_cluster(url, name=config.name, dial=security.dial)
+    async def ask(url: str) -> ClusterInfoReply:
+        return await fetch_cluster_info(url, name=config.name, dial=security.dial)
 
     return any(
         answer.cluster.cluster_id == identity.cluster_id
         and identity.member_id in answer.cluster.removed
         and answer.cluster.named(config.name) is not None
-        for answer in (await ask_all_members(sorted(others), ask)).values()
+        for answer in (await fetch_cluster_info_from_members(sorted(others), ask)).values()
     )
 
 
@@ -135,7 +135,7 @@ def delete_failed_start_files(config: Config, directory: DataDirectory) -> None:
     try:
         for name in FILES_CREATED_AS_MEMBER:
             path = directory.path / name
-            if name == KEY_FILE and _is_same_file(path, config.cluster_key_file):
+            if name == CLUSTER_KEY_FILE and _is_same_file(path, config.cluster_key_file):
                 continue
             if path.is_dir():
                 shutil.rmtree(path)

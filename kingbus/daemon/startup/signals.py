@@ -18,8 +18,9 @@ _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
 class ShutdownRequest:
-    """Signals that the node process should shut down, for example after SIGTERM. Calling `request`
-    sets the trio event `requested`, and cancels the node's startup if that is still in progress.
+    """Signals that the node process should shut down, for example after SIGTERM. Calling
+    `request_shutdown` sets the trio event `requested`, and cancels the node's startup if that is
+    still in progress.
     """
 
     def __init__(self) -> None:
@@ -51,7 +52,7 @@ class ShutdownRequest:
     def _remember_stop_signal(self, _number: int, _frame: object) -> None:
         self._noted = True
 
-    def request(self) -> None:
+    def request_shutdown(self) -> None:
         """Ask the node to shut down, and cancel its start if the node is still starting."""
         self.requested.set()
         self._starting.cancel()
@@ -63,14 +64,14 @@ class ShutdownRequest:
             self._starting.cancel()
         return self._starting
 
-    async def catch_signals(self, *, task_status: trio.TaskStatus[None]) -> None:
+    async def watch_for_stop_signals(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Wait for SIGTERM and SIGINT, and ask the node to shut down when either arrives. Runs
         until cancelled.
         """
         with trio.open_signal_receiver(*_STOP_SIGNALS) as signals:
             task_status.started()
             if self._noted:
-                self.request()
+                self.request_shutdown()
             async for number in signals:
                 _log.info("stopping", signal=signal.Signals(number).name)
-                self.request()
+                self.request_shutdown()

@@ -12,12 +12,17 @@ from dataclasses import dataclass
 
 from kingbus.daemon.startup.options import NodeOptions
 from kingbus.inputs.addresses import Address
-from kingbus.net.sockets import ListenError, bind, listen, open_listeners
+from kingbus.net.sockets import (
+    ListenError,
+    open_bound_socket,
+    open_listeners,
+    open_listening_socket,
+)
 from kingbus.storage.directory import read_identity_file
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sockets:
+class BoundNodeSockets:
     """The bound TCP sockets of a node: `peer` for other cluster members, `admin` for the admin API
     and `metrics` for Prometheus. `peer` does not listen yet, and is None for a standalone node.
     """
@@ -27,7 +32,7 @@ class Sockets:
     metrics: socket.socket
 
     @contextmanager
-    def duplicates(self) -> Iterator["Sockets"]:
+    def duplicate_sockets(self) -> Iterator["BoundNodeSockets"]:
         """Yield duplicates of the bound sockets, so that the node can close them for an internal
         restart without losing its ports.
 
@@ -35,21 +40,21 @@ class Sockets:
         refused, so that those members can elect a new leader without waiting for a timeout.
         """
         with ExitStack() as stack:
-            stack.callback(self._refuse_peers)
-            yield Sockets(
+            stack.callback(self._refuse_peer_connections)
+            yield BoundNodeSockets(
                 peer=stack.enter_context(self.peer.dup()) if self.peer is not None else None,
                 admin=stack.enter_context(self.admin.dup()),
                 metrics=stack.enter_context(self.metrics.dup()),
             )
 
-    def _refuse_peers(self) -> None:
+    def _refuse_peer_connections(self) -> None:
         if self.peer is not None:
             # Ignore the error that `shutdown` raises if the socket has never listened.
             with suppress(OSError):
                 self.peer.shutdown(socket.SHUT_RD)
 
 
-def open_sockets(options: NodeOptions, stack: ExitStack) -> Sockets:
+def open_sockets(options: NodeOptions, stack: ExitStack) -> BoundNodeSockets:
     """Bind the node's peer, admin API and metrics ports, and register their closing on `stack`.
 
     Raises ListenError, which names the configuration key and the address that failed.
@@ -57,17 +62,19 @@ def open_sockets(options: NodeOptions, stack: ExitStack) -> Sockets:
 
     def listen_or_pick_free_port(address: Address, what: str) -> socket.socket:
         try:
-            return stack.enter_context(listen(address, what=what))
+            return stack.enter_context(open_listening_socket(address, what=what))
         except ListenError:
             is_chosen = what.replace("-", "_") in options.config.model_fields_set
-            if is_chosen or not options.standalone:
+            if is_chosen or not options.is_standalone:
                 raise
-            return stack.enter_context(listen(Address(host=address.host, port=0), what=what))
+            return stack.enter_context(
+                open_listening_socket(Address(host=address.host, port=0), what=what)
+            )
 
     config, peer = options.config, None
     if options.peer_listen_address is not None:
-        peer = stack.enter_context(bind(options.peer_listen_address, what="peer-url"))
-    return Sockets(
+        peer = stack.enter_context(open_bound_socket(options.peer_listen_address, what="peer-url"))
+    return BoundNodeSockets(
         peer=peer,
         admin=listen_or_pick_free_port(config.admin_listen_address, "admin-url"),
         metrics=listen_or_pick_free_port(config.metrics_addr, "metrics-addr"),
@@ -84,11 +91,11 @@ async def check_replica_port_is_free(options: NodeOptions) -> None:
     config = options.config
     if config.server is None or config.server.addr is None:
         return
-    if options.standalone or read_identity_file(config.data_dir) is None:
+    if options.is_standalone or read_identity_file(config.data_dir) is None:
         try:
             listeners = await open_listeners(config.server.addr)
         except ListenError as error:
-            key = "--listen" if options.standalone else "server.addr"
+            key = "--listen" if options.is_standalone else "server.addr"
             raise ListenError(
                 f"{key}: {error}",
                 hint="the port for replicas is not available: stop what listens there, or "

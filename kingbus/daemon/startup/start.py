@@ -22,44 +22,44 @@ from kingbus.daemon.startup.refused_start import prepare_directory_cleanup
 from kingbus.daemon.startup.replacement import (
     delete_failed_start_files,
     has_only_failed_start_files,
-    wait_for_invitation,
+    wait_for_cluster_invitation,
 )
 from kingbus.daemon.trial import starts_as_trial_restore
-from kingbus.inputs.addresses import Url
+from kingbus.inputs.addresses import MemberUrl
 from kingbus.membership.cluster import Cluster
 from kingbus.node.bootstrap import (
     BootstrapConfig,
     BootstrapResult,
-    ClusterQuery,
-    check_log_not_stale,
+    ClusterInfoFetcher,
     prepare_node_start,
+    require_acked_entries_in_log,
 )
-from kingbus.problems import GENERIC_WARNING_CODE, Problem
+from kingbus.problems import GENERIC_WARNING_CODE, HealthProblem
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.authority import TrustedAuthorities
-from kingbus.security.secrets import ClusterSecret
-from kingbus.state.retention import compute_database_budget, limit_segment_size
-from kingbus.storage.at_rest import Keyring, LogEncodingSettings, LogEncryptionKey
-from kingbus.storage.ballast import DiskBallastFile, ballast_bytes
+from kingbus.security.secrets import ClusterKeyring
+from kingbus.state.retention import compute_rocksdb_disk_budget, limit_segment_size
+from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey, LogEncryptionKeyring
+from kingbus.storage.ballast import DiskBallastFile, compute_ballast_file_bytes
 from kingbus.storage.crash_scan import discard_torn
 from kingbus.storage.database import DAMAGE_MARKER_FILE
 from kingbus.storage.directory import DataDirectory, NodeIdentity
 from kingbus.storage.errors import DamagedDatabaseError
 from kingbus.storage.layout import (
     BALLAST_FILE,
-    JOINED_MEMBERS_FILE,
-    KEY_FILE,
+    CLUSTER_KEY_FILE,
+    MEMBERS_AT_JOIN_FILE,
     PEER_URL_FILE,
+    ROCKSDB_DIRECTORY,
     STANDALONE_PEER_URL_FILE,
-    STATE_DIRECTORY,
     UNCONFIRMED_EMPTY_LOG_FILE,
 )
-from kingbus.storage.log import LogStore
-from kingbus.storage.log_keys import log_keys
+from kingbus.storage.log import RaftLogStore
+from kingbus.storage.log_keys import derive_log_encryption_keys
 from kingbus.storage.snapshot_files import (
     can_rebuild_database,
-    finish_interrupted_snapshot,
-    rebuild_database,
+    resume_snapshot_install,
+    seed_empty_database_from_snapshot,
 )
 from kingbus.storage.state_store import StateStore
 from kingbus.threads import BlockingCallRunner
@@ -83,18 +83,18 @@ class OpenedNode:
     directory: DataDirectory
     database: StateStore
     ballast_file: DiskBallastFile
-    store: LogStore
-    log_keys: Keyring
+    store: RaftLogStore
+    log_decryption_keys: LogEncryptionKeyring
     """All keys that this node has for decrypting Raft log files, even keys that none of its current
     files needs.
     """
-    relays: RelayStateMachine
+    relay_state_machine: RelayStateMachine
     archive: "EncryptingStore | None"
     starts_as_trial_restore: bool
     """Whether this cluster starts as a test copy that may run beside the original cluster. That is
     the case if it was restored from an archive other than the archive in its own configuration.
     """
-    first_key: ClusterSecret | None
+    startup_cluster_key: ClusterKeyring | None
     """The cluster key from which this node creates its TLS certificate until it has read the key's
     record in the Raft log. None if the members do not require certificates yet.
     """
@@ -102,7 +102,7 @@ class OpenedNode:
     """The newer certificate authorities that peers presented during the start, or None. This
     happens if the cluster key was rotated while this node was down.
     """
-    ask_for_membership: ClusterQuery
+    ask_for_membership: ClusterInfoFetcher
     """A function that takes the peer URL of another cluster member, and fetches that member's view
     of the cluster membership.
     """
@@ -125,17 +125,17 @@ async def open_node(
     A corrupt index database is rebuilt from the Raft log, if that log still has all the entries
     needed.
     """
-    mark, damage = options.config.data_dir / STATE_DIRECTORY / DAMAGE_MARKER_FILE, ""
+    mark, damage = options.config.data_dir / ROCKSDB_DIRECTORY / DAMAGE_MARKER_FILE, ""
     if mark.exists():
         damage = mark.read_text().strip()
-        await runner(put_database_aside, options.config.data_dir, damage)
+        await runner(rename_corrupt_index_database, options.config.data_dir, damage)
     with ExitStack() as first:
         try:
             opened = await _open_node(options, runner, first)
         except DamagedDatabaseError as error:
             first.close()
             damage = str(error)
-            if not await runner(put_database_aside, options.config.data_dir, damage):
+            if not await runner(rename_corrupt_index_database, options.config.data_dir, damage):
                 raise
         else:
             stack.push(first.pop_all())
@@ -143,7 +143,7 @@ async def open_node(
     return replace(await _open_node(options, runner, stack), database_damage=damage)
 
 
-def put_database_aside(data_dir: Path, problem: str) -> bool:
+def rename_corrupt_index_database(data_dir: Path, problem: str) -> bool:
     """Rename a corrupt index database so that startup creates a new database, and return whether it
     was renamed.
 
@@ -154,7 +154,7 @@ def put_database_aside(data_dir: Path, problem: str) -> bool:
         is_unused = directory.identity is None and not directory.log_path.exists()
         if not (is_unused or can_rebuild_database(directory)):
             return False
-        aside = directory.move_database_aside()
+        aside = directory.move_damaged_database_aside()
     _log.warning("rebuilding the database from the log", reason=problem, damaged=str(aside))
     return True
 
@@ -173,14 +173,15 @@ async def _open_node(
     if options.join_arguments is not None:
         refused.callback(clean_up)
     ballast = DiskBallastFile(
-        options.config.data_dir / BALLAST_FILE, ballast_bytes(_segment_bytes(options.config))
+        options.config.data_dir / BALLAST_FILE,
+        compute_ballast_file_bytes(_raft_log_segment_bytes(options.config)),
     )
-    database = await runner(_open_database, options.config, directory, ballast)
+    database = await runner(_open_index_database, options.config, directory, ballast)
     stack.callback(database.close)
     secret = await runner(_load_configured_cluster_key, options, directory)
     key_id = secret.key_id if secret is not None else ""
     await runner(_finish_snapshot_install, options.config, directory, database, secret)
-    await runner(_rebuild_database, directory, database, secret)
+    await runner(_rebuild_index_database_if_empty, directory, database, secret)
     options = await _join_if_requested(options, directory, key_id)
     refused.pop_all()
     if secret is None:
@@ -188,9 +189,9 @@ async def _open_node(
         key_id = secret.key_id if secret is not None else ""
     options = await runner(_resolve_wildcard_peer_url, options, directory, database)
     bootstrap = await runner(_bootstrap_config, options, directory, key_id)
-    is_unused = directory.identity is None and not (directory.path / JOINED_MEMBERS_FILE).exists()
+    is_unused = directory.identity is None and not (directory.path / MEMBERS_AT_JOIN_FILE).exists()
     if is_unused and not bootstrap.other_peer_urls and options.peer_listen_address is not None:
-        config = await wait_for_invitation(options.config, options.peer_listen_address)
+        config = await wait_for_cluster_invitation(options.config, options.peer_listen_address)
         if config is not None:
             bootstrap = replace(
                 bootstrap,
@@ -220,7 +221,7 @@ async def _open_node(
     )
     for note in prepared.notes:
         _log.info(note)
-    has_neighbours = not (options.standalone or options.config.peer_url.address.is_loopback)
+    has_neighbours = not (options.is_standalone or options.config.peer_url.address.is_loopback)
     if prepared.path == "start" and len(prepared.bootstrap) == 1 and has_neighbours:
         _log.warning(
             "this node starts a new cluster by itself: initial-cluster names no other",
@@ -232,10 +233,10 @@ async def _open_node(
     async with questions.report_errors_to_peers(prepared):
         if prepared.path == "start" and await runner(discard_torn, directory.log_path):
             _log.warning("first log write was incomplete; starting with an empty log")
-        store = await runner(open_log, options.config, directory, prepared.identity, secret)
+        store = await runner(open_raft_log, options.config, directory, prepared.identity, secret)
         stack.callback(store.close)
         if prepared.path == "restart":
-            await check_log_not_stale(
+            await require_acked_entries_in_log(
                 prepared,
                 store.initial_state()[0],
                 store.last_index(),
@@ -260,13 +261,13 @@ async def _open_node(
             database=database,
             ballast_file=ballast,
             store=store,
-            log_keys=await runner(log_keys, directory.path, secret),
-            relays=relays,
+            log_decryption_keys=await runner(derive_log_encryption_keys, directory.path, secret),
+            relay_state_machine=relays,
             archive=await runner(_open_archive, options) if options.config.archive else None,
             starts_as_trial_restore=await runner(
                 starts_as_trial_restore, directory.path, options.config.archive
             ),
-            first_key=questions.startup_cluster_key,
+            startup_cluster_key=questions.startup_cluster_key,
             newer_peer_authorities=questions.newer_peer_authorities,
             ask_for_membership=questions.ask_for_membership,
         )
@@ -274,7 +275,7 @@ async def _open_node(
 
 def _load_configured_cluster_key(
     options: NodeOptions, directory: DataDirectory
-) -> ClusterSecret | None:
+) -> ClusterKeyring | None:
     """Load the cluster's shared secret key from the file named by `cluster-key-file`.
 
     Return None if the option is not set, or if the file does not exist yet on a new node that will
@@ -283,25 +284,25 @@ def _load_configured_cluster_key(
     file, joining = options.config.cluster_key_file, options.join_arguments
     if file is None:
         return None
-    has_token = joining is not None and joining.token is not None
+    has_token = joining is not None and joining.join_token is not None
     if has_token and not directory.has_log and not file.exists():
         return None
-    return ClusterSecret.load(file)
+    return ClusterKeyring.load(file)
 
 
-def _open_database(
+def _open_index_database(
     config: Config, directory: DataDirectory, ballast: DiskBallastFile
 ) -> StateStore:
     ballast.try_reserve_space()
-    share = compute_database_budget(config.reserve_data_size)
-    return StateStore.open(directory.state_path, disk_bytes=share, ballast=ballast)
+    share = compute_rocksdb_disk_budget(config.reserve_data_size)
+    return StateStore.open(directory.rocksdb_path, disk_bytes=share, ballast=ballast)
 
 
 def _open_archive(options: NodeOptions) -> "EncryptingStore":
     # Import the archive's modules here, so that a node without an archive never loads them.
-    from kingbus.daemon.startup.archive import open_store
+    from kingbus.daemon.startup.archive import create_archive_store
 
-    return open_store(options)
+    return create_archive_store(options)
 
 
 async def _join_if_requested(
@@ -328,7 +329,7 @@ async def _join_if_requested(
 
 
 def _finish_snapshot_install(
-    config: Config, directory: DataDirectory, database: StateStore, secret: ClusterSecret | None
+    config: Config, directory: DataDirectory, database: StateStore, secret: ClusterKeyring | None
 ) -> None:
     """Finish installing a Raft snapshot if a crash interrupted the installation. Until that is
     done, the Raft log and the index database are inconsistent.
@@ -336,40 +337,42 @@ def _finish_snapshot_install(
     if database.installing() is None:
         return
     assert directory.identity is not None, "a snapshot is installed by a member"
-    store = open_log(config, directory, directory.identity, secret)
+    store = open_raft_log(config, directory, directory.identity, secret)
     try:
-        snapshot = finish_interrupted_snapshot(directory, database, store)
+        snapshot = resume_snapshot_install(directory, database, store)
     finally:
         store.close()
     assert snapshot is not None
     _log.info("finished installing a snapshot", index=snapshot.index)
 
 
-def _rebuild_database(
-    directory: DataDirectory, database: StateStore, secret: ClusterSecret | None
+def _rebuild_index_database_if_empty(
+    directory: DataDirectory, database: StateStore, secret: ClusterKeyring | None
 ) -> None:
     """Rebuild the index database from the Raft log if the database is empty, because it was lost or
     moved aside as damaged.
     """
     if database.applied() or not directory.has_log:
         return
-    log = LogStore.open_for_reading(directory.log_path, keys=log_keys(directory.path, secret))
+    log = RaftLogStore.open_for_reading(
+        directory.log_path, keys=derive_log_encryption_keys(directory.path, secret)
+    )
     try:
-        rebuild_database(directory, database, log)
+        seed_empty_database_from_snapshot(directory, database, log)
     finally:
         log.close()
 
 
-def open_log(
-    config: Config, directory: DataDirectory, identity: NodeIdentity, secret: ClusterSecret | None
-) -> LogStore:
+def open_raft_log(
+    config: Config, directory: DataDirectory, identity: NodeIdentity, secret: ClusterKeyring | None
+) -> RaftLogStore:
     seals = config.at_rest.encrypt != "none"
     assert secret is not None or not seals, "checked with the configuration"
-    store = LogStore.open(
+    store = RaftLogStore.open(
         directory.log_path,
-        segment_bytes=_segment_bytes(config),
+        segment_bytes=_raft_log_segment_bytes(config),
         reserve_bytes=config.reserve_data_size,
-        index_bytes=compute_database_budget(config.reserve_data_size),
+        index_bytes=compute_rocksdb_disk_budget(config.reserve_data_size),
         cluster_id=identity.cluster_id,
         member_id=identity.member_id,
         former_ids=identity.former_ids,
@@ -377,15 +380,15 @@ def open_log(
             level=config.at_rest.zstd_level,
             key=LogEncryptionKey.of(secret) if seals and secret is not None else None,
         ),
-        keys=log_keys(directory.path, secret),
+        keys=derive_log_encryption_keys(directory.path, secret),
     )
-    own_key = directory.path / KEY_FILE
+    own_key = directory.path / CLUSTER_KEY_FILE
     if seals and own_key.exists():
         text = (
             f"{own_key} is next to the log that at-rest.encrypt seals: remove it if "
             "cluster-key-file has the same key"
         )
-        store.problems.append(Problem(code=GENERIC_WARNING_CODE, text=text))
+        store.problems.append(HealthProblem(code=GENERIC_WARNING_CODE, text=text))
     for problem in store.problems:
         _log.warning(problem.text)
     if store.torn_tail is not None:
@@ -394,13 +397,13 @@ def open_log(
             "an unsynced tail was cut off",
             file=str(found.path),
             offset=found.offset,
-            bytes=found.cut_bytes,
+            bytes=found.invalid_bytes,
             reason=found.reason,
         )
     return store
 
 
-def _segment_bytes(config: Config) -> int:
+def _raft_log_segment_bytes(config: Config) -> int:
     return limit_segment_size(config.reserve_data_size, config.segment_size)
 
 
@@ -429,7 +432,7 @@ def _resolve_wildcard_peer_url(
             hint="Set peer-url to the address at which the other members reach this node.",
         )
     text = own.peer_urls[0] if own is not None else file.read_text(encoding="ascii").strip()
-    return replace(options, config=config.model_copy(update={"peer_url": Url.parse(text)}))
+    return replace(options, config=config.model_copy(update={"peer_url": MemberUrl.parse(text)}))
 
 
 def _bootstrap_config(
@@ -442,7 +445,7 @@ def _bootstrap_config(
     directory.
     """
     config = options.config
-    if not options.standalone:
+    if not options.is_standalone:
         return BootstrapConfig(
             name=config.name,
             peer_url=str(config.peer_url),

@@ -24,13 +24,13 @@ from kingbus.admin.members.join_tokens import JOIN_RPC_METHOD
 from kingbus.api_types import CreateToken
 from kingbus.errors import KingbusError
 from kingbus.security.authority import (
-    MEMBER_ROLE,
-    FormerAuthority,
+    MEMBER_ORGANIZATIONAL_UNIT,
     MemberCertificateIdentity,
+    ReplacedCaCertificates,
     is_pinned_ca_or_successor,
 )
 from kingbus.security.certificate_files import X509_PARSE_ERRORS
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import Connection, Dial, dial
 from kingbus.transport.errors import PeerUnreachableError, TransportError
@@ -40,20 +40,20 @@ _log = log.get_logger("daemon")
 
 # A joining node waits this long for the cluster to add it. The value matches the cluster's own time
 # limit for a membership change.
-ADMISSION_SECONDS_MAX: Final = 40.0
-ADMISSION_ROUNDS_MAX: Final = 3
+JOIN_REQUEST_SECONDS_MAX: Final = 40.0
+JOIN_ATTEMPTS_PER_MEMBER_MAX: Final = 3
 """How many times a joining node sends its join request to each existing cluster member before it
 gives up.
 """
-ADMISSION_RETRY_SECONDS: Final = 0.1
-OWN_TOKEN_TTL_SECONDS: Final = 600
+JOIN_RETRY_SECONDS: Final = 0.1
+SELF_CREATED_TOKEN_TTL_SECONDS: Final = 600
 _TOKENS_UNSUPPORTED_STATUSES: Final = frozenset({404, 405, 409, 503})
 """The HTTP statuses with which the admin API signals that it cannot create a join token, because
 the member uses no TLS, or because the member or the leader runs an older kingbus version.
 """
 
 
-class AdmissionError(KingbusError):
+class JoinRequestFailedError(KingbusError):
     """This node's request to join a cluster failed. `status` is the HTTP status code of the
     cluster's refusal, or 0 if no reply arrived.
     """
@@ -75,7 +75,7 @@ class JoinDiscoveryReply:
     authority_pem: str
     peer_urls: tuple[str, ...]
     address: str | None
-    former_authorities: tuple[FormerAuthority, ...] = ()
+    former_authorities: tuple[ReplacedCaCertificates, ...] = ()
     """The cluster's earlier certificate authorities, each with a certificate for its successor.
     They let a join token from before a key rotation verify the current `authority_pem`.
     """
@@ -93,7 +93,7 @@ class JoinDiscoveryReply:
                 cluster_id=int(reply["cluster_id"], 16),
                 authority_pem=str(reply["authority"]),
                 former_authorities=tuple(
-                    FormerAuthority(
+                    ReplacedCaCertificates(
                         certificate=ssl.PEM_cert_to_DER_cert(certificate),
                         successor_certificate=ssl.PEM_cert_to_DER_cert(successor),
                     )
@@ -109,7 +109,7 @@ class JoinDiscoveryReply:
         """Verify the cluster's certificate authority against the fingerprint in the join token.
 
         Return a copy that trusts only that authority. A successor of the token's authority is
-        accepted too. Raises AdmissionError for any other authority.
+        accepted too. Raises JoinRequestFailedError for any other authority.
         """
         try:
             named = x509.load_pem_x509_certificate(self.authority_pem.encode())
@@ -118,7 +118,7 @@ class JoinDiscoveryReply:
         if named is None or not is_pinned_ca_or_successor(
             named, self.former_authorities, token.fingerprint
         ):
-            raise AdmissionError(
+            raise JoinRequestFailedError(
                 "the certificate authority of this cluster is not the one in the token",
                 hint="check that --via names a member of the cluster that created the join "
                 "token; if it does, create another token",
@@ -129,16 +129,16 @@ class JoinDiscoveryReply:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Admission:
+class SuccessfulJoinReply:
     """The cluster's answer to a successful join: the members, including the new node, and the
     cluster key.
     """
 
     members: list[dict[str, Any]]
-    cluster_key: ClusterSecret
+    cluster_key: ClusterKeyring
 
 
-def create_own_token(api: AdminClient) -> TokenText | None:
+def create_join_token_for_self(api: AdminClient) -> TokenText | None:
     """Create a token with which this node can join the cluster, using the admin API login of `api`.
     Makes a blocking HTTP request, and raises AdminApiError if that fails.
 
@@ -146,7 +146,7 @@ def create_own_token(api: AdminClient) -> TokenText | None:
     version or its members use no TLS.
     """
     secret = new_secret()
-    request: CreateToken = {"ttl": OWN_TOKEN_TTL_SECONDS, "secret_hash": hash_of(secret)}
+    request: CreateToken = {"ttl": SELF_CREATED_TOKEN_TTL_SECONDS, "secret_hash": hash_of(secret)}
     try:
         created = api.post_tokens(request)
     except AdminApiError as error:
@@ -156,26 +156,30 @@ def create_own_token(api: AdminClient) -> TokenText | None:
     return TokenText(fingerprint=created["fingerprint"], secret=secret)
 
 
-async def ask_for_admission(
+async def send_join_request(
     introduction: JoinDiscoveryReply, token: TokenText, member: Mapping[str, object]
-) -> Admission:
+) -> SuccessfulJoinReply:
     """Send a join request with `token` to the cluster's members in turn, until a member answers.
     `member` describes this node, in the format of the admin API's `POST /members`.
 
-    Raises AdmissionError if the cluster refuses the node, or if no member can be reached.
+    Raises JoinRequestFailedError if the cluster refuses the node, or if no member can be reached.
     """
     body = json.dumps({"secret": token.secret.reveal(), "member": member}).encode()
-    member_only = _members_only_dial(introduction)
+    member_only = _make_member_verifying_dialer(introduction)
     problem = "the cluster's answer contains no members"
-    give_up_at = trio.current_time() + ADMISSION_SECONDS_MAX
-    for attempt, url in enumerate(introduction.peer_urls * ADMISSION_ROUNDS_MAX):
+    give_up_at = trio.current_time() + JOIN_REQUEST_SECONDS_MAX
+    for attempt, url in enumerate(introduction.peer_urls * JOIN_ATTEMPTS_PER_MEMBER_MAX):
         if attempt >= len(introduction.peer_urls):
             if trio.current_time() >= give_up_at:
                 break
-            await trio.sleep(ADMISSION_RETRY_SECONDS)
+            await trio.sleep(JOIN_RETRY_SECONDS)
         try:
             reply = await call_url(
-                url, JOIN_RPC_METHOD, body, timeout_seconds=ADMISSION_SECONDS_MAX, dial=member_only
+                url,
+                JOIN_RPC_METHOD,
+                body,
+                timeout_seconds=JOIN_REQUEST_SECONDS_MAX,
+                dial=member_only,
             )
         except TransportError as error:
             # Try the next member. Repeating the join request is safe even if this member received
@@ -189,20 +193,22 @@ async def ask_for_admission(
         answer = json.loads(reply.body)
         if answer["status"] != 200:
             body = answer["body"]
-            raise AdmissionError(
+            raise JoinRequestFailedError(
                 body["message"], status=answer["status"], hint=body.get("hint", "")
             )
-        return Admission(
+        return SuccessfulJoinReply(
             members=answer["body"]["members"],
-            cluster_key=ClusterSecret.from_peer_reply(bytes.fromhex(answer["body"]["cluster_key"])),
+            cluster_key=ClusterKeyring.from_peer_reply(
+                bytes.fromhex(answer["body"]["cluster_key"])
+            ),
         )
-    raise AdmissionError(
+    raise JoinRequestFailedError(
         f"no member can be reached over TLS: {problem}",
         hint="Check that this node can reach the members' peer URLs, and repeat the command.",
     )
 
 
-def _members_only_dial(introduction: JoinDiscoveryReply) -> Dial:
+def _make_member_verifying_dialer(introduction: JoinDiscoveryReply) -> Dial:
     """Return a function that opens a TLS connection to a peer URL, and fails unless the server's
     certificate belongs to a member of the cluster being joined.
     """
@@ -219,7 +225,7 @@ def _members_only_dial(introduction: JoinDiscoveryReply) -> Dial:
             else None
         )
         if known is None or (known.role, known.cluster_id) != (
-            MEMBER_ROLE,
+            MEMBER_ORGANIZATIONAL_UNIT,
             introduction.cluster_id,
         ):
             await connection.aclose()

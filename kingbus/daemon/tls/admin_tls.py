@@ -27,10 +27,10 @@ from kingbus.security.authority import (
     IssuedCertificate,
     MemberCertificateIdentity,
 )
-from kingbus.security.certificate_files import load_pem
+from kingbus.security.certificate_files import load_pem_into_tls_context
 from kingbus.security.reloaded_files import CertificateState
-from kingbus.security.revocations import Revocations
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.revocations import RevokedClientCertificates
+from kingbus.security.secrets import ClusterKeyring
 from kingbus.threads import BlockingCallRunner
 
 _log = get_logger("admin")
@@ -38,7 +38,7 @@ _log = get_logger("admin")
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 
 
-class AdminTls:
+class AdminApiTlsManager:
     """Holds the `ssl.SSLContext` of the admin API's HTTPS server in `context`, and replaces that
     context when certificates change. New connections use the latest context.
     """
@@ -69,7 +69,9 @@ class AdminTls:
         self._runner = runner
         self._issued_by: AuthorityLineage | None = None
         self._issued = self._issue_certificate(
-            ClusterCertificateAuthority.derive_from_cluster_key(ClusterSecret.generate())
+            ClusterCertificateAuthority.derive_from_cluster_key(
+                ClusterKeyring.generate_random_key()
+            )
         )
         self._activate_new_tls_context()
 
@@ -83,7 +85,9 @@ class AdminTls:
                 await self._runner(kept.refresh)
         lineage = self._issuer.authority_lineage()
         if self._pair is None and lineage is not None and self._is_renewal_due(lineage):
-            self._issued = await self._runner(self._issue_certificate, lineage.trust.authority)
+            self._issued = await self._runner(
+                self._issue_certificate, lineage.trusted_authorities.authority
+            )
             self._issued_by = lineage
             _log.info("the admin API has a certificate", hosts=", ".join(self._hosts))
         accepted = (
@@ -93,11 +97,11 @@ class AdminTls:
             self._of_clients = accepted
         if any(
             now is not before
-            for now, before in zip(self._context_inputs(), self._used, strict=True)
+            for now, before in zip(self._certificates_and_client_cas(), self._used, strict=True)
         ):
             self._activate_new_tls_context()
 
-    def revoked(self) -> Revocations:
+    def revoked(self) -> RevokedClientCertificates:
         """Return the client certificates that must not log in to the admin API, because the cluster
         or a configured certificate revocation list has revoked them.
         """
@@ -107,7 +111,7 @@ class AdminTls:
     def _is_renewal_due(self, lineage: AuthorityLineage) -> bool:
         return lineage != self._issued_by or self._issued.is_due_for_renewal(datetime.now(UTC))
 
-    def _context_inputs(self) -> tuple[object, ...]:
+    def _certificates_and_client_cas(self) -> tuple[object, ...]:
         """Return the server certificates and client CAs from which the admin API's TLS context is
         built. `refresh` rebuilds the context when any of these objects changes.
         """
@@ -118,24 +122,24 @@ class AdminTls:
         )
 
     def _activate_new_tls_context(self) -> None:
-        used = self._context_inputs()
+        used = self._certificates_and_client_cas()
         self.context, self._used = self._build_tls_context(), used
 
     def _issue_certificate(self, authority: ClusterCertificateAuthority) -> IssuedCertificate:
         names = [to_subject_alt_name(host) for host in self._hosts]
-        return authority.issue(self._identity, datetime.now(UTC), hosts=names)
+        return authority.issue_member_certificate(self._identity, datetime.now(UTC), hosts=names)
 
     def _build_tls_context(self) -> ssl.SSLContext:
         if self._pair is not None:
-            context = self._pair.value.server_context()
+            context = self._pair.value.build_server_tls_context()
         else:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             context.minimum_version = ssl.TLSVersion.TLSv1_2
             chain = self._issued_by.chain() if self._issued_by is not None else ""
             shown = self._issued.certificate + chain
-            load_pem(context, shown.encode(), self._issued.key.reveal().encode())
+            load_pem_into_tls_context(context, shown.encode(), self._issued.key.reveal().encode())
         if self._clients is not None:
-            self._clients.value.load_into(context)
+            self._clients.value.load_into_tls_context(context)
             context.verify_mode = ssl.CERT_REQUIRED
         elif self._of_clients is not None:
             context.load_verify_locations(cadata=self._of_clients.client_authorities_pem())
@@ -153,7 +157,7 @@ class AdminTls:
                 file=str(pair.cert),
                 expires=pair.expires,
                 problem=self._pair.problem,
-                is_outdated=self._pair.is_outdated,
+                is_outside_validity_period=self._pair.is_outside_validity_period,
             )
         elif self._issued_by is not None:
             made = x509.load_pem_x509_certificate(self._issued.certificate.encode())
@@ -164,7 +168,7 @@ class AdminTls:
                 certificate_purpose="admin",
                 file=file,
                 problem=self._clients.problem,
-                is_outdated=self._clients.is_outdated,
+                is_outside_validity_period=self._clients.is_outside_validity_period,
             )
 
 

@@ -10,12 +10,12 @@ from typing import Protocol
 
 from kingbus import metrics
 from kingbus.pb.command_pb2 import TlsOptions
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 from kingbus.security.authority import AuthorityLineage
 from kingbus.security.authority_note import write_ca_generation_file
 from kingbus.security.certificate_files import CertificateError
 from kingbus.security.reloaded_files import CertificateState
-from kingbus.security.revocations import Revocations
+from kingbus.security.revocations import RevokedClientCertificates
 from kingbus.servers.wire.tls import SourceTlsContextCache
 from kingbus.threads import BlockingCallRunner
 
@@ -35,7 +35,7 @@ class CertificateIssuer(Protocol):
         rotations. Return None if this node does not have the cluster key yet.
         """
 
-    def revoked(self) -> Revocations:
+    def revoked(self) -> RevokedClientCertificates:
         """Return the client certificates that the cluster's own certificate authority has
         revoked.
         """
@@ -60,7 +60,7 @@ class CertificateProvider(Protocol):
         """
 
 
-class Certificates:
+class NodeCertificateManager:
     """Reloads and renews all TLS certificates of a node, and reports their expiry as warnings and
     metrics.
 
@@ -95,13 +95,13 @@ class Certificates:
         """
         return [state for use in self._uses for state in use.states()]
 
-    def problems(self) -> Iterator[Problem]:
+    def problems(self) -> Iterator[HealthProblem]:
         """Yield a problem for each certificate that has expired, expires soon or is unusable."""
         now = datetime.now(UTC)
         soon = now + EXPIRY_WARNING_PERIOD
         for state in self.states():
             own_until = state.expires if state.file else None
-            if state.is_outdated or (own_until is not None and own_until < now):
+            if state.is_outside_validity_period or (own_until is not None and own_until < now):
                 code, text = "certificate-expired", state.problem or f"{state.file} has expired"
             elif state.problem:
                 code, text = "certificate-unusable", state.problem
@@ -109,7 +109,9 @@ class Certificates:
                 code, text = "certificate-expires", f"{state.file} expires {own_until:%Y-%m-%d}"
             else:
                 continue
-            yield Problem(code=code, text=f"certificate ({state.certificate_purpose}): {text}")
+            yield HealthProblem(
+                code=code, text=f"certificate ({state.certificate_purpose}): {text}"
+            )
         due = [each for each in self._replicas() if each[0] < soon.timestamp()]
         if due:
             until, host = min(due)
@@ -122,7 +124,7 @@ class Certificates:
                     f"the first is that of {host}, on {day}"
                 )
             action = "give the replica a new certificate, then STOP REPLICA and START REPLICA there"
-            yield Problem(code="certificate-expires", text=text, action=action)
+            yield HealthProblem(code="certificate-expires", text=text, action=action)
 
     def show(self) -> None:
         """Export the expiry times and problems of the certificates as metrics."""
@@ -158,7 +160,9 @@ class AuthorityFileWriter:
             # Ignore a failure to write the file that names the current certificate authority,
             # because a full disk must not stop the node. The next call of `refresh` tries again.
             with suppress(OSError):
-                await self._runner(write_ca_generation_file, self._path, lineage.trust)
+                await self._runner(
+                    write_ca_generation_file, self._path, lineage.trusted_authorities
+                )
                 self._noted = lineage
 
     def states(self) -> Iterable[CertificateState]:
@@ -168,7 +172,7 @@ class AuthorityFileWriter:
         return ()
 
 
-class SourceCertificates:
+class SourceTlsFileReloader:
     """Reloads the CA files and client certificates that this node uses to connect to source MySQL
     servers over TLS.
 

@@ -4,20 +4,23 @@ derives from its cluster key.
 
 from collections.abc import Callable
 
-from kingbus.admin.keys.cluster_key import KeyDistribution
-from kingbus.admin.service.operations import Operations
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
+from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.authority import AuthorityLineage
-from kingbus.security.revocations import Revocations
+from kingbus.security.revocations import RevokedClientCertificates
 
 
-class ClusterAuthority:
+class ClusterCaAccessor:
     """Gives the admin API and the MySQL listeners access to the cluster's built-in certificate
     authority and its revoked certificates. Implements `certificates.CertificateIssuer`.
     """
 
     def __init__(
-        self, keys: KeyDistribution, relays: RelayStateMachine, operations: Callable[[], Operations]
+        self,
+        keys: ClusterKeyDistributor,
+        relays: RelayStateMachine,
+        operations: Callable[[], AdminOperationRegistry],
     ) -> None:
         self._keys = keys
         self._relays = relays
@@ -30,9 +33,9 @@ class ClusterAuthority:
         """
         return self._keys.client_ca_history
 
-    def revoked(self) -> Revocations:
+    def revoked(self) -> RevokedClientCertificates:
         """Return the client certificates that the cluster has revoked."""
-        return Revocations.from_key_announcement(self._relays.state.cluster_key)
+        return RevokedClientCertificates.from_key_announcement(self._relays.state.cluster_key)
 
     def accepts_certificate_logins(self) -> bool:
         """Return whether the cluster has issued any client certificate with which an admin API

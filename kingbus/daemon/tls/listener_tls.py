@@ -13,18 +13,18 @@ from kingbus.config import ServerTls
 from kingbus.config.credentials import Credentials
 from kingbus.daemon.tls.certificates import CertificateIssuer
 from kingbus.replicas.server.binlog_server import BinlogServer
-from kingbus.replicas.server.certificate import GeneratedCertificate, LoginKey
+from kingbus.replicas.server.certificate import GeneratedCertificate, LoginRsaKey
 from kingbus.security.authority import AuthorityLineage
-from kingbus.security.certificate_files import CaCertificateBundle, CertificatePair
+from kingbus.security.certificate_files import CaCertificateBundle, CertificateAndKey
 from kingbus.security.reloaded_files import CertificateState
-from kingbus.security.revocations import Revocations
+from kingbus.security.revocations import RevokedClientCertificates
 from kingbus.threads import BlockingCallRunner
 
-ServerCertificate = CertificatePair | GeneratedCertificate | None
+ServerCertificate = CertificateAndKey | GeneratedCertificate | None
 ClientAuthorities = CaCertificateBundle | AuthorityLineage | None
 
 
-class ListenerTls:
+class ReplicaPortTlsManager:
     """Manages the server certificate and the TLS contexts that all of a node's MySQL listeners use
     for connections from replicas.
     """
@@ -43,10 +43,10 @@ class ListenerTls:
         self._configured_clients = credentials.server_clients
         self._runner = runner
         self._made: GeneratedCertificate | None = None
-        self.login_key = LoginKey()
+        self.login_key = LoginRsaKey()
         self._issuer = issuer
         self._listeners = listeners
-        self._used = shown, clients = self._context_inputs()
+        self._used = shown, clients = self._certificate_and_client_cas()
         self.context, self.asking_context = self._contexts(shown, clients)
         """The TLS contexts for connections from replicas. `context` is the default, and
         `asking_context` also requests a certificate from the client.
@@ -62,7 +62,7 @@ class ListenerTls:
         return self._settings.is_required
 
     @property
-    def revoked_certificates(self) -> Revocations:
+    def revoked_certificates(self) -> RevokedClientCertificates:
         """The client certificates with which replicas must not log in, because the cluster or a
         configured certificate revocation list has revoked them.
         """
@@ -78,7 +78,7 @@ class ListenerTls:
         A certificate from the configuration file takes precedence over the generated certificate,
         but the RSA key is always used.
         """
-        await self._runner(self.login_key.replace, made.login_key)
+        await self._runner(self.login_key.replace, made.login_rsa_key)
         self._made = made
         await self._rebuild_tls_contexts()
 
@@ -96,18 +96,18 @@ class ListenerTls:
             server.set_revoked_certificates(self.revoked_certificates)
         await self._rebuild_tls_contexts()
 
-    def _context_inputs(self) -> tuple[ServerCertificate, ClientAuthorities]:
+    def _certificate_and_client_cas(self) -> tuple[ServerCertificate, ClientAuthorities]:
         """Return the server certificate to present to MySQL replicas, and the CAs that verify their
         client certificates. Both are None if TLS is disabled.
         """
-        if not self._settings.is_offered:
+        if not self._settings.is_tls_allowed:
             return None, None
         shown = self._configured.value if self._configured is not None else self._made
         clients = self._configured_clients
         return shown, clients.value if clients is not None else self._issuer.authority_lineage()
 
     async def _rebuild_tls_contexts(self) -> None:
-        shown, clients = sources = self._context_inputs()
+        shown, clients = sources = self._certificate_and_client_cas()
         if shown is self._used[0] and clients == self._used[1]:
             return
         contexts = await self._runner(self._contexts, shown, clients)
@@ -130,13 +130,13 @@ class ListenerTls:
         if shown is None:
             return None, None
         make = (
-            shown.server_context
-            if isinstance(shown, CertificatePair)
+            shown.build_server_tls_context
+            if isinstance(shown, CertificateAndKey)
             else partial(shown.context, old_clients=not self.is_required)
         )
         if clients is None:
             return make(), None
-        asking = _with_client_verification(make(), clients)
+        asking = _enable_client_verification(make(), clients)
         # If the operator has configured a client CA file, request and verify client certificates in
         # the default TLS context too.
         return asking if isinstance(clients, CaCertificateBundle) else make(), asking
@@ -145,7 +145,7 @@ class ListenerTls:
         """Yield the expiry time and any load error of the certificate that is presented to MySQL
         replicas, and any load error of the client CA file.
         """
-        if not self._settings.is_offered:
+        if not self._settings.is_tls_allowed:
             return
         if self._configured is not None:
             pair = self._configured.value
@@ -154,11 +154,12 @@ class ListenerTls:
                 file=str(pair.cert),
                 expires=pair.expires,
                 problem=self._configured.problem,
-                is_outdated=self._configured.is_outdated,
+                is_outside_validity_period=self._configured.is_outside_validity_period,
             )
         elif self._made is not None:
             yield CertificateState(
-                certificate_purpose="server", expires=self._made.x509.not_valid_after_utc
+                certificate_purpose="server",
+                expires=self._made.parsed_certificate.not_valid_after_utc,
             )
         clients = self._configured_clients
         if clients is not None and clients.problem:
@@ -167,11 +168,11 @@ class ListenerTls:
                 certificate_purpose="server",
                 file=file,
                 problem=clients.problem,
-                is_outdated=clients.is_outdated,
+                is_outside_validity_period=clients.is_outside_validity_period,
             )
 
 
-def _with_client_verification(
+def _enable_client_verification(
     context: ssl.SSLContext, clients: CaCertificateBundle | AuthorityLineage
 ) -> ssl.SSLContext:
     """Configure `context` to verify client certificates against the authorities in `clients`, and
@@ -180,7 +181,7 @@ def _with_client_verification(
     As in MySQL, a client that sends no certificate can still complete the TLS handshake.
     """
     if isinstance(clients, CaCertificateBundle):
-        clients.load_into(context)
+        clients.load_into_tls_context(context)
     else:
         context.load_verify_locations(cadata=clients.client_authorities_pem())
     context.verify_mode = ssl.CERT_OPTIONAL

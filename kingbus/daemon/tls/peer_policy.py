@@ -8,10 +8,10 @@ that track the key depend on Raft.
 from collections.abc import Callable, Collection
 from typing import Protocol
 
-from kingbus.admin.keys.cluster_key import KeyDistribution
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.daemon.tls.peer_trust import PeerCertificateRule
 from kingbus.security.authority import TrustedAuthorities
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 
 
 class PeerSecurityComponents(Protocol):
@@ -20,13 +20,13 @@ class PeerSecurityComponents(Protocol):
     """
 
     @property
-    def keys(self) -> KeyDistribution:
+    def cluster_key_distributor(self) -> ClusterKeyDistributor:
         """The object that holds the cluster's shared secret key, and sends that key to members that
         lack it.
         """
 
     @property
-    def peer_trust(self) -> PeerCertificateRule:
+    def peer_certificate_rule(self) -> PeerCertificateRule:
         """The object that decides whether cluster members must present TLS certificates when they
         connect to each other.
         """
@@ -41,31 +41,31 @@ class PeerTlsPolicy:
     """
 
     def __init__(
-        self, secrets: Callable[[], PeerSecurityComponents], first_key: ClusterSecret | None
+        self, secrets: Callable[[], PeerSecurityComponents], first_key: ClusterKeyring | None
     ) -> None:
         self._secrets = secrets
         self._first_key = first_key
 
-    def secret(self) -> ClusterSecret | None:
+    def secret(self) -> ClusterKeyring | None:
         """Return the cluster's shared secret key, from which members derive their TLS certificates,
         or None if this node has not received the key yet.
         """
-        return self._secrets().keys.secret or self._first_key
+        return self._secrets().cluster_key_distributor.secret or self._first_key
 
     def trust(self) -> TrustedAuthorities | None:
         """Return the certificate authorities that members' certificates may come from, or None if
         the Raft log has no cluster key yet.
         """
-        return self._secrets().keys.peer_certificate_authorities
+        return self._secrets().cluster_key_distributor.peer_certificate_authorities
 
     def is_required(self) -> bool:
         """Return whether this node refuses connections from members that present no TLS
         certificate.
         """
-        return self._secrets().peer_trust.is_required
+        return self._secrets().peer_certificate_rule.is_required
 
     def newcomers(self) -> Collection[int]:
         """Return the ids of members that were added but have never run. They may lack the cluster
         key, and so cannot present a certificate yet.
         """
-        return self._secrets().peer_trust.newcomers()
+        return self._secrets().peer_certificate_rule.newcomers()

@@ -24,7 +24,7 @@ from kingbus.membership.member import PeerAddress
 from kingbus.pb import peer_pb2
 from kingbus.security.authority import (
     CERTIFICATE_LIFETIME,
-    MEMBER_ROLE,
+    MEMBER_ORGANIZATIONAL_UNIT,
     IssuedCertificate,
     MemberCertificateIdentity,
     TrustedAuthorities,
@@ -32,12 +32,12 @@ from kingbus.security.authority import (
 )
 from kingbus.security.certificate_files import (
     CaCertificateBundle,
-    CertificatePair,
-    host_mismatch,
-    load_pem,
+    CertificateAndKey,
+    describe_host_mismatch,
+    load_pem_into_tls_context,
 )
-from kingbus.security.reloaded_files import CertificateState, ReloadedFiles
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.reloaded_files import CertificateFileReloader, CertificateState
+from kingbus.security.secrets import ClusterKeyring
 from kingbus.storage.directory import NodeIdentity as StoredIdentity
 from kingbus.threads import BlockingCallRunner
 from kingbus.transport.connection import Connection, accept_tls, dial
@@ -54,11 +54,11 @@ def certificate_identity(stored: StoredIdentity) -> MemberCertificateIdentity:
     the identity that is stored in its data directory.
     """
     return MemberCertificateIdentity(
-        cluster_id=stored.cluster_id, member_id=stored.member_id, role=MEMBER_ROLE
+        cluster_id=stored.cluster_id, member_id=stored.member_id, role=MEMBER_ORGANIZATIONAL_UNIT
     )
 
 
-class PeerTls:
+class PeerTlsConnector:
     """Opens and accepts the TLS connections between cluster members. `identity` goes into this
     node's certificate, and is None for a node that is not a member yet.
 
@@ -71,7 +71,7 @@ class PeerTls:
         self,
         identity: MemberCertificateIdentity | None,
         *,
-        secret: Callable[[], ClusterSecret | None] = lambda: None,
+        secret: Callable[[], ClusterKeyring | None] = lambda: None,
         trust: Callable[[], TrustedAuthorities | None] = lambda: None,
         seen: TrustedAuthorities | None = None,
         is_required: Callable[[], bool] = lambda: False,
@@ -181,7 +181,7 @@ class PeerTls:
         if self._files is None or trust is None or identity is None or not connection.certificate:
             return None
         client = MemberCertificateIdentity.from_certificate(connection.certificate)
-        if client is None or client.role != MEMBER_ROLE:
+        if client is None or client.role != MEMBER_ORGANIZATIONAL_UNIT:
             return None
         return peer_pb2.MemberProof(
             cluster_id=identity.cluster_id,
@@ -209,7 +209,7 @@ class PeerTls:
         """
         made = self._made
         if made is not None and made.trust is not None:
-            yield CertificateState(certificate_purpose="peer", expires=made.expires)
+            yield CertificateState(certificate_purpose="peer", expires=made.certificate_expiry)
         if self._files is not None:
             yield from self._files.states()
 
@@ -243,7 +243,7 @@ class PeerTls:
         trust = self._current_authorities()
         if trust is None or not certificate:
             return False
-        seen = trust.updated_from_certificate(certificate)
+        seen = trust.with_newer_ca_from_certificate(certificate)
         if seen == trust:
             return False
         self.seen = seen
@@ -253,7 +253,9 @@ class PeerTls:
         trust, now = self._current_authorities(), datetime.now(UTC)
         made = self._made
         if made is None or made.trust != trust or made.is_renewal_due(now):
-            self._made = made = _PeerTlsContexts.make(self._identity, trust, now, self._files)
+            self._made = made = _PeerTlsContexts.issue_certificate_and_build(
+                self._identity, trust, now, self._files
+            )
         return made
 
 
@@ -263,9 +265,9 @@ class PeerCertificateFiles:
     key, and the CA file that verifies other members' certificates.
     """
 
-    pair: ReloadedFiles[CertificatePair]
-    trusted_ca_file: ReloadedFiles[CaCertificateBundle]
-    runner: BlockingCallRunner
+    pair: CertificateFileReloader[CertificateAndKey]
+    trusted_ca_file: CertificateFileReloader[CaCertificateBundle]
+    blocking_call_runner: BlockingCallRunner
     _verification_error: str | None = field(default=None, init=False)
     """Why the configured CA file does not accept this member's own certificate, or an empty string
     if it does. None until the files are first checked.
@@ -275,9 +277,9 @@ class PeerCertificateFiles:
         """Reload the certificate and CA files configured under `tls.peer`, and return whether any
         file had changed.
         """
-        return await self.runner(self._reload_matching_files)
+        return await self.blocking_call_runner(self._reload_if_ca_accepts_certificate)
 
-    def _reload_matching_files(self) -> bool:
+    def _reload_if_ca_accepts_certificate(self) -> bool:
         """Reload the `tls.peer` certificate and CA files, unless the CA would then no longer accept
         the certificate. Return whether anything changed.
 
@@ -286,7 +288,7 @@ class PeerCertificateFiles:
         """
         pair, authorities = self.pair, self.trusted_ca_file
 
-        def reason_to_reject_files(trusted: CaCertificateBundle, *shown: CertificatePair) -> str:
+        def reason_to_reject_files(trusted: CaCertificateBundle, *shown: CertificateAndKey) -> str:
             refusals = [trusted.verification_problem(each) for each in shown]
             is_worse = all(refusals) and not authorities.value.verification_problem(pair.value)
             return refusals[0] if is_worse else ""
@@ -318,18 +320,20 @@ class PeerCertificateFiles:
                 certificate_purpose="peer",
                 file=file,
                 problem=self.trusted_ca_file.problem,
-                is_outdated=self.trusted_ca_file.is_outdated,
+                is_outside_validity_period=self.trusted_ca_file.is_outside_validity_period,
             )
 
 
-def peer_files(credentials: Credentials, runner: BlockingCallRunner) -> PeerCertificateFiles | None:
+def configured_peer_certificate_files(
+    credentials: Credentials, runner: BlockingCallRunner
+) -> PeerCertificateFiles | None:
     """Return the certificate and CA files that are configured under `tls.peer` for connections
     between cluster members, or None unless both are configured.
     """
     pair, authorities = credentials.peer_pair, credentials.peer_authorities
     if pair is None or authorities is None:
         return None
-    return PeerCertificateFiles(pair=pair, trusted_ca_file=authorities, runner=runner)
+    return PeerCertificateFiles(pair=pair, trusted_ca_file=authorities, blocking_call_runner=runner)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -343,27 +347,29 @@ class _PeerTlsContexts:
 
     trust: TrustedAuthorities | None
     is_renewal_due: Callable[[datetime], bool]
-    expires: datetime
+    certificate_expiry: datetime
     client: ssl.SSLContext
     verifying_client_context: ssl.SSLContext
     server: ssl.SSLContext
 
     @classmethod
-    def make(
+    def issue_certificate_and_build(
         cls,
         identity: MemberCertificateIdentity | None,
         trust: TrustedAuthorities | None,
         now: datetime,
         files: PeerCertificateFiles | None,
     ) -> Self:
-        authority = (trust or TrustedAuthorities(secret=ClusterSecret.generate())).authority
-        issued = authority.issue(identity or _NON_MEMBER_IDENTITY, now)
+        authority = (
+            trust or TrustedAuthorities(secret=ClusterKeyring.generate_random_key())
+        ).authority
+        issued = authority.issue_member_certificate(identity or _NON_MEMBER_IDENTITY, now)
         authorities = trust.accepted_authorities_pem() if trust is not None else ""
         server = server_context(authorities)
         _load_certificate(server, issued)
         client, strict = client_context(""), client_context(authorities)
         if files is not None:
-            files.trusted_ca_file.value.load_into(strict)
+            files.trusted_ca_file.value.load_into_tls_context(strict)
             _select_certificate_by_sni(server, authorities, files.pair.value)
         if trust is not None and identity is not None:
             _load_certificate(client, issued)
@@ -371,7 +377,7 @@ class _PeerTlsContexts:
         return cls(
             trust=trust,
             is_renewal_due=issued.is_due_for_renewal,
-            expires=now + CERTIFICATE_LIFETIME,
+            certificate_expiry=now + CERTIFICATE_LIFETIME,
             client=client,
             verifying_client_context=strict,
             server=server,
@@ -387,16 +393,16 @@ class _PeerTlsContexts:
         `tls.peer.cert` contains only a host name, so `reply` must then carry a signed proof of the
         member's id.
         """
-        if self.trust is None or self.trust.has_issued(certificate):
+        if self.trust is None or self.trust.has_issued_certificate(certificate):
             return doubt_receiver(hello, MemberCertificateIdentity.from_certificate(certificate))
         host = PeerAddress.parse(url).host
-        if problem := host_mismatch(parse_certificate(certificate), host):
+        if problem := describe_host_mismatch(parse_certificate(certificate), host):
             return f"the certificate there {problem}"
         proof = reply.proof
         member = MemberCertificateIdentity(
-            cluster_id=proof.cluster_id, member_id=proof.member_id, role=MEMBER_ROLE
+            cluster_id=proof.cluster_id, member_id=proof.member_id, role=MEMBER_ORGANIZATIONAL_UNIT
         )
-        if not self.trust.verifies_ownership_proof(
+        if not self.trust.is_ownership_signature_valid(
             member, sha256(certificate).digest(), proof.signature
         ):
             return (
@@ -407,13 +413,13 @@ class _PeerTlsContexts:
 
 
 def _select_certificate_by_sni(
-    server: ssl.SSLContext, authorities: str, pair: CertificatePair
+    server: ssl.SSLContext, authorities: str, pair: CertificateAndKey
 ) -> None:
     """Make the peer port present the certificate from `tls.peer.cert`, unless the client asks by
     SNI for the certificate that the cluster has issued.
     """
     context = server_context(authorities)
-    pair.load_into(context)
+    pair.load_into_tls_context(context)
 
     def choose(connection: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> None:
         if name != CLUSTER_NAME:
@@ -423,4 +429,4 @@ def _select_certificate_by_sni(
 
 
 def _load_certificate(context: ssl.SSLContext, issued: IssuedCertificate) -> None:
-    load_pem(context, issued.certificate.encode(), issued.key.reveal().encode())
+    load_pem_into_tls_context(context, issued.certificate.encode(), issued.key.reveal().encode())

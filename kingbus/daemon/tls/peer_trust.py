@@ -11,12 +11,14 @@ from kingbus import log, metrics
 from kingbus.admin.common.views import members_without_certificates
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.pb.command_pb2 import Command, MemberAttributes
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 from kingbus.state.command import version_needed
 
 _log = log.get_logger("daemon")
 
-PEER_TLS_VERSION_MIN = version_needed(Command(member_attributes=MemberAttributes(peer_tls=True)))
+MIN_VERSION_FOR_PEER_TLS = version_needed(
+    Command(member_attributes=MemberAttributes(peer_tls=True))
+)
 
 
 class PeerCertificateRule:
@@ -94,7 +96,7 @@ class PeerCertificateRule:
             return True
         return (
             all(each in self._view.state().members for each in ids)
-            and self._view.state().highest_common_format_version(ids) >= PEER_TLS_VERSION_MIN
+            and self._view.state().highest_common_format_version(ids) >= MIN_VERSION_FOR_PEER_TLS
         )
 
     def members_lacking_certificates(self) -> list[str]:
@@ -103,17 +105,17 @@ class PeerCertificateRule:
         """
         return members_without_certificates(self._view.cluster(), self._view.state())
 
-    def problems(self) -> Iterator[Problem]:
+    def problems(self) -> Iterator[HealthProblem]:
         """Yield a problem if any members run a version that cannot encrypt peer traffic."""
         known = self._view.state().members
         old = [
             each.name
             for each in self._view.cluster()
-            if each.id in known and known[each.id].command_version < PEER_TLS_VERSION_MIN
+            if each.id in known and known[each.id].command_version < MIN_VERSION_FOR_PEER_TLS
         ]
         if old:
             text = f"what is sent to {', '.join(old)} is not encrypted: upgrade every member"
-            yield Problem(code="not-encrypted", text=text)
+            yield HealthProblem(code="not-encrypted", text=text)
 
     async def step(self) -> None:
         """Make TLS certificates mandatory between members once every member has one.

@@ -6,21 +6,25 @@ import random
 from functools import partial
 
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.daemon.copy.donating import DonorService
+from kingbus.daemon.copy.donating import DataFileDonorService
 from kingbus.daemon.copy.recipient import Recipient
-from kingbus.daemon.freshness import AccountFreshness
+from kingbus.daemon.freshness import OutdatedAccountsLoginGate
 from kingbus.daemon.full_disk import DiskSpaceMonitor
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.tls.peer_policy import PeerTlsPolicy
-from kingbus.daemon.tls.peer_tls import PeerTls, certificate_identity, peer_files
-from kingbus.node.discovery import register_discovery_calls
+from kingbus.daemon.tls.peer_tls import (
+    PeerTlsConnector,
+    certificate_identity,
+    configured_peer_certificate_files,
+)
+from kingbus.node.discovery import register_discovery_rpc_handlers
 from kingbus.node.machine import FastPathComponents
 from kingbus.node.raft_driver import NodeSettings, RaftDriver
 from kingbus.relay.snapshots import RelaySnapshots
-from kingbus.state.command import COMMAND_VERSION
-from kingbus.storage.snapshot_files import write_start_file
-from kingbus.threads import BlockingCallRunner, WriterThread
+from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX
+from kingbus.storage.snapshot_files import write_log_start_snapshot_file
+from kingbus.threads import BlockingCallRunner, RaftLogWriterThread
 from kingbus.transport.transport import Transport
 
 
@@ -36,11 +40,15 @@ class ConsensusComponents:
         policy: PeerTlsPolicy,
         reopening: NodeReopenController,
     ) -> None:
-        config, prepared, relays = opened.options.config, opened.bootstrap_result, opened.relays
+        config, prepared, relays = (
+            opened.options.config,
+            opened.bootstrap_result,
+            opened.relay_state_machine,
+        )
         member_id, generator = prepared.identity.member_id, random.SystemRandom()
         self.encrypts = config.peer_tls.mode != "disabled"
         self.room = DiskSpaceMonitor(store=opened.store, ballast=opened.ballast_file, runner=runner)
-        self.peer_tls = PeerTls(
+        self.peer_tls = PeerTlsConnector(
             certificate_identity(prepared.identity),
             secret=policy.secret,
             trust=policy.trust,
@@ -48,16 +56,16 @@ class ConsensusComponents:
             is_required=policy.is_required,
             newcomers=policy.newcomers,
             is_plain=not self.encrypts,
-            files=peer_files(opened.options.credentials, runner),
+            files=configured_peer_certificate_files(opened.options.credentials, runner),
         )
         self.transport = Transport(
             member_id=member_id,
             cluster=prepared.expected_membership or prepared.cluster,
             random=generator,
-            command_version=COMMAND_VERSION,
+            command_version=COMMAND_FORMAT_VERSION_MAX,
             security=self.peer_tls,
         )
-        self.writer = WriterThread()
+        self.writer = RaftLogWriterThread()
         self.node = RaftDriver(
             member_id=member_id,
             cluster=prepared.cluster,
@@ -79,7 +87,7 @@ class ConsensusComponents:
                 database=opened.database,
                 runner=runner,
                 installed=relays.notify_config_watchers,
-                keep=partial(write_start_file, opened.directory),
+                keep=partial(write_log_start_snapshot_file, opened.directory),
             ),
             room=self.room,
             steady=FastPathComponents(relays, self.writer),
@@ -88,14 +96,14 @@ class ConsensusComponents:
         self.transport.attach(self.node)
         self.view = ClusterView(self.node, relays)
         self.reopening = reopening
-        self.donating = DonorService(
+        self.donating = DataFileDonorService(
             opened.directory.path,
             node=self.node,
             transport=self.transport,
             store=opened.store,
             database=opened.database,
             lowest_version=self.view.common_log_version,
-            are_commits_waiting=opened.relays.default.pacing.are_commits_waiting,
+            are_commits_waiting=opened.relay_state_machine.default.pacing.are_commits_waiting,
             runner=runner,
         )
         self.recipient = Recipient(
@@ -104,21 +112,21 @@ class ConsensusComponents:
             transport=self.transport,
             store=opened.store,
             runner=runner,
-            keys=opened.log_keys,
+            keys=opened.log_decryption_keys,
             needs_index=opened.uses_damaged_database,
         )
-        self.freshness = AccountFreshness(
+        self.freshness = OutdatedAccountsLoginGate(
             self.node,
             self.view,
             opened.directory,
             runner=runner,
             is_disk_full=lambda: bool(self.room.reason),
         )
-        register_discovery_calls(
+        register_discovery_rpc_handlers(
             self.transport,
             self.node,
             took_part=self.view.has_published_attributes,
-            key_id=self.view.announced_key_id,
+            key_id=self.view.recorded_cluster_key_id,
             origin_id=prepared.identity.origin_id,
             requires_tls=policy.is_required,
         )

@@ -7,35 +7,35 @@ from functools import partial
 from kingbus import __version__
 from kingbus.admin.api.schema import member_id_text
 from kingbus.admin.failover.reach import PROBE_RPC_METHOD as REACH_METHOD
-from kingbus.admin.files.storage import StorageOperations
-from kingbus.admin.journal.webhook import Webhook
+from kingbus.admin.files.storage import RaftLogInspectionOperations
+from kingbus.admin.journal.webhook import ClusterEventWebhook
 from kingbus.admin.journal.writer import JournalWriter
-from kingbus.admin.keys.cluster_key import KeyDistribution
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.members.join_tokens import JOIN_RPC_METHOD as JOIN_METHOD
 from kingbus.admin.members.join_tokens import JoinCallHandler
 from kingbus.admin.service.forwarding import FORWARD_RPC_METHOD as ADMIN_METHOD
-from kingbus.admin.service.operations import NodeServices, Operations
+from kingbus.admin.service.operations import AdminOperationRegistry, NodeServices
 from kingbus.admin.status.admin_ports import probe_down_members
 from kingbus.admin.status.backlogs import BACKLOG_RPC_METHOD as BACKLOG_METHOD
 from kingbus.admin.status.cluster_status import EXIT_REPORT_RPC_METHOD
 from kingbus.admin.status.cluster_status import STATUS_RPC_METHOD as STATUS_METHOD
 from kingbus.admin.status.history import HISTORY_RPC_METHOD as HISTORY_METHOD
-from kingbus.admin.status.node_health import NodeHealth
+from kingbus.admin.status.node_health import NodeHealthCallbacks
 from kingbus.config.credentials import Credentials
 from kingbus.daemon.authentication import AUTH_CALL_METHOD as AUTHENTICATION_METHOD
-from kingbus.daemon.authentication import ClusterAuthentication
+from kingbus.daemon.authentication import ClusterAuthRequirementTracker
 from kingbus.daemon.channel_view import AllChannelsView
-from kingbus.daemon.configured.initial import ConfiguredChannels
+from kingbus.daemon.configured.initial import ConfiguredChannelCreator
 from kingbus.daemon.configured.reload import PasswordReloader
 from kingbus.daemon.endpoints import HttpEndpoints
 from kingbus.daemon.gauges import ScrapeTimeGauges
 from kingbus.daemon.identity import ServerIdentityGenerator
-from kingbus.daemon.node_problems import NodeProblems
-from kingbus.daemon.problem_gauge import ProblemGauge
+from kingbus.daemon.node_problems import NodeProblemCollector
+from kingbus.daemon.problem_gauge import HealthMetricsExporter
 from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
-from kingbus.daemon.startup.sockets import Sockets
+from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.startup.start import OpenedNode
-from kingbus.daemon.tls.peer_tls import PeerTls
+from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.daemon.wiring.consensus import ConsensusComponents
 from kingbus.daemon.wiring.retention import RetentionComponents
 from kingbus.daemon.wiring.security import SecurityComponents
@@ -54,55 +54,55 @@ class ControlPlane:
         opened: OpenedNode,
         runner: BlockingCallRunner,
         *,
-        sockets: Sockets,
+        sockets: BoundNodeSockets,
         consensus: ConsensusComponents,
         retention: RetentionComponents,
         security: SecurityComponents,
         identity: ServerIdentityGenerator,
         channels: AllChannelsView,
-        configured_channels: ConfiguredChannels,
+        configured_channels: ConfiguredChannelCreator,
     ) -> None:
-        config, relays, node = opened.options.config, opened.relays, consensus.node
+        config, relays, node = opened.options.config, opened.relay_state_machine, consensus.node
         self.authentication = _build_authentication(opened, consensus)
         self.side_tasks = BackgroundTaskSupervisor()
         self.webhook = _build_webhook(opened, consensus)
         self.reloading = PasswordReloader(
             config,
-            take=partial(_apply_reloaded_credentials, security.keys, channels),
+            take=partial(_apply_reloaded_credentials, security.cluster_key_distributor, channels),
             runner=runner,
         )
-        problems = NodeProblems(
+        problems = NodeProblemCollector(
             opened_node=opened,
             cluster_view=consensus.view,
             reopen_controller=consensus.reopening,
-            authentication=self.authentication,
+            auth_requirement_tracker=self.authentication,
             security_problem_sources=(
-                security.peer_trust,
+                security.peer_certificate_rule,
                 security.certificates,
                 security.rotation,
             ),
-            side_tasks=self.side_tasks,
+            background_tasks=self.side_tasks,
             webhook=self.webhook,
             storage_capacity=retention.capacity,
-            archiving=retention.archiving,
+            archive_components=retention.archiving,
             configured_channels=configured_channels,
             channels=channels,
         )
         archiving = retention.archiving
-        self.operations = Operations(
+        self.operations = AdminOperationRegistry(
             name=opened.bootstrap_result.identity.name,
             version=__version__,
             node=node,
             relays=relays,
             transport=consensus.transport,
-            channels=channels.by_name,
+            channels=channels.channels_by_name,
             purger=retention.purger,
             rotation=security.rotation,
             election_timeout=config.election_timeout,
-            health=NodeHealth(
+            health=NodeHealthCallbacks(
                 problems=problems.collect_problems,
-                certificates=security.certificates.states,
-                get_data_copy_progress=consensus.recipient.progress,
+                get_certificate_states=security.certificates.states,
+                get_data_copy_progress=consensus.recipient.download_progress,
                 measures=retention.measures.latest_measurements,
                 get_replica_login_attempts=channels.recent_connection_attempts,
                 get_disk_write_error=retention.capacity.describe_disk_fault,
@@ -112,17 +112,17 @@ class ControlPlane:
                 get_storage_encoding=opened.store.get_encoding_status,
             ),
             services=NodeServices(
-                check_joiner_reachable=partial(dial_back, dial=PeerTls(None).dial),
-                move_replicas_off_member=retention.neighbours.drain,
+                check_joiner_reachable=partial(dial_back, dial=PeerTlsConnector(None).dial),
+                move_replicas_off_member=retention.neighbours.drain_member_replicas,
                 uses_peer_tls=consensus.encrypts,
                 wait_for_cluster_identity=identity.wait,
                 wait_for_current_accounts=consensus.freshness.wait,
                 reload_password_files=self.reloading.reload,
                 probe_admin_ports=probe_down_members,
-                storage=StorageOperations(
+                storage=RaftLogInspectionOperations(
                     log=opened.store,
                     applied=consensus.view.applied,
-                    digest_at=relays.digest_at,
+                    digest_at=relays.wait_for_state_hash_at_index,
                     runner=runner,
                 ),
                 archive_checks=archiving.checks if archiving is not None else None,
@@ -134,12 +134,12 @@ class ControlPlane:
         self.journal = JournalWriter(
             node=node,
             relays=relays,
-            channels=channels.by_name,
+            channels=channels.channels_by_name,
             seen=retention.purger.seen,
             repairs=retention.repairs.pop_reported_repairs,
             examiner=self.operations.examiner,
         )
-        self.problem_gauge = ProblemGauge(self.operations.examiner)
+        self.problem_gauge = HealthMetricsExporter(self.operations.examiner)
         self.gauges = ScrapeTimeGauges(
             store=opened.store,
             admin_operations=self.operations,
@@ -153,7 +153,7 @@ class ControlPlane:
             security.admin_tls,
             self.authentication.wait_for_required_credentials,
         )
-        self._register_peer_methods(consensus.transport, security.keys)
+        self._register_peer_methods(consensus.transport, security.cluster_key_distributor)
 
     async def refresh_metrics(self) -> None:
         """Update the Prometheus gauges that are computed on demand. Called for each scrape of the
@@ -162,16 +162,18 @@ class ControlPlane:
         await self.problem_gauge.refresh()
         self.gauges.refresh()
 
-    def _register_peer_methods(self, transport: Transport, keys: KeyDistribution) -> None:
+    def _register_peer_methods(self, transport: Transport, keys: ClusterKeyDistributor) -> None:
         operations = self.operations
         transport.register(ADMIN_METHOD, operations.handle_call)
-        transport.register(STATUS_METHOD, operations.cluster_status.handle_call)
-        transport.register(BACKLOG_METHOD, operations.backlogs.handle_call)
+        transport.register(STATUS_METHOD, operations.cluster_status.handle_status_request)
+        transport.register(BACKLOG_METHOD, operations.backlogs.handle_backlog_request)
         transport.register(EXIT_REPORT_RPC_METHOD, operations.cluster_status.handle_exit_report)
-        transport.register(REACH_METHOD, operations.reach.handle_call)
-        transport.register(HISTORY_METHOD, operations.history.handle_call)
+        transport.register(REACH_METHOD, operations.reach.handle_probe_request)
+        transport.register(HISTORY_METHOD, operations.history.handle_history_request)
         reception = JoinCallHandler(forward=operations.forward, keys=keys, audit=operations.audit)
-        transport.register(JOIN_METHOD, reception.handle_call, strangers=True, only_encrypted=True)
+        transport.register(
+            JOIN_METHOD, reception.handle_join_request, strangers=True, only_encrypted=True
+        )
         transport.register(
             AUTHENTICATION_METHOD, self.authentication.answer_peer_auth_query, newcomers=True
         )
@@ -179,24 +181,26 @@ class ControlPlane:
 
 def _build_authentication(
     opened: OpenedNode, consensus: ConsensusComponents
-) -> ClusterAuthentication:
+) -> ClusterAuthRequirementTracker:
     prepared = opened.bootstrap_result
-    return ClusterAuthentication(
+    return ClusterAuthRequirementTracker(
         consensus.view,
         member_id=prepared.identity.member_id,
-        is_open=opened.options.config.auth.is_open,
+        is_open=opened.options.config.auth.allows_anonymous_access,
         has_joined=prepared.path != "start" and prepared.expected_membership is not None,
         foreseen=prepared.expected_membership,
         call=consensus.transport.call,
-        is_far_behind=consensus.freshness.is_far_behind,
+        is_far_behind=consensus.freshness.is_far_behind_leader,
     )
 
 
-def _build_webhook(opened: OpenedNode, consensus: ConsensusComponents) -> Webhook | None:
+def _build_webhook(
+    opened: OpenedNode, consensus: ConsensusComponents
+) -> ClusterEventWebhook | None:
     events = opened.options.config.events
     if events is None:
         return None
-    return Webhook(
+    return ClusterEventWebhook(
         events.webhook,
         token=opened.options.credentials.events_token,
         cluster_id=member_id_text(opened.bootstrap_result.identity.cluster_id),
@@ -206,7 +210,7 @@ def _build_webhook(opened: OpenedNode, consensus: ConsensusComponents) -> Webhoo
 
 
 async def _apply_reloaded_credentials(
-    keys: KeyDistribution, channels: AllChannelsView, credentials: Credentials
+    keys: ClusterKeyDistributor, channels: AllChannelsView, credentials: Credentials
 ) -> list[str]:
     """Re-read the cluster key file, and pass the reloaded passwords to all replication channels.
     Return a warning for each password that was not put into use.

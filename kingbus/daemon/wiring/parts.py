@@ -10,21 +10,21 @@ Three dependencies are circular, and are resolved with a `LateBoundReference`:
 from functools import partial
 
 from kingbus import __version__
-from kingbus.admin.service.operations import Operations
+from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.daemon.attributes import MemberAttributePublisher
-from kingbus.daemon.channel import Channel, ChannelExtras, SharedByChannels
+from kingbus.daemon.channel import Channel, ChannelArchiveHooks, SharedChannelDependencies
 from kingbus.daemon.channel_view import AllChannelsView
-from kingbus.daemon.channels import Channels
-from kingbus.daemon.configured.initial import ConfiguredChannels
+from kingbus.daemon.channels import ChannelManager
+from kingbus.daemon.configured.initial import ConfiguredChannelCreator
 from kingbus.daemon.configured.password_memory import PasswordDigestStore
 from kingbus.daemon.configured.reconcile import ReconcileStep
 from kingbus.daemon.deferred import LateBoundReference
 from kingbus.daemon.duties import LeaderFitnessChecker
 from kingbus.daemon.identity import ServerIdentityGenerator
-from kingbus.daemon.new_voter import NewVoterCheck
-from kingbus.daemon.recoveries import RecoveryLeases
+from kingbus.daemon.new_voter import EmptyVoterDataLossCheck
+from kingbus.daemon.recoveries import RecoveryExpiryManager
 from kingbus.daemon.reopening import NodeReopenController
-from kingbus.daemon.startup.sockets import Sockets
+from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.tls.peer_policy import PeerTlsPolicy
 from kingbus.daemon.wiring.consensus import ConsensusComponents
@@ -32,7 +32,7 @@ from kingbus.daemon.wiring.control_plane import ControlPlane
 from kingbus.daemon.wiring.retention import RetentionComponents
 from kingbus.daemon.wiring.security import SecurityComponents
 from kingbus.pb.command_pb2 import MemberAttributes
-from kingbus.state.command import COMMAND_VERSION
+from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX
 from kingbus.threads import BlockingCallRunner
 
 
@@ -44,18 +44,18 @@ class NodeComponents:
     def __init__(
         self,
         opened: OpenedNode,
-        sockets: Sockets,
+        sockets: BoundNodeSockets,
         runner: BlockingCallRunner,
         reopening: NodeReopenController,
     ) -> None:
         security = LateBoundReference[SecurityComponents]()
-        channels = LateBoundReference[Channels]()
-        operations = LateBoundReference[Operations]()
-        config, relays = opened.options.config, opened.relays
+        channels = LateBoundReference[ChannelManager]()
+        operations = LateBoundReference[AdminOperationRegistry]()
+        config, relays = opened.options.config, opened.relay_state_machine
         channel_view = AllChannelsView(channels)
 
         self.consensus = ConsensusComponents(
-            opened, runner, PeerTlsPolicy(security, opened.first_key), reopening
+            opened, runner, PeerTlsPolicy(security, opened.startup_cluster_key), reopening
         )
         node, view = self.consensus.node, self.consensus.view
         self.retention = RetentionComponents(opened, runner, self.consensus, channel_view)
@@ -67,11 +67,11 @@ class NodeComponents:
             channels=channel_view,
             operations=operations,
         )
-        security.bind(self.security)
+        security.set_target_once(self.security)
 
         passwords = PasswordDigestStore(opened.directory)
         self._identity = ServerIdentityGenerator(node, relays)
-        shared = SharedByChannels(
+        shared = SharedChannelDependencies(
             options=opened.options,
             node=node,
             channel_logs=relays,
@@ -81,28 +81,28 @@ class NodeComponents:
             get_admin_operations=operations,
             binlog_purger=self.retention.purger,
             storage_capacity=self.retention.capacity,
-            key_distribution=self.security.keys,
+            key_distribution=self.security.cluster_key_distributor,
             replica_locations=self.retention.neighbours,
             tls=self.security.listener_tls,
             passwords=passwords,
-            source_tls=self.security.source_tls.contexts,
+            source_tls_contexts=self.security.source_tls.contexts,
             runner=runner,
             on_users_changed=channel_view.apply_user_accounts,
             wait_for_current_accounts=self.consensus.freshness.wait,
             starts_as_trial_restore=opened.starts_as_trial_restore,
-            extras=_build_channel_extras(self.retention),
+            archive_hooks=_build_channel_extras(self.retention),
         )
-        self.channels = Channels(
+        self.channels = ChannelManager(
             relays=relays, build=partial(Channel, shared), changed=view.changed
         )
-        channels.bind(self.channels)
+        channels.set_target_once(self.channels)
         node.handover.duties = LeaderFitnessChecker(
             transport=self.consensus.transport,
             room=self.consensus.room,
             channels=channel_view,
             damages=opened.store.damages,
         )
-        self._configured_channels = ConfiguredChannels(
+        self._configured_channels = ConfiguredChannelCreator(
             config,
             node=node,
             relays=relays,
@@ -122,23 +122,23 @@ class NodeComponents:
             channels=channel_view,
             configured_channels=self._configured_channels,
         )
-        operations.bind(self.control.operations)
+        operations.set_target_once(self.control.operations)
 
-        self.new_voter = NewVoterCheck(
+        self.new_voter = EmptyVoterDataLossCheck(
             opened.bootstrap_result,
             opened.directory,
             node=node,
             relays=relays,
             runner=runner,
             passed=relays.notify_config_watchers,
-            ask=opened.ask_for_membership if opened.first_key is None else None,
+            ask=opened.ask_for_membership if opened.startup_cluster_key is None else None,
         )
         self._attributes = self._build_attribute_publisher(opened, channel_view)
-        self._recoveries = RecoveryLeases(
+        self._recoveries = RecoveryExpiryManager(
             node=node,
             relays=relays,
             operations=self.control.operations.recoveries,
-            channels=channel_view.by_name,
+            channels=channel_view.channels_by_name,
         )
 
     def _build_attribute_publisher(
@@ -149,18 +149,18 @@ class NodeComponents:
                 member_id=opened.bootstrap_result.identity.member_id,
                 admin_urls=[self.control.endpoints.admin_url],
                 version=__version__,
-                command_version=COMMAND_VERSION,
+                command_version=COMMAND_FORMAT_VERSION_MAX,
                 reserve_bytes=opened.options.config.reserve_data_size,
             ),
             node=self.consensus.node,
             view=self.consensus.view,
             new_voter=self.new_voter,
-            keys=self.security.keys,
-            peer_trust=self.security.peer_trust,
+            keys=self.security.cluster_key_distributor,
+            peer_trust=self.security.peer_certificate_rule,
             encrypts=self.consensus.encrypts,
             channels=channels,
             authentication=self.control.authentication,
-            store=self.control.operations.members.store_attributes,
+            store=self.control.operations.members.publish_own_attributes,
         )
 
     def reconcile_steps(self) -> dict[str, ReconcileStep]:
@@ -172,7 +172,7 @@ class NodeComponents:
             "certificate": self.security.listener_certificate.maintain_certificate,
             "certificates in use": self.security.certificates.refresh,
             "attributes": self._attributes.publish_if_changed,
-            "certificates of members": self.security.peer_trust.step,
+            "certificates of members": self.security.peer_certificate_rule.step,
             "key rotation": self.security.rotation.step,
             "channels": self._configured_channels.add_missing_channels,
             "recoveries": self._recoveries.step,
@@ -185,15 +185,15 @@ class NodeComponents:
         The seed must be chosen first, because it cannot be changed once the key is recorded in the
         Raft log.
         """
-        if await self._identity.step(needs_key=self.security.keys.is_needed):
-            await self.security.keys.step()
+        if await self._identity.step(needs_key=self.security.cluster_key_distributor.is_needed):
+            await self.security.cluster_key_distributor.step()
 
 
-def _build_channel_extras(retention: RetentionComponents) -> ChannelExtras:
+def _build_channel_extras(retention: RetentionComponents) -> ChannelArchiveHooks:
     archiving = retention.archiving
     if archiving is None:
-        return ChannelExtras()
-    return ChannelExtras(
+        return ChannelArchiveHooks()
+    return ChannelArchiveHooks(
         archive=archiving.archiver,
         wrap_dumper=archiving.wrap_dumper_with_archive,
         list_non_replica_readers=archiving.files_needed_by_archiver,

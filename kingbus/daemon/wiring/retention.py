@@ -7,19 +7,19 @@ from typing import TYPE_CHECKING
 from kingbus.admin.journal.repairs import RepairReporter
 from kingbus.daemon.capacity import StorageCapacity
 from kingbus.daemon.channel_view import AllChannelsView
-from kingbus.daemon.disk import NodeDisk
+from kingbus.daemon.disk import NodeDiskUsageTracker
 from kingbus.daemon.healer import LogSegmentRepairer
 from kingbus.daemon.measures import MachineResourceSampler
 from kingbus.daemon.packer import SegmentPacker
-from kingbus.daemon.peer_entries import PeerEntries
+from kingbus.daemon.peer_entries import PeerRaftEntryExchange
 from kingbus.daemon.replay import CatchUpThrottle
 from kingbus.daemon.replica_memory import KnownReplicasFile
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.wiring.consensus import ConsensusComponents
-from kingbus.relay.noting import SpanSummaryBuilder
-from kingbus.replicas.nodes.neighbours import DRAIN_RPC_METHOD, ReplicaLocations
+from kingbus.relay.noting import EntryGroupSummaryBuilder
+from kingbus.replicas.nodes.neighbours import DRAIN_RPC_METHOD, ReplicaLocationTracker
 from kingbus.replicas.nodes.neighbours import REPLICA_REPORT_RPC_METHOD as REPLICAS_METHOD
-from kingbus.retention.purger import Purger
+from kingbus.retention.purger import BinlogPurger
 from kingbus.retention.replica_tracker import RETENTION_RPC_METHOD as RETENTION_METHOD
 from kingbus.state.retention import RetentionPolicy
 from kingbus.threads import BlockingCallRunner
@@ -43,15 +43,15 @@ class RetentionComponents:
         config, identity = opened.options.config, opened.bootstrap_result.identity
         node, transport, view = consensus.node, consensus.transport, consensus.view
         self.archiving = _build_archiving(opened, consensus, channels)
-        disk = NodeDisk(
+        disk = NodeDiskUsageTracker(
             store=opened.store,
             database=opened.database,
             runner=runner,
             exceeds=config.reserve_overflow == "exceed",
         )
-        self.purger = Purger(
+        self.purger = BinlogPurger(
             node=node,
-            relay=opened.relays.default,
+            relay=opened.relay_state_machine.default,
             disk=disk,
             transport=transport,
             others=view.other_members,
@@ -61,14 +61,14 @@ class RetentionComponents:
                 files_min=config.retain.files_min,
                 absent_replica_wait_seconds=config.retain.replicas_for,
             ),
-            hosts=channels.replica_hosts,
+            hosts=channels.replica_uuids_and_hosts,
             departures=channels.pop_replica_disconnects,
         )
         self.packer = SegmentPacker(opened.store, view)
         self.repairs = RepairReporter(node, transport)
         self.healer = LogSegmentRepairer(
             opened.store,
-            PeerEntries(opened.store, transport, view),
+            PeerRaftEntryExchange(opened.store, transport, view),
             wake_writer=node.recheck_disk_space,
             record=self.repairs.queue_repair_report,
         )
@@ -77,8 +77,8 @@ class RetentionComponents:
         self.capacity = StorageCapacity(
             node=node, room=consensus.room, disk=disk, purger=self.purger
         )
-        self.noter = SpanSummaryBuilder(
-            opened.relays.channels,
+        self.noter = EntryGroupSummaryBuilder(
+            opened.relay_state_machine.channels,
             database=opened.database,
             log=opened.store,
             may_write=lambda: not consensus.room.reason,
@@ -92,23 +92,23 @@ class RetentionComponents:
             replicas_seconds=config.retain.replicas_for,
             disk=disk,
             purger=self.purger,
-            relays=opened.relays,
+            relays=opened.relay_state_machine,
             runner=runner,
         )
-        self.neighbours = ReplicaLocations(
+        self.neighbours = ReplicaLocationTracker(
             transport=transport,
             member_id=identity.member_id,
-            listeners=channels.listeners_by_number,
-            connected=view.connected_members,
+            listeners=channels.binlog_servers_by_channel_number,
+            connected=view.connected_member_ids,
             has_fault=lambda: (
                 self.capacity.is_applying_blocked()
                 or opened.store.damages.has_unrepairable_damage()
                 or node.lag.now().is_known_to_be_behind
             ),
         )
-        transport.register(RETENTION_METHOD, self.purger.handle_call)
-        transport.register(REPLICAS_METHOD, self.neighbours.handle_call)
-        transport.register(DRAIN_RPC_METHOD, self.neighbours.handle_drain_call)
+        transport.register(RETENTION_METHOD, self.purger.answer_retention_rpc)
+        transport.register(REPLICAS_METHOD, self.neighbours.handle_replica_report_rpc)
+        transport.register(DRAIN_RPC_METHOD, self.neighbours.handle_drain_rpc)
 
 
 def _build_archiving(
@@ -123,11 +123,11 @@ def _build_archiving(
     archiving = ArchiveComponents(
         opened.archive,
         section,
-        relay=opened.relays.default,
+        relay=opened.relay_state_machine.default,
         view=consensus.view,
         transport=consensus.transport,
         quiet_at=channels.default_source_last_idle_at,
         dumped=channels.default_channel_files_in_use,
     )
-    consensus.transport.register(ARCHIVE_READS_RPC_METHOD, archiving.reads.handle_call)
+    consensus.transport.register(ARCHIVE_READS_RPC_METHOD, archiving.reads.report_files_being_read)
     return archiving

@@ -7,29 +7,33 @@ from functools import partial
 
 from kingbus.admin.keys.announcements import KeyAndCertificateAnnouncer
 from kingbus.admin.keys.cluster_key import CLUSTER_KEY_RPC_METHOD as KEY_METHOD
-from kingbus.admin.keys.cluster_key import KeyDistribution
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.keys.listener_certificate import ListenerCertificate
 from kingbus.admin.keys.rotation import KeyRotationOperations
-from kingbus.admin.service.operations import Operations
+from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.daemon.channel_view import AllChannelsView
-from kingbus.daemon.startup.sockets import Sockets
+from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.startup.start import OpenedNode
-from kingbus.daemon.tls.admin_tls import LOOPBACK_HOSTS, AdminTls
+from kingbus.daemon.tls.admin_tls import LOOPBACK_HOSTS, AdminApiTlsManager
 from kingbus.daemon.tls.certificates import (
     AuthorityFileWriter,
     CertificateProvider,
-    Certificates,
-    SourceCertificates,
+    NodeCertificateManager,
+    SourceTlsFileReloader,
 )
-from kingbus.daemon.tls.cluster_authority import ClusterAuthority
-from kingbus.daemon.tls.listener_tls import ListenerTls
-from kingbus.daemon.tls.peer_tls import PeerTls
+from kingbus.daemon.tls.cluster_authority import ClusterCaAccessor
+from kingbus.daemon.tls.listener_tls import ReplicaPortTlsManager
+from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.daemon.tls.peer_trust import PeerCertificateRule
 from kingbus.daemon.wiring.consensus import ConsensusComponents
 from kingbus.net.sockets import bound_address
-from kingbus.node.dial_back import check_replacement_address
+from kingbus.node.dial_back import verify_replacement_node_identity
 from kingbus.storage.directory import DataDirectory
-from kingbus.storage.layout import CERTIFICATE_AUTHORITY_FILE, KEY_FILE, PEER_TLS_FILE
+from kingbus.storage.layout import (
+    CERTIFICATE_AUTHORITY_FILE,
+    CLUSTER_KEY_FILE,
+    PEER_TLS_REQUIRED_MARKER_FILE,
+)
 from kingbus.threads import BlockingCallRunner
 
 
@@ -37,7 +41,7 @@ class SecurityComponents:
     """Builds and holds the components that manage a node's TLS certificates and the cluster's
     shared secret key.
 
-    The key itself is read later in startup, by `NodeProcess.load_keys`.
+    The key itself is read later in startup, by `NodeProcess.load_keys_and_certificates`.
     """
 
     def __init__(
@@ -45,16 +49,18 @@ class SecurityComponents:
         opened: OpenedNode,
         runner: BlockingCallRunner,
         *,
-        sockets: Sockets,
+        sockets: BoundNodeSockets,
         consensus: ConsensusComponents,
         channels: AllChannelsView,
-        operations: Callable[[], Operations],
+        operations: Callable[[], AdminOperationRegistry],
     ) -> None:
         options, path = opened.options, opened.directory.path
         node, transport, view = consensus.node, consensus.transport, consensus.view
-        announcements = KeyAndCertificateAnnouncer(node=consensus.node, relays=opened.relays)
-        self.keys = KeyDistribution(
-            path=path / KEY_FILE,
+        announcements = KeyAndCertificateAnnouncer(
+            node=consensus.node, relays=opened.relay_state_machine
+        )
+        self.cluster_key_distributor = ClusterKeyDistributor(
+            path=path / CLUSTER_KEY_FILE,
             configured=options.config.cluster_key_file,
             node=node,
             transport=transport,
@@ -62,59 +68,71 @@ class SecurityComponents:
             announce=announcements.announce_key,
             runner=runner,
         )
-        transport.register(KEY_METHOD, self.keys.handle_call, newcomers=True, is_secret=True)
+        transport.register(
+            KEY_METHOD,
+            self.cluster_key_distributor.handle_key_request,
+            newcomers=True,
+            is_secret=True,
+        )
         transport.check_newcomers(
-            partial(check_replacement_address, view.cluster, PeerTls(None).dial)
+            partial(verify_replacement_node_identity, view.cluster, PeerTlsConnector(None).dial)
         )
         self.rotation = KeyRotationOperations(
             node=node,
-            relays=opened.relays,
-            keys=self.keys,
-            reseal_passwords=channels.reseal_passwords,
+            relays=opened.relay_state_machine,
+            keys=self.cluster_key_distributor,
+            reseal_passwords=channels.reencrypt_source_passwords,
         )
-        self.authority = ClusterAuthority(self.keys, opened.relays, operations)
-        self.peer_trust = PeerCertificateRule(
+        self.authority = ClusterCaAccessor(
+            self.cluster_key_distributor, opened.relay_state_machine, operations
+        )
+        self.peer_certificate_rule = PeerCertificateRule(
             view,
-            assumed=opened.first_key is not None,
-            is_standalone=options.standalone,
+            assumed=opened.startup_cluster_key is not None,
+            is_standalone=options.is_standalone,
             require=announcements.require_peer_tls,
             renew=transport.renew,
             remember=partial(_record_peer_tls_required, opened.directory, runner),
         )
-        self.listener_tls = ListenerTls(
+        self.listener_tls = ReplicaPortTlsManager(
             options.config.server_tls,
             options.credentials,
             runner,
             issuer=self.authority,
-            listeners=channels.listeners,
+            listeners=channels.list_binlog_servers,
         )
         self.listener_certificate = ListenerCertificate(
             node=node,
-            keys=self.keys,
+            keys=self.cluster_key_distributor,
             state=view.state,
             lowest_version=view.common_log_version,
             announce=announcements.announce_certificate,
             listeners=self.listener_tls,
             runner=runner,
         )
-        self.source_tls = SourceCertificates(channels.source_tls_options, runner)
+        self.source_tls = SourceTlsFileReloader(channels.source_tls_options, runner)
         self.admin_tls = _build_admin_tls(opened, runner, sockets, self.authority)
         uses: list[CertificateProvider] = [self.listener_tls, self.source_tls, consensus.peer_tls]
         if self.admin_tls is not None:
             uses.append(self.admin_tls)
         uses.append(AuthorityFileWriter(path / CERTIFICATE_AUTHORITY_FILE, self.authority, runner))
-        self.certificates = Certificates(uses, replicas=channels.replica_certificates)
+        self.certificates = NodeCertificateManager(
+            uses, replicas=channels.replica_certificate_expiries
+        )
 
 
 def _build_admin_tls(
-    opened: OpenedNode, runner: BlockingCallRunner, sockets: Sockets, authority: ClusterAuthority
-) -> AdminTls | None:
+    opened: OpenedNode,
+    runner: BlockingCallRunner,
+    sockets: BoundNodeSockets,
+    authority: ClusterCaAccessor,
+) -> AdminApiTlsManager | None:
     config, identity = opened.options.config, opened.bootstrap_result.identity
-    if not config.admin_url.is_secure:
+    if not config.admin_url.is_https:
         return None
     bound = bound_address(sockets.admin)
     hosts = [config.admin_url.address.host, bound.host, *config.admin_tls.names]
-    return AdminTls(
+    return AdminApiTlsManager(
         opened.options.credentials,
         hosts=hosts + list(LOOPBACK_HOSTS if bound.is_loopback else ()),
         cluster_id=identity.cluster_id,
@@ -125,5 +143,5 @@ def _build_admin_tls(
 
 
 async def _record_peer_tls_required(directory: DataDirectory, runner: BlockingCallRunner) -> None:
-    if not (directory.path / PEER_TLS_FILE).exists():
-        await runner(directory.write_file, PEER_TLS_FILE, b"required\n")
+    if not (directory.path / PEER_TLS_REQUIRED_MARKER_FILE).exists():
+        await runner(directory.write_file, PEER_TLS_REQUIRED_MARKER_FILE, b"required\n")

@@ -8,10 +8,10 @@ were applied.
 from collections.abc import Iterator, Sequence
 from typing import Protocol
 
-from kingbus.health.checks.finding import Finding, build_finding
+from kingbus.health.checks.finding import HealthFinding, build_finding
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.status_rows import receiver_status_by_channel
-from kingbus.health.summary import LAG_WARNING_SECONDS, format_duration_rounded_down
+from kingbus.health.summary import REPLICA_LAG_WARNING_SECONDS, format_duration_rounded_down
 
 
 class ReplicaStatusRow(Protocol):
@@ -46,7 +46,7 @@ def select_channels_from_relay(
     return found or list(rows)
 
 
-def check_replica_appliers(name: str, rows: Sequence[ReplicaStatusRow]) -> Iterator[Finding]:
+def check_replica_appliers(name: str, rows: Sequence[ReplicaStatusRow]) -> Iterator[HealthFinding]:
     """Report a replica that does not apply the transactions that it receives, or applies them
     late.
     """
@@ -63,7 +63,7 @@ def check_replica_appliers(name: str, rows: Sequence[ReplicaStatusRow]) -> Itera
                 if error
                 else "",
             )
-        elif behind > LAG_WARNING_SECONDS:
+        elif behind > REPLICA_LAG_WARNING_SECONDS:
             yield build_finding(
                 "replica-applies-late",
                 name,

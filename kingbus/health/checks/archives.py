@@ -7,8 +7,8 @@ Upload errors are not checked here, because each cluster member reports its own.
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus.health.checks.finding import Finding, build_finding
-from kingbus.health.checks.warnings import member_problems
+from kingbus.health.checks.finding import HealthFinding, build_finding
+from kingbus.health.checks.warnings import list_self_reported_problems
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.summary import format_duration_rounded_down
 from kingbus.inputs.units import parse_time
@@ -21,7 +21,7 @@ the source's current binlog file is uploaded every 30 s.
 """
 
 
-def check_archive_contents(report: ClusterHealthReport) -> Iterator[Finding]:
+def check_archive_contents(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Yield a health problem if the binlog archive has damaged files, or lacks files that no later
     backup makes unnecessary.
     """
@@ -40,7 +40,7 @@ def check_archive_contents(report: ClusterHealthReport) -> Iterator[Finding]:
         )
 
 
-def check_archive_lag(report: ClusterHealthReport) -> Iterator[Finding]:
+def find_archive_lag_problems(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Report a binlog archive whose newest data is older than `ARCHIVE_LAG_WARNING_SECONDS`, unless
     a stopped receiver or a reported upload error already explains the delay.
     """
@@ -51,7 +51,7 @@ def check_archive_lag(report: ClusterHealthReport) -> Iterator[Finding]:
         # Do not report the binlog archive as lagging while kingbus is not replicating from the
         # source, because there are no new events to upload.
         return
-    if any(each["code"] == "archive-behind" for _, each in member_problems(report)):
+    if any(each["code"] == "archive-behind" for _, each in list_self_reported_problems(report)):
         return
     late = report["now"] - parse_time(archive["recoverable_until"])
     if late > ARCHIVE_LAG_WARNING_SECONDS:

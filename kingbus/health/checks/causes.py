@@ -2,7 +2,7 @@
 are caused by a lost leader. This module does no I/O.
 
 Every problem keeps its own code for scripts, metrics and alerts. People are shown just the cause,
-followed by its effects; see `finding.group_findings`.
+followed by its effects; see `finding.condense_findings_for_display`.
 """
 
 from collections.abc import Iterator, Sequence
@@ -10,12 +10,16 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.api_types import SyncerStatusData
-from kingbus.health.checks.finding import CauseLink, Finding
-from kingbus.health.quorum import Quorum
+from kingbus.health.checks.finding import CauseLink, HealthFinding
+from kingbus.health.quorum import RaftQuorumStatus
 from kingbus.health.released_texts import get_receiver_error_code
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.source_effects import COMMITS_WAIT_TEXT
-from kingbus.health.status_rows import member_rows, receiver_status_by_channel, replica_names
+from kingbus.health.status_rows import (
+    build_member_table_rows,
+    build_replica_display_names,
+    receiver_status_by_channel,
+)
 from kingbus.health.table import LIST_INSTANCES_COMMAND
 
 _NO_FAILOVER_CANDIDATE_TEXT: Final = "no other server could replace a dead source"
@@ -28,13 +32,15 @@ _UNPROMOTABLE_SERVER_CODES: Final = (
 )
 """The problem codes that explain why a database server cannot be promoted if the source fails."""
 
-_CauseAndEffect = tuple[Finding | None, Finding | None, str]
+_CauseAndEffect = tuple[HealthFinding | None, HealthFinding | None, str]
 """A link between two health problems, as a tuple of the consequence, its cause, and the text about
 the consequence that is shown after the cause.
 """
 
 
-def link_to_causes(report: ClusterHealthReport, findings: Sequence[Finding]) -> list[Finding]:
+def link_problems_to_causes(
+    report: ClusterHealthReport, findings: Sequence[HealthFinding]
+) -> list[HealthFinding]:
     """Return a copy of the health problems `findings`, in which each problem that results from
     another problem has its `follows` field set to that cause.
     """
@@ -43,14 +49,16 @@ def link_to_causes(report: ClusterHealthReport, findings: Sequence[Finding]) -> 
         suffix = f" of channel {channel}" if channel else ""
         links += _find_effects_of_source_faults(source, suffix, findings)
         links += _find_effects_of_server_faults(report, channel, source, findings)
-    follows: dict[Finding, CauseLink] = {}
+    follows: dict[HealthFinding, CauseLink] = {}
     for consequence, cause, effect in links:
         if consequence is not None and cause is not None:
             follows.setdefault(consequence, CauseLink(cause.code, cause.subject, effect))
     return [replace(each, follows=follows.get(each)) for each in findings]
 
 
-def _find_finding(findings: Sequence[Finding], subject: str, *codes: str) -> Finding | None:
+def _find_problem_by_subject_and_code(
+    findings: Sequence[HealthFinding], subject: str, *codes: str
+) -> HealthFinding | None:
     """Return the health problem of the node or server `subject` that has one of `codes`, preferring
     earlier codes. Return None if there is no such problem.
     """
@@ -59,17 +67,17 @@ def _find_finding(findings: Sequence[Finding], subject: str, *codes: str) -> Fin
 
 
 def _find_effects_of_lost_leader(
-    report: ClusterHealthReport, findings: Sequence[Finding]
+    report: ClusterHealthReport, findings: Sequence[HealthFinding]
 ) -> Iterator[_CauseAndEffect]:
     """While the cluster has no leader, yield links from the resulting problems to that cause:
     commits that wait at the source, and down members if the majority is lost.
     """
-    if Quorum(report["cluster"]).has_leader:
+    if RaftQuorumStatus(report["cluster"]).has_leader:
         return
     cause = next((each for each in findings if each.code in {"no-majority", "no-leader"}), None)
     # Keep a member that has exited with an error as a separate problem. It reports its own reason,
     # and the general advice to start the member again would not help.
-    ended = {row["name"] for row in member_rows(report) if row.get("has_ended")}
+    ended = {row["name"] for row in build_member_table_rows(report) if row.get("has_ended")}
     for each in findings:
         if each.code == "commits-wait":
             yield (
@@ -82,15 +90,15 @@ def _find_effects_of_lost_leader(
 
 
 def _find_effects_of_source_faults(
-    source: SyncerStatusData, suffix: str, findings: Sequence[Finding]
+    source: SyncerStatusData, suffix: str, findings: Sequence[HealthFinding]
 ) -> Iterator[_CauseAndEffect]:
     """Yield links from two kinds of consequences to the source's fault that causes them: commits
     that wait for semi-sync, and an automatic failover that would not work.
     """
     name = f"source {source.get('current_addr') or source['mysql_addr']}{suffix}"
-    stopped = _find_finding(findings, name, "source-stopped")
+    stopped = _find_problem_by_subject_and_code(findings, name, "source-stopped")
     if source["status"] != "running":
-        cause = stopped or _find_finding(
+        cause = stopped or _find_problem_by_subject_and_code(
             findings, name, get_receiver_error_code(source), "source-error"
         )
         for each in findings:
@@ -100,7 +108,10 @@ def _find_effects_of_source_faults(
             ) and COMMITS_WAIT_TEXT in each.problem:
                 yield each, cause, each.problem
 
-    unready, readiness = _find_finding(findings, name, "failover-unready"), source.get("failover")
+    unready, readiness = (
+        _find_problem_by_subject_and_code(findings, name, "failover-unready"),
+        source.get("failover"),
+    )
     if unready is None or not (readiness and readiness["guards"]):
         # If no failover guard (`kingbus source guard`) is running, the unavailable failover is a
         # problem of its own, and not a consequence of another fault.
@@ -108,7 +119,9 @@ def _find_effects_of_source_faults(
     yield unready, stopped, ""
     if unready.action.startswith(LIST_INSTANCES_COMMAND):
         causes = [
-            _find_finding(findings, f"server {row['address']}{suffix}", *_UNPROMOTABLE_SERVER_CODES)
+            _find_problem_by_subject_and_code(
+                findings, f"server {row['address']}{suffix}", *_UNPROMOTABLE_SERVER_CODES
+            )
             for row in source.get("instances", ())
             if row["may_promote"] and row["role"] != "source"
         ]
@@ -128,20 +141,29 @@ def _find_effects_of_source_faults(
 
 
 def _find_effects_of_server_faults(
-    report: ClusterHealthReport, channel: str, source: SyncerStatusData, findings: Sequence[Finding]
+    report: ClusterHealthReport,
+    channel: str,
+    source: SyncerStatusData,
+    findings: Sequence[HealthFinding],
 ) -> Iterator[_CauseAndEffect]:
     """Yield (consequence, cause, text) links between health problems of the same database server.
     For example, a replica's missing connection is a consequence of that server being down.
     """
-    status, names = report["cluster_status"], replica_names(report)
+    status, names = report["cluster_status"], build_replica_display_names(report)
     absent = status["away"] if status else ()
     away = {each["uuid"]: each for each in absent if each["channel"] == channel}
     for row in source.get("instances", ()):
         name = f"server {row['address']}" + (f" of channel {channel}" if channel else "")
-        kept = _find_finding(findings, name, "transactions-kept")
-        yield _find_finding(findings, name, "not-rejoined"), kept, ""
+        kept = _find_problem_by_subject_and_code(findings, name, "transactions-kept")
+        yield _find_problem_by_subject_and_code(findings, name, "not-rejoined"), kept, ""
         if row["identity"] in away:
-            missed = _find_finding(
+            missed = _find_problem_by_subject_and_code(
                 findings, f"replica {names.name_of_replica(away[row['identity']])}", "replica-away"
             )
-            yield missed, _find_finding(findings, name, "instance-down", "instance-replaced"), ""
+            yield (
+                missed,
+                _find_problem_by_subject_and_code(
+                    findings, name, "instance-down", "instance-replaced"
+                ),
+                "",
+            )

@@ -15,33 +15,35 @@ from kingbus.health.checks import (
     sources,
     warnings,
 )
-from kingbus.health.checks.finding import Finding
+from kingbus.health.checks.finding import HealthFinding
 from kingbus.health.report import ClusterHealthReport
 
-HEALTH_CHECK_FUNCTIONS: Final[tuple[Callable[[ClusterHealthReport], Iterable[Finding]], ...]] = (
-    members.check_majority,
+HEALTH_CHECK_FUNCTIONS: Final[
+    tuple[Callable[[ClusterHealthReport], Iterable[HealthFinding]], ...]
+] = (
+    members.find_leader_and_quorum_problems,
     members.check_absent_members,
     sources.check_waiting_commits,
     sources.check_database_servers,
-    sources.check_receivers,
-    sources.check_source_retention,
-    failed_requests.check_unreported_sources,
+    sources.find_sources_not_replicating,
+    sources.find_source_binlog_expiry_risks,
+    failed_requests.find_sources_with_unknown_status,
     failed_requests.check_failed_api_requests,
     replicas.check_refused_replicas,
     replicas.check_cut_off_replicas,
     replicas.check_disconnected_replicas,
-    warnings.check_member_problems,
+    warnings.convert_self_reported_problems,
     archives.check_archive_contents,
-    archives.check_archive_lag,
-    members.check_redundancy,
+    archives.find_archive_lag_problems,
+    members.find_fault_tolerance_problems,
     members.check_lagging_members,
     members.check_stopped_listeners,
     replicas.check_lagging_replicas,
-    sources.check_running_sources,
+    sources.find_problems_of_running_sources,
     sources.check_source_clocks,
-    machines.check_disk_space,
+    machines.find_disk_space_problems,
     machines.check_retention_time,
-    machines.check_disk_latency,
+    machines.find_slow_disk_problems,
     machines.open_files,
     members.check_mixed_versions,
 )
@@ -50,12 +52,12 @@ HEALTH_CHECK_FUNCTIONS: Final[tuple[Callable[[ClusterHealthReport], Iterable[Fin
 _SEVERITIES_WORST_FIRST: Final = ("down", "degraded", "warning")
 
 
-def find_problems(report: ClusterHealthReport, now: float) -> list[Finding]:
+def find_problems(report: ClusterHealthReport, now: float) -> list[HealthFinding]:
     """Run all health checks on the cluster's status in `report`, and return the detected problems
     with the most severe first. `now` is the current Unix time.
     """
     dated: ClusterHealthReport = {**report, "now": now}
-    found = causes.link_to_causes(
+    found = causes.link_problems_to_causes(
         dated, [finding for check in HEALTH_CHECK_FUNCTIONS for finding in check(dated)]
     )
     return sorted(found, key=lambda each: _SEVERITIES_WORST_FIRST.index(each.severity))

@@ -4,12 +4,12 @@ module does no I/O.
 
 from collections.abc import Iterator
 
-from kingbus.health.checks.finding import Finding, build_finding
-from kingbus.health.quorum import Quorum
+from kingbus.health.checks.finding import HealthFinding, build_finding
+from kingbus.health.quorum import RaftQuorumStatus
 from kingbus.health.report import ClusterHealthReport
 
 
-def build_node_silent_finding(admin: str, reason: str) -> Finding:
+def build_unreachable_node_finding(admin: str, reason: str) -> HealthFinding:
     """Build the health problem for a node whose admin API at `admin` did not answer. No other
     problem can be reported then, because nothing is known about the cluster.
     """
@@ -17,13 +17,13 @@ def build_node_silent_finding(admin: str, reason: str) -> Finding:
     return build_finding("node-silent", f"node {admin}", problem, cause=reason, text=reason)
 
 
-def check_unreported_sources(report: ClusterHealthReport) -> Iterator[Finding]:
+def find_sources_with_unknown_status(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Report each source server whose replication status could not be fetched from the leader. A
     request that was denied for lack of permission is not reported.
     """
-    if not Quorum(report["cluster"]).has_leader:
+    if not RaftQuorumStatus(report["cluster"]).has_leader:
         # Do not report the source's status as unknown if the cluster has no leader to ask.
-        # `members.check_majority` already reports the missing leader.
+        # `members.find_leader_and_quorum_problems` already reports the missing leader.
         return
     for channel, source in {"": report["source"], **report["named_sources"]}.items():
         if source.get("status") is None and not source.get("forbidden"):
@@ -36,9 +36,9 @@ def check_unreported_sources(report: ClusterHealthReport) -> Iterator[Finding]:
             ).with_channel_name(channel)
 
 
-def check_failed_api_requests(report: ClusterHealthReport) -> Iterator[Finding]:
+def check_failed_api_requests(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Yield a health problem for each admin API request that failed while the cluster's status was
-    collected. `check_unreported_sources` covers requests for a source server's status.
+    collected. `find_sources_with_unknown_status` covers requests for a source server's status.
     """
     for path, error in report["failed"].items():
         yield build_finding(

@@ -1,4 +1,4 @@
-"""Defines `Finding`, one health problem as `kingbus status` and `kingbus doctor` show it, and
+"""Defines `HealthFinding`, one health problem as `kingbus status` and `kingbus doctor` show it, and
 merges related problems for display. Default severities and advice come from `health.table`. This
 module does no I/O.
 """
@@ -14,7 +14,7 @@ from kingbus.api_types import MeasuresData, ProblemData
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.problems import GENERIC_WARNING_CODE, Severity
-from kingbus.texts import add_channel_option
+from kingbus.texts import add_channel_option_to_commands
 
 # The levels OK, WARNING and BROKEN appear in `kingbus doctor --json` and decide that command's exit
 # code. They are separate from a problem's severity (warning, degraded or down), which the text
@@ -28,7 +28,7 @@ BROKEN: Final = "BROKEN"
 """The `kingbus doctor` level of a problem that means that something has already stopped working. It
 makes the command exit with status 2.
 """
-EXIT_CODES: Final = {OK: 0, WARNING: 1, BROKEN: 2}
+EXIT_CODE_BY_LEVEL: Final = {OK: 0, WARNING: 1, BROKEN: 2}
 LISTED_NAMES_MAX: Final = 3
 
 _COMMAND_PREFIX: Final = "kingbus "
@@ -53,7 +53,7 @@ class CauseLink(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Finding:
+class HealthFinding:
     """One health problem that `kingbus status` or `kingbus doctor` reports, with its severity,
     cause and remedy. `subject` names what is affected: a cluster member, a source server, a
     replica, the binlog archive or the whole cluster.
@@ -98,7 +98,7 @@ class Finding:
     """
 
     @property
-    def level(self) -> str:
+    def doctor_level(self) -> str:
         """This problem's level in the output of `kingbus doctor --json`: BROKEN if something has
         stopped working, and otherwise WARNING.
         """
@@ -111,7 +111,7 @@ class Finding:
         keys = ("code", "severity", "subject", "text", "action")
         return {key: getattr(self, key) for key in keys}
 
-    def with_channel_name(self, channel: str) -> "Finding":
+    def with_channel_name(self, channel: str) -> "HealthFinding":
         """Return a copy of this problem for a named replication channel: its suggested commands get
         `--channel`, and its headline names the channel.
         """
@@ -119,12 +119,12 @@ class Finding:
             return self
         return replace(
             self,
-            action=add_channel_option(self.action, channel),
-            advice=add_channel_option(self.advice, channel),
+            action=add_channel_option_to_commands(self.action, channel),
+            advice=add_channel_option_to_commands(self.advice, channel),
             headline=self.headline and f"channel {channel}: {self.headline}",
         )
 
-    def with_options(self, **options: str) -> "Finding":
+    def copy_with_connection_options(self, **options: str) -> "HealthFinding":
         """Return a copy of this problem in which each suggested kingbus command has the connection
         `options`, such as `--admin`, so that it can be pasted and run.
 
@@ -163,17 +163,17 @@ class Finding:
 
 def build_finding(
     code: str, subject: str, problem: str, *, is_mild: bool = False, **texts: str
-) -> Finding:
+) -> HealthFinding:
     """Build a health problem with the given `code` for the node or server `subject`.
 
-    `texts` sets fields of `Finding`, such as `cause` and `action`. Other fields get their defaults
-    from `PROBLEM_KINDS_BY_CODE`. `is_mild` lowers the severity to a warning.
+    `texts` sets fields of `HealthFinding`, such as `cause` and `action`. Other fields get their
+    defaults from `PROBLEM_KINDS_BY_CODE`. `is_mild` lowers the severity to a warning.
     """
     kind = PROBLEM_KINDS_BY_CODE[code]
     assert kind.only_warning_if or not is_mild, f"the table does not say when {code} is mild"
     action = texts.get("action") or kind.action
     advice = texts.get("advice") or ("" if texts.get("action") else kind.advice)
-    return Finding(
+    return HealthFinding(
         code=code,
         severity="warning" if is_mild else kind.severity,
         breaks_functionality=kind.breaks_functionality and not is_mild,
@@ -188,10 +188,10 @@ def build_finding(
     )
 
 
-def finding_from_member(
+def finding_from_member_problem(
     problem: ProblemData, subject: str, *, is_mild: bool = False, **texts: str
-) -> Finding:
-    """Convert a problem from a member's status reply into a `Finding`.
+) -> HealthFinding:
+    """Convert a problem from a member's status reply into a `HealthFinding`.
 
     If the problem's code is unknown, because the member runs a newer version, the severity that the
     member reported is used.
@@ -209,19 +209,19 @@ def finding_from_member(
     return build_finding(code, subject, problem["text"], is_mild=is_mild, **texts)
 
 
-def group_findings(findings: Iterable[Finding]) -> list[Finding]:
+def condense_findings_for_display(findings: Iterable[HealthFinding]) -> list[HealthFinding]:
     """Condense the list of health problems for display: fold consequences into their causes, and
     merge identical problems of several nodes or replicas into one entry.
     """
     return merge_identical_problems(_merge_effects_into_causes(list(findings)))
 
 
-def _merge_effects_into_causes(findings: Sequence[Finding]) -> list[Finding]:
+def _merge_effects_into_causes(findings: Sequence[HealthFinding]) -> list[HealthFinding]:
     """Fold each health problem that is only a consequence into the problem that causes it. The
     merged entry takes the list position of whichever of the two came first.
     """
     causes = {(each.code, each.subject): each for each in findings if each.follows is None}
-    groups: dict[Finding, list[Finding]] = {}
+    groups: dict[HealthFinding, list[HealthFinding]] = {}
     for found in findings:
         cause = found.follows and causes.get((found.follows.code, found.follows.subject))
         if cause:
@@ -231,7 +231,7 @@ def _merge_effects_into_causes(findings: Sequence[Finding]) -> list[Finding]:
     return [reduce(_merge_effect_into_cause, some, cause) for cause, some in groups.items()]
 
 
-def _merge_effect_into_cause(cause: Finding, consequence: Finding) -> Finding:
+def _merge_effect_into_cause(cause: HealthFinding, consequence: HealthFinding) -> HealthFinding:
     """Combine a health problem and its consequence into one entry. The entry keeps the remedy for
     the cause, and takes the code and severity of the more severe problem.
     """
@@ -254,11 +254,11 @@ def _merge_effect_into_cause(cause: Finding, consequence: Finding) -> Finding:
     )
 
 
-def merge_identical_problems(findings: Iterable[Finding]) -> list[Finding]:
+def merge_identical_problems(findings: Iterable[HealthFinding]) -> list[HealthFinding]:
     """Merge health problems that differ only in the affected node or replica into a single problem
     that names all of them, to shorten the output.
     """
-    alike: dict[tuple[str, ...], list[Finding]] = {}
+    alike: dict[tuple[str, ...], list[HealthFinding]] = {}
     for found in findings:
         own = found.problem, found.cause, found.action, found.advice
         what = (found.plural,) if found.plural else own
@@ -266,7 +266,7 @@ def merge_identical_problems(findings: Iterable[Finding]) -> list[Finding]:
     return [some[0] if len(some) == 1 else _merge_findings(some) for some in alike.values()]
 
 
-def _merge_findings(some: Sequence[Finding]) -> Finding:
+def _merge_findings(some: Sequence[HealthFinding]) -> HealthFinding:
     first = some[0]
     if not first.plural:
         subject = ", ".join(dict.fromkeys(found.subject for found in some))
@@ -304,7 +304,7 @@ def iter_member_measurements(report: ClusterHealthReport) -> Iterator[tuple[str,
             yield member["name"], measures
 
 
-def sort_by_severity(findings: Iterable[Finding]) -> list[Finding]:
+def sort_by_severity(findings: Iterable[HealthFinding]) -> list[HealthFinding]:
     """Sort health problems with the most severe first. Within one severity, problems where
     something has stopped working come first, and the order is otherwise unchanged.
     """
@@ -314,8 +314,10 @@ def sort_by_severity(findings: Iterable[Finding]) -> list[Finding]:
     )
 
 
-def worst_finding_level(findings: Iterable[Finding]) -> str:
+def worst_finding_level(findings: Iterable[HealthFinding]) -> str:
     """Return the overall `status` for `kingbus doctor --json`: BROKEN or WARNING according to the
     worst health problem, or OK if there are no problems.
     """
-    return max((found.level for found in findings), key=EXIT_CODES.__getitem__, default=OK)
+    return max(
+        (found.doctor_level for found in findings), key=EXIT_CODE_BY_LEVEL.__getitem__, default=OK
+    )

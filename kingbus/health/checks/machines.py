@@ -5,13 +5,13 @@
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus.health.checks.finding import Finding, build_finding, iter_member_measurements
+from kingbus.health.checks.finding import HealthFinding, build_finding, iter_member_measurements
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.status_rows import receiver_status_by_channel
-from kingbus.health.summary import LAG_WARNING_SECONDS, format_duration_rounded_down
+from kingbus.health.summary import REPLICA_LAG_WARNING_SECONDS, format_duration_rounded_down
 from kingbus.inputs.units import format_size
 
-SLOW_WRITE_SECONDS: Final = 0.5
+SLOW_RAFT_LOG_WRITE_SECONDS: Final = 0.5
 """A member's disk is reported as slow if writes to its Raft log take longer than this, because Raft
 heartbeats may then be late. etcd warns at the same value.
 """
@@ -40,7 +40,7 @@ def _smallest_reserve_data_size(report: ClusterHealthReport) -> tuple[int, str]:
     return smallest, f"the smallest reserve-data-size is {format_size(smallest)} (on {whose})"
 
 
-def check_disk_space(report: ClusterHealthReport) -> Iterator[Finding]:
+def find_disk_space_problems(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Yield a health problem for each member whose disk will fill up before the stored binlogs
     reach `reserve-data-size`, the size at which old binlog files are purged.
     """
@@ -58,7 +58,7 @@ def check_disk_space(report: ClusterHealthReport) -> Iterator[Finding]:
             )
 
 
-def check_retention_time(report: ClusterHealthReport) -> Iterator[Finding]:
+def check_retention_time(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Warn if `reserve-data-size` is too small to keep binlogs for `retain.replicas-for`, the time
     for which a replica may stay disconnected, at the source's current write rate.
 
@@ -71,7 +71,7 @@ def check_retention_time(report: ClusterHealthReport) -> Iterator[Finding]:
     sources = receiver_status_by_channel(report).values()
     if any(
         each["status"] != "running"
-        or (each.get("seconds_behind_source") or 0) > LAG_WARNING_SECONDS
+        or (each.get("seconds_behind_source") or 0) > REPLICA_LAG_WARNING_SECONDS
         for each in sources
     ):
         return
@@ -102,13 +102,13 @@ def check_retention_time(report: ClusterHealthReport) -> Iterator[Finding]:
     )
 
 
-def check_disk_latency(report: ClusterHealthReport) -> Iterator[Finding]:
+def find_slow_disk_problems(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Yield a health problem for each cluster member whose slowest 1% of Raft log writes take
-    longer than `SLOW_WRITE_SECONDS`.
+    longer than `SLOW_RAFT_LOG_WRITE_SECONDS`.
     """
     for name, measures in iter_member_measurements(report):
         seconds = measures["write_seconds"]
-        if seconds is not None and seconds > SLOW_WRITE_SECONDS:
+        if seconds is not None and seconds > SLOW_RAFT_LOG_WRITE_SECONDS:
             yield build_finding(
                 "disk-slow",
                 name,
@@ -117,7 +117,7 @@ def check_disk_latency(report: ClusterHealthReport) -> Iterator[Finding]:
             )
 
 
-def open_files(report: ClusterHealthReport) -> Iterator[Finding]:
+def open_files(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Report members that are near their limit of open files, and so are about to refuse
     connections.
     """

@@ -6,18 +6,18 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from kingbus.health.checks.finding import Finding, build_finding
-from kingbus.health.checks.warnings import member_problems
-from kingbus.health.quorum import Quorum
+from kingbus.health.checks.finding import HealthFinding, build_finding
+from kingbus.health.checks.warnings import list_self_reported_problems
+from kingbus.health.quorum import RaftQuorumStatus
 from kingbus.health.report import ClusterHealthReport
-from kingbus.health.status_rows import member_rows
+from kingbus.health.status_rows import build_member_table_rows
 from kingbus.health.summary import (
     describe_copy_progress,
     format_duration_rounded_down,
     is_replica_listener_missing,
 )
 from kingbus.health.table import ADD_VOTERS_ADVICE
-from kingbus.inputs.addresses import Address, Url
+from kingbus.inputs.addresses import Address, MemberUrl
 from kingbus.inputs.units import format_size
 from kingbus.texts import format_shell_arguments, quote_shell_word
 
@@ -33,24 +33,24 @@ _WILDCARD_BIND_ADDRESSES: Final = frozenset({"", "0.0.0.0", "::"})  # noqa: S104
 _REPAIR_NETWORK_ADVICE: Final = "repair the network between the members' peer-urls"
 
 
-def _members_with_leader(report: ClusterHealthReport) -> list[str]:
+def _members_reporting_a_leader(report: ClusterHealthReport) -> list[str]:
     """If the queried node knows no Raft leader, return the names of the members whose admin API
     says that they do have a leader. A non-empty result means that the queried node is partitioned
     from the cluster.
     """
-    if Quorum(report["cluster"]).has_leader:
+    if RaftQuorumStatus(report["cluster"]).has_leader:
         return []
     return [name for name, port in report.get("admin_ports", {}).items() if port == "led"]
 
 
-def check_majority(report: ClusterHealthReport) -> Iterator[Finding]:
+def find_leader_and_quorum_problems(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Report a cluster without a leader or without a majority of voters, or a node that is cut off
     from the others.
     """
-    quorum, ports = Quorum(report["cluster"]), report.get("admin_ports", {})
+    quorum, ports = RaftQuorumStatus(report["cluster"]), report.get("admin_ports", {})
     if quorum.has_leader:
         return
-    if others := _members_with_leader(report):
+    if others := _members_reporting_a_leader(report):
         own = report["node"]["name"]
         yield build_finding(
             "node-cut-off",
@@ -58,7 +58,8 @@ def check_majority(report: ClusterHealthReport) -> Iterator[Finding]:
             "this node cannot reach the other members, which have a leader",
             headline=f"node {own} cannot reach the other members, which have a leader",
             advice=f"{_REPAIR_NETWORK_ADVICE}. Meanwhile get the cluster's status from "
-            f"another member: `kingbus doctor --admin {_admin_url(report, others[0])}`",
+            "another member: `kingbus doctor --admin "
+            f"{_shell_quoted_admin_url(report, others[0])}`",
         )
         return
     problem = f"nothing new is stored: {quorum}"
@@ -93,15 +94,15 @@ def check_majority(report: ClusterHealthReport) -> Iterator[Finding]:
     )
 
 
-def check_absent_members(report: ClusterHealthReport) -> Iterator[Finding]:
+def check_absent_members(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Report members that are down, or that run but do not answer."""
-    if _members_with_leader(report):
+    if _members_reporting_a_leader(report):
         # Do not report the other members as down. They have a Raft leader, so it is the queried
         # node that is partitioned from the cluster.
         return
-    rows = member_rows(report)
+    rows = build_member_table_rows(report)
     silent = [each["name"] for each in rows if each["state"] == "no answer"]
-    quorum = Quorum(report["cluster"], silent)
+    quorum = RaftQuorumStatus(report["cluster"], silent)
     no_answer = f"no answer from {', '.join(silent)}"
     for member in rows:
         if member["state"] == "up":
@@ -130,7 +131,7 @@ def check_absent_members(report: ClusterHealthReport) -> Iterator[Finding]:
 
 
 def _advice_for_down_member(
-    member: Mapping[str, Any], *, is_stopped: bool, quorum: Quorum
+    member: Mapping[str, Any], *, is_stopped: bool, quorum: RaftQuorumStatus
 ) -> dict[str, str]:
     name = member["name"]
     if member.get("has_ended"):
@@ -152,17 +153,21 @@ def _advice_for_down_member(
     return {"action": action, "advice": advice}
 
 
-def check_redundancy(report: ClusterHealthReport) -> Iterator[Finding]:
+def find_fault_tolerance_problems(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Yield a health problem if the loss of one more node would stop the cluster, because it has
     only two Raft voters or was rebuilt from a single surviving member.
     """
-    quorum, status = Quorum(report["cluster"]), report["cluster_status"]
-    recovered = [pair for pair in member_problems(report) if pair[1]["code"] == "no-redundancy"]
+    quorum, status = RaftQuorumStatus(report["cluster"]), report["cluster_status"]
+    recovered = [
+        pair for pair in list_self_reported_problems(report) if pair[1]["code"] == "no-redundancy"
+    ]
     if not recovered and (len(quorum.voters) != 2 or not quorum.has_leader):
         return
     action = _advice_to_promote_learner(report, quorum)
     advice = (
-        "" if action else ADD_VOTERS_ADVICE.format(via=_admin_url(report, report["node"]["name"]))
+        ""
+        if action
+        else ADD_VOTERS_ADVICE.format(via=_shell_quoted_admin_url(report, report["node"]["name"]))
     )
     for name, each in recovered:
         yield build_finding(
@@ -185,11 +190,13 @@ def check_redundancy(report: ClusterHealthReport) -> Iterator[Finding]:
     yield replace(found, leaves_no_fault_tolerance=True)
 
 
-def _advice_to_promote_learner(report: ClusterHealthReport, quorum: Quorum) -> str:
+def _advice_to_promote_learner(report: ClusterHealthReport, quorum: RaftQuorumStatus) -> str:
     """Return advice on how to restore fault tolerance by turning a Raft learner (a non-voting
     member) into a voter, or "" if no learner is available.
     """
-    coming = [each["name"] for each in member_rows(report) if each.get("awaits_promotion")]
+    coming = [
+        each["name"] for each in build_member_table_rows(report) if each.get("awaits_promotion")
+    ]
     learners = [each["name"] for each in report["cluster"] if each["isLearner"]]
     ready = [name for name in learners if name not in quorum.lost]
     if catching_up := [name for name in ready if name in coming]:
@@ -207,9 +214,9 @@ def _advice_to_promote_learner(report: ClusterHealthReport, quorum: Quorum) -> s
     return ""
 
 
-def check_lagging_members(report: ClusterHealthReport) -> Iterator[Finding]:
+def check_lagging_members(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Report members that lag behind the leader by too many bytes or for too long."""
-    status, quorum = report["cluster_status"], Quorum(report["cluster"])
+    status, quorum = report["cluster_status"], RaftQuorumStatus(report["cluster"])
     # Check the queried node separately from the member list. A new node that is still copying its
     # data from another member may not appear in its own list yet.
     members = [report["node"], *(status["members"] if status else ())]
@@ -241,7 +248,7 @@ def _describe_lag(member: Mapping[str, Any]) -> str:
     return f"{amount}{format_duration_rounded_down(seconds)} behind the leader"
 
 
-def check_stopped_listeners(report: ClusterHealthReport) -> Iterator[Finding]:
+def check_stopped_listeners(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Yield a health problem for each running member whose MySQL port for replicas is closed.
 
     Nothing is reported if no member has such a port open, unless disconnected replicas need a
@@ -259,7 +266,7 @@ def check_stopped_listeners(report: ClusterHealthReport) -> Iterator[Finding]:
         # URL and its listener for replicas only after it has caught up with the leader.
         is_arriving = member.get("awaits_promotion") and not is_needed
         if not member["listener"] and not is_arriving:
-            address = member.get("stopped_listener") or _suggest_listener(
+            address = member.get("stopped_listener") or _suggest_replica_listen_address(
                 report, member["name"], taken
             )
             user = member.get("listener_user") or next(iter(users), "USER")
@@ -269,21 +276,24 @@ def check_stopped_listeners(report: ClusterHealthReport) -> Iterator[Finding]:
                 "the member's listener is not running, so no replica can attach to it",
                 is_mild=not is_needed,
                 headline="no member listens for replicas",
-                action=f"kingbus server start --admin {_admin_url(report, member['name'])} "
+                action="kingbus server start --admin "
+                f"{_shell_quoted_admin_url(report, member['name'])} "
                 f"--addr {quote_shell_word(address or 'HOST:PORT')} "
                 f"--user {quote_shell_word(user)} "
                 "--password-file FILE",
             )
 
 
-def _suggest_listener(report: ClusterHealthReport, name: str, taken: Sequence[str]) -> str:
+def _suggest_replica_listen_address(
+    report: ClusterHealthReport, name: str, taken: Sequence[str]
+) -> str:
     """Suggest the host:port on which member `name` should serve MySQL replicas, modelled on the
     addresses `taken` that the other members use. Return "" if those addresses follow no common
     pattern.
     """
     try:
         hosts = {
-            each["name"]: Url.parse(url).address.host
+            each["name"]: MemberUrl.parse(url).address.host
             for each in report["cluster"]
             for url in each["peerURLs"][:1]
         }
@@ -298,13 +308,13 @@ def _suggest_listener(report: ClusterHealthReport, name: str, taken: Sequence[st
     return taken[0] if all(each.host in _WILDCARD_BIND_ADDRESSES for each in others) else ""
 
 
-def _admin_url(report: ClusterHealthReport, name: str) -> str:
+def _shell_quoted_admin_url(report: ClusterHealthReport, name: str) -> str:
     """Return a member's admin URL quoted for a shell, or the placeholder "URL" if it is unknown."""
     urls = next((each["adminURLs"] for each in report["cluster"] if each["name"] == name), None)
     return quote_shell_word(urls[0]) if urls else "URL"
 
 
-def check_mixed_versions(report: ClusterHealthReport) -> Iterator[Finding]:
+def check_mixed_versions(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Report members that run different versions of kingbus."""
     running: dict[str, list[str]] = {}
     for member in report["cluster"]:

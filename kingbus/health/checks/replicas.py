@@ -9,20 +9,24 @@ from typing import Final
 
 from kingbus.api_types import SeenReplicaData
 from kingbus.health import replica_states
-from kingbus.health.checks.finding import Finding, build_finding
-from kingbus.health.checks.warnings import member_problems
-from kingbus.health.report import ClusterHealthReport, attached_replicas
-from kingbus.health.status_rows import member_rows, receiver_status_by_channel, replica_names
+from kingbus.health.checks.finding import HealthFinding, build_finding
+from kingbus.health.checks.warnings import list_self_reported_problems
+from kingbus.health.report import ClusterHealthReport, list_connected_replicas
+from kingbus.health.status_rows import (
+    build_member_table_rows,
+    build_replica_display_names,
+    receiver_status_by_channel,
+)
 from kingbus.health.summary import (
-    CUT_OFF_WARNING_SECONDS,
-    cut_off_urgency_key,
+    NEEDED_FILE_PURGE_WARNING_SECONDS,
     describe_time_until_cut_off,
     format_duration_rounded_down,
+    soonest_purge_sort_key,
 )
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE
-from kingbus.mysql.versions import MANAGED_SOURCE_LIST_VERSION, parse_server_version
+from kingbus.mysql.versions import MANAGED_FAILOVER_MYSQL_VERSION_MIN, parse_server_version
 from kingbus.texts import (
-    add_channel_option,
+    add_channel_option_to_commands,
     format_instance_add_command,
     format_instance_seed_command,
     format_shell_arguments,
@@ -49,22 +53,22 @@ _DEFAULT_REFUSAL_TEXTS: Final = (
     "its Last_IO_Error has the reason",
     PROBLEM_KINDS_BY_CODE["replica-does-not-fit"].advice,
 )
-_CUT_OFF_SOON_TEXT: Final = "will be cut off within the hour"
+_NEEDED_FILE_PURGED_SOON_TEXT: Final = "will be cut off within the hour"
 
 
-def check_refused_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
+def check_refused_replicas(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Yield a health problem for each replica whose binlog request kingbus rejected with MySQL
     error 1236. Such a replica does not reconnect by itself.
     """
-    status, names = report["cluster_status"], replica_names(report)
+    status, names = report["cluster_status"], build_replica_display_names(report)
     found = [each for each in status["away"] if each.get("refusal")] if status else []
-    counts = Counter(_absent_replica_state(report, replica) for replica in found)
+    counts = Counter(_disconnected_replica_state(report, replica) for replica in found)
     for replica in found:
         cause, advice = _CAUSE_AND_ADVICE_BY_REFUSAL.get(
             replica["refusal"] or "", _DEFAULT_REFUSAL_TEXTS
         )
         name = f"replica {names.name_of_replica(replica)}"
-        state = _absent_replica_state(report, replica)
+        state = _disconnected_replica_state(report, replica)
         who = f"{name} is" if counts[state] == 1 else f"{counts[state]} replicas are"
         how = f"{state} with error 1236"
         yield build_finding(
@@ -75,18 +79,18 @@ def check_refused_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
             headline=f"{who} {how}",
             plural=f"are {how} (each because {cause})",
             cause=cause,
-            action=_rebuild_advice(replica) if state == "cut off" else "",
-            advice=f"{advice}. {_forget_advice(replica)}",
+            action=_advice_to_rebuild_replica(replica) if state == "cut off" else "",
+            advice=f"{advice}. {_advice_to_forget_replica(replica)}",
         )
 
 
-def check_cut_off_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
+def check_cut_off_replicas(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Yield a health problem for each disconnected replica whose last-read binlog file has since
     been purged, and is not available from the binlog archive either.
     """
-    names = replica_names(report)
-    for replica in _absent_replicas(report):
-        if _absent_replica_state(report, replica) == "cut off":
+    names = build_replica_display_names(report)
+    for replica in _list_disconnected_replicas(report):
+        if _disconnected_replica_state(report, replica) == "cut off":
             yield build_finding(
                 "replica-cut-off",
                 f"replica {names.name_of_replica(replica)}",
@@ -100,25 +104,27 @@ def check_cut_off_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
                 action=PROBLEM_KINDS_BY_CODE["replica-away"].action,
                 advice="on the replica: `START REPLICA`. If that fails with error 1236, the "
                 "replica lacks purged transactions. Then rebuild it: "
-                f"`{format_instance_seed_command()}`. " + _forget_advice(replica),
+                f"`{format_instance_seed_command()}`. " + _advice_to_forget_replica(replica),
             )
 
 
-def check_disconnected_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
+def check_disconnected_replicas(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Yield a health problem for each disconnected replica whose binlog files are still available,
     so that it could resume. The severity is only a warning, unless most replicas are disconnected.
     """
     names, most, unlisted = (
-        replica_names(report),
-        _describe_majority_absence(report),
+        build_replica_display_names(report),
+        _describe_most_replicas_away(report),
         _describe_silent_member_cause(report),
     )
-    for replica in _absent_replicas(report):
-        if _absent_replica_state(report, replica) == "cut off":
+    for replica in _list_disconnected_replicas(report):
+        if _disconnected_replica_state(report, replica) == "cut off":
             continue
         name, left = f"replica {names.name_of_replica(replica)}", replica["seconds_until_cut_off"]
         is_urgent = (
-            left is not None and left < CUT_OFF_WARNING_SECONDS and not replica["is_cut_off"]
+            left is not None
+            and left < NEEDED_FILE_PURGE_WARNING_SECONDS
+            and not replica["is_cut_off"]
         )
         soon = f", and {describe_time_until_cut_off(left or 0)}" if is_urgent else ""
         code = "replica-cut-off-soon" if is_urgent else "replica-away"
@@ -129,22 +135,24 @@ def check_disconnected_replicas(report: ClusterHealthReport) -> Iterator[Finding
             is_mild=not most,
             text=f"{name} is away{soon}",
             headline=most,
-            plural="are away" + (f", and {_CUT_OFF_SOON_TEXT}" if is_urgent else ""),
+            plural="are away" + (f", and {_NEEDED_FILE_PURGED_SOON_TEXT}" if is_urgent else ""),
             cause=f"the replica was last attached at {replica['last_seen']}: it was stopped, "
             f"got an error, or cannot reach the members{unlisted}",
-            advice=f"{PROBLEM_KINDS_BY_CODE[code].advice}. {_forget_advice(replica)}",
+            advice=f"{PROBLEM_KINDS_BY_CODE[code].advice}. {_advice_to_forget_replica(replica)}",
         )
         yield _add_advice_to_move_replica(found, report, replica)
 
 
 def _add_advice_to_move_replica(
-    found: Finding, report: ClusterHealthReport, replica: SeenReplicaData
-) -> Finding:
+    found: HealthFinding, report: ClusterHealthReport, replica: SeenReplicaData
+) -> HealthFinding:
     """If a cluster member is down, extend the health problem `found` of a disconnected replica with
     advice to point the replica at another member. The replica may be configured with only the dead
     member's address.
     """
-    down = " or ".join(row["name"] for row in member_rows(report) if row["state"] == "down")
+    down = " or ".join(
+        row["name"] for row in build_member_table_rows(report) if row["state"] == "down"
+    )
     channel = replica["channel"]
     if not down or (source := receiver_status_by_channel(report).get(channel)) is None:
         return found
@@ -153,19 +161,21 @@ def _add_advice_to_move_replica(
         move = f"If it knows only {down}, start that member, or point the replica at another"
         return replace(found, action=f"{found.action}. {move}", advice=f"{found.advice}. {move}")
     row = rows[0]
-    if parse_server_version(row["version"] or "").is_mysql_at_least(*MANAGED_SOURCE_LIST_VERSION):
+    if parse_server_version(row["version"] or "").is_mysql_at_least(
+        *MANAGED_FAILOVER_MYSQL_VERSION_MIN
+    ):
         return found
     command = format_instance_add_command(row["address"]) + (
         "" if row["may_promote"] else " --no-promote"
     )
-    command = add_channel_option(command, channel)
+    command = add_channel_option_to_commands(command, channel)
     advice = f"if it knows only {down}, move it: `{command}`. Otherwise, {found.advice}"
     # Clear `plural` so that this problem is not merged with those of other replicas in the output,
     # because each replica needs its own command.
     return replace(found, action=command, advice=advice, plural="")
 
 
-def _describe_majority_absence(report: ClusterHealthReport) -> str:
+def _describe_most_replicas_away(report: ClusterHealthReport) -> str:
     """Return a text such as "3 of 4 replicas are away" if most known replicas are disconnected, and
     otherwise "".
 
@@ -173,7 +183,9 @@ def _describe_majority_absence(report: ClusterHealthReport) -> str:
     counted as disconnected.
     """
     status = report["cluster_status"]
-    if status is None or any(each["code"] == "version-old" for _, each in member_problems(report)):
+    if status is None or any(
+        each["code"] == "version-old" for _, each in list_self_reported_problems(report)
+    ):
         return ""
     known = len(status["away"]) + len(status["replicas"])
     count = len(status["away"]) - sum(each["replicas_left_out"] for each in status["members"])
@@ -182,7 +194,9 @@ def _describe_majority_absence(report: ClusterHealthReport) -> str:
     # Replicas that stopped with error 1236 or whose binlog files are purged are reported
     # separately. So leave them out of the number in the text, although they counted towards the
     # majority above.
-    count -= sum(_absent_replica_state(report, replica) != "away" for replica in status["away"])
+    count -= sum(
+        _disconnected_replica_state(report, replica) != "away" for replica in status["away"]
+    )
     return f"{max(count, 1)} of {known} replicas {'are' if count > 1 else 'is'} away"
 
 
@@ -191,7 +205,7 @@ def _describe_silent_member_cause(report: ClusterHealthReport) -> str:
     connected to a cluster member that does not answer status requests. Return "" if there is no
     such member.
     """
-    silent = [row["name"] for row in member_rows(report) if row["state"] == "no answer"]
+    silent = [row["name"] for row in build_member_table_rows(report) if row["state"] == "no answer"]
     return (
         f". Or the replica is still connected to member {', '.join(silent)}, which gives no answer"
         if silent
@@ -206,14 +220,14 @@ def _replica_forget_command(replica: SeenReplicaData) -> str:
     )
 
 
-def _forget_advice(replica: SeenReplicaData) -> str:
+def _advice_to_forget_replica(replica: SeenReplicaData) -> str:
     return (
         "If the replica is gone for good, or has a new server_uuid: "
         f"`{_replica_forget_command(replica)}`"
     )
 
 
-def _rebuild_advice(replica: SeenReplicaData) -> str:
+def _advice_to_rebuild_replica(replica: SeenReplicaData) -> str:
     """Return the advice to rebuild a replica that needs purged binlog files, and to run `kingbus
     replica forget` if its server_uuid changes. The old UUID would otherwise be reported as
     disconnected for a day.
@@ -224,27 +238,27 @@ def _rebuild_advice(replica: SeenReplicaData) -> str:
     )
 
 
-def _absent_replicas(report: ClusterHealthReport) -> list[SeenReplicaData]:
+def _list_disconnected_replicas(report: ClusterHealthReport) -> list[SeenReplicaData]:
     """List the known replicas that are disconnected, except those that kingbus rejected with error
     1236. Replicas whose needed binlog files will be purged soonest come first.
     """
     status = report["cluster_status"]
     found = status["away"] if status else ()
-    return sorted((each for each in found if not each.get("refusal")), key=cut_off_urgency_key)
+    return sorted((each for each in found if not each.get("refusal")), key=soonest_purge_sort_key)
 
 
-def check_lagging_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
+def check_lagging_replicas(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Yield a health problem for each connected replica that receives transactions more than
-    `LAG_WARNING_SECONDS` after kingbus has received them.
+    `REPLICA_LAG_WARNING_SECONDS` after kingbus has received them.
     """
-    names, kind = replica_names(report), PROBLEM_KINDS_BY_CODE["replica-slow"]
-    for replica in sorted(attached_replicas(report), key=cut_off_urgency_key):
-        if replica_states.state_of_attached_replica(replica) != "lagging":
+    names, kind = build_replica_display_names(report), PROBLEM_KINDS_BY_CODE["replica-slow"]
+    for replica in sorted(list_connected_replicas(report), key=soonest_purge_sort_key):
+        if replica_states.state_of_connected_replica(replica) != "lagging":
             continue
         lag = f", {format_duration_rounded_down(replica['lag_seconds'])} behind in receiving"
         left = replica.get("seconds_until_cut_off")
         name = f"replica {names.name_of_replica(replica)}"
-        is_urgent = left is not None and left < CUT_OFF_WARNING_SECONDS
+        is_urgent = left is not None and left < NEEDED_FILE_PURGE_WARNING_SECONDS
         soon = f", and {describe_time_until_cut_off(left or 0)}" if is_urgent else ""
         yield build_finding(
             "replica-cut-off-soon" if is_urgent else "replica-slow",
@@ -253,14 +267,14 @@ def check_lagging_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
             is_mild=is_urgent,
             text=f"{name} is lagging{soon or lag}",
             plural="are lagging"
-            + (f", and {_CUT_OFF_SOON_TEXT}" if is_urgent else " by more than a minute"),
+            + (f", and {_NEEDED_FILE_PURGED_SOON_TEXT}" if is_urgent else " by more than a minute"),
             cause=kind.cause,
             action=kind.action,
             advice=kind.advice,
         )
 
 
-def _absent_replica_state(
+def _disconnected_replica_state(
     report: ClusterHealthReport, replica: SeenReplicaData
-) -> replica_states.State:
-    return replica_states.state_of_absent_replica(replica, report["archive"])
+) -> replica_states.ReplicaState:
+    return replica_states.state_of_disconnected_replica(replica, report["archive"])

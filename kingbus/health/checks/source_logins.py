@@ -5,7 +5,7 @@ another account (`--queries-as`). This module does no I/O.
 from collections.abc import Iterable, Iterator
 
 from kingbus.api_types import SourceLoginData
-from kingbus.health.checks.finding import Finding, build_finding
+from kingbus.health.checks.finding import HealthFinding, build_finding
 from kingbus.texts import escape_and_truncate, format_shell_arguments
 
 
@@ -16,7 +16,7 @@ def format_user_name(login: SourceLoginData) -> str:
     return escape_and_truncate(f"user {login['name']}@{login['host']}".removesuffix("@%"))
 
 
-def check_refused_source_logins(logins: Iterable[SourceLoginData]) -> Iterator[Finding]:
+def find_refused_queries_as_logins(logins: Iterable[SourceLoginData]) -> Iterator[HealthFinding]:
     """Report each relay user whose forwarded queries fail because the source server refuses the
     `--queries-as` account. An unreachable source is reported by other checks.
     """

@@ -7,9 +7,9 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.api_types import SyncerStatusData
-from kingbus.health.checks.finding import Finding, build_finding, finding_from_member
-from kingbus.health.checks.warnings import member_problems
-from kingbus.health.quorum import Quorum
+from kingbus.health.checks.finding import HealthFinding, build_finding, finding_from_member_problem
+from kingbus.health.checks.warnings import list_self_reported_problems
+from kingbus.health.quorum import RaftQuorumStatus
 from kingbus.health.released_texts import get_receiver_error_code
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.source_effects import (
@@ -19,7 +19,7 @@ from kingbus.health.source_effects import (
     describe_waiting_commits,
 )
 from kingbus.health.status_rows import receiver_status_by_channel
-from kingbus.health.summary import LAG_WARNING_SECONDS, format_duration_rounded_down
+from kingbus.health.summary import REPLICA_LAG_WARNING_SECONDS, format_duration_rounded_down
 from kingbus.health.table import END_MAINTENANCE_COMMAND
 from kingbus.inputs.units import parse_time
 from kingbus.mysql.versions import parse_server_version
@@ -42,7 +42,7 @@ _FAILURE_TEXT_BY_CODE: Final = {
 }
 
 
-def check_database_servers(report: ClusterHealthReport) -> Iterator[Finding]:
+def check_database_servers(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Report the problems that the leader has detected at the database servers: current sources,
     replicas that could be promoted, and former sources.
     """
@@ -51,19 +51,22 @@ def check_database_servers(report: ClusterHealthReport) -> Iterator[Finding]:
             what = "source" if problem["subject"] == source.get("current_addr") else "server"
             subject = f"{what} {problem['subject']}" + (f" of channel {channel}" if channel else "")
             text = problem["text"]
-            found = finding_from_member(problem, subject, is_mild=False, text=text, headline=text)
+            found = finding_from_member_problem(
+                problem, subject, is_mild=False, text=text, headline=text
+            )
             is_cause = what == "source" and problem["code"] == get_receiver_error_code(source)
             if is_cause and source["status"] != "running":
                 found = _add_waiting_commits_note(found, source)
             yield found.with_channel_name(channel)
 
 
-def check_receivers(report: ClusterHealthReport) -> Iterator[Finding]:
+def find_sources_not_replicating(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Yield a health problem for each source server from which kingbus is not replicating, unless
     another health check already reports the cause.
     """
     lacks_room = any(
-        problem["code"] in {"disk-full", "reserve-full"} for _, problem in member_problems(report)
+        problem["code"] in {"disk-full", "reserve-full"}
+        for _, problem in list_self_reported_problems(report)
     )
     for channel, source in receiver_status_by_channel(report).items():
         if source["status"] == "running":
@@ -86,12 +89,12 @@ def check_receivers(report: ClusterHealthReport) -> Iterator[Finding]:
         ).with_channel_name(channel)
 
 
-def check_waiting_commits(report: ClusterHealthReport) -> Iterator[Finding]:
+def check_waiting_commits(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Report each source server whose semi-sync commits are blocked because the relay is not
     receiving its binlog. Other checks report why the relay is not receiving.
     """
     status = report["cluster_status"]
-    if not Quorum(report["cluster"]).has_leader:
+    if not RaftQuorumStatus(report["cluster"]).has_leader:
         for channel, address in (status.get("awaited_by", {}) if status else {}).items():
             name = f"source {address}" + (f" of channel {channel}" if channel else "")
             yield build_finding(
@@ -126,7 +129,7 @@ def check_waiting_commits(report: ClusterHealthReport) -> Iterator[Finding]:
         ).with_channel_name(channel)
 
 
-def _add_waiting_commits_note(found: Finding, source: SyncerStatusData) -> Finding:
+def _add_waiting_commits_note(found: HealthFinding, source: SyncerStatusData) -> HealthFinding:
     """Extend a problem that keeps the relay from receiving binlogs with a note that the source's
     commits are blocked, if that is the case.
 
@@ -158,7 +161,7 @@ def _add_waiting_commits_note(found: Finding, source: SyncerStatusData) -> Findi
     )
 
 
-def _build_not_replicating_finding(source: SyncerStatusData, name: str) -> Finding:
+def _build_not_replicating_finding(source: SyncerStatusData, name: str) -> HealthFinding:
     status, error, code = (
         source["status"],
         source.get("error") or "",
@@ -206,18 +209,18 @@ def _build_not_replicating_finding(source: SyncerStatusData, name: str) -> Findi
     return _add_waiting_commits_note(found, source)
 
 
-def check_running_sources(report: ClusterHealthReport) -> Iterator[Finding]:
+def find_problems_of_running_sources(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Yield the health problems of source servers from which kingbus is currently replicating:
     replication lag, a wrong Group Replication role, a harmful server setting, or inactive
     semi-sync.
     """
     for channel, source in receiver_status_by_channel(report).items():
         if source["status"] == "running":
-            for late in _check_running_source(source, _format_source_name(source, channel)):
+            for late in _find_running_source_problems(source, _format_source_name(source, channel)):
                 yield late.with_channel_name(channel)
 
 
-def _check_running_source(source: SyncerStatusData, name: str) -> Iterator[Finding]:
+def _find_running_source_problems(source: SyncerStatusData, name: str) -> Iterator[HealthFinding]:
     if error := source.get("error"):
         if get_receiver_error_code(source) == "source-role":
             problem = f"it is not a {source['follows']} of its replication group"
@@ -225,7 +228,7 @@ def _check_running_source(source: SyncerStatusData, name: str) -> Iterator[Findi
         else:
             problem = "one of its settings keeps transactions from the relay"
             yield build_finding("source-setting", name, problem, cause=error)
-    if (behind := source.get("seconds_behind_source") or 0) > LAG_WARNING_SECONDS:
+    if (behind := source.get("seconds_behind_source") or 0) > REPLICA_LAG_WARNING_SECONDS:
         yield build_finding(
             "source-lag",
             name,
@@ -243,7 +246,7 @@ def _check_running_source(source: SyncerStatusData, name: str) -> Iterator[Findi
         )
 
 
-def check_source_retention(report: ClusterHealthReport) -> Iterator[Finding]:
+def find_source_binlog_expiry_risks(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Yield a health problem for each source server whose binlog expiry will soon delete
     transactions that kingbus has not received yet. `report["now"]` is the current time.
     """
@@ -253,7 +256,7 @@ def check_source_retention(report: ClusterHealthReport) -> Iterator[Finding]:
             lacks: float = source.get("seconds_behind_source") or 0
         else:
             lacks = report["now"] - parse_time(received) if received else 0
-        if keeps is None or lacks <= LAG_WARNING_SECONDS:
+        if keeps is None or lacks <= REPLICA_LAG_WARNING_SECONDS:
             continue
         left = keeps - lacks
         if left < min(PURGE_WARNING_LEAD_SECONDS, keeps / 2):
@@ -291,7 +294,7 @@ def _advise_longer_retention(source: SyncerStatusData, lacks: float) -> str:
     return f"at the source: SET GLOBAL binlog_expire_logs_seconds = {days * 86400}"
 
 
-def check_source_clocks(report: ClusterHealthReport) -> Iterator[Finding]:
+def check_source_clocks(report: ClusterHealthReport) -> Iterator[HealthFinding]:
     """Yield a health problem for each source server whose clock differs from that of the cluster's
     leader node by `CLOCK_SKEW_SECONDS_MAX` or more.
     """

@@ -1,15 +1,19 @@
 """Converts the problems that cluster members report about themselves, such as a full disk, into the
-`Finding` objects that `kingbus status` shows. This module does no I/O.
+`HealthFinding` objects that `kingbus status` shows. This module does no I/O.
 """
 
 from collections.abc import Iterator
 from typing import Final
 
 from kingbus.api_types import ProblemData
-from kingbus.health.checks.finding import Finding, finding_from_member, iter_member_measurements
+from kingbus.health.checks.finding import (
+    HealthFinding,
+    finding_from_member_problem,
+    iter_member_measurements,
+)
 from kingbus.health.released_texts import iter_member_problems
 from kingbus.health.report import ClusterHealthReport
-from kingbus.problems import TAKEOVER_UNREADY_CODE
+from kingbus.problems import NO_STANDBY_CONNECTION_PROBLEM_CODE
 
 _HEADLINE_BY_PROBLEM_CODE: Final = {
     "disk-full": "the disk is full on {}",
@@ -23,7 +27,7 @@ _HEADLINE_BY_PROBLEM_CODE: Final = {
 """
 
 
-def member_problems(report: ClusterHealthReport) -> list[tuple[str, ProblemData]]:
+def list_self_reported_problems(report: ClusterHealthReport) -> list[tuple[str, ProblemData]]:
     """Return (member name, problem) for each problem that a cluster member reports about itself,
     such as a full disk.
     """
@@ -37,11 +41,11 @@ def member_problems(report: ClusterHealthReport) -> list[tuple[str, ProblemData]
     ]
 
 
-def check_member_problems(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Convert the problems that cluster members report about themselves into `Finding` objects,
-    skipping problems that another health check covers.
+def convert_self_reported_problems(report: ClusterHealthReport) -> Iterator[HealthFinding]:
+    """Convert the problems that cluster members report about themselves into `HealthFinding`
+    objects, skipping problems that another health check covers.
     """
-    status, found = report["cluster_status"], member_problems(report)
+    status, found = report["cluster_status"], list_self_reported_problems(report)
     # If every known replica is connected, a failed replica login must come from some unknown
     # client. That failure is then reported only as a warning.
     is_stranger = status is not None and bool(status["replicas"]) and not status["away"]
@@ -51,18 +55,19 @@ def check_member_problems(report: ClusterHealthReport) -> Iterator[Finding]:
         code = problem["code"]
         if code == "disk-small" and name in dict(iter_member_measurements(report)):
             # Skip the disk-size warning that the member computed at its start, because
-            # `machines.check_disk_space` reports the same problem from current measurements.
+            # `machines.find_disk_space_problems` reports the same problem from current
+            # measurements.
             continue
         if code == "no-redundancy":
             # Skip the member's own warning about missing fault tolerance, because
-            # `members.check_redundancy` reports it with better advice.
+            # `members.find_fault_tolerance_problems` reports it with better advice.
             continue
-        if code == TAKEOVER_UNREADY_CODE and is_source_away:
+        if code == NO_STANDBY_CONNECTION_PROBLEM_CODE and is_source_away:
             # While a source is unreachable, skip the warning that a member has no spare connections
             # to the source. Every voter would report it, and the real cause is already shown.
             continue
         names = ", ".join(dict.fromkeys(name for name, each in found if each["code"] == code))
-        yield finding_from_member(
+        yield finding_from_member_problem(
             problem,
             name,
             is_mild=is_stranger and code == "replicas-login",

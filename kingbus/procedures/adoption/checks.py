@@ -12,16 +12,16 @@ from kingbus.binlog.gtid import GTID_NUMBER_MAX, GtidSet
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, make_domain_server_key
 from kingbus.errors import KingbusError
 from kingbus.procedures.adoption.survey import AttachInspection
-from kingbus.procedures.rejoin.errors import InexactRewindError
-from kingbus.procedures.shared.channels import Channel, Origin
-from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_known_gtids
+from kingbus.procedures.rejoin.errors import RewindCannotRestoreDataError
+from kingbus.procedures.shared.channels import ChannelOrigin, ClassifiedReplicationChannel
+from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_gtids_for_server_flavor
 from kingbus.procedures.shared.upstreams import list_channels_from_source
 from kingbus.state.choice import select_gtids_written_by
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import escape_and_truncate, quote_shell_word
 
-_NAME_LIST_CHARS_MAX: Final = 300
-_LEAVE_REPLICA_HINT: Final = "leave it where it is"
+_TABLE_LIST_TEXT_CHARS_MAX: Final = 300
+_DO_NOT_MOVE_REPLICA_HINT: Final = "leave it where it is"
 
 
 class TemporaryObstacleError(KingbusError):
@@ -30,9 +30,9 @@ class TemporaryObstacleError(KingbusError):
     """
 
 
-def check_server_can_be_moved(
+def require_safe_to_attach_to_relay(
     survey: AttachInspection,
-    channel: Channel | None,
+    channel: ClassifiedReplicationChannel | None,
     *,
     again: str,
     may_promote: bool,
@@ -43,21 +43,21 @@ def check_server_can_be_moved(
 
     `channel` is the replication channel through which the server now gets the source's
     transactions, if any, and `stays` means that this channel needs no change. `again` is the
-    operator's command line, for use in hints. Raises InexactRewindError if the server must be
-    rebuilt from a new copy of the data.
+    operator's command line, for use in hints. Raises RewindCannotRestoreDataError if the server
+    must be rebuilt from a new copy of the data.
     """
     if channel is None:
-        _check_restored_backup(survey)
+        _require_history_shared_with_source(survey)
     else:
-        _check_channel(survey, channel, stays=stays)
-    if channel is None or channel.origin is not Origin.RELAY:
-        _check_gtid_domains_differ(survey)
-        _check_relay_is_current(survey, channel)
-    if channel is not None and channel.origin is Origin.INDIRECT:
-        _check_intermediate_primaries(survey, channel)
-    if not (stays and channel is not None and channel.link.receives == "Yes"):
-        _check_relay_can_send_missing(survey, channel)
-    _check_strict_mode(survey)
+        _require_channel_can_be_repointed(survey, channel, stays=stays)
+    if channel is None or channel.origin is not ChannelOrigin.RELAY:
+        _require_distinct_gtid_domains(survey)
+        _require_relay_up_to_date(survey, channel)
+    if channel is not None and channel.origin is ChannelOrigin.INDIRECT:
+        _require_intermediates_bypassable(survey, channel)
+    if not (stays and channel is not None and channel.replica_status.receives == "Yes"):
+        _require_relay_has_needed_gtids(survey, channel)
+    _reject_gtid_strict_mode_conflict(survey)
     if survey.foreign and may_promote:
         raise KingbusError(
             f"{survey.server_state.address} has transactions "
@@ -69,7 +69,7 @@ def check_server_can_be_moved(
         )
 
 
-def _check_restored_backup(survey: AttachInspection) -> None:
+def _require_history_shared_with_source(survey: AttachInspection) -> None:
     """Check a server that is not replicating the source's transactions, such as a restored backup.
     Raise an error if it shares no GTID with the source, or if it replicates from a diverged copy of
     the source.
@@ -84,7 +84,7 @@ def _check_restored_backup(survey: AttachInspection) -> None:
                 "from this source as well, first load a dump of the source into it",
             )
         variable = "gtid_slave_pos" if facts.dialect.is_mariadb else "gtid_purged"
-        raise InexactRewindError(
+        raise RewindCannotRestoreDataError(
             "the server has no transaction in common with the source. If the server was restored "
             f"from a backup of the source, it is enough to set its {variable} to the GTIDs of "
             "that backup"
@@ -98,7 +98,7 @@ def _check_restored_backup(survey: AttachInspection) -> None:
         )
 
 
-def _check_strict_mode(survey: AttachInspection) -> None:
+def _reject_gtid_strict_mode_conflict(survey: AttachInspection) -> None:
     """Raise KingbusError if a MariaDB server has `gtid_strict_mode` on and has written local
     transactions ahead of the source. Its SQL thread would stop at the source's next transaction.
     """
@@ -130,8 +130,10 @@ def _local_gtids_ahead_of_source(survey: AttachInspection) -> str:
     )
 
 
-def _check_channel(survey: AttachInspection, channel: Channel, *, stays: bool) -> None:
-    facts, link = survey.server_state, channel.link
+def _require_channel_can_be_repointed(
+    survey: AttachInspection, channel: ClassifiedReplicationChannel, *, stays: bool
+) -> None:
+    facts, link = survey.server_state, channel.replica_status
     start = facts.dialect.statement_for_channel(facts.dialect.start, link.name)
     if link.apply_error:
         raise KingbusError(
@@ -140,11 +142,11 @@ def _check_channel(survey: AttachInspection, channel: Channel, *, stays: bool) -
             f"the command: {start}",
         )
     if facts.is_applier_blocked and not stays:
-        raise blocked_applier_error(facts.address)
+        raise sql_thread_lock_wait_error(facts.address)
     if link.is_by_gtid:
         return
     if not facts.dialect.is_mariadb:
-        _check_gtids_are_complete(survey, channel)
+        _require_gtid_set_without_gaps(survey, channel)
     if must_apply_relay_log_first(survey, channel) and (
         link.delay or link.receives != "Yes" or not link.applies
     ):
@@ -159,7 +161,7 @@ def _check_channel(survey: AttachInspection, channel: Channel, *, stays: bool) -
         )
 
 
-def blocked_applier_error(address: str) -> TemporaryObstacleError:
+def sql_thread_lock_wait_error(address: str) -> TemporaryObstacleError:
     return TemporaryObstacleError(
         f"the applier of {address} waits for a lock of another session, so it could not be stopped "
         "for the move",
@@ -168,12 +170,14 @@ def blocked_applier_error(address: str) -> TemporaryObstacleError:
     )
 
 
-def must_apply_relay_log_first(survey: AttachInspection, channel: Channel | None) -> bool:
+def must_apply_relay_log_first(
+    survey: AttachInspection, channel: ClassifiedReplicationChannel | None
+) -> bool:
     """Return whether a MariaDB replica must apply its whole relay log before it is switched to GTID
     replication. That is needed if it replicates by file and position, and its GTID position cannot
     be determined otherwise.
     """
-    is_by_file = channel is not None and not channel.link.is_by_gtid
+    is_by_file = channel is not None and not channel.replica_status.is_by_gtid
     return (
         is_by_file
         and survey.server_state.dialect.is_mariadb
@@ -181,7 +185,9 @@ def must_apply_relay_log_first(survey: AttachInspection, channel: Channel | None
     )
 
 
-def _check_gtids_are_complete(survey: AttachInspection, channel: Channel) -> None:
+def _require_gtid_set_without_gaps(
+    survey: AttachInspection, channel: ClassifiedReplicationChannel
+) -> None:
     """Refuse a MySQL server that replicates by file and position and has gaps in its GTID set.
 
     Such gaps arise if the server was loaded without `gtid_purged`. With auto-positioning, the
@@ -197,7 +203,7 @@ def _check_gtids_are_complete(survey: AttachInspection, channel: Channel) -> Non
     if holes:
         error = (
             TemporaryObstacleError
-            if _is_catching_up(channel) and channel.link.has_backlog
+            if _is_applying_without_delay(channel) and channel.replica_status.has_backlog
             else KingbusError
         )
         raise error(
@@ -210,12 +216,14 @@ def _check_gtids_are_complete(survey: AttachInspection, channel: Channel) -> Non
         )
 
 
-def _check_gtid_domains_differ(survey: AttachInspection) -> None:
+def _require_distinct_gtid_domains(survey: AttachInspection) -> None:
     """Raise KingbusError if a MariaDB server also replicates from another primary in the same GTID
     domain as kingbus's source. MariaDB keeps only one replication position per domain.
     """
     domains = MariadbGtidPosition.from_gtid_set(survey.source_history.source_gtids).last.keys()
-    for other in (each for each in survey.replication_channels if each.origin is Origin.OTHER):
+    for other in (
+        each for each in survey.replication_channels if each.origin is ChannelOrigin.OTHER
+    ):
         if shared := sorted(domains & MariadbGtidPosition.from_gtid_set(other.gtids).last.keys()):
             raise KingbusError(
                 f"the {other.label} of {survey.server_state.address} "
@@ -226,13 +234,19 @@ def _check_gtid_domains_differ(survey: AttachInspection) -> None:
             )
 
 
-def _check_relay_is_current(survey: AttachInspection, channel: Channel | None) -> None:
+def _require_relay_up_to_date(
+    survey: AttachInspection, channel: ClassifiedReplicationChannel | None
+) -> None:
     """Raise KingbusError if the kingbus relay is not ready to serve this replica: the relay is not
     receiving from the source although the replica is, or it lacks transactions that the replica
     already has.
     """
     relay, address = survey.relay_state, survey.server_state.address
-    if channel is not None and channel.link.receives == "Yes" and relay.status != "running":
+    if (
+        channel is not None
+        and channel.replica_status.receives == "Yes"
+        and relay.status != "running"
+    ):
         why = f": {relay.error}" if relay.error else ""
         error = TemporaryObstacleError if relay.status == "connecting" else KingbusError
         raise error(
@@ -243,7 +257,7 @@ def _check_relay_is_current(survey: AttachInspection, channel: Channel | None) -
     had = (
         _applied_gtids(survey).union(channel.received_gtids) if channel else _applied_gtids(survey)
     )
-    if ahead := subtract_known_gtids(
+    if ahead := subtract_gtids_for_server_flavor(
         survey.server_state, had.intersect(survey.source_history.source_gtids), relay.executed
     ):
         raise TemporaryObstacleError(
@@ -253,12 +267,14 @@ def _check_relay_is_current(survey: AttachInspection, channel: Channel | None) -
         )
 
 
-def _check_intermediate_primaries(survey: AttachInspection, channel: Channel) -> None:
+def _require_intermediates_bypassable(
+    survey: AttachInspection, channel: ClassifiedReplicationChannel
+) -> None:
     """For a replica that gets the source's transactions through intermediate servers, raise
     KingbusError if bypassing them would change its data or block them. That is the case if they
     filter, delay or add transactions, or wait for this replica's semi-sync acknowledgements.
     """
-    address, link = survey.server_state.address, channel.link
+    address, link = survey.server_state.address, channel.replica_status
     between = [
         each
         for each in channel.upstreams
@@ -284,32 +300,34 @@ def _check_intermediate_primaries(survey: AttachInspection, channel: Channel) ->
         if filters and not _split_replication_filters(filters) <= own_filters:
             raise KingbusError(
                 f"{address} replicates through {facts.address}, which leaves changes out: "
-                f"{escape_and_truncate(', '.join(filters), _NAME_LIST_CHARS_MAX)}. "
+                f"{escape_and_truncate(', '.join(filters), _TABLE_LIST_TEXT_CHARS_MAX)}. "
                 "The relay would send them all",
                 hint=f"first give {address} the same replication filters as {facts.address}, "
-                f"or {_LEAVE_REPLICA_HINT}",
+                f"or {_DO_NOT_MOVE_REPLICA_HINT}",
             )
         if (delay := max((each.delay for each in feeding), default=0)) > link.delay:
             raise KingbusError(
                 f"{address} replicates through {facts.address}, which applies with a delay of "
                 f"{delay} s. The relay would send everything at once",
                 hint=f"first give {address} a replication delay of {delay} s, or "
-                f"{_LEAVE_REPLICA_HINT}",
+                f"{_DO_NOT_MOVE_REPLICA_HINT}",
             )
     if survey.tables is None or survey.source_tables is None:
         return
     if not between and not own_filters and (missing := survey.source_tables - survey.tables):
-        error = TemporaryObstacleError if _is_catching_up(channel) else KingbusError
+        error = TemporaryObstacleError if _is_applying_without_delay(channel) else KingbusError
         raise error(
             f"{address} lacks tables of the source, and {link.address} cannot be asked whether it "
             f"filters them out: {_format_tables(missing)}",
             hint=f"allow the MySQL user of --as to log in at {link.address}, or wait until "
             f"{address} has caught up",
         )
-    _check_no_table_loses_updates(survey, channel)
+    _require_no_table_loses_updates(survey, channel)
 
 
-def _check_no_table_loses_updates(survey: AttachInspection, channel: Channel) -> None:
+def _require_no_table_loses_updates(
+    survey: AttachInspection, channel: ClassifiedReplicationChannel
+) -> None:
     """Raise KingbusError if the replica's current upstream server also sends changes to tables that
     kingbus's source does not have. Those tables would stop being updated once the replica is
     pointed at kingbus.
@@ -323,20 +341,29 @@ def _check_no_table_loses_updates(survey: AttachInspection, channel: Channel) ->
         gtids = survey.foreign.subtract(
             select_gtids_written_by(survey.server_state.uuid, survey.foreign)
         )
-    is_fed = survey.source_history.has_other_writers(gtids) and channel.link.receives == "Yes"
+    is_fed = (
+        survey.source_history.has_other_writers(gtids) and channel.replica_status.receives == "Yes"
+    )
     if is_fed and (extra := tables - survey.source_tables):
-        name = f" --for-channel {quote_shell_word(channel.link.name)}" if channel.link.name else ""
+        name = (
+            f" --for-channel {quote_shell_word(channel.replica_status.name)}"
+            if channel.replica_status.name
+            else ""
+        )
         raise KingbusError(
             f"the {channel.label} of {survey.server_state.address} "
             "also brings transactions that the "
             f"relay lacks, and these tables would no longer be updated: {_format_tables(extra)}",
-            hint=f"{_LEAVE_REPLICA_HINT}. If the replica does not need those tables, stop its "
+            hint=f"{_DO_NOT_MOVE_REPLICA_HINT}. If the replica "
+            "does not need those tables, stop its "
             "replication channel, and run on it the statements that `kingbus replica sql "
             f"--user USER{name}` prints; then repeat the command",
         )
 
 
-def _check_relay_can_send_missing(survey: AttachInspection, channel: Channel | None) -> None:
+def _require_relay_has_needed_gtids(
+    survey: AttachInspection, channel: ClassifiedReplicationChannel | None
+) -> None:
     """Before a server is pointed at kingbus, raise an error if it still needs transactions that
     kingbus cannot send, for example because they are purged.
 
@@ -348,20 +375,20 @@ def _check_relay_can_send_missing(survey: AttachInspection, channel: Channel | N
         # The replica's GTID position is unknown until it has applied its relay log. This check runs
         # again at that point.
         return
-    if lost := subtract_known_gtids(
+    if lost := subtract_gtids_for_server_flavor(
         facts, select_gtids_written_by(facts.uuid, survey.relay_state.executed), applied
     ):
         # The server has lost transactions that it once wrote as the source, so it needs a new copy
         # of the data. Replication cannot bring them back, because a replica skips events that carry
         # its own server id.
-        raise InexactRewindError(
+        raise RewindCannotRestoreDataError(
             "the server has lost transactions that it wrote while it was the source: "
             f"{abbreviate_gtid_set(lost)}"
         )
-    missing = subtract_known_gtids(facts, survey.relay_purged_gtids, applied)
+    missing = subtract_gtids_for_server_flavor(facts, survey.relay_purged_gtids, applied)
     if channel is None:
         if missing:
-            raise InexactRewindError(
+            raise RewindCannotRestoreDataError(
                 f"the relay no longer has {abbreviate_gtid_set(missing)}, and the server still "
                 "needs these transactions"
             )
@@ -373,7 +400,7 @@ def _check_relay_can_send_missing(survey: AttachInspection, channel: Channel | N
                 )
             )
         if missing:
-            error = TemporaryObstacleError if _is_catching_up(channel) else KingbusError
+            error = TemporaryObstacleError if _is_applying_without_delay(channel) else KingbusError
             raise error(
                 f"{facts.address} has not yet applied "
                 f"{abbreviate_gtid_set(missing)}, which the relay "
@@ -381,10 +408,10 @@ def _check_relay_can_send_missing(survey: AttachInspection, channel: Channel | N
                 hint="repeat the command once the replica has applied those transactions "
                 "from its current source",
             )
-    if stray := _gtid_position_not_in_relay(survey):
+    if stray := _gtids_unknown_to_relay_and_source(survey):
         error = (
             TemporaryObstacleError
-            if channel is not None and _is_catching_up(channel)
+            if channel is not None and _is_applying_without_delay(channel)
             else KingbusError
         )
         raise error(
@@ -395,7 +422,7 @@ def _check_relay_can_send_missing(survey: AttachInspection, channel: Channel | N
         )
 
 
-def _gtid_position_not_in_relay(survey: AttachInspection) -> str:
+def _gtids_unknown_to_relay_and_source(survey: AttachInspection) -> str:
     """Return the GTIDs in a MariaDB server's replication position that neither kingbus nor its
     source has, as comma-separated text. The server could not resume from such a GTID.
     """
@@ -421,8 +448,8 @@ def _applied_gtids(survey: AttachInspection) -> GtidSet:
     return GtidSet.parse(str(survey.resume_gtid_position))
 
 
-def _is_catching_up(channel: Channel) -> bool:
-    return channel.link.applies and not channel.link.delay
+def _is_applying_without_delay(channel: ClassifiedReplicationChannel) -> bool:
+    return channel.replica_status.applies and not channel.replica_status.delay
 
 
 def _split_replication_filters(filters: Collection[str]) -> set[tuple[str, str]]:
@@ -438,5 +465,5 @@ def _split_replication_filters(filters: Collection[str]) -> set[tuple[str, str]]
     }
 
 
-def _format_tables(tables: Collection[Table]) -> str:
-    return escape_and_truncate(", ".join(sorted(map(str, tables))), _NAME_LIST_CHARS_MAX)
+def _format_tables(tables: Collection[QualifiedTableName]) -> str:
+    return escape_and_truncate(", ".join(sorted(map(str, tables))), _TABLE_LIST_TEXT_CHARS_MAX)

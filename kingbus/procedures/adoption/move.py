@@ -15,7 +15,7 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures import attachment
 from kingbus.procedures.adoption import settings
-from kingbus.procedures.adoption.checks import blocked_applier_error
+from kingbus.procedures.adoption.checks import sql_thread_lock_wait_error
 from kingbus.procedures.adoption.plan import AttachPlan
 from kingbus.procedures.adoption.probe import RelayEndpoint
 from kingbus.procedures.rejoin.runner import STOP_REPLICA_SECONDS_MAX
@@ -24,38 +24,38 @@ from kingbus.servers.dialect import quoted
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.locks import is_applier_waiting_for_lock
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.server import Server
+from kingbus.servers.server import AdminServerConnection
 
 RELAY_LOG_APPLY_SECONDS_MAX: Final = 30.0
 LOCK_WAIT_SECONDS_MAX: Final = 5.0
 _POLL_SECONDS: Final = 0.03
-_FAILOVER_SOURCES_QUERY: Final = (
+_ASYNC_FAILOVER_SOURCES_QUERY: Final = (
     "SELECT host, port, network_namespace, weight"
     " FROM performance_schema.replication_asynchronous_connection_failover"
     " WHERE channel_name = %s AND managed_name = ''"
 )
-_MANAGED_GROUPS_QUERY: Final = (
+_ASYNC_FAILOVER_GROUPS_QUERY: Final = (
     "SELECT managed_name, configuration"
     " FROM performance_schema.replication_asynchronous_connection_failover_managed"
     " WHERE channel_name = %s"
 )
 
 
-class ChannelMover:
+class ReplicationChannelRepointer:
     """Stops, starts and repoints the replication channels of one database server during `kingbus
     instance add`.
 
     Each change pushes a callback that reverts the change onto the ExitStack `undo`.
     """
 
-    def __init__(self, server: Server, undo: ExitStack) -> None:
+    def __init__(self, server: AdminServerConnection, undo: ExitStack) -> None:
         self.is_final = False
         """Whether the replication channel must stay pointed at the relay even if a later step
         fails. This is the case if the password for its previous source could not be read, so the
         channel cannot be pointed back.
         """
         self._server = server
-        self._dialect = server.dialect()
+        self._dialect = server.get_sql_dialect()
         self._undo = undo
         self._postponed: settings.ChangeSourceOptions = {}
 
@@ -67,12 +67,12 @@ class ChannelMover:
         """Stop a replication channel, or only its `thread` (IO_THREAD or SQL_THREAD), and register
         a rollback step that restores the threads' previous state.
         """
-        self._undo.callback(self._restore_threads, link)
-        self._run_on_channel(self._dialect.stop_replica_statement, link.name, thread)
+        self._undo.callback(self._restore_replication_threads, link)
+        self._execute_channel_statement(self._dialect.stop_replica_statement, link.name, thread)
 
     def start_channel(self, link: ReplicaStatus) -> None:
-        self._undo.callback(self._restore_threads, link)
-        self._run_on_channel(self._dialect.start, link.name)
+        self._undo.callback(self._restore_replication_threads, link)
+        self._execute_channel_statement(self._dialect.start, link.name)
 
     def halt(self, plan: AttachPlan) -> None:
         """Stop the replica's I/O thread, and its SQL thread if necessary, so that the replication
@@ -83,13 +83,13 @@ class ChannelMover:
         """
         if plan.channel is None:
             return
-        link = plan.channel.link
+        link = plan.channel.replica_status
         deadline = time.monotonic() + LOCK_WAIT_SECONDS_MAX
         # Wait until the replica's SQL thread is not blocked by another session's lock, because STOP
         # REPLICA would otherwise hang.
         while is_applier_waiting_for_lock(self._server, seconds=0):
             if time.monotonic() > deadline:
-                raise blocked_applier_error(self._server.address)
+                raise sql_thread_lock_wait_error(self._server.address)
             time.sleep(10 * _POLL_SECONDS)
         self.stop_channel(link, "IO_THREAD")
         if plan.applies_relay_log_first:
@@ -98,7 +98,7 @@ class ChannelMover:
         # MySQL preserves the relay log across the change of source, which matters for a delayed
         # replica.
         if self._dialect.is_mariadb or not link.is_by_gtid:
-            self._run_on_channel(self._dialect.stop_replica_statement, link.name)
+            self._execute_channel_statement(self._dialect.stop_replica_statement, link.name)
 
     def _wait_for_relay_log_applied(self, name: str) -> None:
         deadline = time.monotonic() + RELAY_LOG_APPLY_SECONDS_MAX
@@ -139,8 +139,8 @@ class ChannelMover:
                         hint="repeat the command while that replication channel is stopped "
                         "or has applied its relay log",
                     )
-                resume.callback(self._restore_threads, link)
-                self._run_on_channel(self._dialect.stop_replica_statement, link.name)
+                resume.callback(self._restore_replication_threads, link)
+                self._execute_channel_statement(self._dialect.stop_replica_statement, link.name)
             position = MariadbGtidPosition({**present().last, **ours})
             self._server.ask(f"SET GLOBAL gtid_slave_pos = {quoted(str(position))}")
 
@@ -154,9 +154,9 @@ class ChannelMover:
         the channel can also fail over to the other kingbus nodes.
         """
         server, dialect = self._server, self._dialect
-        moves = bool(group_name) and dialect.has_source_lists
+        moves = bool(group_name) and dialect.supports_connection_failover
         old, halted = settings.read_channel_options(server, name), self.channel_status(name)
-        new = settings.build_relay_options(
+        new = settings.change_source_options_for_relay(
             dialect, old, route.node_address, login, tls=route.tls_settings, moves=moves
         )
         if halted.applies and settings.AUTO_FAILOVER_OPTION in new:
@@ -169,13 +169,13 @@ class ChannelMover:
             new["RETRY_COUNT"] = "86400"
         password = settings.read_channel_password(server, name) if old and login else None
         if moves:
-            self._replace_source_list(halted, route, group_name)
+            self._replace_async_failover_sources(halted, route, group_name)
         server.ask(
             settings.change_source_statement(dialect, name, new), seconds=STOP_REPLICA_SECONDS_MAX
         )
         if not old:
             self._undo.callback(
-                self._execute_statements, statements.detach_statements(dialect, [name])
+                self._execute_statements, statements.remove_channels_statements(dialect, [name])
             )
         elif login and password is None:
             self.is_final = True
@@ -186,7 +186,7 @@ class ChannelMover:
                 halted,
                 back | ({"PASSWORD": password} if password else {}),
             )
-        self._run_on_channel(dialect.start, name)
+        self._execute_channel_statement(dialect.start, name)
 
     def apply_auto_failover_option(self, name: str) -> bool:
         """Set the replication channel's SOURCE_CONNECTION_AUTO_FAILOVER option, if that change was
@@ -198,12 +198,12 @@ class ChannelMover:
         if not self._postponed:
             return False
         try:
-            self._run_on_channel(self._dialect.stop_replica_statement, name)
+            self._execute_channel_statement(self._dialect.stop_replica_statement, name)
             self._execute_statements(
                 [settings.change_source_statement(self._dialect, name, self._postponed)]
             )
         finally:
-            self._run_on_channel(self._dialect.start, name)
+            self._execute_channel_statement(self._dialect.start, name)
         return True
 
     def _restore_previous_source(
@@ -211,7 +211,7 @@ class ChannelMover:
     ) -> None:
         dialect, name = self._dialect, halted.name
         keeps_applier = halted.applies and halted.is_by_gtid
-        self._run_on_channel(
+        self._execute_channel_statement(
             dialect.stop_replica_statement, name, "IO_THREAD" if keeps_applier else ""
         )
         self._server.ask(
@@ -219,7 +219,7 @@ class ChannelMover:
             seconds=STOP_REPLICA_SECONDS_MAX,
         )
 
-    def _replace_source_list(
+    def _replace_async_failover_sources(
         self, halted: ReplicaStatus, route: RelayEndpoint, group_name: str
     ) -> None:
         """Replace the replication channel's list of sources for MySQL's asynchronous connection
@@ -233,8 +233,8 @@ class ChannelMover:
         # Continue if the server rejects these queries, because the MySQL user may lack the
         # privilege to read performance_schema's connection failover tables.
         with suppress(ServerRefusedError):
-            listed = server.rows(_FAILOVER_SOURCES_QUERY, (name,))
-            groups = server.rows(_MANAGED_GROUPS_QUERY, (name,)) if halted.address else []
+            listed = server.rows(_ASYNC_FAILOVER_SOURCES_QUERY, (name,))
+            groups = server.rows(_ASYNC_FAILOVER_GROUPS_QUERY, (name,)) if halted.address else []
         for host, port, namespace, weight in listed:
             source = f"{channel}, {quoted(str(host))}, {port}, {quoted(str(namespace))}"
             server.ask(f"SELECT asynchronous_connection_failover_delete_source({source})")
@@ -261,7 +261,7 @@ class ChannelMover:
             statements.remove_source_list_statement(name, group_name),
         )
 
-    def _restore_threads(self, before: ReplicaStatus) -> None:
+    def _restore_replication_threads(self, before: ReplicaStatus) -> None:
         """Start or stop a replication channel's I/O and SQL threads so that they match the earlier
         status `before`. If the switch to kingbus can no longer be rolled back, start both threads.
         """
@@ -269,18 +269,18 @@ class ChannelMover:
         receives = before.receives != "No" or self.is_final
         applies = before.applies or self.is_final
         if receives and applies:
-            self._run_on_channel(dialect.start, before.name)
+            self._execute_channel_statement(dialect.start, before.name)
             return
         for thread, wanted, runs in (
             ("SQL_THREAD", applies, now.applies),
             ("IO_THREAD", receives, now.receives != "No"),
         ):
             if wanted != runs:
-                self._run_on_channel(
+                self._execute_channel_statement(
                     dialect.start if wanted else dialect.stop_replica_statement, before.name, thread
                 )
 
-    def _run_on_channel(self, verb: str, name: str, thread: str = "") -> None:
+    def _execute_channel_statement(self, verb: str, name: str, thread: str = "") -> None:
         self._execute_statements([self._dialect.statement_for_channel(verb, name, thread)])
 
     def _execute_statements(self, sql: list[str]) -> None:

@@ -7,12 +7,15 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.adoption.checks import check_server_can_be_moved, must_apply_relay_log_first
+from kingbus.procedures.adoption.checks import (
+    must_apply_relay_log_first,
+    require_safe_to_attach_to_relay,
+)
 from kingbus.procedures.adoption.survey import AttachInspection
-from kingbus.procedures.rejoin.errors import OwnTransactionsError
+from kingbus.procedures.rejoin.errors import ErrantTransactionsError
 from kingbus.procedures.shared.channels import (
-    Channel,
-    Origin,
+    ChannelOrigin,
+    ClassifiedReplicationChannel,
     choose_channel_for_source,
     choose_unused_channel_name,
     find_duplicate_channels,
@@ -47,7 +50,7 @@ class AttachStep(Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AdoptionRequest:
+class InstanceAddOptions:
     """The command-line options of `kingbus instance add`. `command` is the command line itself,
     which error hints quote so that the operator can repeat it.
     """
@@ -71,8 +74,8 @@ class AttachPlan:
 
     changes: Mapping[AttachStep, str]
     name: str
-    channel: Channel | None = None
-    duplicates: Sequence[Channel] = ()
+    channel: ClassifiedReplicationChannel | None = None
+    duplicates: Sequence[ClassifiedReplicationChannel] = ()
     tls: Mapping[str, str] = field(default_factory=dict)
     keeps_replication_user: bool = False
     applies_relay_log_first: bool = False
@@ -80,13 +83,13 @@ class AttachPlan:
 
     @property
     def replica_status(self) -> ReplicaStatus | None:
-        return self.channel.link if self.channel else None
+        return self.channel.replica_status if self.channel else None
 
 
 def plan_attachment(
     survey: AttachInspection,
     entry: DatabaseInstance,
-    wish: AdoptionRequest,
+    wish: InstanceAddOptions,
     *,
     has_events: bool = False,
 ) -> AttachPlan:
@@ -101,20 +104,20 @@ def plan_attachment(
     duplicates = find_duplicate_channels(
         channel, facts, survey.replication_channels, survey.source_history
     )
-    is_former = _is_former_source(survey, entry, channel)
+    is_former = _is_unrejoined_former_source(survey, entry, channel)
     if is_former and (stranded := select_gtids_written_by(facts.uuid, survey.foreign)):
-        raise OwnTransactionsError(
+        raise ErrantTransactionsError(
             f"{facts.address} was the source, and has transactions that no replica has: "
             f"{abbreviate_gtid_set(stranded)}",
             hint="to list and save those transactions, run: kingbus source rejoin "
             f"{facts.address} --as USER",
         )
     stays = channel is not None and not _needs_change_source(channel, wish)
-    check_server_can_be_moved(
+    require_safe_to_attach_to_relay(
         survey, channel, again=wish.command, may_promote=wish.is_failover_candidate, stays=stays
     )
     name = (
-        channel.link.name
+        channel.replica_status.name
         if channel
         else choose_unused_channel_name(facts, survey.replication_channels)
     )
@@ -122,8 +125,8 @@ def plan_attachment(
     # restricted to certain tables, and a newly created user would get all tables.
     keeps_login = (
         channel is not None
-        and channel.origin is Origin.RELAY
-        and not (wish.has_explicit_replica_user or channel.link.is_login_refused)
+        and channel.origin is ChannelOrigin.RELAY
+        and not (wish.has_explicit_replica_user or channel.replica_status.is_login_refused)
     )
     if is_former:
         changes = {AttachStep.REJOIN: "fence it as a former source, and attach it to the relay"}
@@ -154,8 +157,8 @@ def plan_attachment(
     )
 
 
-def _is_former_source(
-    survey: AttachInspection, entry: DatabaseInstance, channel: Channel | None
+def _is_unrejoined_former_source(
+    survey: AttachInspection, entry: DatabaseInstance, channel: ClassifiedReplicationChannel | None
 ) -> bool:
     """Return whether the server was once kingbus's source, and has not been reattached as a replica
     since it was replaced.
@@ -168,10 +171,10 @@ def _is_former_source(
 
 def _list_planned_changes(
     facts: DatabaseServerFacts,
-    channel: Channel | None,
-    duplicates: Sequence[Channel],
+    channel: ClassifiedReplicationChannel | None,
+    duplicates: Sequence[ClassifiedReplicationChannel],
     name: str,
-    wish: AdoptionRequest,
+    wish: InstanceAddOptions,
 ) -> Iterator[tuple[AttachStep, str]]:
     if facts.semi_sync is not None and (facts.semi_sync.is_enabled or facts.persisted_semi_sync):
         yield (
@@ -183,7 +186,7 @@ def _list_planned_changes(
         )
     if not _is_permanently_read_only(facts):
         yield AttachStep.READ_ONLY, "make it read-only"
-    if any(not each.link.is_stopped for each in duplicates):
+    if any(not each.replica_status.is_stopped for each in duplicates):
         yield (
             AttachStep.STOP_DUPLICATES,
             (
@@ -198,52 +201,57 @@ def _list_planned_changes(
             f"create {f'the channel {name!r}' if name else 'a channel'} to the relay",
         )
     elif _needs_change_source(channel, wish):
-        link = channel.link
+        link = channel.replica_status
         kept = [f"its delay of {link.delay} s"] if link.delay else []
         kept += ["its filters"] if link.filters else []
         keeping = f", and keep {' and '.join(kept)}" if kept else ""
         yield AttachStep.POINT, f"point its {channel.label} at the relay{keeping}"
-    elif channel.link.receives == "No" or not channel.link.applies:
+    elif channel.replica_status.receives == "No" or not channel.replica_status.applies:
         yield AttachStep.START, f"start its {channel.label}"
 
 
 def _is_permanently_read_only(facts: DatabaseServerFacts) -> bool:
     if facts.dialect.is_mariadb:
         return "read_only" in facts.guards
-    is_lasting = facts.persisted_guard == "ON" or not facts.dialect.can_persist
+    is_lasting = facts.persisted_guard == "ON" or not facts.dialect.supports_set_persist
     return "super_read_only" in facts.guards and is_lasting
 
 
-def _needs_change_source(channel: Channel, wish: AdoptionRequest) -> bool:
+def _needs_change_source(channel: ClassifiedReplicationChannel, wish: InstanceAddOptions) -> bool:
     """Tell whether a replication channel needs a CHANGE REPLICATION SOURCE.
 
     That is the case if the channel does not connect to the relay, fails to connect, does not use
     GTIDs, or has another address or other TLS settings than the operator asked for.
     """
-    if channel.origin is not Origin.RELAY:
+    if channel.origin is not ChannelOrigin.RELAY:
         return True
-    link = channel.link
+    link = channel.replica_status
     is_broken = link.receives != "Yes" and bool(link.receive_error)
     is_elsewhere = bool(wish.relay_addresses) and link.address not in map(str, wish.relay_addresses)
     has_other_tls = not wish.tls_settings.items() <= link.tls.items()
     return is_broken or is_elsewhere or has_other_tls or not link.is_by_gtid
 
 
-def _format_channel_names(channels: Sequence[Channel]) -> str:
+def _format_channel_names(channels: Sequence[ClassifiedReplicationChannel]) -> str:
     return " and ".join(f"its {each.label}" for each in channels)
 
 
-def _list_operator_notes(survey: AttachInspection, channel: Channel | None) -> Iterator[str]:
+def _list_operator_notes(
+    survey: AttachInspection, channel: ClassifiedReplicationChannel | None
+) -> Iterator[str]:
     address = survey.server_state.address
-    for other in (each for each in survey.replication_channels if each.origin is Origin.UNKNOWN):
+    for other in (
+        each for each in survey.replication_channels if each.origin is ChannelOrigin.UNKNOWN
+    ):
         yield (
             f"the {other.label} of {address} has received nothing so far, so its source is "
             "unknown and it was left unchanged. Remove that replication channel if it leads to a "
             "server that has the source's transactions"
         )
-    if channel is not None and channel.origin is Origin.INDIRECT and not channel.upstreams:
+    if channel is not None and channel.origin is ChannelOrigin.INDIRECT and not channel.upstreams:
         yield (
-            f"the intermediate primary {channel.link.address} could not be queried. If it has a "
+            f"the intermediate primary {channel.replica_status.address} "
+            "could not be queried. If it has a "
             f"replication delay or filters, configure the same on {address}, which bypasses it "
             "from now on"
         )

@@ -14,10 +14,10 @@ from typing import Final
 
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.mysql.constants import LOGIN_PROBE_FILE_NAME
+from kingbus.mysql.constants import REPLICA_LOGIN_TEST_BINLOG_NAME
 from kingbus.procedures import attachment
 from kingbus.procedures.adoption import settings
-from kingbus.procedures.adoption.semi_sync_replicas import receivers_paused
+from kingbus.procedures.adoption.semi_sync_replicas import pause_semi_sync_io_threads
 from kingbus.procedures.rejoin.runner import STOP_REPLICA_SECONDS_MAX
 from kingbus.procedures.shared import relay_users, statements
 from kingbus.procedures.shared.channels import identify_connected_server
@@ -27,11 +27,11 @@ from kingbus.security.secrets import Secret
 from kingbus.servers.dialect import quoted
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.server import Server
+from kingbus.servers.server import AdminServerConnection
 from kingbus.source.choice.fitness import channel_connects_to
 
 CONNECT_SECONDS_MAX: Final = 10.0
-NEW_USER_RETRY_SECONDS: Final = 2.5
+NEW_USER_LOGIN_RETRY_SECONDS: Final = 2.5
 """How long a refused replication login is retried, because a newly created relay user may not have
 reached every cluster node yet.
 """
@@ -39,7 +39,10 @@ TEST_CONNECTION_SECONDS: Final = 1.5
 """If a test connection from a replica to the relay stays up this long without an error, the
 replica's user is assumed to have the privilege to replicate.
 """
-_MISSING_BINLOG_OPTIONS: Final = {"LOG_FILE": quoted(LOGIN_PROBE_FILE_NAME), "LOG_POS": "4"}
+_NONEXISTENT_BINLOG_POSITION_OPTIONS: Final = {
+    "LOG_FILE": quoted(REPLICA_LOGIN_TEST_BINLOG_NAME),
+    "LOG_POS": "4",
+}
 _POLL_SECONDS: Final = 0.03
 
 
@@ -77,7 +80,7 @@ class RelayLoginTest:
         given with `--listener` replace the nodes' own. Raises KingbusError if no node accepts
         replicas.
         """
-        members = attachment.nodes_by_preference(self._relay.sources)
+        members = attachment.rank_nodes_as_replica_source(self._relay.sources)
         nodes = [Address(host=each["host"], port=each["port"]) for each in members]
         if not nodes:
             raise KingbusError(
@@ -89,7 +92,7 @@ class RelayLoginTest:
 
     def find_working_endpoint(
         self,
-        server: Server,
+        server: AdminServerConnection,
         facts: DatabaseServerFacts,
         link: ReplicaStatus | None,
         tls: Mapping[str, str],
@@ -108,22 +111,31 @@ class RelayLoginTest:
         taken = {each.address: each for each in facts.links if each.name != PROBE_CHANNEL}
         taken = taken if facts.dialect.is_mariadb else {}
         borrowed = "" if facts.has_one_channel else None
-        with self._test_credentials(facts) as login, receivers_paused(server, but=borrowed):
+        with (
+            self._test_credentials(facts) as login,
+            pause_semi_sync_io_threads(server, but=borrowed),
+        ):
             for node in self.list_relay_addresses():
                 route = RelayEndpoint(node_address=node, tls_settings=tls)
                 if (other := taken.get(str(node))) is not None:
-                    if link is not None and other.name == link.name and self._is_at_relay(link):
+                    if (
+                        link is not None
+                        and other.name == link.name
+                        and self._is_channel_connected_to_relay(link)
+                    ):
                         # Skip the test login, because the server's replication channel already
                         # connects to this relay node, and a failed change can be rolled back.
                         return RelayEndpoint(
                             node_address=node,
-                            tls_settings={"SSL": "1", **tls} if link.lacks_tls else tls,
+                            tls_settings={"SSL": "1", **tls}
+                            if link.is_refused_for_missing_tls
+                            else tls,
                         )
                     why = other.receive_error or "one of its channels uses that address already"
                     failures.append(f"{node}: {why}")
                     continue
                 status = self._try_relay_login(server, facts, link, route, login)
-                if status.lacks_tls and not tls:
+                if status.is_refused_for_missing_tls and not tls:
                     route = RelayEndpoint(node_address=node, tls_settings={"SSL": "1"})
                     status = self._try_relay_login(server, facts, link, route, login)
                 if not (failure := self._describe_login_failure(facts, status)):
@@ -134,7 +146,7 @@ class RelayLoginTest:
             hint=_hint_for_login_failures(" ".join(failures)),
         )
 
-    def _is_at_relay(self, link: ReplicaStatus) -> bool:
+    def _is_channel_connected_to_relay(self, link: ReplicaStatus) -> bool:
         return channel_connects_to(link, self._relay.state().own) and not link.cannot_connect
 
     @contextmanager
@@ -150,11 +162,11 @@ class RelayLoginTest:
             # Ignore a failure to drop the temporary kingbus user for the login test, because the
             # next `kingbus instance add` reuses that user.
             with suppress(KingbusError):
-                self._relay.drop_user(prefix, facts.server_id)
+                self._relay.drop_replication_user(prefix, facts.server_id)
 
     def _try_relay_login(
         self,
-        server: Server,
+        server: AdminServerConnection,
         facts: DatabaseServerFacts,
         link: ReplicaStatus | None,
         route: RelayEndpoint,
@@ -167,27 +179,30 @@ class RelayLoginTest:
             return self._try_login_on_only_channel(server, facts, link, route, login)
         dialect, name = facts.dialect, "" if facts.has_one_channel else PROBE_CHANNEL
         old = settings.read_channel_options(server, link.name) if link else {}
-        options = old | settings.build_relay_options(
+        options = old | settings.change_source_options_for_relay(
             dialect, old, route.node_address, login, tls=route.tls_settings, moves=False
         )
         options |= {"USE_GTID": "no"} if dialect.is_mariadb else {"AUTO_POSITION": "0"}
         options = {name: value for name, value in options.items() if value != "''"}
-        remove_leftover_probe_channel(server)
+        remove_leftover_login_test_channel(server)
         try:
             server.ask(
-                settings.change_source_statement(dialect, name, options | _MISSING_BINLOG_OPTIONS)
+                settings.change_source_statement(
+                    dialect, name, options | _NONEXISTENT_BINLOG_POSITION_OPTIONS
+                )
             )
             server.ask(dialect.statement_for_channel(dialect.start, name, "IO_THREAD"))
             return self._wait_for_login_result(server, facts, name)
         finally:
             if any(each.name == name for each in server.replica_status()):
                 server.execute_statements(
-                    statements.detach_statements(dialect, [name]), seconds=STOP_REPLICA_SECONDS_MAX
+                    statements.remove_channels_statements(dialect, [name]),
+                    seconds=STOP_REPLICA_SECONDS_MAX,
                 )
 
     def _try_login_on_only_channel(
         self,
-        server: Server,
+        server: AdminServerConnection,
         facts: DatabaseServerFacts,
         link: ReplicaStatus,
         route: RelayEndpoint,
@@ -201,7 +216,7 @@ class RelayLoginTest:
         """
         dialect = facts.dialect
         old = settings.read_channel_options(server, "")
-        new = settings.build_relay_options(
+        new = settings.change_source_options_for_relay(
             dialect, old, route.node_address, None, tls=route.tls_settings, moves=False
         )
         new.pop("AUTO_POSITION", None)
@@ -214,7 +229,9 @@ class RelayLoginTest:
             # executed position instead of the read position.
             position = stopped.read_until if stopped.applies else stopped.executed_until
             server.ask(
-                dialect.change_source(new if link.is_by_gtid else new | _MISSING_BINLOG_OPTIONS)
+                dialect.change_source(
+                    new if link.is_by_gtid else new | _NONEXISTENT_BINLOG_POSITION_OPTIONS
+                )
             )
             try:
                 server.ask(f"{start} USER={quoted(login[0])} PASSWORD={quoted(login[1])}")
@@ -231,7 +248,7 @@ class RelayLoginTest:
                 server.ask(start)
 
     def _wait_for_login_result(
-        self, server: Server, facts: DatabaseServerFacts, name: str
+        self, server: AdminServerConnection, facts: DatabaseServerFacts, name: str
     ) -> ReplicaStatus:
         """Poll the replication channel `name` until its test login at kingbus has succeeded, failed
         or timed out, and return the channel's last status.
@@ -246,7 +263,7 @@ class RelayLoginTest:
                 logged_in_at = logged_in_at or now
             is_retried = link.is_login_refused and self._user is None
             has_failed = link.receive_error and not (
-                is_retried and now < began + NEW_USER_RETRY_SECONDS
+                is_retried and now < began + NEW_USER_LOGIN_RETRY_SECONDS
             )
             is_accepted = logged_in_at is not None and now > logged_in_at + TEST_CONNECTION_SECONDS
             if has_failed or is_accepted or now > began + CONNECT_SECONDS_MAX:
@@ -268,13 +285,14 @@ class RelayLoginTest:
         return "" if peer else f"no answer within {CONNECT_SECONDS_MAX:g} s"
 
 
-def remove_leftover_probe_channel(server: Server) -> None:
+def remove_leftover_login_test_channel(server: AdminServerConnection) -> None:
     """Remove the temporary replication channel for test logins, which a killed `kingbus instance
     add` may have left on the server.
     """
     names = [link.name for link in server.replica_status() if link.name == PROBE_CHANNEL]
     server.execute_statements(
-        statements.detach_statements(server.dialect(), names), seconds=STOP_REPLICA_SECONDS_MAX
+        statements.remove_channels_statements(server.get_sql_dialect(), names),
+        seconds=STOP_REPLICA_SECONDS_MAX,
     )
 
 

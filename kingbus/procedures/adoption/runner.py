@@ -17,48 +17,51 @@ from kingbus.api_types import EditInstance
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.errors import KingbusError
 from kingbus.procedures import contents, roles
-from kingbus.procedures.adoption.checks import TemporaryObstacleError, check_server_can_be_moved
-from kingbus.procedures.adoption.move import ChannelMover
+from kingbus.procedures.adoption.checks import (
+    TemporaryObstacleError,
+    require_safe_to_attach_to_relay,
+)
+from kingbus.procedures.adoption.move import ReplicationChannelRepointer
 from kingbus.procedures.adoption.plan import (
-    AdoptionRequest,
     AttachPlan,
     AttachStep,
+    InstanceAddOptions,
     plan_attachment,
 )
 from kingbus.procedures.adoption.probe import (
     RelayEndpoint,
     RelayLoginTest,
-    remove_leftover_probe_channel,
+    remove_leftover_login_test_channel,
 )
-from kingbus.procedures.adoption.semi_sync_replicas import receivers_paused
+from kingbus.procedures.adoption.semi_sync_replicas import pause_semi_sync_io_threads
 from kingbus.procedures.adoption.survey import AttachInspection, AttachInspector
 from kingbus.procedures.loop import DeadlinePassedError, PollingLoop
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.rejoin import rewind, rights
 from kingbus.procedures.rejoin.comparison import GtidHistoryComparer
-from kingbus.procedures.rejoin.errors import InexactRewindError, OwnTransactionsError
+from kingbus.procedures.rejoin.errors import ErrantTransactionsError, RewindCannotRestoreDataError
 from kingbus.procedures.rejoin.runner import (
     STOP_REPLICA_SECONDS_MAX,
-    Rejoin,
+    FormerSourceRejoiner,
     RejoinOptions,
     acquire_rejoin_lock,
-    configuration_notes,
-    rebuild_error,
+    advise_on_replica_config_file,
+    make_reseed_required_error,
 )
 from kingbus.procedures.shared import events, relay_users, statements
-from kingbus.procedures.shared.catching_up import catch_up
-from kingbus.procedures.shared.channels import Origin, identify_connected_server
+from kingbus.procedures.shared.catching_up import wait_for_replica_to_apply_gtids
+from kingbus.procedures.shared.channels import ChannelOrigin, identify_connected_server
 from kingbus.procedures.shared.next_source import FailoverRequest
-from kingbus.procedures.shared.observations import SettingsBeforeFence, is_temporary
+from kingbus.procedures.shared.observations import SettingsBeforeFence, is_temporary_kingbus_channel
 from kingbus.procedures.shared.relay import PromotionRelayClient
 from kingbus.procedures.shared.rights import check
 from kingbus.servers.errors import ServerError, ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
-from kingbus.servers.server import Server
+from kingbus.servers.server import AdminServerConnection
 from kingbus.source.choice.fitness import channel_connects_to
-from kingbus.state.instances import INSTANCES_MAX, ROLE_SEEDING, DatabaseInstance
-from kingbus.statements.statement import Table
+from kingbus.state.instances import DATABASE_INSTANCES_MAX, ROLE_SEEDING, DatabaseInstance
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import escape_and_truncate, quote_shell_word
 
 CHECK_RETRY_SECONDS_MAX: Final = 20.0
@@ -66,17 +69,17 @@ CHECK_RETRY_SECONDS_MAX: Final = 20.0
 itself.
 """
 CONNECT_SECONDS_MAX: Final = 30.0
-APPLIER_WATCH_SECONDS: Final = 3.0
+SQL_THREAD_ERROR_WATCH_SECONDS: Final = 3.0
 """After pointing a server at kingbus, `kingbus instance add` watches its SQL thread for errors for
 this many seconds, unless the server applies a transaction sooner.
 """
 UNREGISTER_REPLICA_SECONDS_MAX: Final = 10.0
-READ_ONLY_TRIES: Final = 5
+SET_READ_ONLY_ATTEMPTS_MAX: Final = 5
 THIRD_PARTY_TOOLS_NOTE: Final = (
     "pt-online-schema-change, pt-table-checksum and gh-ost must be told where replicas of the "
     "relay are: see docs/operating/tools.md"
 )
-_LOCK_WAIT_TIMEOUT: Final = 1205
+_ER_LOCK_WAIT_TIMEOUT: Final = 1205
 
 
 class InstanceAddRun:
@@ -97,18 +100,20 @@ class InstanceAddRun:
         self._relay = PromotionRelayClient(member, self._request)
         self._surveyor = AttachInspector(member, self._relay, options.account, options.channel)
         self._probe = RelayLoginTest(
-            self._relay, user=options.replica_user, listeners=options.listeners
+            self._relay,
+            user=options.replica_credentials,
+            listeners=options.relay_listener_addresses,
         )
         self._server = options.account.create_server_connection(options.address)
-        self._wish = AdoptionRequest(
+        self._wish = InstanceAddOptions(
             command=f"kingbus instance add {quote_shell_word(options.address)} "
             f"--as {quote_shell_word(options.account.user)}",
             is_failover_candidate=bool(options.may_promote),
-            relay_addresses=options.listeners,
+            relay_addresses=options.relay_listener_addresses,
             tls_settings=options.tls,
-            has_explicit_replica_user=options.replica_user is not None,
+            has_explicit_replica_user=options.replica_credentials is not None,
         )
-        self._suspects: Mapping[Table, object] = {}
+        self._suspects: Mapping[QualifiedTableName, object] = {}
         """The source's tables that appear to be missing or empty on the new replica. They are
         checked again after the replica has caught up.
         """
@@ -132,8 +137,8 @@ class InstanceAddRun:
         with closing(self._server):
             entry = self._fetch_instance_record()
             with self._adding_advice_to_errors():
-                survey, planned = self._check_and_plan_move(entry, is_dry=is_dry)
-                route = self._verify_relay_login(survey, planned, is_dry=is_dry)
+                survey, planned = self._inspect_server_and_plan_attach(entry, is_dry=is_dry)
+                route = self._find_working_relay_endpoint(survey, planned, is_dry=is_dry)
             self.notes += planned.notes
             if is_dry:
                 for change in planned.changes.values():
@@ -145,7 +150,11 @@ class InstanceAddRun:
                 stops = (
                     route is not None or planned.duplicates or AttachStep.START in planned.changes
                 )
-                with receivers_paused(self._server, but=planned.name) if stops else nullcontext():
+                with (
+                    pause_semi_sync_io_threads(self._server, but=planned.name)
+                    if stops
+                    else nullcontext()
+                ):
                     self._apply_planned_changes(survey, planned, route)
 
     def _fetch_instance_record(self) -> DatabaseInstance:
@@ -159,21 +168,21 @@ class InstanceAddRun:
         """
         try:
             yield
-        except InexactRewindError as error:
-            dialect = self._server.dialect()
-            raise rebuild_error(self._options, dialect, str(error)) from error
+        except RewindCannotRestoreDataError as error:
+            dialect = self._server.get_sql_dialect()
+            raise make_reseed_required_error(self._options, dialect, str(error)) from error
         except KingbusError as error:
             if not isinstance(error, ServerError):
                 error.args = (f"{error}. Nothing was changed",)
             raise
 
-    def _check_and_plan_move(
+    def _inspect_server_and_plan_attach(
         self, entry: DatabaseInstance, *, is_dry: bool
     ) -> tuple[AttachInspection, AttachPlan]:
         """Inspect the database server, and plan the changes that attach it to the relay. If a check
         fails only because of replication lag, retry for up to `CHECK_RETRY_SECONDS_MAX`.
         """
-        self._check_server(entry)
+        self._require_server_may_be_replica(entry)
         deadline = time.monotonic() + CHECK_RETRY_SECONDS_MAX
         while True:
             survey = self._surveyor.inspect_server(self._server)
@@ -192,25 +201,27 @@ class InstanceAddRun:
         # server. Ignore a mismatch on a MariaDB server with transactions from other sources,
         # because those look like a diverged history.
         may_differ = survey.foreign and survey.server_state.dialect.is_mariadb
-        with suppress(InexactRewindError) if may_differ else nullcontext():
+        with suppress(RewindCannotRestoreDataError) if may_differ else nullcontext():
             GtidHistoryComparer(
                 self._member, self._request, self._options.account
-            ).check_rows_agree()
+            ).require_binlog_samples_match_relay()
         if self._wish.is_failover_candidate:
             with nullcontext() if is_dry else self._marking_wiped_if_tables_missing():
-                self._check_tables(survey, planned)
+                self._require_source_tables_present(survey, planned)
         return survey, planned
 
-    def _check_server(self, entry: DatabaseInstance) -> None:
+    def _require_server_may_be_replica(self, entry: DatabaseInstance) -> None:
         """Raise an error if the database server must not become a replica of the relay, for example
         because it is the source, belongs to a replication group, or is older than MySQL 5.7.
         """
         member, options, server = self._member, self._options, self._server
         facts = look(server)
         acquire_rejoin_lock(server, waits=True)
-        roles.check_not_source(member.api.get_binlog_syncer_status(channel=options.channel), facts)
+        roles.check_server_is_not_source(
+            member.api.get_binlog_syncer_status(channel=options.channel), facts
+        )
         roles.check_not_in_replication_group(facts)
-        if not facts.dialect.has_channels:
+        if not facts.dialect.supports_multiple_channels:
             raise KingbusError(
                 f"{self._address} is older than MySQL 5.7",
                 hint="attach the server manually with the statements from: kingbus replica "
@@ -220,16 +231,17 @@ class InstanceAddRun:
         roles.check_new_replica_can_join(member, options.channel, options.account, server, facts)
         if (
             not entry.identity
-            and len(roles.fetch_recorded_servers(member, options.channel)) > INSTANCES_MAX
+            and len(roles.fetch_recorded_servers(member, options.channel)) > DATABASE_INSTANCES_MAX
         ):
             hint = "kingbus instance list"
             raise KingbusError(
-                f"{INSTANCES_MAX} instances are recorded already, which is the maximum number of "
+                f"{DATABASE_INSTANCES_MAX} instances are recorded "
+                "already, which is the maximum number of "
                 "database servers",
                 hint=hint,
             )
         if entry.role == ROLE_SEEDING:
-            raise InexactRewindError(
+            raise RewindCannotRestoreDataError(
                 "the copying of data to this server has begun, and has not ended"
             )
         if facts.loading:
@@ -239,13 +251,13 @@ class InstanceAddRun:
             )
         if rewind.has_unfinished_rewind(server):
             again = options.account.command("rejoin", self._address)
-            raise OwnTransactionsError(
+            raise ErrantTransactionsError(
                 f"a rewind of {self._address} was interrupted while it was undoing the server's "
                 "own transactions",
                 hint=f"finish it: {again} --rewind",
             )
 
-    def _check_tables(self, survey: AttachInspection, planned: AttachPlan) -> None:
+    def _require_source_tables_present(self, survey: AttachInspection, planned: AttachPlan) -> None:
         """Raise KingbusError if a server that is to become a failover candidate lacks tables of the
         source.
 
@@ -270,17 +282,20 @@ class InstanceAddRun:
 
     def _recheck_missing_tables(self) -> None:
         """Wait until the replica has caught up with the source, and check again the tables that
-        seemed to be missing or empty on the replica. Raises `_LacksTablesError` if any still are.
+        seemed to be missing or empty on the replica. Raises `_SourceTablesMissingError` if any
+        still are.
         """
         with self._connect_to_source() as source:
-            catch_up(self._member, self._server, look(source).executed, self._report)
+            wait_for_replica_to_apply_gtids(
+                self._member, self._server, look(source).executed, self._report
+            )
             # Close the connection to the source so that the next query reconnects. Waiting for the
             # replica to catch up may have taken longer than the source's `wait_timeout`.
             source.close()
             lacking = contents.find_tables_still_missing(self._server, source, self._suspects)
         self._suspects = {}
         if lacking:
-            raise _LacksTablesError(
+            raise _SourceTablesMissingError(
                 f"{self._address} must never be promoted to source, because it lacks these tables "
                 "of the source, or their rows: "
                 f"{escape_and_truncate(', '.join(map(str, lacking)), 300)}",
@@ -288,14 +303,14 @@ class InstanceAddRun:
                 f"promoted, run: {self._wish.command} --no-promote",
             )
 
-    def _connect_to_source(self) -> "closing[Server]":
+    def _connect_to_source(self) -> "closing[AdminServerConnection]":
         return closing(
             self._options.account.create_server_connection(
                 self._relay.state().source, login_seconds=3.0
             )
         )
 
-    def _verify_relay_login(
+    def _find_working_relay_endpoint(
         self, survey: AttachInspection, planned: AttachPlan, *, is_dry: bool
     ) -> RelayEndpoint | None:
         """Test that the MySQL server can log in at kingbus as a replica, and return the node
@@ -307,9 +322,9 @@ class InstanceAddRun:
         if planned.changes.keys().isdisjoint({AttachStep.POINT, AttachStep.REJOIN}):
             return None
         facts = survey.server_state
-        if self._options.replica_user is None and not planned.keeps_replication_user:
+        if self._options.replica_credentials is None and not planned.keeps_replication_user:
             advice = relay_users.USE_EXISTING_USER_HINT
-            self._relay.user_name(
+            self._relay.choose_replication_user_name(
                 relay_users.REPLICA_USER_PREFIX, facts.server_id, otherwise=advice
             )
         link = planned.replica_status
@@ -328,10 +343,10 @@ class InstanceAddRun:
 
     def _rejoin_former_source(self, route: RelayEndpoint | None) -> None:
         # Close the connection to release the GET_LOCK lock that this command holds on the server.
-        # The `Rejoin` procedure below needs that same lock.
+        # The `FormerSourceRejoiner` procedure below needs that same lock.
         self._server.close()
         options = replace(self._options, tls=route.tls_settings if route else self._options.tls)
-        rejoin = Rejoin(self._member, options, self._report)
+        rejoin = FormerSourceRejoiner(self._member, options, self._report)
         rejoin.run()
         self.notes += rejoin.notes
         if self._suspects:
@@ -342,37 +357,39 @@ class InstanceAddRun:
         self, survey: AttachInspection, planned: AttachPlan, route: RelayEndpoint | None
     ) -> None:
         facts, steps, undo = survey.server_state, planned.changes, ExitStack()
-        move = ChannelMover(self._server, undo)
+        move = ReplicationChannelRepointer(self._server, undo)
         try:
             self._server.ask("SET SESSION lock_wait_timeout = 60")
-            remove_leftover_probe_channel(self._server)
+            remove_leftover_login_test_channel(self._server)
             if AttachStep.SEMI_SYNC_OFF in steps:
                 self._switch_semi_sync_off(facts, undo)
             if AttachStep.READ_ONLY in steps:
                 self._make_read_only(facts, undo)
             for duplicate in planned.duplicates:
-                move.stop_channel(duplicate.link)
+                move.stop_channel(duplicate.replica_status)
             if route is not None:
                 self._point_channel_at_relay(survey, planned, route, move, undo)
             elif planned.channel is not None and AttachStep.START in steps:
-                move.start_channel(planned.channel.link)
-            self._await_replication(planned.name, facts)
+                move.start_channel(planned.channel.replica_status)
+            self._wait_until_replicating(planned.name, facts)
             if self._suspects:
                 with self._marking_wiped_if_tables_missing():
                     self._recheck_missing_tables()
             self._record_server_as_replica(facts, move.channel_status(planned.name).tls)
         except BaseException as error:
-            outcome = self._roll_back(undo, move)
+            outcome = self._roll_back_and_describe_state(undo, move)
             if isinstance(error, KingbusError):
                 error.args = (f"{error}. {outcome}",)
             else:
                 self._report(outcome)
             raise
         if move.apply_auto_failover_option(planned.name):
-            self._await_replication(planned.name, facts)
+            self._wait_until_replicating(planned.name, facts)
         self._make_irreversible_changes(facts, planned)
 
-    def _roll_back(self, undo: ExitStack, move: ChannelMover) -> str:
+    def _roll_back_and_describe_state(
+        self, undo: ExitStack, move: ReplicationChannelRepointer
+    ) -> str:
         """Revert the changes that a failed `kingbus instance add` has made to the server, and
         return a sentence that describes the server's resulting state.
         """
@@ -401,7 +418,7 @@ class InstanceAddRun:
         """
         try:
             yield
-        except _LacksTablesError:
+        except _SourceTablesMissingError:
             if self._fetch_instance_record().identity:
                 self._update_instance_record({"address": self._address, "is_wiped": True})
             raise
@@ -421,23 +438,23 @@ class InstanceAddRun:
         """Make the new replica read-only without killing any session, and register the rollback.
 
         The statement must wait for running writes and blocks new writes meanwhile, so each attempt
-        is limited to one second. Raises KingbusError after `READ_ONLY_TRIES` attempts.
+        is limited to one second. Raises KingbusError after `SET_READ_ONLY_ATTEMPTS_MAX` attempts.
         """
         server = self._server
         undo.callback(
             lambda: server.execute_statements(
-                statements.unfence_statements(
+                statements.restore_read_only_settings_sql(
                     look(server), SettingsBeforeFence.from_server_facts(facts)
                 )
             )
         )
-        for _ in range(READ_ONLY_TRIES):
+        for _ in range(SET_READ_ONLY_ATTEMPTS_MAX):
             try:
                 server.execute_statements(
                     ["SET SESSION lock_wait_timeout = 1", statements.fence(facts.dialect)]
                 )
             except ServerRefusedError as error:
-                if error.code != _LOCK_WAIT_TIMEOUT:
+                if error.code != _ER_LOCK_WAIT_TIMEOUT:
                     raise
                 # Pause before trying again to make the server read-only, so that the replication
                 # SQL thread and other blocked writers can proceed.
@@ -456,12 +473,12 @@ class InstanceAddRun:
         survey: AttachInspection,
         planned: AttachPlan,
         route: RelayEndpoint,
-        move: ChannelMover,
+        move: ReplicationChannelRepointer,
         undo: ExitStack,
     ) -> None:
         facts = survey.server_state
-        if planned.channel is None or planned.channel.origin is not Origin.RELAY:
-            undo.callback(self._unregister_replica, facts, move)
+        if planned.channel is None or planned.channel.origin is not ChannelOrigin.RELAY:
+            undo.callback(self._unregister_replica_from_relay, facts, move)
         login = (
             None
             if planned.keeps_replication_user
@@ -470,23 +487,25 @@ class InstanceAddRun:
         move.halt(planned)
         if facts.dialect.is_mariadb:
             self._check_and_set_gtid_position(survey, planned, move)
-        group_name = "" if self._options.listeners else self._relay.group_name
+        group_name = "" if self._options.relay_listener_addresses else self._relay.group_name
         move.point_channel_at_relay(planned.name, route, login, group_name=group_name)
         user = f", as {login[0]}" if login else ""
         self._report(f"attached {self._address} to the relay at {route.node_address}{user}")
         if (
             group_name
             and len(self._probe.list_relay_addresses()) > 1
-            and not facts.dialect.has_source_lists
+            and not facts.dialect.supports_connection_failover
         ):
             self.notes.append(
                 f"if its relay node fails, {self._address} moves to another node only while a "
                 "guard runs; alternatively, use --listener to attach servers to a load balancer"
             )
-        if planned.channel is not None and planned.channel.origin is not Origin.RELAY:
+        if planned.channel is not None and planned.channel.origin is not ChannelOrigin.RELAY:
             self.notes.append(THIRD_PARTY_TOOLS_NOTE)
 
-    def _unregister_replica(self, facts: DatabaseServerFacts, move: ChannelMover) -> None:
+    def _unregister_replica_from_relay(
+        self, facts: DatabaseServerFacts, move: ReplicationChannelRepointer
+    ) -> None:
         """During a rollback, make kingbus forget this replica, which now replicates from its old
         source again. Otherwise kingbus would keep binlog files for the replica.
         """
@@ -505,9 +524,9 @@ class InstanceAddRun:
             return
 
     def _obtain_replica_credentials(
-        self, facts: DatabaseServerFacts, move: ChannelMover, undo: ExitStack
+        self, facts: DatabaseServerFacts, move: ReplicationChannelRepointer, undo: ExitStack
     ) -> tuple[str, str]:
-        if (named := self._options.replica_user) is not None:
+        if (named := self._options.replica_credentials) is not None:
             return named[0], named[1].reveal()
         prefix, relay = relay_users.REPLICA_USER_PREFIX, self._relay
         login = relay.create_user(
@@ -519,13 +538,13 @@ class InstanceAddRun:
             # kingbus cluster may be the very reason for the rollback.
             with suppress(KingbusError):
                 if not move.is_final:
-                    relay.drop_user(prefix, facts.server_id)
+                    relay.drop_replication_user(prefix, facts.server_id)
 
         undo.callback(drop_created_user)
         return login
 
     def _check_and_set_gtid_position(
-        self, survey: AttachInspection, planned: AttachPlan, move: ChannelMover
+        self, survey: AttachInspection, planned: AttachPlan, move: ReplicationChannelRepointer
     ) -> None:
         """Determine a MariaDB replica's exact GTID position now that its replication is stopped,
         repeat the safety checks with that position, and store it in `gtid_slave_pos`.
@@ -541,11 +560,11 @@ class InstanceAddRun:
             raise KingbusError(
                 f"the upstream of {self._address} no longer reports the replica's GTID position"
             )
-        now = self._surveyor.update_survey_position(survey, position)
-        check_server_can_be_moved(now, channel, again=self._wish.command, may_promote=False)
+        now = self._surveyor.refresh_inspection_at_position(survey, position)
+        require_safe_to_attach_to_relay(now, channel, again=self._wish.command, may_promote=False)
         move.set_gtid_slave_pos(position, frozenset(MariadbGtidPosition.from_gtid_set(known).last))
 
-    def _await_replication(self, name: str, before: DatabaseServerFacts) -> None:
+    def _wait_until_replicating(self, name: str, before: DatabaseServerFacts) -> None:
         """Wait until the replication channel `name` is connected to kingbus and its SQL thread runs
         without errors. Raises KingbusError on a replication error or a timeout.
         """
@@ -564,7 +583,9 @@ class InstanceAddRun:
                 return str(link.receive_error) or "the replica is still connecting to the relay"
             connected_at = connected_at or time.monotonic()
             has_applied = not now.missing_gtids(relay.executed) or now.executed != before.executed
-            is_working = link.delay or time.monotonic() > connected_at + APPLIER_WATCH_SECONDS
+            is_working = (
+                link.delay or time.monotonic() > connected_at + SQL_THREAD_ERROR_WATCH_SECONDS
+            )
             return (
                 None
                 if has_applied or is_working
@@ -597,12 +618,14 @@ class InstanceAddRun:
         channels. They run last, once the server is attached to the relay and registered.
         """
         server, dialect = self._server, before.dialect
-        names = [each.link.name for each in planned.duplicates]
+        names = [each.replica_status.name for each in planned.duplicates]
         names += [
-            e.name for e in server.replica_status() if is_temporary(e) and e.name != planned.name
+            e.name
+            for e in server.replica_status()
+            if is_temporary_kingbus_channel(e) and e.name != planned.name
         ]
         server.execute_statements(
-            statements.detach_statements(dialect, names), seconds=STOP_REPLICA_SECONDS_MAX
+            statements.remove_channels_statements(dialect, names), seconds=STOP_REPLICA_SECONDS_MAX
         )
         for duplicate in planned.duplicates:
             self._report(
@@ -611,11 +634,11 @@ class InstanceAddRun:
         if AttachStep.SEMI_SYNC_OFF in planned.changes:
             server.execute_statements(statements.disable_semi_sync_statements(before))
         if AttachStep.DISABLE_EVENTS in planned.changes:
-            self._disable_events(before)
-        self.notes += configuration_notes(before)
+            self._disable_scheduled_events(before)
+        self.notes += advise_on_replica_config_file(before)
         self._report(f"{self._address} is a read-only replica")
 
-    def _disable_events(self, facts: DatabaseServerFacts) -> None:
+    def _disable_scheduled_events(self, facts: DatabaseServerFacts) -> None:
         """Disable the new replica's scheduled events, which should run only on the source. On
         MySQL, `super_read_only` is turned off meanwhile, because it forbids ALTER EVENT.
         """
@@ -636,7 +659,7 @@ class InstanceAddRun:
             self._report(f"disabled the scheduled events of {self._address}")
 
 
-class _LacksTablesError(KingbusError):
+class _SourceTablesMissingError(KingbusError):
     """A server cannot be added as a failover candidate, because some of the source's tables are
     missing or empty on that server.
     """

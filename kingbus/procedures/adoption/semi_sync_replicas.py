@@ -11,10 +11,10 @@ from contextlib import ExitStack, contextmanager
 
 from kingbus.errors import KingbusError
 from kingbus.procedures.rejoin.runner import STOP_REPLICA_SECONDS_MAX
-from kingbus.servers.server import Server
+from kingbus.servers.server import AdminServerConnection
 
 
-def acknowledges(server: Server) -> bool:
+def acknowledges(server: AdminServerConnection) -> bool:
     """Tell whether a replica's I/O threads use semi-sync replication now, or are configured to use
     it when they start.
     """
@@ -25,14 +25,16 @@ def acknowledges(server: Server) -> bool:
 
 
 @contextmanager
-def receivers_paused(server: Server, *, but: str | None = None) -> Iterator[None]:
+def pause_semi_sync_io_threads(
+    server: AdminServerConnection, *, but: str | None = None
+) -> Iterator[None]:
     """Stop the I/O threads of a semi-sync replica while the block runs, except the thread of the
     channel named `but`.
 
     The appliers keep running, so the relay logs are kept. A server that is not a semi-sync replica
     is left unchanged.
     """
-    dialect = server.dialect()
+    dialect = server.get_sql_dialect()
     links = server.replica_status() if acknowledges(server) else []
     running = [link for link in links if link.receives != "No" and link.name != but]
     for link in running:
@@ -52,10 +54,10 @@ def receivers_paused(server: Server, *, but: str | None = None) -> Iterator[None
         yield
 
 
-def _restart_io_thread(server: Server, name: str) -> None:
+def _restart_io_thread(server: AdminServerConnection, name: str) -> None:
     """Restart the I/O thread of a paused replication channel, unless the channel has been removed
     meanwhile.
     """
     if any(link.name == name for link in server.replica_status()):
-        dialect = server.dialect()
+        dialect = server.get_sql_dialect()
         server.ask(dialect.statement_for_channel(dialect.start, name, "IO_THREAD"))

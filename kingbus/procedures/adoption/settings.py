@@ -1,8 +1,8 @@
 """Reads and builds the connection options of a replication channel, so that `kingbus instance add`
 can copy them for a test login and restore them after a failure.
 
-Options have the form that `Dialect.change_source` takes. The replication delay, the filters and all
-other settings of the applier are never written, so they stay as they are.
+Options have the form that `ReplicationSqlDialect.change_source` takes. The replication delay, the
+filters and all other settings of the applier are never written, so they stay as they are.
 """
 
 from collections.abc import Mapping
@@ -10,10 +10,10 @@ from contextlib import suppress
 from typing import Final
 
 from kingbus.inputs.addresses import Address
-from kingbus.servers.dialect import Dialect, quoted, tls_change_source_options
+from kingbus.servers.dialect import ReplicationSqlDialect, quoted, tls_change_source_options
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.server import Server
+from kingbus.servers.server import AdminServerConnection
 
 ChangeSourceOptions = dict[str, str]
 
@@ -22,8 +22,8 @@ AUTO_FAILOVER_OPTION: Final = "CONNECTION_AUTO_FAILOVER"
 replica switch to another listed source when its connection fails.
 """
 
-_TLS_VERIFY_DEFAULT_VERSION: Final = (11, 4)
-_QUOTED_OPTION_COLUMNS: Final = {
+_TLS_VERIFY_BY_DEFAULT_SINCE_VERSION: Final = (11, 4)
+_STATUS_COLUMN_BY_QUOTED_OPTION: Final = {
     "HOST": "source_host",
     "USER": "source_user",
     "BIND": "source_bind",
@@ -31,7 +31,7 @@ _QUOTED_OPTION_COLUMNS: Final = {
     "PUBLIC_KEY_PATH": "source_public_key_path",
     "SSL_CA": "source_ssl_ca_file",
 }
-_UNQUOTED_OPTION_COLUMNS: Final = {
+_STATUS_COLUMN_BY_UNQUOTED_OPTION: Final = {
     "PORT": "source_port",
     "CONNECT_RETRY": "connect_retry",
     "RETRY_COUNT": "source_retry_count",
@@ -46,20 +46,20 @@ REPLICA STATUS column that shows its current value.
 _CONNECTION_CONFIG_QUERY: Final = (
     "SELECT * FROM performance_schema.replication_connection_configuration WHERE channel_name = {}"
 )
-_UNQUOTED_CONFIG_COLUMNS: Final = {
+_CONFIG_COLUMN_BY_UNQUOTED_OPTION: Final = {
     "HEARTBEAT_PERIOD": "HEARTBEAT_INTERVAL",
     AUTO_FAILOVER_OPTION: "SOURCE_CONNECTION_AUTO_FAILOVER",
 }
-_QUOTED_CONFIG_COLUMNS: Final = {
+_CONFIG_COLUMN_BY_QUOTED_OPTION: Final = {
     "COMPRESSION_ALGORITHMS": "COMPRESSION_ALGORITHM",
 }
 
 
-def read_channel_options(server: Server, name: str) -> ChangeSourceOptions:
+def read_channel_options(server: AdminServerConnection, name: str) -> ChangeSourceOptions:
     """Read the connection options of the replication channel `name`, except its password, in the
     form of CHANGE REPLICATION SOURCE options. Return an empty dict if the channel does not exist.
     """
-    dialect = server.dialect()
+    dialect = server.get_sql_dialect()
     for row in server.ask(dialect.replica_status_statement):
         link = ReplicaStatus.from_status_row(row)
         if link.name == name:
@@ -79,12 +79,12 @@ def read_channel_options(server: Server, name: str) -> ChangeSourceOptions:
     }
     options |= {
         option: quoted(shown[column])
-        for option, column in _QUOTED_OPTION_COLUMNS.items()
+        for option, column in _STATUS_COLUMN_BY_QUOTED_OPTION.items()
         if column in shown
     }
     options |= {
         option: shown[column]
-        for option, column in _UNQUOTED_OPTION_COLUMNS.items()
+        for option, column in _STATUS_COLUMN_BY_UNQUOTED_OPTION.items()
         if column in shown
     }
     if dialect.is_mariadb:
@@ -93,12 +93,16 @@ def read_channel_options(server: Server, name: str) -> ChangeSourceOptions:
     for found in (
         server.run_first_accepted_statement(_CONNECTION_CONFIG_QUERY.format(quoted(name))) or ()
     ):
-        options |= {o: str(found[c]) for o, c in _UNQUOTED_CONFIG_COLUMNS.items() if c in found}
-        options |= {o: quoted(found[c]) for o, c in _QUOTED_CONFIG_COLUMNS.items() if found.get(c)}
+        options |= {
+            o: str(found[c]) for o, c in _CONFIG_COLUMN_BY_UNQUOTED_OPTION.items() if c in found
+        }
+        options |= {
+            o: quoted(found[c]) for o, c in _CONFIG_COLUMN_BY_QUOTED_OPTION.items() if found.get(c)
+        }
     return options
 
 
-def read_channel_password(server: Server, name: str) -> str | None:
+def read_channel_password(server: AdminServerConnection, name: str) -> str | None:
     """Read a replication channel's password from `mysql.slave_master_info`, and return it as a
     quoted SQL string. Return None if that table is unreadable or has no row for the channel.
     """
@@ -109,8 +113,8 @@ def read_channel_password(server: Server, name: str) -> str | None:
     return None
 
 
-def build_relay_options(
-    dialect: Dialect,
+def change_source_options_for_relay(
+    dialect: ReplicationSqlDialect,
     old: Mapping[str, str],
     node: Address,
     login: tuple[str, str] | None,
@@ -132,10 +136,10 @@ def build_relay_options(
         del options["USER"], options["PASSWORD"]
     # Clear old TLS options, which MariaDB keeps even after RESET SLAVE ALL.
     if not old and dialect.is_mariadb:
-        has_own_defaults = dialect.version >= _TLS_VERIFY_DEFAULT_VERSION
+        has_own_defaults = dialect.version >= _TLS_VERIFY_BY_DEFAULT_SINCE_VERSION
         cleared = {} if has_own_defaults else {"SSL": "0", "SSL_VERIFY_SERVER_CERT": "0"}
         options = cleared | dict.fromkeys(("SSL_CA", "SSL_CERT", "SSL_KEY"), "''") | options
-    if old and dialect.has_source_lists:
+    if old and dialect.supports_connection_failover:
         options.setdefault(AUTO_FAILOVER_OPTION, "0")
     for name in ("AUTO_POSITION", AUTO_FAILOVER_OPTION):
         if name in old and old[name] == options.get(name):
@@ -153,7 +157,10 @@ def build_relay_options(
 
 
 def build_rollback_options(
-    dialect: Dialect, old: Mapping[str, str], new: Mapping[str, str], position: tuple[str, int]
+    dialect: ReplicationSqlDialect,
+    old: Mapping[str, str],
+    new: Mapping[str, str],
+    position: tuple[str, int],
 ) -> ChangeSourceOptions:
     """Return the CHANGE REPLICATION SOURCE options that undo the `new` options by restoring their
     `old` values. A channel that replicated by file and position resumes at `position`.
@@ -167,7 +174,9 @@ def build_rollback_options(
     return options
 
 
-def change_source_statement(dialect: Dialect, name: str, options: Mapping[str, str]) -> str:
+def change_source_statement(
+    dialect: ReplicationSqlDialect, name: str, options: Mapping[str, str]
+) -> str:
     """Build the CHANGE REPLICATION SOURCE or CHANGE MASTER statement that sets `options` on the
     replication channel `name`.
     """

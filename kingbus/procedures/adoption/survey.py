@@ -10,21 +10,21 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, make_domain_server_key, parse_gtid
 from kingbus.procedures.adoption.semi_sync_replicas import acknowledges
-from kingbus.procedures.contents import list_user_tables
+from kingbus.procedures.contents import read_user_table_engines
 from kingbus.procedures.member import ClusterConnection
-from kingbus.procedures.rejoin.sets import split_mariadb_gtids
+from kingbus.procedures.rejoin.sets import split_mariadb_unreplicated_gtids
 from kingbus.procedures.shared.channels import (
-    Channel,
-    Origin,
+    ChannelOrigin,
+    ClassifiedReplicationChannel,
     SourceLineage,
     choose_channel_for_source,
 )
 from kingbus.procedures.shared.observations import RelayState
 from kingbus.procedures.shared.relay import PromotionRelayClient
-from kingbus.procedures.shared.sets import subtract_known_gtids
+from kingbus.procedures.shared.sets import subtract_gtids_for_server_flavor
 from kingbus.procedures.shared.upstreams import (
     LOGIN_TIMEOUT_SECONDS,
-    build_source_history,
+    build_source_lineage,
     classify_replication_channels,
     executed_at,
     read_reported_host_and_port,
@@ -33,8 +33,8 @@ from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.server import OperatorAccount, Server
-from kingbus.statements.statement import Table
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
+from kingbus.statements.statement import QualifiedTableName
 
 RELAY_CATCH_UP_SECONDS_MAX: Final = 5.0
 """How long `kingbus instance add` waits for kingbus to receive transactions that the new replica
@@ -56,7 +56,7 @@ class AttachInspection:
     server_state: DatabaseServerFacts
     relay_state: RelayState
     source_history: SourceLineage
-    replication_channels: tuple[Channel, ...] = ()
+    replication_channels: tuple[ClassifiedReplicationChannel, ...] = ()
     foreign: GtidSet = field(default_factory=GtidSet)
     relay_purged_gtids: GtidSet = field(default_factory=GtidSet)
     resume_gtid_position: MariadbGtidPosition | None = None
@@ -67,8 +67,8 @@ class AttachInspection:
     """Whether the server is a semi-sync replica."""
     has_gtid_strict_mode: bool = False
     """Whether the server is MariaDB with `gtid_strict_mode` enabled."""
-    tables: frozenset[Table] | None = None
-    source_tables: frozenset[Table] | None = None
+    tables: frozenset[QualifiedTableName] | None = None
+    source_tables: frozenset[QualifiedTableName] | None = None
 
 
 class AttachInspector:
@@ -88,24 +88,26 @@ class AttachInspector:
         self._account = account
         self._channel = channel
 
-    def inspect_server(self, server: Server) -> AttachInspection:
+    def inspect_server(self, server: AdminServerConnection) -> AttachInspection:
         facts, executed = look(server), executed_at(server)
         relay = self._relay.state()
         with closing(
             self._account.create_server_connection(relay.source, seconds=LOGIN_TIMEOUT_SECONDS)
         ) as source:
             has_source, known, place = self._read_source_gtids(source, relay)
-            history = build_source_history(relay, known, place)
+            history = build_source_lineage(relay, known, place)
             channels = tuple(classify_replication_channels(server, facts, self._account, history))
-            is_indirect = any(each.origin is Origin.INDIRECT for each in channels)
+            is_indirect = any(each.origin is ChannelOrigin.INDIRECT for each in channels)
             source_tables = None
             if has_source and is_indirect:
                 with suppress(ServerError):
-                    source_tables = frozenset(list_user_tables(source))
+                    source_tables = frozenset(read_user_table_engines(source))
         kept, position = choose_channel_for_source(facts, channels), None
         had = facts.executed.union(kept.received_gtids) if kept else facts.executed.copy()
         if facts.dialect.is_mariadb:
-            position = self.find_resume_position(server, kept.link if kept else None, known)
+            position = self.find_resume_position(
+                server, kept.replica_status if kept else None, known
+            )
             had.update(GtidSet.parse(str(position or "")))
         # Wait briefly for kingbus to catch up, because a server that replicates directly from the
         # source may have received the newest transactions first.
@@ -117,7 +119,7 @@ class AttachInspector:
         foreign = executed.subtract(known)
         if is_mariadb:
             server_id = facts.server_id
-            foreign = split_mariadb_gtids(
+            foreign = split_mariadb_unreplicated_gtids(
                 executed, known, purged=relay.purged, server_id=server_id
             ).unreplicated_gtids
         return AttachInspection(
@@ -131,11 +133,13 @@ class AttachInspector:
             acknowledges=acknowledges(server),
             has_gtid_strict_mode=is_mariadb
             and bool(server.rows("SELECT @@GLOBAL.gtid_strict_mode")[0][0]),
-            tables=frozenset(list_user_tables(server)) if source_tables is not None else None,
+            tables=frozenset(read_user_table_engines(server))
+            if source_tables is not None
+            else None,
             source_tables=source_tables,
         )
 
-    def update_survey_position(
+    def refresh_inspection_at_position(
         self, survey: AttachInspection, position: MariadbGtidPosition
     ) -> AttachInspection:
         """Return a copy of the inspection result `survey` with the exact GTID `position` at which a
@@ -157,7 +161,9 @@ class AttachInspector:
             survey, resume_gtid_position=position, relay_state=relay, source_history=history
         )
 
-    def _read_source_gtids(self, source: Server, relay: RelayState) -> tuple[bool, GtidSet, str]:
+    def _read_source_gtids(
+        self, source: AdminServerConnection, relay: RelayState
+    ) -> tuple[bool, GtidSet, str]:
         """Return whether the source server is reachable, the GTIDs that the source or kingbus has,
         and the host and port that the source reports for itself ("" if it is unreachable).
         """
@@ -174,7 +180,10 @@ class AttachInspector:
         and return the relay's latest state.
         """
         deadline = time.monotonic() + RELAY_CATCH_UP_SECONDS_MAX
-        while subtract_known_gtids(facts, gtids, relay.executed) and time.monotonic() < deadline:
+        while (
+            subtract_gtids_for_server_flavor(facts, gtids, relay.executed)
+            and time.monotonic() < deadline
+        ):
             if relay.status != "running":
                 break
             time.sleep(_POLL_SECONDS)
@@ -182,7 +191,7 @@ class AttachInspector:
         return relay
 
     def find_resume_position(
-        self, server: Server, link: ReplicaStatus | None, known: GtidSet
+        self, server: AdminServerConnection, link: ReplicaStatus | None, known: GtidSet
     ) -> MariadbGtidPosition | None:
         """Return the GTID position from which a MariaDB server must resume replication at kingbus,
         or None if the server must first apply its relay log.
@@ -220,7 +229,7 @@ class AttachInspector:
 
 
 def _read_mariadb_gtid_positions(
-    server: Server, known: GtidSet
+    server: AdminServerConnection, known: GtidSet
 ) -> tuple[MariadbGtidPosition, MariadbGtidPosition]:
     """Return two GTID positions of a MariaDB server: its `gtid_slave_pos`, and that position
     advanced by the GTIDs in its own binlog.

@@ -15,7 +15,7 @@ from kingbus.api_types import ExplainChoice
 from kingbus.procedures.member import ClusterConnection
 
 REASONS_RESEND_SECONDS: Final = 1.0
-ANSWER_SECONDS_MAX: Final = 30.0
+CHOICE_REPORT_TIMEOUT_SECONDS: Final = 30.0
 """The timeout of the admin API request that reports why a replica was chosen in a failover. It is
 long because a timeout could make the API client, which the running promotion also uses, switch to
 another node.
@@ -23,7 +23,7 @@ another node.
 
 
 @contextmanager
-def reporting_candidate_choice(
+def keep_reporting_candidate_choice(
     member: ClusterConnection, channel: str, body: ExplainChoice
 ) -> Iterator[None]:
     """During an automatic failover, tell the cluster's leader why this replica was chosen for
@@ -36,9 +36,9 @@ def reporting_candidate_choice(
     ended = threading.Event()
 
     def repeat() -> None:
-        while _send_choice_reasons(member, channel, body):
+        while _send_candidate_choice_reasons(member, channel, body):
             if ended.wait(REASONS_RESEND_SECONDS):
-                _send_choice_reasons(member, channel, body)
+                _send_candidate_choice_reasons(member, channel, body)
                 return
 
     threading.Thread(target=repeat, daemon=True).start()
@@ -48,14 +48,16 @@ def reporting_candidate_choice(
         ended.set()
 
 
-def _send_choice_reasons(member: ClusterConnection, channel: str, body: ExplainChoice) -> bool:
+def _send_candidate_choice_reasons(
+    member: ClusterConnection, channel: str, body: ExplainChoice
+) -> bool:
     """Send one admin API request that reports why a replica was chosen in an automatic failover.
     Return False if the cluster's kingbus version does not support that request, so that the caller
     stops repeating it.
     """
     try:
         member.api.post_binlog_syncer_guard_reasons(
-            body, channel=channel, seconds=ANSWER_SECONDS_MAX
+            body, channel=channel, seconds=CHOICE_REPORT_TIMEOUT_SECONDS
         )
     except AdminApiError as error:
         return error.status != HTTPStatus.NOT_FOUND and error.code != NO_SUCH_OPERATION

@@ -13,10 +13,10 @@ from typing import Final
 
 from kingbus.api_types import GuardViewData
 from kingbus.procedures.shared import read_only, relay_users
-from kingbus.procedures.shared.sets import subtract_known_gtids
+from kingbus.procedures.shared.sets import subtract_gtids_for_server_flavor
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.semi_sync import unsafe_settings
+from kingbus.servers.semi_sync import iter_unsafe_semi_sync_settings
 from kingbus.source.choice.fitness import (
     PromotionAssessment,
     channel_connects_to,
@@ -27,8 +27,8 @@ from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_SEEDING, ROLE_SOURC
 from kingbus.state.promotion import (
     OPEN,
     PROMOTION_BEGUN,
-    PROMOTION_CALLING_OFF,
-    PROMOTION_SWITCHED,
+    PROMOTION_CANCELLING,
+    PROMOTION_SOURCE_SWITCHED,
     format_cool_down_message,
 )
 
@@ -84,15 +84,15 @@ def decide_failover(
 
     if view.get("maintenance_until"):
         return Action(GuardAction.WATCH, obstacle=obstacle if is_lost else "")
-    if state == PROMOTION_SWITCHED and not is_lost and begun not in failed:
+    if state == PROMOTION_SOURCE_SWITCHED and not is_lost and begun not in failed:
         return Action(GuardAction.PROMOTE, begun)
     # The relay has already switched to a new source, but that server has died or cannot be made
     # writable. Promote the next best replica instead.
-    if state == PROMOTION_SWITCHED and ready:
+    if state == PROMOTION_SOURCE_SWITCHED and ready:
         return Action(GuardAction.PROMOTE, ready[0])
     if state == PROMOTION_BEGUN and is_lost and begun in ready:
         return Action(GuardAction.PROMOTE, begun)
-    if state == PROMOTION_CALLING_OFF or (state == PROMOTION_BEGUN and view["reach"] != "unknown"):
+    if state == PROMOTION_CANCELLING or (state == PROMOTION_BEGUN and view["reach"] != "unknown"):
         # Cancel the promotion that somebody began and did not finish. The cancellation is refused
         # if another process is still running that promotion.
         return Action(GuardAction.CALL_OFF)
@@ -189,12 +189,14 @@ def decide_server_action(
     elif facts.loading:
         do = GuardAction.WATCH
     else:
-        do = _decide_for_replica(entry, facts, ours)
+        do = _choose_action_for_replica(entry, facts, ours)
         # Point a replica at another relay node only while the source is healthy, so that this work
         # cannot delay a failover.
         may_move = view["reach"] == "heard" and not (is_promoting or entry.held)
         links = [
-            link for link in list_unreachable_channels(facts) if link.address != view["source"]
+            link
+            for link in list_channels_needing_other_node(facts)
+            if link.address != view["source"]
         ]
         if (
             do is GuardAction.WATCH
@@ -219,12 +221,12 @@ def _decide_action_at_source(
             else GuardAction.WATCH
         )
     is_new_start = facts.started != entry.started
-    if not (is_new_start or entry.awaits_opening) or _is_standby(view, facts):
+    if not (is_new_start or entry.awaits_opening) or _is_source_a_read_only_replica(view, facts):
         return GuardAction.WATCH
     # Do not change the semi-sync settings of a source that is already writable when the failover
     # guard first sees it, because applications are using that server.
     is_found_in_use = facts.is_writable and not entry.started
-    if view.get("semi_sync") and not is_found_in_use and _needs_semi_sync(facts):
+    if view.get("semi_sync") and not is_found_in_use and _should_enable_semi_sync(facts):
         return GuardAction.PROTECT
     # Keep a restarted source read-only until the relay replicates from it again. Only then has the
     # relay verified that the source lost no commits in the restart.
@@ -242,7 +244,7 @@ def _decide_action_at_source(
     return GuardAction.OPEN if is_told and not facts.loading else GuardAction.WATCH
 
 
-def _is_standby(view: GuardViewData, facts: DatabaseServerFacts) -> bool:
+def _is_source_a_read_only_replica(view: GuardViewData, facts: DatabaseServerFacts) -> bool:
     """Tell whether the server that the relay reads from is itself a read-only replica of another
     server. The failover guard must not make such a server writable.
     """
@@ -270,7 +272,7 @@ def _decide_for_replaced_source(entry: DatabaseInstance, facts: DatabaseServerFa
     return GuardAction.FENCE if is_in_use else GuardAction.REJOIN
 
 
-def _decide_for_replica(
+def _choose_action_for_replica(
     entry: DatabaseInstance, facts: DatabaseServerFacts, ours: frozenset[str]
 ) -> GuardAction:
     """Choose the failover guard's next action for a replica, or for a former source that is not
@@ -298,7 +300,7 @@ def _decide_for_replica(
     return GuardAction.WATCH if facts.started == entry.started else GuardAction.NOTE_START
 
 
-def list_unreachable_channels(facts: DatabaseServerFacts) -> list[ReplicaStatus]:
+def list_channels_needing_other_node(facts: DatabaseServerFacts) -> list[ReplicaStatus]:
     """List a replica's replication channels that cannot connect to their source address, and that
     can safely be pointed at another kingbus node now.
 
@@ -306,7 +308,7 @@ def list_unreachable_channels(facts: DatabaseServerFacts) -> list[ReplicaStatus]
     failover.
     """
     dialect = facts.dialect
-    if dialect.has_source_lists or facts.backup_lock or facts.is_applier_blocked:
+    if dialect.supports_connection_failover or facts.backup_lock or facts.is_applier_blocked:
         return []
     links = [each for each in facts.links if each.cannot_connect and each.is_by_gtid]
     # Skip a MariaDB channel with unapplied transactions. Changing its source would discard its
@@ -325,7 +327,7 @@ def _were_gtids_reset(before: DatabaseServerFacts, facts: DatabaseServerFacts) -
     # Some GTIDs have disappeared since the last poll. Count that as a reset only if GTIDs from
     # other servers are gone too, because undoing a former source's unreplicated transactions
     # removes only its own GTIDs.
-    if subtract_known_gtids(facts, before.executed, facts.executed):
+    if subtract_gtids_for_server_flavor(facts, before.executed, facts.executed):
         had, has = (
             count_gtids_of_other_servers(each.uuid, each.executed) for each in (before, facts)
         )
@@ -337,7 +339,7 @@ def _were_gtids_reset(before: DatabaseServerFacts, facts: DatabaseServerFacts) -
     return is_stopped and is_set and "super_read_only" not in facts.guards
 
 
-def _needs_semi_sync(facts: DatabaseServerFacts) -> bool:
+def _should_enable_semi_sync(facts: DatabaseServerFacts) -> bool:
     if (semi_sync := facts.semi_sync) is None:
         return True
     if not semi_sync.is_enabled:
@@ -345,4 +347,4 @@ def _needs_semi_sync(facts: DatabaseServerFacts) -> bool:
             semi_sync.variable_name_for("enabled") in facts.set_by_hand | facts.persisted_semi_sync
         )
         return not is_off_by_hand
-    return any(unsafe_settings(semi_sync, is_in_group=False))
+    return any(iter_unsafe_semi_sync_settings(semi_sync, is_in_group=False))

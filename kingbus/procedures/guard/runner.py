@@ -15,26 +15,26 @@ from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.api_types import ExplainChoice, GuardReport, GuardViewData
 from kingbus.errors import KingbusError
 from kingbus.procedures.guard import rule
-from kingbus.procedures.guard.explanation import reporting_candidate_choice
+from kingbus.procedures.guard.explanation import keep_reporting_candidate_choice
 from kingbus.procedures.guard.rule import Action, GuardAction
 from kingbus.procedures.guard.steps import GuardStepExecutor, is_server_recorded
 from kingbus.procedures.guard.testimony_file import SemiSyncEvidenceFile
 from kingbus.procedures.guard.watcher import POLL_INTERVAL_SECONDS, ServerWatcher
-from kingbus.procedures.member import ClusterConnection, should_retry
+from kingbus.procedures.member import ClusterConnection, prepare_retry_of_failed_request
 from kingbus.procedures.promotion.call_off import call_off
 from kingbus.procedures.promotion.runner import Promotion, PromotionOptions
 from kingbus.procedures.rejoin.runner import RejoinOptions
 from kingbus.procedures.shared.observations import ConcurrentPromotionError
-from kingbus.servers.login_policy import UnapprovedAddressError
+from kingbus.servers.login_policy import UnapprovedServerAddressError
 from kingbus.source.choice.fitness import PromotionAssessment
 from kingbus.source.choice.reasons import explain_candidate_choice
 from kingbus.state.approvals import format_approve_address_command
 from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_SOURCE, DatabaseInstance
 from kingbus.state.promotion import OPEN
-from kingbus.texts import escape_and_truncate, without_backticks
+from kingbus.texts import escape_and_truncate, remove_backticks
 
 LEADER_REPORT_INTERVAL_SECONDS: Final = 0.2
-ANSWER_SECONDS_MAX: Final = 3.0
+ADMIN_API_TIMEOUT_SECONDS: Final = 3.0
 PROMOTION_RETRY_SECONDS: Final = 5.0
 """After the promotion of a replica to source has failed, the failover guard waits this many seconds
 before it tries that replica again.
@@ -76,15 +76,19 @@ class FailoverGuard:
         account, self._channel = options.promotion_options.account, options.rejoin_options.channel
         # Add an address check to the MySQL account that the failover guard uses for every login.
         # The password is then never sent to an address that no administrator has approved.
-        policy = replace(account.policy, check_address=self._check_address)
-        self._account = replace(account, policy=policy)
+        policy = replace(
+            account.login_policy, check_address_approved=self._require_approved_address
+        )
+        self._account = replace(account, login_policy=policy)
         self._options = replace(
             options,
             promotion_options=replace(options.promotion_options, account=self._account),
             rejoin_options=replace(options.rejoin_options, account=self._account),
         )
         self._watchers: dict[str, ServerWatcher] = {}
-        self._testimony = SemiSyncEvidenceFile(options.rejoin_options.save_to, self._channel)
+        self._testimony = SemiSyncEvidenceFile(
+            options.rejoin_options.undone_changes_save_path, self._channel
+        )
         self._unrecorded = list(options.candidates)
         self._view: GuardViewData | None = None
         self._idle_until = 0.0
@@ -120,14 +124,14 @@ class FailoverGuard:
 
     def _run_iteration(self) -> None:
         try:
-            view = self._add_unsafe_commits_obstacle(
+            view = self._block_failover_if_commits_unsafe(
                 self._block_if_source_unapproved(self._exchange_state_with_leader())
             )
             self._adopt_cluster_state(view)
             self._report_if_changed("relay", "")
-            candidate, why = self._assess_failover_readiness(view)
+            candidate, why = self._find_failover_target_or_obstacle(view)
             ready = (
-                f"would not fail over: {without_backticks(why)}"
+                f"would not fail over: {remove_backticks(why)}"
                 if why
                 else f"would promote {candidate}"
             )
@@ -137,9 +141,9 @@ class FailoverGuard:
                 # Tell the cluster that a failover guard is running. A failure is ignored here,
                 # because the leader reports the same cause as an obstacle to failover.
                 with suppress(AdminApiError):
-                    self._set_guard_expected(is_guarded=True)
+                    self._set_auto_failover_expected(is_guarded=True)
             failed = [each for each, until in self._failed.items() if time.monotonic() < until]
-            judgements = self._judge_candidates(view)
+            judgements = self._assess_promotion_candidates(view)
             action = rule.decide_failover(
                 view,
                 judgements,
@@ -148,12 +152,12 @@ class FailoverGuard:
                 < self._options.failover_delay_seconds,
                 failed=failed,
             )
-            self._idle_until = time.monotonic() + ANSWER_SECONDS_MAX
+            self._idle_until = time.monotonic() + ADMIN_API_TIMEOUT_SECONDS
             if action.action is GuardAction.PROMOTE and action.candidate_address != view["source"]:
-                reasons = self._build_choice_explanation(
+                reasons = self._explain_candidate_choice(
                     action.candidate_address, view, judgements, failed
                 )
-                with reporting_candidate_choice(self._member, self._channel, reasons):
+                with keep_reporting_candidate_choice(self._member, self._channel, reasons):
                     self._perform_failover_decision(action, view)
             else:
                 self._perform_failover_decision(action, view)
@@ -167,25 +171,27 @@ class FailoverGuard:
             self._lost = None
             self._report_if_changed("relay", f"the relay: {error.explain()}")
             self._handle_relay_outage()
-            if error.status in _REJECTED_HTTP_STATUSES or not should_retry(self._member, error):
+            if error.status in _REJECTED_HTTP_STATUSES or not prepare_retry_of_failed_request(
+                self._member, error
+            ):
                 time.sleep(POLL_INTERVAL_SECONDS)
         except KingbusError as error:
             self._report_if_changed("action", error.explain())
             time.sleep(POLL_INTERVAL_SECONDS)
 
-    def _check_address(self, address: str) -> None:
-        """Raise UnapprovedAddressError unless an administrator has approved the database server
-        `address`, so that the failover guard never sends its password to an unknown host. Any
-        thread may call this method.
+    def _require_approved_address(self, address: str) -> None:
+        """Raise UnapprovedServerAddressError unless an administrator has approved the database
+        server `address`, so that the failover guard never sends its password to an unknown host.
+        Any thread may call this method.
         """
-        if self._view is None or not self._is_approved(self._view, address):
-            raise UnapprovedAddressError(
+        if self._view is None or not self._is_address_approved(self._view, address):
+            raise UnapprovedServerAddressError(
                 f"the guard does not log in at {address}, because no administrator has approved "
                 "that server address for automatic failover",
                 hint=format_approve_address_command(address),
             )
 
-    def _is_approved(self, view: GuardViewData, address: str) -> bool:
+    def _is_address_approved(self, view: GuardViewData, address: str) -> bool:
         approved = view.get("approved")
         # A cluster leader that runs kingbus 0.4.0 sends no list of approved server addresses. In
         # that case, treat the address of every recorded database server as approved.
@@ -202,7 +208,7 @@ class FailoverGuard:
         cannot log in to make the old source read-only.
         """
         source = view["source"]
-        if view["obstacle"] or not source or self._is_approved(view, source):
+        if view["obstacle"] or not source or self._is_address_approved(view, source):
             return view
         why = (
             "no administrator has approved the source's address "
@@ -210,7 +216,7 @@ class FailoverGuard:
         )
         return view | {"obstacle": why}
 
-    def _add_unsafe_commits_obstacle(self, view: GuardViewData) -> GuardViewData:
+    def _block_failover_if_commits_unsafe(self, view: GuardViewData) -> GuardViewData:
         """Block automatic failover if this guard has observed that the source may have committed
         without semi-sync, because a failover could lose those commits.
 
@@ -226,7 +232,7 @@ class FailoverGuard:
         # Assume that semi-sync is required if the cluster's leader does not say, as is the case
         # with kingbus 0.3.0.
         if doubt and view.get("semi_sync", True):
-            self._report_unsafe_commits(view, doubt)
+            self._report_possibly_lost_commits(view, doubt)
             obstacle = view["obstacle"] or f"confirmed commits are not safe: {doubt}"
             return view | {"obstacle": obstacle}
         # Nothing suggests commits without semi-sync, so count the source as safe up to now. The
@@ -240,7 +246,7 @@ class FailoverGuard:
             self._testimony.update_evidence(source, lambda each: each.reset_as_safe(now))
         return view
 
-    def _report_unsafe_commits(self, view: GuardViewData, doubt: str) -> None:
+    def _report_possibly_lost_commits(self, view: GuardViewData, doubt: str) -> None:
         """Tell the cluster why the source may have confirmed commits that the relay lacks
         (`doubt`). Once the cluster has stored the reason, clear this failover guard's local copy.
         Any thread may call this method.
@@ -250,7 +256,7 @@ class FailoverGuard:
             self._member.api.put_binlog_syncer_unsafe(
                 {"source": source, "reason": doubt},
                 channel=self._channel,
-                seconds=ANSWER_SECONDS_MAX,
+                seconds=ADMIN_API_TIMEOUT_SECONDS,
             )
         except AdminApiError as error:
             # A cluster leader that runs kingbus 0.4.0 cannot store the reason why commits may be
@@ -269,7 +275,7 @@ class FailoverGuard:
         for watcher in self._watchers.values():
             watcher.is_relay_away = True
         try:
-            self._testimony.save()
+            self._testimony.save_if_commits_may_be_unsafe()
         except OSError as error:
             self._report_if_changed(
                 "testimony",
@@ -288,13 +294,13 @@ class FailoverGuard:
                 options = replace(self._options.rejoin_options, address=entry.address)
                 watcher = ServerWatcher(
                     GuardStepExecutor(
-                        self._member, options, self._is_view_safe_to_act_on, self._report
+                        self._member, options, self._may_act_on_cluster_state, self._report
                     ),
                     self._testimony,
                 )
                 self._watchers[entry.address] = watcher
                 threading.Thread(
-                    target=self._run_watcher_thread, args=(watcher,), daemon=True
+                    target=self._poll_server_until_stopped, args=(watcher,), daemon=True
                 ).start()
         permitted = {each["address"] for each in view.get("instances", ()) if each["may_promote"]}
         self._unrecorded = [each for each in self._unrecorded if each not in permitted]
@@ -305,7 +311,7 @@ class FailoverGuard:
                 self._member.api.put_instances(
                     {"address": address, "may_promote": True},
                     channel=self._channel,
-                    seconds=ANSWER_SECONDS_MAX,
+                    seconds=ADMIN_API_TIMEOUT_SECONDS,
                 )
         except AdminApiError as error:
             if error.status in _REJECTED_HTTP_STATUSES:
@@ -337,7 +343,7 @@ class FailoverGuard:
         found.pop("", None)
         return found
 
-    def _run_watcher_thread(self, watcher: ServerWatcher) -> None:
+    def _poll_server_until_stopped(self, watcher: ServerWatcher) -> None:
         """Repeatedly poll one database server and correct its role, until the failover guard stops.
         This method runs in its own thread, and an unexpected exception here stops the whole guard.
         """
@@ -363,11 +369,11 @@ class FailoverGuard:
                         # Tell the cluster from this polling thread that the source may have
                         # committed without semi-sync, because the main thread may be busy with a
                         # promotion.
-                        self._report_unsafe_commits(view, seen)
+                        self._report_possibly_lost_commits(view, seen)
         except Exception as error:  # noqa: BLE001 - raised by `run`
             self._crash = error
 
-    def _is_view_safe_to_act_on(self, view: GuardViewData) -> bool:
+    def _may_act_on_cluster_state(self, view: GuardViewData) -> bool:
         """Return whether a thread may change a database server based on the cluster state `view`.
         The cluster's leader must have just confirmed that state, and this failover guard must not
         be in the middle of a promotion.
@@ -389,7 +395,7 @@ class FailoverGuard:
             self._lost = view["source"], time.monotonic()
         return time.monotonic() - self._lost[1] if self._lost else 0.0
 
-    def _judge_candidates(self, view: GuardViewData) -> list[PromotionAssessment]:
+    def _assess_promotion_candidates(self, view: GuardViewData) -> list[PromotionAssessment]:
         """Assess for each known database server whether it could be promoted to source in a
         failover. Servers named with `--candidate` come first in the result, in the order given.
         """
@@ -403,7 +409,7 @@ class FailoverGuard:
     def _exchange_state_with_leader(self, *, is_leaving: bool = False) -> GuardViewData:
         body: GuardReport = {"name": self._options.name, "is_leaving": is_leaving}
         if self._view is not None:
-            candidate, why = self._assess_failover_readiness(self._view)
+            candidate, why = self._find_failover_target_or_obstacle(self._view)
             body |= {"source": self._view["source"], "candidate": candidate}
             body["obstacle"] = escape_and_truncate(why, 3000)
             # Include the polled state of the database servers only if the cluster's leader accepts
@@ -419,18 +425,18 @@ class FailoverGuard:
                     if sight.is_still_valid
                 }
         return self._member.api.post_binlog_syncer_guard_report(
-            body, channel=self._channel, seconds=ANSWER_SECONDS_MAX
+            body, channel=self._channel, seconds=ADMIN_API_TIMEOUT_SECONDS
         )
 
-    def _assess_failover_readiness(self, view: GuardViewData) -> tuple[str, str]:
+    def _find_failover_target_or_obstacle(self, view: GuardViewData) -> tuple[str, str]:
         """Return (address, "") for the replica that an automatic failover would promote now, or
         ("", reason) if a failover is not possible.
         """
         return rule.assess_failover_readiness(
-            view, self._judge_candidates(view), cool_down=self._options.cool_down_seconds
+            view, self._assess_promotion_candidates(view), cool_down=self._options.cool_down_seconds
         )
 
-    def _build_choice_explanation(
+    def _explain_candidate_choice(
         self,
         chosen: str,
         view: GuardViewData,
@@ -453,21 +459,21 @@ class FailoverGuard:
     def _perform_failover_decision(self, action: Action, view: GuardViewData) -> None:
         match action.action:
             case GuardAction.PROMOTE:
-                self._promote(action.candidate_address, view)
+                self._promote_replica(action.candidate_address, view)
             case GuardAction.CALL_OFF:
                 notes = call_off(
                     self._member, self._channel, self._account, self._report, only_if_abandoned=True
                 )
-                self._report_notes(notes)
+                self._report_operator_notes(notes)
             case GuardAction.WATCH:
                 self._report_if_changed("loss", "")
                 kept = (
                     f"{view['source']} is lost, and is not replaced: "
-                    f"{without_backticks(action.obstacle)}"
+                    f"{remove_backticks(action.obstacle)}"
                 )
                 self._report_if_changed("action", kept if action.obstacle else "")
 
-    def _promote(self, address: str, view: GuardViewData) -> None:
+    def _promote_replica(self, address: str, view: GuardViewData) -> None:
         record = view["promotion"]
         is_begun = record is not None and record["state"] in OPEN and record["candidate"] == address
         lost = f"a majority of the members cannot reach {view['source']}"
@@ -500,17 +506,17 @@ class FailoverGuard:
             self._failed[address] = time.monotonic() + PROMOTION_RETRY_SECONDS
             self._watchers[address].is_doubted = True
             self._report(f"{address} is not promoted: {error.explain()}")
-            self._report_notes(promotion.notes)
+            self._report_operator_notes(promotion.notes)
             return
         self._report(f"promoted {address}")
-        self._report_notes(promotion.notes)
+        self._report_operator_notes(promotion.notes)
         # Run the operator's after-promotion hook in its own thread, so that a hanging hook cannot
         # block the failover guard's main loop.
         threading.Thread(
             target=self._options.after_promotion_hook, args=(address,), daemon=True
         ).start()
 
-    def _report_notes(self, notes: Sequence[str]) -> None:
+    def _report_operator_notes(self, notes: Sequence[str]) -> None:
         for note in notes:
             self._report(f"note: {note}")
 
@@ -522,9 +528,9 @@ class FailoverGuard:
             self._report(text)
         self._said[topic] = text
 
-    def _set_guard_expected(self, *, is_guarded: bool) -> None:
+    def _set_auto_failover_expected(self, *, is_guarded: bool) -> None:
         self._member.api.put_binlog_syncer_guard(
-            {"is_guarded": is_guarded}, channel=self._channel, seconds=ANSWER_SECONDS_MAX
+            {"is_guarded": is_guarded}, channel=self._channel, seconds=ADMIN_API_TIMEOUT_SECONDS
         )
 
     def _announce_guard_shutdown(self) -> None:
@@ -534,4 +540,4 @@ class FailoverGuard:
         self._ended.set()
         with suppress(KingbusError):
             if not self._exchange_state_with_leader(is_leaving=True)["guards"]:
-                self._set_guard_expected(is_guarded=False)
+                self._set_auto_failover_expected(is_guarded=False)

@@ -15,31 +15,36 @@ from kingbus.procedures import attachment, semi_sync
 from kingbus.procedures.guard.rule import (
     GuardAction,
     decide_server_action,
-    list_unreachable_channels,
+    list_channels_needing_other_node,
 )
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.promotion.call_off import PROMOTION_LOCK_NAME
-from kingbus.procedures.rejoin.errors import MaybeConfirmedError, RebuildError
+from kingbus.procedures.rejoin.errors import PossiblyConfirmedCommitsError, ReseedRequiredError
 from kingbus.procedures.rejoin.runner import REJOIN_LOCK_NAME as REJOIN_LOCK
-from kingbus.procedures.rejoin.runner import STOP_REPLICA_SECONDS_MAX, Rejoin, RejoinOptions, fence
+from kingbus.procedures.rejoin.runner import (
+    STOP_REPLICA_SECONDS_MAX,
+    FormerSourceRejoiner,
+    RejoinOptions,
+    fence,
+)
 from kingbus.procedures.shared import events, statements
 from kingbus.procedures.shared.observations import ConcurrentPromotionError, PromotionError
-from kingbus.procedures.shared.old_source import OldSource, run_in_daemon_thread
+from kingbus.procedures.shared.old_source import OldSourceController, run_in_daemon_thread
 from kingbus.procedures.shared.record import parse_event_schedule, serialize_event_schedule
-from kingbus.servers.errors import ServerLostError, ServerRefusedError
+from kingbus.servers.errors import ServerConnectionLostError, ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
-from kingbus.servers.server import NAMED_LOCK_TIMEOUT_SECONDS, Server
+from kingbus.servers.server import LOCK_SESSION_WAIT_TIMEOUT_SECONDS, AdminServerConnection
 from kingbus.state.instances import ROLE_SOURCE, DatabaseInstance
 from kingbus.state.promotion import OPEN
 from kingbus.texts import escape_and_truncate
 
 RETRY_SECONDS_MAX: Final = 15.0
-REPLICA_MOVE_PAUSE_SECONDS: Final = 5.0
+REPLICA_REPOINT_COOLDOWN_SECONDS: Final = 5.0
 """How long the failover guard waits after pointing a replica at another relay node before moving
 the replica again. The pause avoids constant switching when the replica cannot reach any node.
 """
-_STEP_DESCRIPTIONS: Final = {
+_OUTCOME_TEXT_BY_GUARD_ACTION: Final = {
     GuardAction.PROTECT: "protected by semi-sync",
     GuardAction.OPEN: "made writable",
     GuardAction.FENCE: "made read-only",
@@ -53,7 +58,9 @@ def is_server_recorded(view: GuardViewData, entry: DatabaseInstance) -> bool:
     return any(row["address"] == entry.address for row in rows)
 
 
-def _run_keeping_lock_alive(server: Server, work: Callable[[], None]) -> None:
+def _run_while_pinging_lock_session(
+    server: AdminServerConnection, work: Callable[[], None]
+) -> None:
     """Run `work` in another thread, and meanwhile ping `server`, so that the idle MySQL session
     does not time out and lose its GET_LOCK() lock. `work` must use its own connections.
     """
@@ -61,7 +68,7 @@ def _run_keeping_lock_alive(server: Server, work: Callable[[], None]) -> None:
     # Ping the session that holds the named lock, and ignore its loss. Undoing a former source's
     # transactions kills all sessions, but no promotion can run during that time.
     with suppress(KingbusError):
-        while not wait([done], timeout=NAMED_LOCK_TIMEOUT_SECONDS / 3).done:
+        while not wait([done], timeout=LOCK_SESSION_WAIT_TIMEOUT_SECONDS / 3).done:
             server.rows("SELECT 1")
     done.result()
 
@@ -109,7 +116,7 @@ class GuardStepExecutor:
             return False
         try:
             self._perform_action(do, view, entry, facts)
-        except (ServerLostError, ConcurrentPromotionError):
+        except (ServerConnectionLostError, ConcurrentPromotionError):
             return False
         except KingbusError as error:
             if isinstance(error, ServerRefusedError) and error.is_full:
@@ -117,7 +124,7 @@ class GuardStepExecutor:
                 # poll.
                 return False
             if error.explain() != self._failure[1]:
-                undone = _STEP_DESCRIPTIONS.get(do, "recorded")
+                undone = _OUTCOME_TEXT_BY_GUARD_ACTION.get(do, "recorded")
                 self.report(f"{entry.address} is not {undone}: {error.explain()}")
             self._failure = attempt, error.explain()
             self._pause = min(4 * self._pause or 1.0, RETRY_SECONDS_MAX)
@@ -127,7 +134,7 @@ class GuardStepExecutor:
         if do is GuardAction.MOVE:
             self._failure, self._retry_at = (
                 (attempt, ""),
-                time.monotonic() + REPLICA_MOVE_PAUSE_SECONDS,
+                time.monotonic() + REPLICA_REPOINT_COOLDOWN_SECONDS,
             )
         return True
 
@@ -142,9 +149,9 @@ class GuardStepExecutor:
             self._update_instance_record(view, entry, identity=facts.uuid, started=facts.started)
             return
         if do is GuardAction.MOVE:
-            self._move_replica_to_other_node(view, facts)
+            self._repoint_replica_to_other_node(view, facts)
             return
-        with self._holding_promotion_lock() as server:
+        with self._session_with_promotion_lock() as server:
             if view.get("keeps_instances") and self._has_instance_record_changed(view):
                 return
             if do is GuardAction.NOTE_WIPE:
@@ -159,12 +166,14 @@ class GuardStepExecutor:
             elif entry.role == ROLE_SOURCE:
                 self._perform_action_on_source(do, server, view, entry, facts.started)
             elif do is GuardAction.FENCE:
-                _run_keeping_lock_alive(server, lambda: self._make_server_read_only(facts))
+                _run_while_pinging_lock_session(server, lambda: self._make_server_read_only(facts))
             else:
-                _run_keeping_lock_alive(server, lambda: self._rejoin_as_replica(view, entry, facts))
+                _run_while_pinging_lock_session(
+                    server, lambda: self._rejoin_as_replica(view, entry, facts)
+                )
 
     @contextmanager
-    def _holding_promotion_lock(self) -> Iterator[Server]:
+    def _session_with_promotion_lock(self) -> Iterator[AdminServerConnection]:
         """Open a session that holds the named promotion lock on the database server, so that nobody
         promotes the server while the block changes it. Raises ConcurrentPromotionError if the lock
         is taken.
@@ -177,19 +186,21 @@ class GuardStepExecutor:
                 )
             yield server
 
-    def _move_replica_to_other_node(self, view: GuardViewData, facts: DatabaseServerFacts) -> None:
+    def _repoint_replica_to_other_node(
+        self, view: GuardViewData, facts: DatabaseServerFacts
+    ) -> None:
         # Use a short timeout, because this thread also polls the replica, and a failover needs
         # recent poll results.
         sources = self.member.api.get_binlog_server_nodes(channel=self.options.channel, seconds=2)
-        stuck = [link.address for link in list_unreachable_channels(facts)]
+        stuck = [link.address for link in list_channels_needing_other_node(facts)]
         nodes = {address: attachment.choose_next_relay_node(sources, address) for address in stuck}
         if not any(nodes.values()):
             why = f"it cannot reach {stuck[0]}, which is no member's listener, or the only one left"
             raise KingbusError(why)
-        with self._holding_promotion_lock() as server:
+        with self._session_with_promotion_lock() as server:
             # Read the replication channels again now that the promotion lock is held, because they
             # may have changed since the last poll.
-            for link in list_unreachable_channels(look(server)):
+            for link in list_channels_needing_other_node(look(server)):
                 if (node := nodes.get(link.address)) and self.may_act(view):
                     stop, change, start = attachment.change_node_statements(
                         facts.dialect, link.name, node
@@ -221,7 +232,7 @@ class GuardStepExecutor:
     def _perform_action_on_source(
         self,
         do: GuardAction,
-        server: Server,
+        server: AdminServerConnection,
         view: GuardViewData,
         entry: DatabaseInstance,
         started: int,
@@ -234,11 +245,11 @@ class GuardStepExecutor:
         status = self.member.api.get_binlog_syncer_status(channel=self.options.channel)
         record = status["promotion"]
         is_settled = record is None or record["state"] not in OPEN
-        is_source = is_settled and semi_sync.is_source(status, facts)
+        is_source = is_settled and semi_sync.is_relay_source(status, facts)
         if not is_source or decide_server_action(view, entry, facts, frozenset()) is not do:
             return
         if do is GuardAction.FENCE:
-            with closing(OldSource(server, report=self.report)) as source:
+            with closing(OldSourceController(server, report=self.report)) as source:
                 source.force_read_only()
         elif do is GuardAction.PROTECT and status["semi_sync"]:
             semi_sync.enable_safe_semi_sync(server)
@@ -259,16 +270,16 @@ class GuardStepExecutor:
         self, view: GuardViewData, entry: DatabaseInstance, facts: DatabaseServerFacts
     ) -> None:
         options = replace(self.options, identity=facts.uuid, undo_unreplicated=entry.awaits_rejoin)
-        rejoin = Rejoin(self.member, options, self.report)
+        rejoin = FormerSourceRejoiner(self.member, options, self.report)
         try:
             rejoin.run()
-        except (MaybeConfirmedError, RebuildError) as error:
+        except (PossiblyConfirmedCommitsError, ReseedRequiredError) as error:
             # The former source cannot be reattached automatically. If its binary log is empty,
             # there are no transactions to rescue, so record its data as wiped.
             if facts.executed == facts.purged:
                 self._update_instance_record(view, entry, is_wiped=True)
             else:
-                why = error.explain() if isinstance(error, RebuildError) else str(error)
+                why = error.explain() if isinstance(error, ReseedRequiredError) else str(error)
                 self._update_instance_record(
                     view, entry, held=escape_and_truncate(why, 3000), started=facts.started
                 )
@@ -292,7 +303,7 @@ class GuardStepExecutor:
         else:
             self.started = fields.get("started", 0)
 
-    def save_scheduled_events(self, source: Server, view: GuardViewData) -> None:
+    def save_scheduled_events(self, source: AdminServerConnection, view: GuardViewData) -> None:
         """Save the list of the source's scheduled events (CREATE EVENT) in the relay cluster. A
         failover needs the list to enable the events on the new source, and cannot read it from a
         dead source.

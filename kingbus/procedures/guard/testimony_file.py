@@ -43,16 +43,16 @@ class SemiSyncEvidenceFile:
     ) -> None:
         with self._lock:
             self._present = change(self.evidence_for_source(source))
-            if self._stored is not None and not self._present.must_survive_restart(time.time()):
+            if self._stored is not None and not self._present.must_be_saved_to_disk(time.time()):
                 self._stored = None
                 with suppress(OSError):
                     self._path.unlink()
 
-    def save(self) -> None:
+    def save_if_commits_may_be_unsafe(self) -> None:
         """Save the observations to the file if they suggest that the source committed without
         semi-sync, so that they survive a restart of the failover guard. Raises OSError.
         """
         with self._lock:
-            if self._present != self._stored and self._present.must_survive_restart(time.time()):
+            if self._present != self._stored and self._present.must_be_saved_to_disk(time.time()):
                 self._path.write_text(json.dumps(asdict(self._present)))
                 self._stored = self._present

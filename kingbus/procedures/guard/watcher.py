@@ -19,15 +19,15 @@ from kingbus.procedures.shared import exit_notice, sightings
 from kingbus.procedures.shared.next_source import FailoverRequest
 from kingbus.procedures.shared.observations import RelayState
 from kingbus.procedures.shared.relay import PromotionRelayClient
-from kingbus.servers.errors import ServerLostError, ServerRefusedError
+from kingbus.servers.errors import ServerConnectionLostError, ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
-from kingbus.servers.login_policy import CertificateRefusedError, UnapprovedAddressError
+from kingbus.servers.login_policy import CertificateRefusedError, UnapprovedServerAddressError
 from kingbus.servers.look import look
 from kingbus.source.choice.fitness import PromotionAssessment, assess_promotion_fitness
 from kingbus.state.choice import select_gtids_written_by
 from kingbus.state.instances import ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance
 
-LOGIN_SECONDS: Final = 2.0
+LOGIN_TIMEOUT_SECONDS: Final = 2.0
 POLL_INTERVAL_SECONDS: Final = 1.0
 SEMI_SYNC_POLL_SECONDS: Final = 0.5
 POLL_RESULT_VALID_SECONDS: Final = 5.0
@@ -36,7 +36,7 @@ REFUSED_LOGIN_PAUSE_SECONDS: Final = 60.0
 """The longest pause before the failover guard retries a login that a database server has rejected.
 The pause is long because many failed logins may lock the MySQL account.
 """
-_VERDICT_CACHE_SECONDS: Final = {"ready": 900.0, "behind": 900.0, "unfit": 60.0}
+_CACHE_SECONDS_BY_HISTORY_VERDICT: Final = {"ready": 900.0, "behind": 900.0, "unfit": 60.0}
 """For each verdict, how many seconds to cache the relay's comparison of a replica's history with
 its own. Caching matters because each comparison opens a binlog dump on the replica.
 """
@@ -86,12 +86,12 @@ class ServerPollResult:
         return found
 
 
-def _is_refused_login(error: KingbusError) -> bool:
+def _is_login_rejected_by_server(error: KingbusError) -> bool:
     """Return whether the database server received a login attempt and rejected it for a reason
     other than max_connections. Such logins are retried slowly, because repeated failures may lock
     the account.
     """
-    was_tried = not isinstance(error, UnapprovedAddressError)
+    was_tried = not isinstance(error, UnapprovedServerAddressError)
     return isinstance(error, ServerRefusedError) and was_tried and not error.is_full
 
 
@@ -113,7 +113,7 @@ class ServerWatcher:
         self.is_doubted = False
         self.steps = steps
         self.server = steps.options.account.create_server_connection(
-            steps.options.address, login_seconds=LOGIN_SECONDS
+            steps.options.address, login_seconds=LOGIN_TIMEOUT_SECONDS
         )
         self._known = RelayState(is_changed=False)
         self._before: DatabaseServerFacts | None = None
@@ -133,7 +133,7 @@ class ServerWatcher:
         began, is_source = time.monotonic(), entry.role == ROLE_SOURCE
         is_dead = view["reach"] == "lost" and not view.get("lost_commits")
         if is_source and (is_dead or self.is_relay_away or not self.steps.may_act(view)):
-            return self._observe_source_only(entry)
+            return self._poll_source_semi_sync_only(entry)
         try:
             facts = self._poll_source(view, entry) if is_source else self._poll_replica(view, entry)
         except AdminApiError:
@@ -143,15 +143,16 @@ class ServerWatcher:
         except KingbusError as error:
             self.server.close()
             pause = POLL_INTERVAL_SECONDS
-            self._report_withheld_password(error)
-            if _is_refused_login(error):
+            self._report_password_not_sent(error)
+            if _is_login_rejected_by_server(error):
                 pause = self._refused_pause = min(
                     4 * self._refused_pause, REFUSED_LOGIN_PAUSE_SECONDS
                 )
-            elif is_source and time.monotonic() - began >= LOGIN_SECONDS:
+            elif is_source and time.monotonic() - began >= LOGIN_TIMEOUT_SECONDS:
                 pause = RECONNECT_INTERVAL_SECONDS
             self.sight = ServerPollResult(
-                time.monotonic() + pause + POLL_RESULT_VALID_SECONDS, error=error.explain()
+                time.monotonic() + pause + POLL_RESULT_VALID_SECONDS,
+                error=error.explain(),
             )
             return pause
         self._refused_pause = POLL_INTERVAL_SECONDS
@@ -176,16 +177,16 @@ class ServerWatcher:
             POLL_RESULT_VALID_SECONDS - POLL_INTERVAL_SECONDS if is_idle else POLL_INTERVAL_SECONDS
         )
 
-    def _report_withheld_password(self, error: KingbusError) -> None:
+    def _report_password_not_sent(self, error: KingbusError) -> None:
         """Tell the operator if the failover guard refused to send its MySQL password to this
         server, because the server's TLS certificate was rejected or its address is not approved. A
         repeated error is reported only once.
         """
-        is_withheld = isinstance(error, CertificateRefusedError | UnapprovedAddressError)
+        is_withheld = isinstance(error, CertificateRefusedError | UnapprovedServerAddressError)
         if is_withheld and error.explain() != self.sight.error:
             self.steps.report(error.explain())
 
-    def _observe_source_only(self, entry: DatabaseInstance) -> float:
+    def _poll_source_semi_sync_only(self, entry: DatabaseInstance) -> float:
         """Poll only the semi-sync state of the source, and change nothing. This is used while the
         relay cannot reach the source or is itself down; see the module `witness`.
 
@@ -196,20 +197,20 @@ class ServerWatcher:
             return 0.0
         began = time.monotonic()
         try:
-            self.server.known_grants = None
+            self.server.cached_grants = None
             facts = look(self.server, is_brief=True)
             self._record_semi_sync_state(entry, facts, is_heard=False)
         except KingbusError as error:
             self.server.close()
-            if isinstance(error, ServerLostError) and error.is_down:
+            if isinstance(error, ServerConnectionLostError) and error.is_down:
                 self._testimony.update_evidence(
-                    entry.address, lambda each: each.after_connection_refused(time.time())
+                    entry.address, lambda each: each.updated_with_refused_connection(time.time())
                 )
-            if _is_refused_login(error):
+            if _is_login_rejected_by_server(error):
                 return REFUSED_LOGIN_PAUSE_SECONDS
             return (
                 RECONNECT_INTERVAL_SECONDS
-                if time.monotonic() > began + LOGIN_SECONDS
+                if time.monotonic() > began + LOGIN_TIMEOUT_SECONDS
                 else SEMI_SYNC_POLL_SECONDS
             )
         if facts.is_full:
@@ -235,7 +236,7 @@ class ServerWatcher:
         now = time.time()
 
         def change(before: SemiSyncEvidence) -> SemiSyncEvidence:
-            after = before.after_poll(facts, now, has_notice=has_notice)
+            after = before.updated_with_poll_result(facts, now, has_notice=has_notice)
             return before if is_heard and after.seen and not has_notice else after
 
         self._testimony.update_evidence(entry.address, change)
@@ -244,16 +245,16 @@ class ServerWatcher:
         """Poll the source server and return its state. Use as few queries as possible, because some
         status queries hang while commits are waiting for the relay's semi-sync acknowledgement.
         """
-        self.server.known_grants = None
+        self.server.cached_grants = None
         facts = look(self.server, is_brief=True)
         self._record_semi_sync_state(entry, facts, is_heard=view["reach"] == "heard")
         is_well = view["reach"] == "heard" and not view["obstacle"] and not facts.is_full
         if facts.started != entry.started or entry.awaits_opening or view.get("lost_commits"):
             facts = look(self.server)
         elif is_well and time.monotonic() >= self._renew_at:
-            self._renew_connection()
+            self._close_connection_for_reconnect()
             self.steps.save_scheduled_events(self.server, view)
-        suspect = self._report_restart_and_settings(entry, facts, frozenset())
+        suspect = self._report_start_time_and_settings(entry, facts, frozenset())
         self.sight = ServerPollResult(
             time.monotonic() + POLL_RESULT_VALID_SECONDS, facts, row_loss_reason=suspect
         )
@@ -261,7 +262,7 @@ class ServerWatcher:
 
     def _poll_replica(self, view: GuardViewData, entry: DatabaseInstance) -> DatabaseServerFacts:
         if is_due := time.monotonic() >= self._renew_at:
-            self._renew_connection()
+            self._close_connection_for_reconnect()
         # Refresh the relay's state only if this replica looks unfit for promotion, or the source
         # has changed. The request could hang if the cluster's leader freezes together with the
         # source, and would then delay a failover to a healthy replica.
@@ -276,7 +277,7 @@ class ServerWatcher:
         decision = self._compare_history_with_relay(view, entry, facts) if is_replica else None
         backlog = self._backlog.estimate_catch_up_seconds(facts, time.monotonic())
         ours = self._known.own | self._known.upstream
-        suspect = self._report_restart_and_settings(entry, facts, ours)
+        suspect = self._report_start_time_and_settings(entry, facts, ours)
         self.sight = ServerPollResult(
             until,
             facts,
@@ -287,7 +288,7 @@ class ServerWatcher:
         )
         return facts
 
-    def _report_restart_and_settings(
+    def _report_start_time_and_settings(
         self, entry: DatabaseInstance, facts: DatabaseServerFacts, ours: frozenset[str]
     ) -> str:
         """Send the database server's start time, flush settings and replication filters to the
@@ -304,7 +305,7 @@ class ServerWatcher:
             self.steps.report(f"{entry.address} is suspect: {suspect}")
         return suspect
 
-    def _renew_connection(self) -> None:
+    def _close_connection_for_reconnect(self) -> None:
         # Force a new login, because a session sees changed privileges only after reconnecting.
         self.server.close()
         self._renew_at = time.monotonic() + RECONNECT_INTERVAL_SECONDS
@@ -331,7 +332,9 @@ class ServerWatcher:
         key = view["source"], entry.role, entry.suspect, facts.uuid, facts.started, own, login
         if self._verdict is not None and not self.is_doubted:
             known, at, found = self._verdict
-            seconds = _VERDICT_CACHE_SECONDS.get(found.verdict, RECONNECT_INTERVAL_SECONDS)
+            seconds = _CACHE_SECONDS_BY_HISTORY_VERDICT.get(
+                found.verdict, RECONNECT_INTERVAL_SECONDS
+            )
             if view["reach"] == "lost" and not found.is_promotable:
                 seconds = RECONNECT_INTERVAL_SECONDS
             if known == key and time.monotonic() < at + seconds:

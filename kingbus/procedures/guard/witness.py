@@ -20,7 +20,7 @@ from kingbus.servers.facts import DatabaseServerFacts
 SEMI_SYNC_SEEN_OFF_REASON: Final = (
     "a guard has seen semi-sync switched off while the relay did not pull"
 )
-SOURCE_UNWATCHED_REASON: Final = (
+SOURCE_NOT_MONITORED_REASON: Final = (
     "the relay was down and a guard could not watch the source, so semi-sync may have been off"
 )
 
@@ -41,29 +41,29 @@ class SemiSyncEvidence:
     started: int = 0
     seen: str = ""
 
-    def after_poll(
+    def updated_with_poll_result(
         self, facts: DatabaseServerFacts, now: float, *, has_notice: bool
     ) -> "SemiSyncEvidence":
         """Return this record of whether semi-sync has stayed on at the source, updated with the
         server state `facts` that was polled at the time `now`. `has_notice` means that `kingbus
         source semi-sync off` is running at the source.
         """
-        holds = facts.semi_sync is not None and facts.semi_sync.holds_commits
+        holds = facts.semi_sync is not None and facts.semi_sync.makes_commits_wait_for_ack
         if has_notice or (facts.is_writable and not holds):
             return replace(self, seen=SEMI_SYNC_SEEN_OFF_REASON)
         # While the relay is down, semi-sync that was switched off comes back only through a restart
         # of the source. So if semi-sync is on and the source has not restarted, it was on all the
         # time since the last poll.
-        if (holds and facts.started == self.started) or self._has_no_observation_gap(now):
+        if (holds and facts.started == self.started) or self._was_source_watched_continuously(now):
             return replace(self, safe_until=now, started=facts.started)
         return self
 
-    def after_connection_refused(self, now: float) -> "SemiSyncEvidence":
+    def updated_with_refused_connection(self, now: float) -> "SemiSyncEvidence":
         """Return this record of the source's semi-sync state, updated after the source refused a
         TCP connection. A server that is down confirms no commits, so `safe_until` advances to `now`
         if the source was watched without interruption.
         """
-        return replace(self, safe_until=now) if self._has_no_observation_gap(now) else self
+        return replace(self, safe_until=now) if self._was_source_watched_continuously(now) else self
 
     def unsafe_commits_reason(self, now: float, seconds_since_outage: float | None) -> str:
         """Return why the source may have confirmed commits that the relay never received, or "".
@@ -73,7 +73,7 @@ class SemiSyncEvidence:
         if self.seen or not self.safe_until or seconds_since_outage is None:
             return self.seen
         return (
-            SOURCE_UNWATCHED_REASON
+            SOURCE_NOT_MONITORED_REASON
             if self.safe_until + GUARD_WARNING_SECONDS < now - seconds_since_outage
             else ""
         )
@@ -85,12 +85,12 @@ class SemiSyncEvidence:
         """
         return replace(self, safe_until=now, seen="")
 
-    def must_survive_restart(self, now: float) -> bool:
+    def must_be_saved_to_disk(self, now: float) -> bool:
         """Return whether the failover guard saw semi-sync switched off at the source, or could not
         watch the source for too long. The guard must then save this record to disk, because a later
         failover might lose commits.
         """
-        return bool(self.seen) or not self._has_no_observation_gap(now)
+        return bool(self.seen) or not self._was_source_watched_continuously(now)
 
-    def _has_no_observation_gap(self, now: float) -> bool:
+    def _was_source_watched_continuously(self, now: float) -> bool:
         return not self.safe_until or now - self.safe_until <= GUARD_WARNING_SECONDS

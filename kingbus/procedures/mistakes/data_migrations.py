@@ -19,25 +19,30 @@ from typing import Any, Final, TypeAlias
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET
 from kingbus.inputs.table_patterns import is_schema_change_copy
-from kingbus.procedures.mistakes.history import RelayLogClient, format_table_patterns
-from kingbus.procedures.mistakes.log.found import FoundTransaction, is_logged_after
+from kingbus.procedures.mistakes.history import StoredBinlogApiClient, format_table_search_parameter
+from kingbus.procedures.mistakes.log.found import BinlogSearchResult, is_logged_after
 from kingbus.procedures.mistakes.log.later_updates import (
     BULK_UPDATE_ROWS_MIN,
-    LaterUpdateClassifier,
+    MigrationUpdateDetector,
 )
 from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 from kingbus.statements.alterations import analyze_ddl_effects
 from kingbus.statements.course import (
     ColumnHistory,
     LoggedDdlStatement,
-    SchemaHistory,
+    TableDdlHistory,
     trace_column_changes,
 )
-from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
+from kingbus.statements.statement import (
+    CHANGE_KIND_DELETE,
+    CHANGE_KIND_UPDATE,
+    INSERT,
+    QualifiedTableName,
+)
 from kingbus.texts import escape_and_truncate, quote_shell_word
 
-ACCEPT_DEPENDENT_OPTION: Final = "--accept-dependent"
-_RECENT_DDL_SECONDS: Final = 24 * 3600
+ACCEPT_DEPENDENT_CLI_FLAG: Final = "--accept-dependent"
+_ALTER_TABLE_LOOKBACK_SECONDS: Final = 24 * 3600
 """How many seconds before the transactions to undo the binlog is searched for ALTER TABLE
 statements. A column added or changed in that period may have been filled by a later UPDATE (a
 backfill) that missed the damaged rows.
@@ -45,7 +50,9 @@ backfill) that missed the damaged rows.
 _TRANSACTIONS_PER_READ: Final = 200
 _SCANNED_TRANSACTIONS_MAX: Final = 1000
 
-ColumnNameLookup: TypeAlias = Callable[[FoundTransaction, Table, bytes], Sequence[str]]
+ColumnNameLookup: TypeAlias = Callable[
+    [BinlogSearchResult, QualifiedTableName, bytes], Sequence[str]
+]
 """A function that returns the current, lower-case name of each column in an old table map event, or
 an empty list if the names are unknown.
 
@@ -60,7 +67,7 @@ class SuspectedDataMigration:
     skipped rows of `table` that they had deleted, or used values that they had damaged.
     """
 
-    table: Table
+    table: QualifiedTableName
     gtid: str
     affected_columns: Sequence[str]
     description: str
@@ -91,9 +98,9 @@ class DataMigrationFinder:
 
     def __init__(
         self,
-        history: RelayLogClient,
+        history: StoredBinlogApiClient,
         timeline: DdlTimeline,
-        first: FoundTransaction,
+        first: BinlogSearchResult,
         others: GtidSet,
         columns_of: ColumnNameLookup,
         *,
@@ -107,7 +114,9 @@ class DataMigrationFinder:
         self._first = first
         self._names: dict[tuple[int, bytes], Sequence[str]] = {}
 
-    def find(self, course: SchemaHistory, first: FoundTransaction) -> list[SuspectedDataMigration]:
+    def find_later_migrations_of_table(
+        self, course: TableDdlHistory, first: BinlogSearchResult
+    ) -> list[SuspectedDataMigration]:
         """Find the later data migrations, such as backfills, of one table in which the unwanted
         transactions deleted or updated rows.
 
@@ -115,7 +124,7 @@ class DataMigrationFinder:
         table's schema history from then on.
         """
         drops = {
-            column.old_name: self._find_column_drop(
+            column.old_name: self._find_column_drop_transaction(
                 course, column.moved_or_dropped_by.history_position
             )
             for column in sorted(trace_column_changes(course.steps), key=_column_drop_ddl_index)
@@ -123,37 +132,42 @@ class DataMigrationFinder:
         }
         found = list(self._find_backfills(course, first, drops))
         if not any(each.needs_restored_rows for each in found):
-            found += islice(self._copies_to_other_tables(course, first, drops), 1)
+            found += islice(self._find_copies_to_other_tables(course, first, drops), 1)
         return found
 
     def _find_backfills(
-        self, course: SchemaHistory, first: FoundTransaction, drops: Mapping[str, FoundTransaction]
+        self,
+        course: TableDdlHistory,
+        first: BinlogSearchResult,
+        drops: Mapping[str, BinlogSearchResult],
     ) -> Iterator[SuspectedDataMigration]:
         """Yield the earliest transactions after `first` that look like a backfill of a recently
         altered column, or that update or delete many rows of the table.
         """
-        table, names = course.table, format_table_patterns(course.table_names)
+        table, names = course.table, format_table_search_parameter(course.table_names)
         assert table is not None
         steps = {
             name.lower(): step
             for old, step in self._find_recently_changed_columns(course.table_names[0]).items()
             if (name := course.final_column_name(old))
-        } | _changed_columns(course)
-        page: dict[str, FoundTransaction] = {}
-        kept: dict[str, FoundTransaction] = {}
+        } | _last_ddl_by_changed_column(course)
+        page: dict[str, BinlogSearchResult] = {}
+        kept: dict[str, BinlogSearchResult] = {}
 
-        def names_of(gtid: str, logged: Table, table_map: bytes) -> Sequence[str] | None:
-            point = self._timeline.ddl_position_of(page[gtid])
+        def names_of(
+            gtid: str, logged: QualifiedTableName, table_map: bytes
+        ) -> Sequence[str] | None:
+            point = self._timeline.count_ddl_before_transaction(page[gtid])
             if self._timeline.current_table_name(logged, point) != table:
                 return None
             if (key := (point, table_map[ROW_EVENT_BODY_OFFSET:])) not in self._names:
                 self._names[key] = self._columns_of(page[gtid], logged, table_map)
             return self._names[key]
 
-        updates = LaterUpdateClassifier(steps, names_of, is_mariadb=self._is_mariadb)
+        updates = MigrationUpdateDetector(steps, names_of, is_mariadb=self._is_mariadb)
         min_rows = None if steps else BULK_UPDATE_ROWS_MIN
         hits = self._history.iter_transactions_after(
-            first, self._others, table=names, kind=UPDATE, min_rows=min_rows
+            first, self._others, table=names, kind=CHANGE_KIND_UPDATE, min_rows=min_rows
         )
         while not updates.is_done and (
             page := {it["gtid"]: it for it in islice(hits, _TRANSACTIONS_PER_READ)}
@@ -192,7 +206,12 @@ class DataMigrationFinder:
                 needs_restored_rows=bool(updates.backfill or sources),
             )
         deletes = self._history.iter_transactions_after(
-            first, self._others, page=1, table=names, kind=DELETE, min_rows=BULK_UPDATE_ROWS_MIN
+            first,
+            self._others,
+            page=1,
+            table=names,
+            kind=CHANGE_KIND_DELETE,
+            min_rows=BULK_UPDATE_ROWS_MIN,
         )
         for hit in islice(deletes, 1):
             # If the transaction also inserted many rows, assume that it filled the recently altered
@@ -220,21 +239,28 @@ class DataMigrationFinder:
         which columns were new enough that a later UPDATE may have been filling them for a data
         migration.
         """
-        hits = self._history.find_recent_ddl(self._first, _RECENT_DDL_SECONDS)
+        hits = self._history.find_ddl_shortly_before(self._first, _ALTER_TABLE_LOOKBACK_SECONDS)
         logged = self._history.read_ddl_statements(hits, ())
         return DdlTimeline(logged, ignores_case=self._timeline.ignores_case)
 
-    def _find_recently_changed_columns(self, table: Table) -> dict[str, LoggedDdlStatement]:
+    def _find_recently_changed_columns(
+        self, table: QualifiedTableName
+    ) -> dict[str, LoggedDdlStatement]:
         """Find the columns of a table that DDL added, redefined or renamed in the 24 hours before
         the unwanted transactions. Map each column's name to that DDL step.
         """
         for point in range(self._recent_ddl_timeline.tables.now):
             if former := self._recent_ddl_timeline.former_table_name(table, point):
-                return _changed_columns(self._recent_ddl_timeline.schema_history(former, point))
+                return _last_ddl_by_changed_column(
+                    self._recent_ddl_timeline.schema_history(former, point)
+                )
         return {}
 
-    def _copies_to_other_tables(
-        self, course: SchemaHistory, first: FoundTransaction, drops: Mapping[str, FoundTransaction]
+    def _find_copies_to_other_tables(
+        self,
+        course: TableDdlHistory,
+        first: BinlogSearchResult,
+        drops: Mapping[str, BinlogSearchResult],
     ) -> Iterator[SuspectedDataMigration]:
         """Yield later transactions that may have copied this table's values into other tables, the
         most likely first. Such a copy would lack the rows that are being restored.
@@ -245,7 +271,7 @@ class DataMigrationFinder:
         assert course.table is not None
         table, drop = course.table, [None, *drops.values()][-1]
 
-        def move(hit: FoundTransaction, *, is_dependent: bool) -> SuspectedDataMigration:
+        def move(hit: BinlogSearchResult, *, is_dependent: bool) -> SuspectedDataMigration:
             text = (
                 f"{_describe_transaction(hit)} wrote to "
                 f"{escape_and_truncate(', '.join(hit['tables']), 200)}"
@@ -264,7 +290,7 @@ class DataMigrationFinder:
                 needs_restored_rows=is_dependent,
             )
 
-        places = list(self._searches_for_filled_tables(course, first))
+        places = list(self._plan_searches_for_copy_targets(course, first))
         for since, conditions in places if drop else ():
             hits = self._find_transactions_between(since, drop, BULK_UPDATE_ROWS_MIN, **conditions)
             if 0 < len(hits) < BULK_UPDATE_ROWS_MIN:
@@ -289,16 +315,18 @@ class DataMigrationFinder:
             self._find_transactions_between(first, drop, _SCANNED_TRANSACTIONS_MAX) if drop else ()
         ):
             for name in filter(_is_application_table, hit["tables"]):
-                written[name] += hit["changes"].get(INSERT, 0) + hit["changes"].get(UPDATE, 0)
+                written[name] += hit["changes"].get(INSERT, 0) + hit["changes"].get(
+                    CHANGE_KIND_UPDATE, 0
+                )
                 if (
                     written[name] >= BULK_UPDATE_ROWS_MIN
                     or written.total() >= _SCANNED_TRANSACTIONS_MAX // 2
                 ):
                     yield move(hit, is_dependent=False)
 
-    def _searches_for_filled_tables(
-        self, course: SchemaHistory, first: FoundTransaction
-    ) -> Iterator[tuple[FoundTransaction, dict[str, str]]]:
+    def _plan_searches_for_copy_targets(
+        self, course: TableDdlHistory, first: BinlogSearchResult
+    ) -> Iterator[tuple[BinlogSearchResult, dict[str, str]]]:
         """Yield a binlog search for each other table into which a data migration may have copied
         values: tables that were newly created, and tables that got new columns.
 
@@ -311,20 +339,20 @@ class DataMigrationFinder:
         earlier = [
             ddl
             for point, ddl in enumerate(self._recent_ddl_timeline.ddl, 1)
-            for table in ddl.statement.tables[:1]
+            for table in ddl.parsed_statement.tables[:1]
             if table.schema == course.table_names[0].schema
             and self._recent_ddl_timeline.current_table_name(table, point)
         ]
         for ddl in (*earlier, *self._timeline.ddl[self._timeline.start :]):
             statement, since = (
-                ddl.statement,
+                ddl.parsed_statement,
                 ddl.transaction if is_logged_after(ddl.transaction, first) else first,
             )
             for table in statement.tables[:1] if statement.object_kind == "TABLE" else ():
                 if table in course.table_names or not _is_application_table(str(table)):
                     continue
-                kind = INSERT if statement.verb == "CREATE" else UPDATE
-                conditions = {"table": format_table_patterns([table]), "kind": kind}
+                kind = INSERT if statement.verb == "CREATE" else CHANGE_KIND_UPDATE
+                conditions = {"table": format_table_search_parameter([table]), "kind": kind}
                 if statement.verb == "CREATE":
                     if not self._find_transactions_between(ddl.transaction, first, 1, **conditions):
                         yield since, conditions
@@ -332,8 +360,12 @@ class DataMigrationFinder:
                     yield since, conditions
 
     def _find_transactions_between(
-        self, since: FoundTransaction, until: FoundTransaction | None, limit: int, **conditions: Any
-    ) -> list[FoundTransaction]:
+        self,
+        since: BinlogSearchResult,
+        until: BinlogSearchResult | None,
+        limit: int,
+        **conditions: Any,
+    ) -> list[BinlogSearchResult]:
         """Search the binlog for the first `limit` transactions after `since` and before `until`
         that match the search `conditions`.
         """
@@ -342,7 +374,9 @@ class DataMigrationFinder:
             islice(takewhile(lambda hit: not until or is_logged_after(until, hit), hits), limit)
         )
 
-    def _find_column_drop(self, course: SchemaHistory, point: int) -> FoundTransaction:
+    def _find_column_drop_transaction(
+        self, course: TableDdlHistory, point: int
+    ) -> BinlogSearchResult:
         """Return the transaction in which a column disappeared from the live table. `point` is the
         index of the DROP COLUMN statement in the list of logged DDL.
 
@@ -361,7 +395,7 @@ def _column_drop_ddl_index(column: ColumnHistory) -> int:
     return column.moved_or_dropped_by.history_position if column.moved_or_dropped_by else 0
 
 
-def _changed_columns(course: SchemaHistory) -> dict[str, LoggedDdlStatement]:
+def _last_ddl_by_changed_column(course: TableDdlHistory) -> dict[str, LoggedDdlStatement]:
     """Map the current, lower-case name of each column that the table's DDL history `course` added,
     redefined or renamed to the last statement that changed the column.
     """
@@ -369,14 +403,14 @@ def _changed_columns(course: SchemaHistory) -> dict[str, LoggedDdlStatement]:
         column.new_name.lower(): next(
             step
             for step in reversed(course.steps)
-            if any(each.new_name == column.new_name for each in step.alteration.columns)
+            if any(each.new_name == column.new_name for each in step.table_effects.columns)
         )
         for column in trace_column_changes(course.steps)
         if column.new_name
     }
 
 
-def _statement_copies_column(hit: FoundTransaction, course: SchemaHistory, column: str) -> bool:
+def _statement_copies_column(hit: BinlogSearchResult, course: TableDdlHistory, column: str) -> bool:
     """Tell whether the transaction `hit` may have copied `column` into another table: its SQL text
     mentions both the column and the column's table, and it wrote to a different application table.
     """
@@ -397,6 +431,6 @@ def _is_application_table(name: str) -> bool:
     return not (is_schema_change_copy(table) or table.endswith(("_ghc", "_chkpnt")))
 
 
-def _describe_transaction(hit: FoundTransaction) -> str:
+def _describe_transaction(hit: BinlogSearchResult) -> str:
     text = hit["statement"]
     return f"{hit['gtid']} ({escape_and_truncate(text, 120)})" if text else str(hit["gtid"])

@@ -5,7 +5,7 @@ exactly.
 from collections.abc import Sequence
 
 from kingbus.errors import KingbusError
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 
 
 class UndoRefusedError(KingbusError):
@@ -21,6 +21,6 @@ class NoRowImagesError(UndoRefusedError):
     instead of row events, so the binlog lacks the former row values.
     """
 
-    def __init__(self, message: str, tables: Sequence[Table]) -> None:
+    def __init__(self, message: str, tables: Sequence[QualifiedTableName]) -> None:
         super().__init__(message)
         self.tables = tables

@@ -8,7 +8,7 @@ from typing import Any, Final
 from kingbus.admin.api.client import AdminClient
 from kingbus.errors import KingbusError
 
-RESPONSE_LINE_SECONDS_MAX: Final = 600.0
+SEARCH_RESULT_LINE_TIMEOUT_SECONDS: Final = 600.0
 """How long to wait for each line of a kingbus node's streamed response to a binlog search. The
 timeout is long because a search by time may have to read a large archived binlog file first.
 """
@@ -52,7 +52,7 @@ def search_binlog(
         min_rows=int(given.get("min_rows", 0)) or None,
         limit=limit,
         channel=channel,
-        seconds=RESPONSE_LINE_SECONDS_MAX,
+        seconds=SEARCH_RESULT_LINE_TIMEOUT_SECONDS,
     )
     if last.get("connection") != connection:
         raise too_old

@@ -15,9 +15,9 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.health.released_texts import derive_search_warning_codes
 from kingbus.inputs.table_patterns import exact_table_pattern
-from kingbus.procedures.mistakes.finding import RESPONSE_LINE_SECONDS_MAX
+from kingbus.procedures.mistakes.finding import SEARCH_RESULT_LINE_TIMEOUT_SECONDS
 from kingbus.procedures.mistakes.log.found import (
-    FoundTransaction,
+    BinlogSearchResult,
     gtid_set_of_transactions,
     is_in_gtid_set,
     is_logged_after,
@@ -34,12 +34,12 @@ from kingbus.procedures.mistakes.selection import (
 from kingbus.procedures.mistakes.summary import SelectionSummary
 from kingbus.procedures.progress import ProgressBarUpdate
 from kingbus.search.limits import SearchWarningCode
-from kingbus.search.question import SEARCH_RESULTS_MAX, format_transaction_set, transactions
-from kingbus.statements.statement import DDL, Table
+from kingbus.search.question import SEARCH_RESULTS_MAX, format_transaction_gtids, transactions
+from kingbus.statements.statement import CHANGE_KIND_DDL, QualifiedTableName
 from kingbus.texts import escape_and_truncate
 
 _CATCH_UP_SECONDS_MAX: Final = 5.0
-_RANGES_PER_REQUEST: Final = 600
+_BINLOG_RANGES_PER_REQUEST_MAX: Final = 600
 """The maximum number of binlog byte ranges in one request to the relay, because the list of ranges
 must fit into a URL.
 """
@@ -48,7 +48,7 @@ _TABLE_NAMES_BYTES_MAX: Final = 2000
 _SEARCH_RESULTS_MAX: Final = 5000
 
 
-class RelayLogClient:
+class StoredBinlogApiClient:
     """A client of the relay's admin API that searches and reads the stored and archived binlog
     files of one replication channel.
     """
@@ -82,7 +82,7 @@ class RelayLogClient:
                 return lacking
             time.sleep(0.05)
 
-    def find_by_gtids(self, texts: Sequence[str]) -> list[FoundTransaction]:
+    def find_by_gtids(self, texts: Sequence[str]) -> list[BinlogSearchResult]:
         """Find all transactions with these GTIDs, oldest first. Raises KingbusError."""
         return self.find_selected_transactions(
             TransactionSelection(gtids=transactions(",".join(texts))), SelectionSummary(), GtidSet()
@@ -90,7 +90,7 @@ class RelayLogClient:
 
     def find_selected_transactions(
         self, selection: TransactionSelection, summary: SelectionSummary, lacking: GtidSet
-    ) -> list[FoundTransaction]:
+    ) -> list[BinlogSearchResult]:
         """Search the relay's binlog for the transactions that the operator has selected by GTID,
         time, table or connection.
 
@@ -107,13 +107,13 @@ class RelayLogClient:
 
     def find_oldest_in_gtid_set(
         self, gtids: GtidSet, *, limit: int
-    ) -> tuple[list[FoundTransaction], bool]:
+    ) -> tuple[list[BinlogSearchResult], bool]:
         """Find the oldest `limit` transactions of a GTID set in the relay's binlog. Also return
         whether part of the set falls into a gap, a range for which the relay has no binlog files.
 
         The result is empty if the GTID set is too long to fit into a request.
         """
-        text = format_transaction_set(gtids)
+        text = format_transaction_gtids(gtids)
         if not 0 < len(text) < _GTID_SET_CHARS_MAX:
             return [], False
         found, last = self._search_binlog(gtid=text, limit=limit)
@@ -121,7 +121,7 @@ class RelayLogClient:
 
     def stream_transactions(
         self,
-        found: Sequence[FoundTransaction],
+        found: Sequence[BinlogSearchResult],
         into: TransactionReader,
         advance: Callable[[int], None] = lambda _: None,
     ) -> None:
@@ -130,14 +130,14 @@ class RelayLogClient:
         """
         for _, group in groupby(found, lambda hit: hit["file"]):
             of_file = list(group)
-            for at in range(0, len(of_file), _RANGES_PER_REQUEST):
+            for at in range(0, len(of_file), _BINLOG_RANGES_PER_REQUEST_MAX):
                 self._read_transactions_of_file(
-                    deque(of_file[at : at + _RANGES_PER_REQUEST]), into, advance
+                    deque(of_file[at : at + _BINLOG_RANGES_PER_REQUEST_MAX]), into, advance
                 )
 
     def _read_transactions_of_file(
         self,
-        ahead: deque[FoundTransaction],
+        ahead: deque[BinlogSearchResult],
         into: TransactionReader,
         advance: Callable[[int], None],
     ) -> None:
@@ -163,7 +163,11 @@ class RelayLogClient:
         file = ahead[0]["file"]
         ranges = ",".join(f"{hit['position']}-{hit['position'] + hit['size']}" for hit in ahead)
         self._api.get_binlog_ranges(
-            take, file=file, ranges=ranges, channel=self._channel, seconds=RESPONSE_LINE_SECONDS_MAX
+            take,
+            file=file,
+            ranges=ranges,
+            channel=self._channel,
+            seconds=SEARCH_RESULT_LINE_TIMEOUT_SECONDS,
         )
         if ahead or left:
             raise KingbusError(
@@ -172,7 +176,7 @@ class RelayLogClient:
             )
 
     def stream_later_transactions(
-        self, first: FoundTransaction, into: LaterChangeCollector, bar: ProgressBarUpdate
+        self, first: BinlogSearchResult, into: LaterChangeCollector, bar: ProgressBarUpdate
     ) -> None:
         """Download from the relay all transactions after `first` that may have changed the tables
         affected by an undo, and feed their events to the collector `into`. Progress is shown
@@ -190,25 +194,25 @@ class RelayLogClient:
                     total=line["size"],
                 )
 
-        names = format_table_patterns(into.all_table_names)
+        names = format_table_search_parameter(into.all_table_names)
         self._api.get_binlog_since(
             take,
             file=first["file"],
             position=first["position"] + first["size"],
             tables=names if len(names.encode()) < _TABLE_NAMES_BYTES_MAX else "",
             channel=self._channel,
-            seconds=RESPONSE_LINE_SECONDS_MAX,
+            seconds=SEARCH_RESULT_LINE_TIMEOUT_SECONDS,
         )
         into.cutter.check_stream_complete()
 
     def iter_transactions_after(
         self,
-        first: FoundTransaction,
+        first: BinlogSearchResult,
         gtids: GtidSet,
         *,
         page: int = _SEARCH_RESULTS_MAX,
         **conditions: Any,
-    ) -> Iterator[FoundTransaction]:
+    ) -> Iterator[BinlogSearchResult]:
         """Search the relay's binlog for the transactions in `gtids` that were logged after the
         transaction `first` and match `conditions`, and yield them oldest first.
 
@@ -217,9 +221,9 @@ class RelayLogClient:
         """
         later = self._gtids_after_transaction(first, gtids)
         while later:
-            is_short = len(format_transaction_set(later)) < _GTID_SET_CHARS_MAX
-            asked = later if is_short else _fill_gtid_gaps(later)
-            text, limit = format_transaction_set(asked), page + asked.count() - later.count()
+            is_short = len(format_transaction_gtids(later)) < _GTID_SET_CHARS_MAX
+            asked = later if is_short else _merge_gtid_ranges_per_server(later)
+            text, limit = format_transaction_gtids(asked), page + asked.count() - later.count()
             gtid = text if len(text) < _GTID_SET_CHARS_MAX else None
             found, last = self._search_binlog(
                 gtid=gtid,
@@ -233,17 +237,19 @@ class RelayLogClient:
                 raise KingbusError(
                     "the relay's binlog has too many later transactions to be searched in full"
                 )
-            later = later.subtract(_fill_gtid_gaps(gtid_set_of_transactions(found)))
+            later = later.subtract(_merge_gtid_ranges_per_server(gtid_set_of_transactions(found)))
             later, page = self._gtids_after_transaction(found[-1], later), 2 * page
 
-    def find_recent_ddl(self, first: FoundTransaction, seconds: int) -> list[FoundTransaction]:
+    def find_ddl_shortly_before(
+        self, first: BinlogSearchResult, seconds: int
+    ) -> list[BinlogSearchResult]:
         """Find the DDL that began at most `seconds` before the transaction `first`."""
         end = transaction_time(first) + timedelta(seconds=1)
         since = (end - timedelta(seconds=seconds)).isoformat()
-        found, _ = self._search_binlog(kind=DDL, from_=since, to=end.isoformat())
+        found, _ = self._search_binlog(kind=CHANGE_KIND_DDL, from_=since, to=end.isoformat())
         return [hit for hit in found if is_logged_after(first, hit)]
 
-    def _gtids_after_transaction(self, first: FoundTransaction, executed: GtidSet) -> GtidSet:
+    def _gtids_after_transaction(self, first: BinlogSearchResult, executed: GtidSet) -> GtidSet:
         """Return the GTIDs in `executed` that may have been logged after the transaction `first`,
         by removing those that certainly precede it.
         """
@@ -256,9 +262,9 @@ class RelayLogClient:
                     earlier.update(GtidSet.parse(file["previous_gtids"] or ""))
         return executed.subtract(earlier)
 
-    def find_later_ddl(
-        self, first: FoundTransaction, executed: GtidSet
-    ) -> tuple[list[FoundTransaction], str]:
+    def find_ddl_after_transaction(
+        self, first: BinlogSearchResult, executed: GtidSet
+    ) -> tuple[list[BinlogSearchResult], str]:
         """Search the relay's binlog for the DDL transactions in the GTID set `executed` that follow
         the transaction `first`. Return them with the reason why the list may be incomplete, or "".
 
@@ -268,9 +274,9 @@ class RelayLogClient:
         later = self._gtids_after_transaction(first, executed)
         if not later:
             return [], ""
-        text = format_transaction_set(later)
+        text = format_transaction_gtids(later)
         found, last = self._search_binlog(
-            kind=DDL, gtid=text if len(text) < _GTID_SET_CHARS_MAX else None
+            kind=CHANGE_KIND_DDL, gtid=text if len(text) < _GTID_SET_CHARS_MAX else None
         )
         unseen = (
             "the log has a gap"
@@ -281,9 +287,9 @@ class RelayLogClient:
             hit for hit in found if _is_later_transaction(hit, first, later)
         ], "the log has too much DDL to be searched completely" if last["is_cut"] else unseen
 
-    def find_earlier_ddl(
-        self, first: FoundTransaction, executed: GtidSet, *, reads_archive: bool
-    ) -> list[FoundTransaction]:
+    def find_ddl_before_transaction(
+        self, first: BinlogSearchResult, executed: GtidSet, *, reads_archive: bool
+    ) -> list[BinlogSearchResult]:
         """Find the DDL transactions that precede the transaction `first`, going back as far as the
         relay has binlog files without a gap. With `reads_archive`, archived files are searched too.
         """
@@ -293,9 +299,9 @@ class RelayLogClient:
             starts += [file["previous_gtids"] or "" for file in (files[0], *own)]
         later = self._gtids_after_transaction(first, executed)
         for start in dict.fromkeys(starts):
-            text = format_transaction_set(executed.subtract(GtidSet.parse(start)))
+            text = format_transaction_gtids(executed.subtract(GtidSet.parse(start)))
             found, last = self._search_binlog(
-                kind=DDL, gtid=text if len(text) < _GTID_SET_CHARS_MAX else None
+                kind=CHANGE_KIND_DDL, gtid=text if len(text) < _GTID_SET_CHARS_MAX else None
             )
             if not (last["is_cut"] or SearchWarningCode.GAP in derive_search_warning_codes(last)):
                 return list(
@@ -303,16 +309,18 @@ class RelayLogClient:
                 )
         return []
 
-    def find_ddl_in_gtid_set(self, gtids: GtidSet) -> list[FoundTransaction]:
+    def find_ddl_in_gtid_set(self, gtids: GtidSet) -> list[BinlogSearchResult]:
         """Search the relay's binlog for the transactions in `gtids` that are DDL statements."""
-        asked = _fill_gtid_gaps(gtids)
+        asked = _merge_gtid_ranges_per_server(gtids)
         found = (
-            self._search_binlog(kind=DDL, gtid=format_transaction_set(asked))[0] if asked else []
+            self._search_binlog(kind=CHANGE_KIND_DDL, gtid=format_transaction_gtids(asked))[0]
+            if asked
+            else []
         )
         return [hit for hit in found if is_in_gtid_set(hit, gtids)]
 
     def read_ddl_statements(
-        self, found: Sequence[FoundTransaction], schemas: Collection[str]
+        self, found: Sequence[BinlogSearchResult], schemas: Collection[str]
     ) -> list[LoggedDdl]:
         """Read from the relay the full text of the DDL transactions `found`, which a binlog search
         returns only in abbreviated form.
@@ -333,23 +341,25 @@ class RelayLogClient:
         self.stream_transactions(near, into)
         return into.logged
 
-    def _search_binlog(self, **conditions: Any) -> tuple[list[FoundTransaction], Mapping[str, Any]]:
-        found: list[FoundTransaction] = []
+    def _search_binlog(
+        self, **conditions: Any
+    ) -> tuple[list[BinlogSearchResult], Mapping[str, Any]]:
+        found: list[BinlogSearchResult] = []
         last = self._api.get_binlog_find(
             lambda line: found.append(line["found"]) if "found" in line else None,
             channel=self._channel,
-            seconds=RESPONSE_LINE_SECONDS_MAX,
+            seconds=SEARCH_RESULT_LINE_TIMEOUT_SECONDS,
             **conditions,
         )
         return found, last
 
 
-def format_table_patterns(tables: Iterable[Table]) -> str:
+def format_table_search_parameter(tables: Iterable[QualifiedTableName]) -> str:
     """Format these tables as the comma-separated `table` parameter of a binlog search."""
     return ",".join(exact_table_pattern(table.schema, table.name) for table in tables)
 
 
-def _fill_gtid_gaps(gtids: GtidSet) -> GtidSet:
+def _merge_gtid_ranges_per_server(gtids: GtidSet) -> GtidSet:
     """Merge each server's GTID ranges into one range, so that 1-5:9-12 becomes 1-12. A GTID set
     with many ranges would be too long for the URL of a binlog search.
     """
@@ -359,5 +369,7 @@ def _fill_gtid_gaps(gtids: GtidSet) -> GtidSet:
     return filled
 
 
-def _is_later_transaction(hit: FoundTransaction, first: FoundTransaction, later: GtidSet) -> bool:
+def _is_later_transaction(
+    hit: BinlogSearchResult, first: BinlogSearchResult, later: GtidSet
+) -> bool:
     return bool(hit["gtid"]) and is_in_gtid_set(hit, later) and is_logged_after(hit, first)

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from kingbus.procedures.mistakes.comparison import (
-    INEXACT_DUMP_TYPES,
-    fingerprint,
+    TYPES_INEXACT_IN_LOGICAL_BACKUP,
+    value_fingerprint_sql,
     value_matches_backup_sql,
 )
 from kingbus.procedures.mistakes.shapes import (
@@ -19,11 +19,11 @@ from kingbus.procedures.mistakes.shapes import (
     quote_qualified_name,
     quote_table_name,
 )
-from kingbus.rows.comparisons import ExactColumn
-from kingbus.rows.exact_rows import UNLOGGED_VALUE, RowImage
+from kingbus.rows.comparisons import ExactlyComparableColumn
+from kingbus.rows.exact_rows import UNLOGGED_COLUMN_LITERAL, SqlLiteralRowImage
 from kingbus.rows.sessions import NULL
 from kingbus.servers.foreign_keys import ForeignKey
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import escape_and_truncate
 
 _LOOKUP_QUERY_CHARS: Final = 500_000
@@ -34,28 +34,32 @@ class RowBeforeAndAfter(NamedTuple):
     row did not exist at that time.
     """
 
-    before_image: RowImage
-    after_image: RowImage
+    before_image: SqlLiteralRowImage
+    after_image: SqlLiteralRowImage
     expected_count: int
     """How many rows with these values the restored server must have. The number can exceed 1 in a
     table without a unique key.
     """
 
 
-def lookup_column_indexes(shape: TableStructure) -> list[int]:
+def lookup_key_column_indexes(shape: TableStructure) -> list[int]:
     """Return the indexes of the key columns by which a table's rows are looked up on the restored
     server. Return an empty list if the table must be scanned, because it has no key or a dump may
     have rounded the key's values.
     """
-    places = column_indexes(shape, shape.key)
-    return [] if any(shape.columns[at].type in INEXACT_DUMP_TYPES for at in places) else places
+    places = column_indexes_by_names(shape, shape.key)
+    return (
+        []
+        if any(shape.columns[at].type in TYPES_INEXACT_IN_LOGICAL_BACKUP for at in places)
+        else places
+    )
 
 
-def column_indexes(shape: TableStructure, names: tuple[str, ...]) -> list[int]:
+def column_indexes_by_names(shape: TableStructure, names: tuple[str, ...]) -> list[int]:
     return list(map([column.name.lower() for column in shape.columns].index, names))
 
 
-class RowLookup:
+class RestoredServerRowLookup:
     """Checks whether one table on a restored server contains given rows from the binlog. The
     callback `ask` runs an SQL query on that server, which may scan the whole table.
     """
@@ -65,8 +69,10 @@ class RowLookup:
     ) -> None:
         self._ask = ask
         self._shape = shape
-        self._columns = [ExactColumn(each) for each in shape.columns if not each.is_hidden]
-        self._key = lookup_column_indexes(shape)
+        self._columns = [
+            ExactlyComparableColumn(each) for each in shape.columns if not each.is_hidden
+        ]
+        self._key = lookup_key_column_indexes(shape)
         self._compared = [
             at
             for at, column in enumerate(self._columns)
@@ -98,11 +104,11 @@ class RowLookup:
                         yield row
                 elif (
                     count < row.expected_count
-                    and not self._ask(f"SELECT {self._is_restored_sql(row)}")[0][0]
+                    and not self._ask(f"SELECT {self._row_has_original_values_sql(row)}")[0][0]
                 ):
                     yield row
 
-    def find_rows_without_parent(
+    def find_orphaned_foreign_key_value(
         self, rows: Sequence[RowBeforeAndAfter], key: ForeignKey
     ) -> Iterator[str]:
         """Yield at most one value of the foreign key `key` for which the restored server has child
@@ -111,9 +117,9 @@ class RowLookup:
         Only the values that the unwanted transactions removed from a child row, or gave to a parent
         row, are checked.
         """
-        pairs = list[tuple[RowImage, RowImage]]()
-        if key.child == self._shape.table:
-            places = column_indexes(self._shape, key.columns)
+        pairs = list[tuple[SqlLiteralRowImage, SqlLiteralRowImage]]()
+        if key.child_table == self._shape.table:
+            places = column_indexes_by_names(self._shape, key.columns)
             pairs += (
                 (
                     _values_at_indexes(row.before_image, places),
@@ -121,8 +127,8 @@ class RowLookup:
                 )
                 for row in rows
             )
-        if key.parent == self._shape.table:
-            places = column_indexes(self._shape, key.referenced_columns)
+        if key.parent_table == self._shape.table:
+            places = column_indexes_by_names(self._shape, key.referenced_columns)
             pairs += (
                 (
                     _values_at_indexes(row.after_image, places),
@@ -131,15 +137,17 @@ class RowLookup:
                 for row in rows
             )
         values = {
-            tuple(own) for own, other in pairs if own != other and _is_complete_reference(own)
+            tuple(own)
+            for own, other in pairs
+            if own != other and _is_foreign_key_value_complete(own)
         }
         if not values:
             return
         columns = [f"c.{quote_qualified_name(name)}" for name in key.columns]
         for found in self._ask(
-            f"SELECT {', '.join(columns)} FROM {quote_table_name(key.child)} c"
+            f"SELECT {', '.join(columns)} FROM {quote_table_name(key.child_table)} c"
             f" WHERE {_in_list_sql(columns, values)}"
-            f" AND NOT {_row_exists_sql(key.parent, key.referenced_columns, columns)} LIMIT 1"
+            f" AND NOT {_row_exists_sql(key.parent_table, key.referenced_columns, columns)} LIMIT 1"
         ):
             yield escape_and_truncate(", ".join(map(str, found)), 100)
 
@@ -172,7 +180,7 @@ class RowLookup:
         return [counts[digest] for digest in digests]
 
     def _query_row_digests(
-        self, places: Sequence[int], images: Sequence[RowImage]
+        self, places: Sequence[int], images: Sequence[SqlLiteralRowImage]
     ) -> Iterator[str]:
         listed = ""
         for count, image in enumerate(images, 1):
@@ -183,11 +191,11 @@ class RowLookup:
                 listed = ""
 
     def _row_digest_sql(self, places: Sequence[int], values: Sequence[str]) -> str:
-        parts = (fingerprint(self._columns[at], values[at]) for at in places)
+        parts = (value_fingerprint_sql(self._columns[at], values[at]) for at in places)
         terms = ",".join(f"IFNULL(CONCAT({each}),'-')" for each in parts)
         return f"LEFT(SHA2(CONCAT_WS(',',{terms or 0}),224),24)"
 
-    def _is_restored_sql(self, row: RowBeforeAndAfter) -> str:
+    def _row_has_original_values_sql(self, row: RowBeforeAndAfter) -> str:
         """Build an SQL condition that is true if the restored server has a row with its values from
         before the unwanted transactions.
 
@@ -204,17 +212,17 @@ class RowLookup:
         }
         excuses = []
         for key in shape.foreign_keys_to_parents:
-            places = column_indexes(shape, key.columns)
+            places = column_indexes_by_names(shape, key.columns)
             values = _values_at_indexes(former, places)
-            is_moved = key.on_update and not set(places).isdisjoint(self._key)
+            is_moved = key.on_update_rule and not set(places).isdisjoint(self._key)
             if (
                 values != _values_at_indexes(left, places)
-                or not _is_complete_reference(values)
+                or not _is_foreign_key_value_complete(values)
                 or is_moved
             ):
                 continue
-            is_gone = f"NOT {_row_exists_sql(key.parent, key.referenced_columns, values)}"
-            if key.on_delete not in {"", "SET NULL"}:
+            is_gone = f"NOT {_row_exists_sql(key.parent_table, key.referenced_columns, values)}"
+            if key.on_delete_rule not in {"", "SET NULL"}:
                 is_there = _row_exists_sql(
                     shape.table, shape.key, _values_at_indexes(former, self._key)
                 )
@@ -231,8 +239,8 @@ def _values_at_indexes(image: Sequence[str], places: Sequence[int]) -> list[str]
     return [image[at] for at in places] if image else []
 
 
-def _is_complete_reference(values: Sequence[str]) -> bool:
-    return bool(values) and NULL not in values and UNLOGGED_VALUE not in values
+def _is_foreign_key_value_complete(values: Sequence[str]) -> bool:
+    return bool(values) and NULL not in values and UNLOGGED_COLUMN_LITERAL not in values
 
 
 def _in_list_sql(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -240,7 +248,7 @@ def _in_list_sql(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return f"({','.join(columns)}) IN ({listed})"
 
 
-def _row_exists_sql(table: Table, names: Sequence[str], values: Sequence[str]) -> str:
+def _row_exists_sql(table: QualifiedTableName, names: Sequence[str], values: Sequence[str]) -> str:
     terms = (
         f"p.{quote_qualified_name(name)} = {value}"
         for name, value in zip(names, values, strict=True)

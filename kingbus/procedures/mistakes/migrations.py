@@ -7,16 +7,16 @@ from collections.abc import Collection, Sequence
 from functools import partial
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.mistakes.history import RelayLogClient
-from kingbus.procedures.mistakes.log.former_keys import find_replaced_tables
-from kingbus.procedures.mistakes.log.found import FoundTransaction, is_logged_after
+from kingbus.procedures.mistakes.history import StoredBinlogApiClient
+from kingbus.procedures.mistakes.log.former_keys import find_tables_replaced_by_rename
+from kingbus.procedures.mistakes.log.found import BinlogSearchResult, is_logged_after
 from kingbus.procedures.mistakes.log.later_ddl import LoggedDdl
 from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 
 
 def read_ddl_timeline(
-    history: RelayLogClient,
-    own: Sequence[FoundTransaction],
+    history: StoredBinlogApiClient,
+    own: Sequence[BinlogSearchResult],
     names: Collection[str],
     executed: GtidSet,
     *,
@@ -29,16 +29,18 @@ def read_ddl_timeline(
     `names` lists the tables that these transactions change. DDL from before them is read only if it
     is needed to interpret later DDL and `known` does not supply it.
     """
-    schemas = {_schema_of(name) for name in names}
-    hits, unseen = history.find_later_ddl(own[0], executed)
+    schemas = {_casefolded_schema_name(name) for name in names}
+    hits, unseen = history.find_ddl_after_transaction(own[0], executed)
     later = history.read_ddl_statements(hits, schemas)
     timeline = DdlTimeline(later, ignores_case=ignores_case)
 
     # Consider every table that DDL changed in the schemas of the transactions to undo, not only
     # their own tables. Foreign key parent tables matter too, and are not known yet.
-    changed = {table for ddl in later for table in ddl.statement.tables}
+    changed = {table for ddl in later for table in ddl.parsed_statement.tables}
     courses = [
-        timeline.schema_history(each, 0) for each in changed if _schema_of(str(each)) in schemas
+        timeline.schema_history(each, 0)
+        for each in changed
+        if _casefolded_schema_name(str(each)) in schemas
     ]
     # Older DDL is also needed for a table that the transactions to undo changed and that was
     # dropped since, because it may have been only the temporary copy made by an abandoned online
@@ -52,11 +54,11 @@ def read_ddl_timeline(
         if course.needs_older_ddl
         or any(step.statement.may_drop_constraint for step in course.steps)
     ]
-    replaced = set(find_replaced_tables(timeline))
+    replaced = set(find_tables_replaced_by_rename(timeline))
     wanting += [course for course in courses if replaced.intersection(course.table_names)]
     if wanting and not known:
         is_own = any(str(name) in names for course in wanting for name in course.table_names)
-        earlier = history.find_earlier_ddl(own[0], executed, reads_archive=is_own)
+        earlier = history.find_ddl_before_transaction(own[0], executed, reads_archive=is_own)
         known = history.read_ddl_statements(earlier, schemas)
     if known:
         timeline = DdlTimeline((*known, *later), ignores_case=ignores_case)
@@ -69,7 +71,7 @@ def read_ddl_timeline(
     return timeline
 
 
-def _schema_of(name: str) -> str:
+def _casefolded_schema_name(name: str) -> str:
     """Return the case-folded schema part of a "schema.table" name, for selecting the DDL of that
     schema.
 

@@ -16,14 +16,14 @@ from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.finding import search_binlog
-from kingbus.procedures.mistakes.log.found import FoundTransaction, gtid_set_of_transactions
+from kingbus.procedures.mistakes.log.found import BinlogSearchResult, gtid_set_of_transactions
 from kingbus.procedures.mistakes.summary import SelectionSummary
 from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
 from kingbus.search.limits import SearchWarningCode
 from kingbus.search.question import (
     SELECTED_TRANSACTIONS_MAX,
     format_rfc3339_time,
-    format_transaction_set,
+    format_transaction_gtids,
     transactions,
 )
 from kingbus.search.times import parse_time
@@ -32,20 +32,20 @@ from kingbus.search.xa_outcomes import XA_COMMITTED_OUTCOME, XA_ROLLED_BACK_OUTC
 RELAY_BEHIND_HINT: Final = (
     "repeat the command when the relay has caught up, or name the GTIDs alone"
 )
-_GTID_SET_CHARS_MAX: Final = 16_000
+_REQUEST_GTID_SET_CHARS_MAX: Final = 16_000
 """The maximum length of the GTID set in one request, because a node limits the length of URLs."""
 _GROUP_CHARS: Final = 70
 _LISTED_CONNECTIONS_MAX: Final = 100
-_EARLIEST_TIME: Final = "1970-01-01T00:00:00Z"
+_UNIX_EPOCH_ISO_TIME: Final = "1970-01-01T00:00:00Z"
 _KEPT_TRANSACTION_FIELDS: Final = ("gtid", "position", "size", "time", "server_id")
-_HARMLESS_WARNINGS: Final = frozenset(
+_HARMLESS_SEARCH_WARNING_CODES: Final = frozenset(
     {SearchWarningCode.XA_ROLLED_BACK, SearchWarningCode.XA_PREPARED, SearchWarningCode.NOT_LOGGED}
 )
 """The warnings of a binlog search that do not mean that matching transactions may have been missed.
 The XA warnings are covered by checking each found XA transaction's outcome, and `NOT_LOGGED` is
 only advice.
 """
-_FIND_HINT: Final = "`kingbus binlog find` shows the transactions and their GTIDs"
+_BINLOG_FIND_COMMAND_HINT: Final = "`kingbus binlog find` shows the transactions and their GTIDs"
 _HINTS_BY_WARNING_CODE: Final[Mapping[str, str]] = {
     SearchWarningCode.BEHIND: RELAY_BEHIND_HINT,
     SearchWarningCode.BEFORE_LOG: "if the mistake began later than that, "
@@ -60,11 +60,11 @@ class TransactionSelection:
     """The operator's criteria for selecting binlog transactions, such as GTIDs, times and tables. A
     transaction must match all criteria.
 
-    The keys of `conditions` are the query parameters of `GET /binlog/find`.
+    The keys of `search_conditions` are the query parameters of `GET /binlog/find`.
     """
 
     gtids: GtidSet | None = None
-    conditions: Mapping[str, str] = field(default_factory=dict)
+    search_conditions: Mapping[str, str] = field(default_factory=dict)
     is_relay_caught_up: bool = False
     """Whether the relay node is known to have received all transactions that could match, so that
     its warning about lagging behind the source can be ignored.
@@ -73,20 +73,20 @@ class TransactionSelection:
 
 def find_selected_transactions(
     api: AdminClient, channel: str, selection: TransactionSelection, summary: SelectionSummary
-) -> list[FoundTransaction]:
+) -> list[BinlogSearchResult]:
     """Search the relay's binlog for all transactions that match `selection`, and return them oldest
     first, each with its binlog file and the fields in `_KEPT_TRANSACTION_FIELDS`.
 
     Raises KingbusError if any match may have been missed. `summary` receives the statistics even
     then, provided that the search finished.
     """
-    gtids, given = selection.gtids, dict(selection.conditions)
+    gtids, given = selection.gtids, dict(selection.search_conditions)
     assert gtids or given, "nothing would select everything"
-    collected = _SearchResults(selection)
+    collected = _SearchResultCollector(selection)
     if gtids is None:
         # Always send a start time, because only then does the relay node warn that older matching
         # transactions may be in binlog files that it no longer stores.
-        given.setdefault("from", _EARLIEST_TIME)
+        given.setdefault("from", _UNIX_EPOCH_ISO_TIME)
     parts = (
         [given]
         if gtids is None
@@ -104,21 +104,25 @@ def find_selected_transactions(
             why
             or f"transaction {next(iter_gtid_strings(missing))} is not in the log that the relay "
             "has stored",
-            hint=_FIND_HINT,
+            hint=_BINLOG_FIND_COMMAND_HINT,
         )
     for last in lasts if given else ():
-        _check_search_complete(last, selection)
+        _require_complete_search_result(last, selection)
     if not found:
         why = lasts[-1]["warning"]
-        raise KingbusError("no transaction matches" + (f": {why}" if why else ""), hint=_FIND_HINT)
-    _check_fractional_time_limits(found, given)
+        raise KingbusError(
+            "no transaction matches" + (f": {why}" if why else ""), hint=_BINLOG_FIND_COMMAND_HINT
+        )
+    _reject_ambiguous_subsecond_limits(found, given)
     if len(parts) > 1:
-        files = _rank_binlog_files(api, channel, found)
+        files = _rank_binlog_files_by_age(api, channel, found)
         found.sort(key=lambda each: (files[each["file"]], each["position"]))
     return found
 
 
-def _check_search_complete(last: Mapping[str, Any], selection: TransactionSelection) -> None:
+def _require_complete_search_result(
+    last: Mapping[str, Any], selection: TransactionSelection
+) -> None:
     """Raise KingbusError if the final line of a binlog search (`last`) has a warning which means
     that matching transactions may have been missed. A warning of an unknown kind counts too.
     """
@@ -127,18 +131,18 @@ def _check_search_complete(last: Mapping[str, Any], selection: TransactionSelect
         code = warning["code"]
         # Ignore the warning that the relay has no binlog archive. If the search had needed archived
         # files, it would also have a `BEFORE_LOG` warning, which is not ignored.
-        if code in _HARMLESS_WARNINGS or code == SearchWarningCode.NO_ARCHIVE:
+        if code in _HARMLESS_SEARCH_WARNING_CODES or code == SearchWarningCode.NO_ARCHIVE:
             continue
         if code == SearchWarningCode.BEHIND and selection.is_relay_caught_up:
             continue
         raise KingbusError(
             f"the selection is not certain to include all matching transactions: {warning['text']}",
-            hint=_HINTS_BY_WARNING_CODE.get(code, _FIND_HINT),
+            hint=_HINTS_BY_WARNING_CODE.get(code, _BINLOG_FIND_COMMAND_HINT),
         )
 
 
-def _check_fractional_time_limits(
-    found: Sequence[FoundTransaction], given: Mapping[str, str]
+def _reject_ambiguous_subsecond_limits(
+    found: Sequence[BinlogSearchResult], given: Mapping[str, str]
 ) -> None:
     """Raise KingbusError if the search's start or end time has a fraction of a second, and a found
     transaction was committed within that same second.
@@ -174,19 +178,19 @@ def _split_gtid_set_for_requests(gtids: GtidSet) -> Iterator[str]:
     """Split a GTID set into strings that are each short enough for the URL of one binlog search
     request.
     """
-    part, room, group = GtidSet(), _GTID_SET_CHARS_MAX, None
+    part, room, group = GtidSet(), _REQUEST_GTID_SET_CHARS_MAX, None
     for uuid, tag, first, last in gtids.runs():
         if room <= 0:
-            yield format_transaction_set(part)
-            part, room, group = GtidSet(), _GTID_SET_CHARS_MAX, None
+            yield format_transaction_gtids(part)
+            part, room, group = GtidSet(), _REQUEST_GTID_SET_CHARS_MAX, None
         part.add(uuid, tag, first, last)
         room -= len(f"{first}..{last}:") + _GROUP_CHARS * (group != (uuid, tag))
         group = uuid, tag
-    yield format_transaction_set(part)
+    yield format_transaction_gtids(part)
 
 
-def _rank_binlog_files(
-    api: AdminClient, channel: str, found: list[FoundTransaction]
+def _rank_binlog_files_by_age(
+    api: AdminClient, channel: str, found: list[BinlogSearchResult]
 ) -> dict[str, int]:
     """Map the name of each binlog file that holds one of the transactions `found` to a number that
     sorts the files from oldest to newest.
@@ -197,8 +201,8 @@ def _rank_binlog_files(
     samples = {each["file"]: each["gtid"] for each in found}
     if len(samples) == 1:
         return dict.fromkeys(samples, 0)
-    text = format_transaction_set(transactions(",".join(samples.values())))
-    if len(text) > _GTID_SET_CHARS_MAX:
+    text = format_transaction_gtids(transactions(",".join(samples.values())))
+    if len(text) > _REQUEST_GTID_SET_CHARS_MAX:
         raise KingbusError(
             f"the given GTIDs are spread over {len(samples):,} binlog files, which is too many to "
             "process at once",
@@ -212,16 +216,16 @@ def _rank_binlog_files(
     return files
 
 
-class _SearchResults:
+class _SearchResultCollector:
     """Collects the transactions that a binlog search returns, and statistics about them. Only a few
     fields of each transaction are kept, to save memory.
     """
 
     def __init__(self, selection: TransactionSelection) -> None:
-        self.found: list[FoundTransaction] = []
+        self.found: list[BinlogSearchResult] = []
         self.count = 0
-        self._is_searched = bool(selection.conditions)
-        self._connection = int(selection.conditions.get("connection", 0))
+        self._is_searched = bool(selection.search_conditions)
+        self._connection = int(selection.search_conditions.get("connection", 0))
         self._connections: Counter[tuple[int, int | None]] = Counter()
         self._tables: Counter[str] = Counter()
         self._rows: Counter[str] = Counter()
@@ -235,7 +239,7 @@ class _SearchResults:
             raise _too_many_matches_error(SELECTED_TRANSACTIONS_MAX)
         if self._is_searched and hit["xa"] == XA_ROLLED_BACK_OUTCOME:
             return
-        self._check_transaction_usable(hit)
+        self._require_gtid_and_committed_xa(hit)
         self.found.append(
             {"file": sys.intern(hit["file"]), **{key: hit[key] for key in _KEPT_TRANSACTION_FIELDS}}
         )
@@ -247,7 +251,7 @@ class _SearchResults:
         self._uncounted += hit["rows"] is None
         self._xa += bool(hit["xa"])
 
-    def _check_transaction_usable(self, hit: FoundTransaction) -> None:
+    def _require_gtid_and_committed_xa(self, hit: BinlogSearchResult) -> None:
         if not hit["gtid"]:
             raise KingbusError(f"the transaction at {hit['file']}:{hit['position']} has no GTID")
         if hit["xa"] not in {None, XA_COMMITTED_OUTCOME}:

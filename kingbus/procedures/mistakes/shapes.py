@@ -15,8 +15,8 @@ from kingbus.servers.foreign_keys import (
     parse_foreign_keys,
 )
 from kingbus.servers.privileges import Grants
-from kingbus.statements.programs import may_write, tables_used
-from kingbus.statements.statement import CHANGE_KINDS, Table
+from kingbus.statements.programs import find_tables_in_program_writes, may_program_body_change_rows
+from kingbus.statements.statement import CHANGE_KINDS, QualifiedTableName
 from kingbus.texts import quote_sql_identifier
 
 QueryFunction = Callable[[str, Sequence[Any]], Sequence[tuple[Any, ...]]]
@@ -26,15 +26,15 @@ QueryFunction = Callable[[str, Sequence[Any]], Sequence[tuple[Any, ...]]]
 class Trigger:
     """A trigger on a table, as read from information_schema.
 
-    `kind` is "insert", "update" or "delete". `may_write` says whether the trigger may change rows
-    other than the row that fired it.
+    `kind` is "insert", "update" or "delete". `may_write_other_rows` says whether the trigger may
+    change rows other than the row that fired it.
     """
 
     name: str
     kind: str
-    may_write: bool
+    may_write_other_rows: bool
     body: str
-    is_opaque: bool = False
+    uses_oracle_sql_mode: bool = False
     """Whether the trigger was created with sql_mode=ORACLE. Such a trigger can call a procedure
     without the keyword CALL, so scanning its body may miss writes.
     """
@@ -43,26 +43,28 @@ class Trigger:
     def reads_old_row(self) -> bool:
         return bool(re.search(r'(?i)\bOLD[`"]?\.', self.body))
 
-    def may_write_to(self, table: Table) -> bool:
+    def may_write_to(self, table: QualifiedTableName) -> bool:
         """Tell whether this trigger may change `table`: its body may write rows, and mentions the
         table's name. Stored routines that the trigger calls are not examined.
         """
         name = re.escape(table.name.replace("`", "``"))
-        return self.may_write and bool(re.search(rf"(?i)(?<![\w$]){name}(?![\w$])", self.body))
+        return self.may_write_other_rows and bool(
+            re.search(rf"(?i)(?<![\w$]){name}(?![\w$])", self.body)
+        )
 
-    def inserts_into_table(self, table: Table) -> bool:
+    def inserts_into_table(self, table: QualifiedTableName) -> bool:
         """Tell whether the trigger's body has an INSERT or REPLACE into this table."""
-        return self._names_table_after_keywords(r"(INSERT|REPLACE)\s+((IGNORE|INTO)\s+)*", table)
+        return self._body_has_table_after_keywords(r"(INSERT|REPLACE)\s+((IGNORE|INTO)\s+)*", table)
 
-    def updates_table(self, table: Table) -> bool:
-        return self._names_table_after_keywords(r"UPDATE\s+(IGNORE\s+)?", table)
+    def updates_table(self, table: QualifiedTableName) -> bool:
+        return self._body_has_table_after_keywords(r"UPDATE\s+(IGNORE\s+)?", table)
 
-    def deletes_from_table(self, table: Table) -> bool:
-        return self._names_table_after_keywords(
+    def deletes_from_table(self, table: QualifiedTableName) -> bool:
+        return self._body_has_table_after_keywords(
             r"(DELETE\b[^;]*?\bFROM|REPLACE(\s+INTO)?)\s+", table
         )
 
-    def _names_table_after_keywords(self, words: str, table: Table) -> bool:
+    def _body_has_table_after_keywords(self, words: str, table: QualifiedTableName) -> bool:
         name = re.escape(table.name.replace("`", "``"))
         return bool(re.search(rf'(?i)\b{words}([^\s(]+\.)?[`"]?{name}(?![\w$])', self.body))
 
@@ -78,7 +80,7 @@ class TableStructure:
     server. Column names in keys are in lower case.
     """
 
-    table: Table
+    table: QualifiedTableName
     columns: Sequence[ColumnDefinition] = ()
     key: tuple[str, ...] = ()
     """The columns that identify a row: those of the primary key, or else of the first unique key
@@ -100,7 +102,7 @@ def quote_qualified_name(*names: str) -> str:
     return ".".join(map(quote_sql_identifier, names))
 
 
-def quote_table_name(table: Table) -> str:
+def quote_table_name(table: QualifiedTableName) -> str:
     return quote_qualified_name(table.schema, table.name)
 
 
@@ -115,7 +117,7 @@ class SchemaReader:
             ask(FOREIGN_KEY_COLUMNS_QUERY, ()), ask(FOREIGN_KEY_RULES_QUERY, ())
         )
 
-    def read_undoable_table(self, table: Table) -> TableStructure | None:
+    def read_undoable_table(self, table: QualifiedTableName) -> TableStructure | None:
         """Read a table's definition for `kingbus recover undo`. Raises UndoRefusedError if the
         table is missing, system-versioned or non-transactional.
 
@@ -139,7 +141,7 @@ class SchemaReader:
             )
         return self.read_table_structure(table)
 
-    def check_not_system_versioned(self, table: Table) -> None:
+    def check_not_system_versioned(self, table: QualifiedTableName) -> None:
         """Raise UndoRefusedError if `table` is a MariaDB system-versioned table, because an undo
         cannot rewrite its row history.
         """
@@ -149,14 +151,14 @@ class SchemaReader:
                 hint="to see the table's former rows, query it with FOR SYSTEM_TIME ALL",
             )
 
-    def is_readable(self, table: Table) -> bool:
+    def is_readable_base_table(self, table: QualifiedTableName) -> bool:
         """Tell whether `table` is an ordinary table that this user may read."""
         return (
             self.grants.has_privilege("SELECT", table)
             and "BASE TABLE" in self._read_table_types(table).values()
         )
 
-    def read_table_structure(self, table: Table) -> TableStructure:
+    def read_table_structure(self, table: QualifiedTableName) -> TableStructure:
         """Read the columns, unique keys, triggers and foreign keys of an existing table, whatever
         its storage engine. Raises NotReproducibleInSqlError.
         """
@@ -189,20 +191,22 @@ class SchemaReader:
             computed_unique_key_names=tuple(sorted(computed)),
             triggers=self.read_triggers(table),
             are_triggers_visible=self.grants.has_privilege("TRIGGER", table),
-            foreign_keys_to_parents=tuple(key for key in self.foreign_keys if key.child == table),
+            foreign_keys_to_parents=tuple(
+                key for key in self.foreign_keys if key.child_table == table
+            ),
             foreign_keys_from_children=tuple(
-                key for key in self.foreign_keys if key.parent == table
+                key for key in self.foreign_keys if key.parent_table == table
             ),
             descendant_foreign_keys=self._descendant_foreign_keys(table),
         )
 
-    def read_column_definitions(self, table: Table) -> list[ColumnDefinition]:
+    def read_column_definitions(self, table: QualifiedTableName) -> list[ColumnDefinition]:
         """Read a table's column definitions. Raises NotReproducibleInSqlError."""
         return fetch_column_definitions(
             self._ask, table.schema, table.name, is_mariadb=self._is_mariadb
         )
 
-    def read_first_index_columns(self, table: Table) -> set[str]:
+    def read_first_index_columns(self, table: QualifiedTableName) -> set[str]:
         """Return the lower-case name of the first column of each of the table's indexes."""
         found = self._ask(
             "SELECT column_name FROM information_schema.statistics"
@@ -211,20 +215,20 @@ class SchemaReader:
         )
         return {name.lower() for (name,) in found if name}
 
-    def why_reading_may_write(self, name: Table) -> str:
+    def why_select_may_change_rows(self, name: QualifiedTableName) -> str:
         """Return why a SELECT from `name` might change rows, or "" if it cannot. The name may be a
         view, which can call a stored function that writes.
 
         The result, such as "which is a view", is meant to follow the name in a message.
         """
-        return self._why_may_be_view(name, self._read_table_types(name))
+        return self._why_name_may_be_view(name, self._read_table_types(name))
 
-    def why_writing_may_spread(self, name: Table) -> str:
+    def why_write_may_change_other_tables(self, name: QualifiedTableName) -> str:
         """Return why writing to the table `name` might also change other tables (it may be a view,
         or have a trigger that writes), or "" if it cannot.
         """
         listed = self._read_table_types(name)
-        if doubt := self._why_may_be_view(name, listed):
+        if doubt := self._why_name_may_be_view(name, listed):
             return doubt
         for table in listed:
             if not self.grants.has_privilege("TRIGGER", table):
@@ -233,11 +237,11 @@ class SchemaReader:
                     f"{quote_table_name(table)}"
                 )
             for trigger in self.read_triggers(table):
-                if trigger.may_write:
+                if trigger.may_write_other_rows:
                     return f"a table whose trigger {trigger.name} may change other tables"
         return ""
 
-    def why_calling_may_write(self, name: Table) -> str:
+    def why_function_may_change_rows(self, name: QualifiedTableName) -> str:
         """Return why calling the stored function `name` might change rows, or "" if its body does
         not write.
 
@@ -249,14 +253,16 @@ class SchemaReader:
             " WHERE routine_schema = %s AND routine_name = %s AND routine_type = 'FUNCTION'",
             (name.schema, name.name),
         )
-        is_harmless = bodies and not any(may_write(body) for (body,) in bodies)
+        is_harmless = bodies and not any(may_program_body_change_rows(body) for (body,) in bodies)
         return (
             ""
             if is_harmless
             else "which may be a stored function that changes rows in other tables"
         )
 
-    def describe_rollback_risk(self, table: Table, kinds: Collection[str]) -> str:
+    def describe_trigger_rollback_risk(
+        self, table: QualifiedTableName, kinds: Collection[str]
+    ) -> str:
         """Return why rolling back changes to `table` might not revert everything that its triggers
         write, for example to a MyISAM table. Return an empty string if a rollback is safe.
 
@@ -275,10 +281,10 @@ class SchemaReader:
                     f"without TRIGGER ON {quote_table_name(at)}"
                 )
             for trigger in self.read_triggers(at):
-                if trigger.kind not in fired or not trigger.may_write:
+                if trigger.kind not in fired or not trigger.may_write_other_rows:
                     continue
-                used = tables_used(trigger.body, at.schema)
-                if used is None or trigger.is_opaque:
+                used = find_tables_in_program_writes(trigger.body, at.schema)
+                if used is None or trigger.uses_oracle_sql_mode:
                     return f"trigger {trigger.name} on {at} does not show which tables it changes"
                 for other in sorted(used - seen, key=str):
                     if [row[2] for row in self._read_table_engine(other)] != ["YES"]:
@@ -292,7 +298,7 @@ class SchemaReader:
                     ahead.append((other, CHANGE_KINDS))
         return ""
 
-    def _has_sequence_default(self, table: Table) -> bool:
+    def _has_sequence_default(self, table: QualifiedTableName) -> bool:
         return bool(
             self._ask(
                 "SELECT 1 FROM information_schema.columns WHERE table_schema = %s"
@@ -301,7 +307,7 @@ class SchemaReader:
             )
         )
 
-    def _read_table_engine(self, table: Table) -> Sequence[tuple[Any, ...]]:
+    def _read_table_engine(self, table: QualifiedTableName) -> Sequence[tuple[Any, ...]]:
         """Query the table's type, its engine, and whether the engine supports transactions."""
         return self._ask(
             "SELECT t.table_type, t.engine, e.transactions FROM information_schema.tables t"
@@ -310,7 +316,7 @@ class SchemaReader:
             (table.schema, table.name),
         )
 
-    def _read_table_types(self, name: Table) -> dict[Table, str]:
+    def _read_table_types(self, name: QualifiedTableName) -> dict[QualifiedTableName, str]:
         """Look up `name` in information_schema.tables, and map each match, in the server's letter
         case, to its table_type, such as "BASE TABLE" or "VIEW".
         """
@@ -319,28 +325,33 @@ class SchemaReader:
             " WHERE table_schema = %s AND table_name = %s",
             (name.schema, name.name),
         )
-        return {Table(schema, table): type_ for schema, table, type_ in found}
+        return {QualifiedTableName(schema, table): type_ for schema, table, type_ in found}
 
-    def _why_may_be_view(self, name: Table, listed: Mapping[Table, str]) -> str:
+    def _why_name_may_be_view(
+        self, name: QualifiedTableName, listed: Mapping[QualifiedTableName, str]
+    ) -> str:
         if "VIEW" in listed.values():
             return "which is a view"
         # The name is not a view if information_schema lists it as a table, or omits it although
         # this MySQL user can see the whole schema. An omitted name is a temporary table or an
         # alias.
-        if listed or self.grants.has_privilege("SELECT", Table(name.schema, "")):
+        if listed or self.grants.has_privilege("SELECT", QualifiedTableName(name.schema, "")):
             return ""
         return (
             "a table or view that this MySQL user cannot see without SELECT, TRIGGER ON "
             f"{quote_qualified_name(name.schema)}.*"
         )
 
-    def _descendant_foreign_keys(self, table: Table) -> tuple[ForeignKey, ...]:
+    def _descendant_foreign_keys(self, table: QualifiedTableName) -> tuple[ForeignKey, ...]:
         tables = {table}
-        while more := {key.child for key in self.foreign_keys if key.parent in tables} - tables:
+        while (
+            more := {key.child_table for key in self.foreign_keys if key.parent_table in tables}
+            - tables
+        ):
             tables |= more
-        return tuple(key for key in self.foreign_keys if key.parent in tables)
+        return tuple(key for key in self.foreign_keys if key.parent_table in tables)
 
-    def read_triggers(self, table: Table) -> tuple[Trigger, ...]:
+    def read_triggers(self, table: QualifiedTableName) -> tuple[Trigger, ...]:
         found = self._ask(
             "SELECT trigger_name, event_manipulation, action_statement, sql_mode LIKE '%%ORACLE%%'"
             " FROM information_schema.triggers"
@@ -348,7 +359,13 @@ class SchemaReader:
             (table.schema, table.name),
         )
         return tuple(
-            Trigger(name, kind, bool(is_opaque) or may_write(body), body or "", bool(is_opaque))
+            Trigger(
+                name,
+                kind,
+                bool(is_opaque) or may_program_body_change_rows(body),
+                body or "",
+                bool(is_opaque),
+            )
             for name, kinds, body, is_opaque in found
             for kind in kinds.lower().split(",")
         )

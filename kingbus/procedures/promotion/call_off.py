@@ -20,23 +20,23 @@ from kingbus.procedures.shared.observations import (
     PromotionRecord,
     RelayState,
     SettingsBeforeFence,
-    is_temporary,
+    is_temporary_kingbus_channel,
 )
 from kingbus.procedures.shared.read_only import has_started_read_only, would_write_without_semi_sync
 from kingbus.procedures.shared.record import PromotionRecordStore, parse_promotion_record
 from kingbus.procedures.shared.relay import PromotionRelayClient
-from kingbus.servers.errors import ServerError, ServerLostError
+from kingbus.servers.errors import ServerConnectionLostError, ServerError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
-from kingbus.servers.server import OperatorAccount, Server
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.source.choice.fitness import channel_connects_to
 from kingbus.state.promotion import (
     OPEN,
     PROMOTION_BEGUN,
-    PROMOTION_CALLED_OFF,
-    PROMOTION_CALLING_OFF,
-    PROMOTION_SWITCHED,
+    PROMOTION_CANCELLED,
+    PROMOTION_CANCELLING,
+    PROMOTION_SOURCE_SWITCHED,
 )
 from kingbus.texts import quote_shell_word
 
@@ -44,9 +44,9 @@ PROMOTION_LOCK_NAME: Final = "kingbus_promotion"
 """The name of the MySQL lock (GET_LOCK) that a command or the failover guard holds on a replica
 while promoting that replica to source.
 """
-_CALL_OFF_LOCK_NAME: Final = "kingbus_call_off"
+_CANCEL_PROMOTION_LOCK_NAME: Final = "kingbus_call_off"
 _CALL_OFF_LOCK_WAIT_SECONDS: Final = 8
-LOGIN_SECONDS: Final = 2.0
+LOGIN_TIMEOUT_SECONDS: Final = 2.0
 
 
 def call_off(
@@ -65,7 +65,7 @@ def call_off(
         report("no promotion is under way, so there is nothing to call off")
         return []
     record = parse_promotion_record(data)
-    if record.state == PROMOTION_SWITCHED:
+    if record.state == PROMOTION_SOURCE_SWITCHED:
         to, user = quote_shell_word(record.candidate), quote_shell_word(account.user)
         raise PromotionError(
             f"the relay has changed to {record.candidate} as its source already, so the promotion "
@@ -74,7 +74,7 @@ def call_off(
             f"{user}",
         )
     with closing(
-        account.create_server_connection(record.candidate, login_seconds=LOGIN_SECONDS)
+        account.create_server_connection(record.candidate, login_seconds=LOGIN_TIMEOUT_SECONDS)
     ) as candidate:
         relay = PromotionRelayClient(
             member, FailoverRequest(candidate_address=record.candidate, channel=channel)
@@ -82,13 +82,13 @@ def call_off(
         if (
             only_if_abandoned
             and record.state == PROMOTION_BEGUN
-            and _may_still_be_running(candidate, relay)
+            and _may_promotion_still_be_running(candidate, relay)
         ):
             raise ConcurrentPromotionError(
                 f"another command or guard may be promoting {record.candidate} right now"
             )
         records = PromotionRecordStore(member, channel)
-        record = records.record_promotion_state(record, PROMOTION_CALLING_OFF)
+        record = records.record_promotion_state(record, PROMOTION_CANCELLING)
         confirm = partial(records.check_is_latest_promotion, record)
         state = relay.state()
         reopened = partial(relay.record_source_writable_again, state)
@@ -102,31 +102,33 @@ def call_off(
             reopened=reopened,
             suspect=relay.report_start_and_check_row_loss,
         )
-        records.record_promotion_state(record, PROMOTION_CALLED_OFF)
+        records.record_promotion_state(record, PROMOTION_CANCELLED)
     report(f"the promotion of {record.candidate} is called off, and the old source stays in place")
     return notes
 
 
-def _may_still_be_running(candidate: Server, relay: PromotionRelayClient) -> bool:
+def _may_promotion_still_be_running(
+    candidate: AdminServerConnection, relay: PromotionRelayClient
+) -> bool:
     """Return whether another process may still be promoting the replica `candidate`, as shown by
     its promotion lock. If the relay can reach the replica but this host cannot, assume so.
     """
     try:
         return not candidate.acquire_named_lock(PROMOTION_LOCK_NAME)
-    except ServerLostError:
-        return relay.can_reach(candidate.address)
+    except ServerConnectionLostError:
+        return relay.can_relay_reach_server(candidate.address)
 
 
 def restore_servers(
     record: PromotionRecord,
     relay: RelayState,
     account: OperatorAccount,
-    candidate: Server,
+    candidate: AdminServerConnection,
     report: Callable[[str], None],
     *,
     confirm: Callable[[], None],
     reopened: Callable[[str], None],
-    suspect: Callable[[Server, DatabaseServerFacts], str],
+    suspect: Callable[[AdminServerConnection, DatabaseServerFacts], str],
 ) -> list[str]:
     """After a cancelled promotion, restore the old source's and the replica's earlier settings.
     Return notes about servers that could not be restored.
@@ -143,21 +145,21 @@ def restore_servers(
             # cancelled promotion began, so it is not the source.
             continue
         is_former = before.address == relay.old_source_address
-        if is_former and relay.is_rolled_back:
+        if is_former and relay.has_source_lost_transactions:
             notes.append(
                 f"the old source {before.address} stays read-only: it has lost transactions that "
                 "the relay has already received"
             )
             continue
         with closing(
-            account.create_server_connection(before.address, login_seconds=LOGIN_SECONDS)
+            account.create_server_connection(before.address, login_seconds=LOGIN_TIMEOUT_SECONDS)
         ) as server:
             obstacles = _restore_writability(server, before, relay, report, confirm, suspect)
         if not obstacles and "read_only" not in before.were_on:
             reopened(before.address)
         notes += obstacles
     try:
-        _lock_for_call_off(candidate, confirm)
+        _acquire_cancellation_lock(candidate, confirm)
         _resume_candidate_replication(candidate, record, relay, report)
     except ServerError as error:
         rejoin = account.command("rejoin", record.candidate)
@@ -168,7 +170,7 @@ def restore_servers(
     return notes
 
 
-def _lock_for_call_off(server: Server, confirm: Callable[[], None]) -> None:
+def _acquire_cancellation_lock(server: AdminServerConnection, confirm: Callable[[], None]) -> None:
     """Take the named lock for cancelling a promotion on the database server, and call `confirm` to
     check that no newer promotion has begun.
 
@@ -176,7 +178,9 @@ def _lock_for_call_off(server: Server, confirm: Callable[[], None]) -> None:
     process holds the lock, nobody else completes the cancellation, and a long suspension makes its
     session time out.
     """
-    if not server.acquire_named_lock(_CALL_OFF_LOCK_NAME, seconds=_CALL_OFF_LOCK_WAIT_SECONDS):
+    if not server.acquire_named_lock(
+        _CANCEL_PROMOTION_LOCK_NAME, seconds=_CALL_OFF_LOCK_WAIT_SECONDS
+    ):
         raise ConcurrentPromotionError(
             f"another command or guard is calling the promotion off at {server.address}"
         )
@@ -184,16 +188,16 @@ def _lock_for_call_off(server: Server, confirm: Callable[[], None]) -> None:
 
 
 def _restore_writability(
-    server: Server,
+    server: AdminServerConnection,
     before: SettingsBeforeFence,
     relay: RelayState,
     report: Callable[[str], None],
     confirm: Callable[[], None],
-    suspect: Callable[[Server, DatabaseServerFacts], str],
+    suspect: Callable[[AdminServerConnection, DatabaseServerFacts], str],
 ) -> list[str]:
-    identity = relay.former_uuid if before.address == relay.old_source_address else ""
+    identity = relay.former_source_uuid if before.address == relay.old_source_address else ""
     try:
-        _lock_for_call_off(server, confirm)
+        _acquire_cancellation_lock(server, confirm)
         facts = look(server)
         if identity not in {"", facts.uuid}:
             return [
@@ -202,7 +206,7 @@ def _restore_writability(
                     "server's settings were not changed"
                 )
             ]
-        restoring = statements.unfence_statements(facts, before)
+        restoring = statements.restore_read_only_settings_sql(facts, before)
         if has_started_read_only(facts) and (reason := suspect(server, facts)):
             return [
                 (
@@ -224,13 +228,16 @@ def _restore_writability(
             server.execute_statements(restoring)
             is_open = "read_only" not in before.were_on
             report(f"{before.address} is {'writable again' if is_open else 'as it was before'}")
-    except ServerLostError as error:
+    except ServerConnectionLostError as error:
         return [f"{error}; the old source may still be read-only, which `kingbus status` will show"]
     return []
 
 
 def _resume_candidate_replication(
-    candidate: Server, record: PromotionRecord, relay: RelayState, report: Callable[[str], None]
+    candidate: AdminServerConnection,
+    record: PromotionRecord,
+    relay: RelayState,
+    report: Callable[[str], None],
 ) -> None:
     """After a cancelled promotion, make the replica replicate as before: switch off the semi-sync
     that the promotion enabled, and restart its stopped I/O threads.
@@ -242,7 +249,7 @@ def _resume_candidate_replication(
     if state.semi_sync is not None and state.semi_sync.is_enabled and not record.had_semi_sync:
         candidate.execute_statements(statements.disable_semi_sync_statements(state))
         report(f"switched semi-sync off again at {state.address}")
-    if any(map(is_temporary, state.links)):
+    if any(map(is_temporary_kingbus_channel, state.links)):
         return
     upstream = relay.upstream | {before.address for before in record.fenced}
     for link in state.links:

@@ -10,28 +10,28 @@ from kingbus.procedures.promotion.scene import (
     can_skip_fencing_old_source,
     is_candidate_already_promoted,
     is_old_source_fenced,
+    list_channels_of_unclear_origin,
     list_channels_to_server,
     list_relay_or_source_channels,
-    list_unclassified_channels,
     old_source_address_and_uuid,
-    required_semi_sync,
+    semi_sync_settings_for_candidate,
 )
 from kingbus.procedures.shared import rights
 from kingbus.procedures.shared.observations import (
+    OldSourceReachability,
     PromotionError,
-    Reachability,
 )
 from kingbus.procedures.shared.read_only import has_started_read_only
 from kingbus.servers.privileges import SEE_REPLICATION
 from kingbus.source.choice.fitness import (
-    CAUGHT_UP_LAG_SECONDS,
+    CAUGHT_UP_LAG_SECONDS_MAX,
     PromotionObstacleKind,
     assess_promotion_fitness,
     channel_connects_to,
     log_updates_off_obstacle,
 )
 from kingbus.state.instances import DatabaseInstance
-from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_SWITCHED
+from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_SOURCE_SWITCHED
 from kingbus.texts import quote_shell_word
 
 _UNREACHABLE_SOURCE_HINT: Final = (
@@ -45,19 +45,26 @@ def check(scene: PromotionObservations) -> None:
     because the old source cannot be made read-only or commits would be lost.
     """
     old, relay = scene.old, scene.relay
-    check_candidate(scene)
+    require_candidate_promotable(scene)
     # An earlier promotion may have switched the relay to a server that it then failed to make
     # writable. Give up that server only if this replica has nearly caught up.
-    is_given_up = scene.abandons and (scene.verdict.seconds_behind or 0) <= CAUGHT_UP_LAG_SECONDS
+    is_given_up = (
+        scene.abandons and (scene.verdict.seconds_behind or 0) <= CAUGHT_UP_LAG_SECONDS_MAX
+    )
     is_back = relay.status == "running" and not (relay.is_changed or is_given_up)
     # Abort an automatic failover if the old source is reachable again, even if it is read-only. The
     # failover guard makes that server writable quickly, whereas the replica may need minutes to
     # catch up.
-    if scene.by_guard and is_back and old.state is not None and not _stays_read_only(scene):
+    if (
+        scene.by_guard
+        and is_back
+        and old.state is not None
+        and not _must_old_source_stay_read_only(scene)
+    ):
         raise PromotionError(
             f"the relay reaches {relay.source} again, so the automatic failover is no longer needed"
         )
-    if _would_fence_hide_restart(scene):
+    if _would_read_only_hide_source_crash(scene):
         raise PromotionError(
             f"the old source {old.address} has restarted during the promotion, and is suspect: it "
             "may have lost rows in a crash",
@@ -73,7 +80,7 @@ def check(scene: PromotionObservations) -> None:
             )
     if scene.accepts_data_loss:
         return
-    if old.reach is Reachability.HIDDEN and not (
+    if old.reach is OldSourceReachability.HIDDEN and not (
         relay.is_changed or can_skip_fencing_old_source(scene)
     ):
         raise PromotionError(
@@ -83,7 +90,7 @@ def check(scene: PromotionObservations) -> None:
         )
     if (
         relay.known_loss
-        and old.reach not in {Reachability.ANSWERS, Reachability.FULL}
+        and old.reach not in {OldSourceReachability.ANSWERS, OldSourceReachability.FULL}
         and not relay.is_changed
     ):
         raise PromotionError(
@@ -93,10 +100,10 @@ def check(scene: PromotionObservations) -> None:
             hint="bring the old source or its disk back, so that the relay can fetch the "
             "missing commits; or add --accept-loss to promote without them",
         )
-    _check_upstreams(scene)
+    _reject_unfenceable_upstreams(scene)
 
 
-def _stays_read_only(scene: PromotionObservations) -> bool:
+def _must_old_source_stay_read_only(scene: PromotionObservations) -> bool:
     """Return whether the source being replaced is read-only and may have lost rows in a crash. The
     failover guard never makes such a server writable again, so the promotion must go on.
     """
@@ -107,7 +114,7 @@ def _stays_read_only(scene: PromotionObservations) -> bool:
     )
 
 
-def _would_fence_hide_restart(scene: PromotionObservations) -> bool:
+def _would_read_only_hide_source_crash(scene: PromotionObservations) -> bool:
     """Return whether making the old source read-only now could let a later cancellation make it
     writable, although it may have lost rows in a crash.
 
@@ -130,7 +137,7 @@ def _would_fence_hide_restart(scene: PromotionObservations) -> bool:
     )
 
 
-def check_candidate(scene: PromotionObservations) -> None:
+def require_candidate_promotable(scene: PromotionObservations) -> None:
     """Raise PromotionError if the replica is unfit to become the source, regardless of the old
     source's state.
     """
@@ -150,13 +157,13 @@ def check_candidate(scene: PromotionObservations) -> None:
         suspect=scene.candidate_row_loss_reason,
     )
     found = assess_promotion_fitness(
-        entry, new, scene.verdict, ours=ours, waived=set(_tolerated_candidate_flaws(scene))
+        entry, new, scene.verdict, ours=ours, waived=set(_tolerated_promotion_obstacles(scene))
     )
     if found.verdict == "unfit":
         raise PromotionError(found.reason, hint=found.hint)
 
 
-def _tolerated_candidate_flaws(scene: PromotionObservations) -> Iterator[PromotionObstacleKind]:
+def _tolerated_promotion_obstacles(scene: PromotionObservations) -> Iterator[PromotionObstacleKind]:
     """Yield the kinds of problems, such as stopped replication, that normally make a replica unfit
     to become the source but do not block this promotion. The promotion repairs them, waits for them
     to pass, or is unaffected.
@@ -166,7 +173,7 @@ def _tolerated_candidate_flaws(scene: PromotionObservations) -> Iterator[Promoti
     yield PromotionObstacleKind.STOPPED
     if not scene.by_guard:
         yield from (PromotionObstacleKind.BLOCKED, PromotionObstacleKind.RESTORED)
-    if required_semi_sync(scene) is None:
+    if semi_sync_settings_for_candidate(scene) is None:
         yield PromotionObstacleKind.PLUGIN
     if old is not None and old.binlog_filters == scene.new.binlog_filters:
         yield PromotionObstacleKind.LOG_FILTERS
@@ -178,7 +185,9 @@ def _tolerated_candidate_flaws(scene: PromotionObservations) -> Iterator[Promoti
             PromotionObstacleKind.PRIVILEGES,
             PromotionObstacleKind.PLUGIN,
         }
-    elif scene.relay.is_changed and record is not None and record.state == PROMOTION_SWITCHED:
+    elif (
+        scene.relay.is_changed and record is not None and record.state == PROMOTION_SOURCE_SWITCHED
+    ):
         # Once the relay has switched to the promoted replica, tolerate its replication filters,
         # skipped errors and delay. Refusing the promotion now would leave every server read-only.
         yield from (
@@ -189,7 +198,7 @@ def _tolerated_candidate_flaws(scene: PromotionObservations) -> Iterator[Promoti
         )
 
 
-def _check_upstreams(scene: PromotionObservations) -> None:
+def _reject_unfenceable_upstreams(scene: PromotionObservations) -> None:
     """Raise PromotionError if the replica being promoted replicates, directly or through a chain,
     from a live server that the promotion cannot make read-only. That server would keep accepting
     writes beside the new source.
@@ -197,7 +206,9 @@ def _check_upstreams(scene: PromotionObservations) -> None:
     new, relay = scene.new, scene.relay
     for old in scene.upstreams:
         is_heard = any(link.receives == "Yes" for link in list_channels_to_server(scene, old))
-        if old.reach is Reachability.HIDDEN or (old.reach is Reachability.LOST and is_heard):
+        if old.reach is OldSourceReachability.HIDDEN or (
+            old.reach is OldSourceReachability.LOST and is_heard
+        ):
             raise PromotionError(
                 f"{new.address} replicates from {old.address}, which is alive, but cannot be "
                 f"made read-only from here: {old.unreachable_reason}",
@@ -205,7 +216,7 @@ def _check_upstreams(scene: PromotionObservations) -> None:
             )
     known = {new.address, new.uuid, *relay.own, *old_source_address_and_uuid(relay)}
     known |= {old.address for old in scene.upstreams}
-    further = [(new.address, link) for link in list_unclassified_channels(scene)]
+    further = [(new.address, link) for link in list_channels_of_unclear_origin(scene)]
     states = [old.state for old in scene.upstreams if old.state]
     further += [(state.address, link) for state in states for link in state.links]
     for address, link in further:

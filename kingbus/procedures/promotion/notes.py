@@ -3,14 +3,14 @@ I/O.
 """
 
 from kingbus.procedures.promotion.scene import PromotionObservations, list_unrelated_channels
-from kingbus.procedures.shared.observations import OldSourceState, Reachability
-from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_known_gtids
+from kingbus.procedures.shared.observations import OldSourceReachability, OldSourceState
+from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_gtids_for_server_flavor
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.server import OperatorAccount
 from kingbus.source.choice.fitness import named
 
 
-def restart_notes(new: DatabaseServerFacts, origin: str | None) -> list[str]:
+def read_only_after_restart_warnings(new: DatabaseServerFacts, origin: str | None) -> list[str]:
     """Return a warning for the operator if the newly promoted source would be read-only again after
     a restart, or else an empty list.
 
@@ -35,14 +35,14 @@ def build_final_operator_notes(scene: PromotionObservations, account: OperatorAc
     ]
     for old in (scene.old, *scene.upstreams):
         is_left_to_guard = scene.by_guard and scene.is_cut_off and old is scene.old
-        if old.reach is not Reachability.GONE and (
-            old.reach is Reachability.HIDDEN or not is_left_to_guard
+        if old.reach is not OldSourceReachability.GONE and (
+            old.reach is OldSourceReachability.HIDDEN or not is_left_to_guard
         ):
-            notes += _old_source_notes(scene, old, account)
+            notes += _operator_notes_on_old_source(scene, old, account)
     return notes
 
 
-def _old_source_notes(
+def _operator_notes_on_old_source(
     scene: PromotionObservations, old: OldSourceState, account: OperatorAccount
 ) -> list[str]:
     state = old.state
@@ -67,7 +67,7 @@ def _old_source_notes(
         return notes
     notes = []
     had = scene.relay.executed.union(scene.new.executed)
-    if not state.links and (left := subtract_known_gtids(state, state.executed, had)):
+    if not state.links and (left := subtract_gtids_for_server_flavor(state, state.executed, had)):
         notes.append(
             f"{old.address} has transactions that the relay lacks: {abbreviate_gtid_set(left)}"
         )

@@ -8,7 +8,7 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import CandidateData, FailoverData
 from kingbus.errors import KingbusError
-from kingbus.procedures.loop import DeadlinePassedError, NotReadyError, PollingLoop
+from kingbus.procedures.loop import DeadlinePassedError, PollingLoop, SourceSwitchTimeoutError
 from kingbus.procedures.member import (
     HTTP_STATUS_NO_REPLY,
     HTTP_STATUS_UNAVAILABLE,
@@ -21,7 +21,7 @@ POLL_SECONDS = 1.0
 """The pause between checks of whether the new source has caught up. It is long, because each check
 makes the relay compare the server's transactions with its own.
 """
-SWITCH_LAG_SECONDS_MAX: Final = 2
+SOURCE_SWITCH_LAG_SECONDS_MAX: Final = 2
 """The largest replication lag, in seconds, that a replica may have when the relay is asked to make
 it the source. The relay waits for the replica to apply the remaining transactions.
 """
@@ -31,7 +31,7 @@ operator's hook command runs only once that has happened.
 """
 
 
-class RelayFailover:
+class RelaySourceSwitch:
     """Waits until a replica has caught up, and then makes that replica the relay's source, without
     changing any server's settings.
 
@@ -64,12 +64,12 @@ class RelayFailover:
         """Wait until the chosen replica has caught up, make it the relay's source, and return the
         admin API's reply.
 
-        Raises NotReadyError if the replica is not ready by the deadline, and KingbusError for other
-        failures.
+        Raises SourceSwitchTimeoutError if the replica is not ready by the deadline, and
+        KingbusError for other failures.
         """
         to = self._request.candidate_address
         try:
-            self._loop.run(self._poll_and_switch_if_ready)
+            self._loop.run(self._switch_source_if_caught_up)
         except DeadlinePassedError as error:
             if self._is_unsure:
                 raise KingbusError(
@@ -79,16 +79,16 @@ class RelayFailover:
                     "already changed",
                 ) from error
             changed = "only --attach has run" if self._has_attached else "nothing has changed"
-            raise NotReadyError(
+            raise SourceSwitchTimeoutError(
                 f"the new source {to} was not ready in time; {changed}: {error}"
             ) from error
         assert self._reply is not None, "the last turn has changed the source"
         return self._reply
 
-    def _poll_and_switch_if_ready(self) -> str | None:
+    def _switch_source_if_caught_up(self) -> str | None:
         found = self._compare_candidate_with_relay()
         before, self._missing = self._missing, found["missing_gtid_set"] or ""
-        if _should_switch(found, before=before):
+        if _should_switch_source_now(found, before=before):
             try:
                 # Send the request as repeatable, because the chosen server may already be the
                 # relay's source, if the relay switched by itself or an earlier request got no
@@ -110,7 +110,7 @@ class RelayFailover:
         if self._attach is not None and not self._has_attached and _needs_attaching_to_relay(found):
             self._attach()
             self._has_attached = True
-        return self._describe_candidate(found)
+        return self._describe_why_candidate_not_ready(found)
 
     def _compare_candidate_with_relay(self) -> CandidateData:
         """Ask the relay to compare the transactions of the prospective new source with its own.
@@ -121,7 +121,7 @@ class RelayFailover:
             raise KingbusError(found["reason"], hint=found["hint"])
         return found
 
-    def _describe_candidate(self, found: CandidateData) -> str:
+    def _describe_why_candidate_not_ready(self, found: CandidateData) -> str:
         to = self._request.candidate_address
         if found["verdict"] == "unreachable":
             return f"{to} does not answer: {found['reason']}"
@@ -168,7 +168,7 @@ def _would_lose_transactions(found: CandidateData) -> bool:
     return found.get("code") == "undrained"
 
 
-def _should_switch(found: CandidateData, *, before: str) -> bool:
+def _should_switch_source_now(found: CandidateData, *, before: str) -> bool:
     """Return whether the relay should now make the chosen replica its source, because the replica
     has all transactions or is about to.
 
@@ -182,4 +182,4 @@ def _should_switch(found: CandidateData, *, before: str) -> bool:
         return True
     behind = found["seconds_behind"]
     has_moved = bool(before) and found["missing_gtid_set"] != before
-    return has_moved and behind is not None and behind <= SWITCH_LAG_SECONDS_MAX
+    return has_moved and behind is not None and behind <= SOURCE_SWITCH_LAG_SECONDS_MAX

@@ -13,13 +13,13 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.loop import DeadlinePassedError, NotReadyError, PollingLoop
+from kingbus.procedures.loop import DeadlinePassedError, PollingLoop, SourceSwitchTimeoutError
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.promotion import notes, steps
 from kingbus.procedures.promotion.call_off import PROMOTION_LOCK_NAME, restore_servers
 from kingbus.procedures.promotion.scene import (
     PromotionObservations,
-    StepKind,
+    PromotionStepKind,
     candidate_tls_settings,
     has_old_source_lost_its_data,
     is_candidate_already_promoted,
@@ -27,7 +27,7 @@ from kingbus.procedures.promotion.scene import (
     list_channels_to_relay,
     list_relay_or_source_channels,
     may_have_lacked_semi_sync,
-    required_semi_sync,
+    semi_sync_settings_for_candidate,
 )
 from kingbus.procedures.promotion.steps import PromotionStep
 from kingbus.procedures.shared import events, old_source, relay_users, rights, statements
@@ -38,21 +38,21 @@ from kingbus.procedures.shared.next_source import (
 )
 from kingbus.procedures.shared.observations import (
     ConcurrentPromotionError,
+    OldSourceReachability,
     OldSourceState,
     PromotionError,
     PromotionRecord,
-    Reachability,
     RelayState,
     SettingsBeforeFence,
 )
-from kingbus.procedures.shared.old_source import OldSource
-from kingbus.procedures.shared.plugin import install_semi_sync
+from kingbus.procedures.shared.old_source import OldSourceController
+from kingbus.procedures.shared.plugin import install_semi_sync_plugin
 from kingbus.procedures.shared.read_only import has_started_read_only
 from kingbus.procedures.shared.record import PromotionRecordStore
 from kingbus.procedures.shared.relay import PromotionRelayClient
-from kingbus.procedures.shared.sets import subtract_known_gtids
+from kingbus.procedures.shared.sets import subtract_gtids_for_server_flavor
 from kingbus.procedures.shared.sightings import ServerObservationReporter, build_server_observation
-from kingbus.servers.errors import ServerError, ServerLostError, ServerRefusedError
+from kingbus.servers.errors import ServerConnectionLostError, ServerError, ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.replica_status import ReplicaStatus
@@ -65,25 +65,25 @@ from kingbus.source.choice.fitness import (
 from kingbus.state.promotion import (
     OPEN,
     PROMOTION_BEGUN,
-    PROMOTION_CALLED_OFF,
-    PROMOTION_CALLING_OFF,
+    PROMOTION_CANCELLED,
+    PROMOTION_CANCELLING,
     PROMOTION_DONE,
-    PROMOTION_SWITCHED,
+    PROMOTION_SOURCE_SWITCHED,
 )
 from kingbus.texts import format_instance_add_command
 
-ANSWER_SECONDS_MAX: Final = 10.0
+RESPONSE_TIMEOUT_SECONDS: Final = 10.0
 REATTACH_AFTER_IDLE_SECONDS: Final = 2.0
 """How long the replica being promoted may receive nothing before it is attached to the relay again.
 
 The limit doubles with each new attachment, because a large event shows no progress while it
 arrives.
 """
-FINISH_GRACE_SECONDS: Final = 30.0
+FINISH_AFTER_SWITCH_SECONDS_MIN: Final = 30.0
 """The minimum time that a promotion gets to finish once the relay has switched to the new source,
 even beyond the operator's timeout. No server accepts writes until the promotion has finished.
 """
-CANDIDATE_SILENCE_SECONDS: Final = 5.0
+UNRESPONSIVE_CANDIDATE_WAIT_SECONDS: Final = 5.0
 """How long an automatic failover waits for a candidate replica that no longer answers."""
 NO_PROGRESS_TIMEOUT_SECONDS: Final = 10.0
 """How long an automatic failover waits for a candidate replica that answers but applies nothing."""
@@ -146,15 +146,17 @@ class Promotion:
         self._record: PromotionRecord | None = None
         self._new_reporter = ServerObservationReporter(member, options.failover_request.channel)
         self._old_reporter = ServerObservationReporter(member, options.failover_request.channel)
-        self._new = options.account.create_server_connection(self._to, seconds=ANSWER_SECONDS_MAX)
-        self._olds: dict[str, OldSource] = {}
+        self._new = options.account.create_server_connection(
+            self._to, seconds=RESPONSE_TIMEOUT_SECONDS
+        )
+        self._olds: dict[str, OldSourceController] = {}
         """The servers that the promotion must make read-only, by address: the relay's old source,
         and any other primaries from which the promoted replica replicates.
         """
         self._former = ""
         self._upstreams: list[str] = []
         self._scene: PromotionObservations | None = None
-        self._done: set[tuple[StepKind, str]] = set()
+        self._done: set[tuple[PromotionStepKind, str]] = set()
         self._undo: list[str] = []
         """The SQL statements that revert this run's changes to the replica being promoted. They are
         shown to the operator if the promotion fails.
@@ -188,28 +190,28 @@ class Promotion:
         left.
         """
         try:
-            self._run_loop()
+            self._run_steps_until_deadline()
         except _RelayOutageError:
             raise
         except (KingbusError, KeyboardInterrupt):
-            self.notes = self._call_off_after_failure()
+            self.notes = self._cancel_promotion_after_failure()
             raise
         finally:
-            self._disconnect()
+            self._close_server_connections()
             # Remove duplicate messages for the operator, which arise when a step of the promotion
             # is repeated.
             self.notes = list(dict.fromkeys(self.notes))
 
-    def _disconnect(self) -> None:
+    def _close_server_connections(self) -> None:
         self._new.close()
         for old in self._olds.values():
             old.close()
 
-    def _run_loop(self) -> None:
+    def _run_steps_until_deadline(self) -> None:
         try:
             self._loop.run(self._run_next_step)
         except DeadlinePassedError as error:
-            kind = PromotionError if self._may_be_changed else NotReadyError
+            kind = PromotionError if self._may_be_changed else SourceSwitchTimeoutError
             hint = "repeat the same command to continue from here" if self._may_be_changed else ""
             raise kind(
                 f"the time is over, and the promotion was still waiting: {error}", hint=hint
@@ -243,10 +245,10 @@ class Promotion:
             ):
                 scene = self._scene = replace(scene, is_cut_off=not scene.is_cut_off)
                 step = steps.next_promotion_step(scene)
-            if step.kind is StepKind.DONE:
+            if step.kind is PromotionStepKind.DONE:
                 self._finish_promotion(scene)
                 return None
-            if step.kind is not StepKind.WAIT:
+            if step.kind is not PromotionStepKind.WAIT:
                 return self._perform_and_record_step(step, scene)
             self._check_progress(scene, step.wait_reason)
             return step.wait_reason
@@ -257,11 +259,13 @@ class Promotion:
             self._progress_at = time.monotonic()
             raise
         except ServerError as error:
-            if self._scene is None or not (isinstance(error, ServerLostError) or error.is_full):
+            if self._scene is None or not (
+                isinstance(error, ServerConnectionLostError) or error.is_full
+            ):
                 raise
             if (
                 self._options.by_guard
-                and time.monotonic() - self._observed_at > CANDIDATE_SILENCE_SECONDS
+                and time.monotonic() - self._observed_at > UNRESPONSIVE_CANDIDATE_WAIT_SECONDS
             ):
                 # The replica has not answered for too long. Give up, so that the failover guard can
                 # promote another replica.
@@ -307,9 +311,11 @@ class Promotion:
             self.notes.append(warning)
         semi_sync = scene.new.semi_sync
         is_lost = (
-            scene.old.state is None if scene.abandons else scene.old.reach is Reachability.LOST
+            scene.old.state is None
+            if scene.abandons
+            else scene.old.reach is OldSourceReachability.LOST
         )
-        self._record = self._records.begin(
+        self._record = self._records.begin_or_resume_promotion(
             relay,
             self._to,
             by_guard=self._options.by_guard,
@@ -328,7 +334,7 @@ class Promotion:
         if (
             last is None
             or last.id != self._record.id
-            or last.state in {PROMOTION_CALLING_OFF, PROMOTION_CALLED_OFF}
+            or last.state in {PROMOTION_CANCELLING, PROMOTION_CANCELLED}
         ):
             raise PromotionError("the promotion was called off", hint="kingbus source status")
         self._record = last
@@ -337,14 +343,14 @@ class Promotion:
         assert self._record is not None, "it begins before the first step"
         self._record = self._records.record_promotion_state(self._record, state)
 
-    def _pass_point_of_no_return(self) -> None:
+    def _mark_promotion_irreversible(self) -> None:
         """Record in the cluster that the promotion can no longer be cancelled.
 
         Switching the relay to the new source normally records this. This method covers the case in
         which the relay was already replicating from the promoted server when the promotion began.
         """
         if self._record is not None and self._record.state == PROMOTION_BEGUN:
-            self._set_promotion_state(PROMOTION_SWITCHED)
+            self._set_promotion_state(PROMOTION_SOURCE_SWITCHED)
 
     def _observe_relay_and_servers(self) -> PromotionObservations:
         relay, new = self._relay.state(), look(self._new)
@@ -365,16 +371,16 @@ class Promotion:
         if relay.is_changed:
             self._record_source_change()
         self._start_polling_old_sources(relay)
-        verdict = self._fetch_candidate_verdict(relay, new)
+        verdict = self._fetch_candidate_assessment(relay, new)
         old = self._observe_old_source(self._former, new)
         if self._record is None:
-            self._abandons = self._is_earlier_promotion_stuck(relay, old)
+            self._abandons = self._is_replacing_half_promoted_source(relay, old)
         if (
             old.state is not None
-            and self._was_source_lost_safely(relay)
+            and self._was_source_lost_under_semi_sync(relay)
             and has_old_source_lost_its_data(relay, old.state)
         ):
-            old = OldSourceState(reach=Reachability.GONE, address=old.address)
+            old = OldSourceState(reach=OldSourceReachability.GONE, address=old.address)
         # Check only at the first poll whether the old source may have run without semi-sync after a
         # restart. Making that server read-only later changes the settings on which the check
         # relies.
@@ -399,8 +405,8 @@ class Promotion:
             > REATTACH_AFTER_IDLE_SECONDS * 2**self._attachments,
             is_late=now >= self._late_at,
             seconds_left=self._loop.seconds_left,
-            apply_rate=self._measure_apply_rate(now, new.executed.count()),
-            is_cut_off=self._was_source_lost_safely(relay),
+            applied_transactions_per_second=self._measure_apply_rate(now, new.executed.count()),
+            is_cut_off=self._was_source_lost_under_semi_sync(relay),
             by_guard=self._options.by_guard,
             abandons=self._abandons,
             may_have_lacked_semi_sync=bool(self._was_unprotected),
@@ -425,14 +431,14 @@ class Promotion:
             )
         )
 
-    def _is_earlier_promotion_stuck(self, relay: RelayState, old: OldSourceState) -> bool:
+    def _is_replacing_half_promoted_source(self, relay: RelayState, old: OldSourceState) -> bool:
         """Return whether an earlier promotion switched the relay to a different replica, but never
         made that replica writable. The present promotion then replaces that half-promoted server.
         """
         last = relay.promotion
         if (
             last is None
-            or last.state != PROMOTION_SWITCHED
+            or last.state != PROMOTION_SOURCE_SWITCHED
             or relay.is_changed
             or not relay.keeps_instances
         ):
@@ -450,7 +456,7 @@ class Promotion:
             PROMOTION_LOCK_NAME
         )
 
-    def _was_source_lost_safely(self, relay: RelayState) -> bool:
+    def _was_source_lost_under_semi_sync(self, relay: RelayState) -> bool:
         """Return whether the old source became unreachable while semi-sync guaranteed that the
         relay had all its confirmed commits.
 
@@ -471,7 +477,7 @@ class Promotion:
         since, had = applied[0]
         return (count - had) / (now - since) if now > since else 0.0
 
-    def _fetch_candidate_verdict(
+    def _fetch_candidate_assessment(
         self, relay: RelayState, new: DatabaseServerFacts
     ) -> PromotionAssessment:
         """Return the relay's verdict on whether the replica being promoted has caught up and can
@@ -485,7 +491,7 @@ class Promotion:
         if (
             self._scene is None
             or is_amiss
-            or subtract_known_gtids(new, relay.executed, new.executed)
+            or subtract_gtids_for_server_flavor(new, relay.executed, new.executed)
         ):
             return self._relay.fetch_candidate_verdict(
                 with_old_source=self._was_refused and not relay.is_changed
@@ -504,22 +510,22 @@ class Promotion:
         self._former = self._former or relay.old_source_address
         for address in filter(None, (self._former, *self._upstreams)):
             if address not in self._olds:
-                self._olds[address] = OldSource(
+                self._olds[address] = OldSourceController(
                     self._options.account.create_server_connection(
                         address,
                         login_seconds=old_source.LOGIN_TIMEOUT_SECONDS,
                         seconds=old_source.QUERY_TIMEOUT_SECONDS,
                     ),
-                    uuid=relay.former_uuid if address == relay.old_source_address else "",
-                    is_heard=partial(self._relay.can_reach, address),
+                    uuid=relay.former_source_uuid if address == relay.old_source_address else "",
+                    is_heard=partial(self._relay.can_relay_reach_server, address),
                     report=self._report,
                 )
-            self._olds[address].begin_observing()
+            self._olds[address].start_background_state_query()
 
     def _observe_old_source(self, address: str, new: DatabaseServerFacts) -> OldSourceState:
         if not address:
-            return OldSourceState(reach=Reachability.GONE)
-        old = self._olds[address].observe(candidate=new.uuid)
+            return OldSourceState(reach=OldSourceReachability.GONE)
+        old = self._olds[address].fetch_server_state(candidate=new.uuid)
         before = () if self._scene is None else (self._scene.old, *self._scene.upstreams)
         if old.unreachable_reason and (address, old.reach) not in {
             (e.address, e.reach) for e in before
@@ -530,7 +536,7 @@ class Promotion:
     def _record_source_change(self) -> None:
         if not self._has_changed:
             self._has_changed = self._may_be_changed = True
-            self._loop.grant(FINISH_GRACE_SECONDS)
+            self._loop.grant(FINISH_AFTER_SWITCH_SECONDS_MIN)
 
     def _perform_and_record_step(self, step: PromotionStep, scene: PromotionObservations) -> str:
         """Perform one step of the promotion, and remember that it was done. Return "" on success,
@@ -543,60 +549,61 @@ class Promotion:
             # deadline, so that a step without effect cannot loop forever.
             repeated = f"the step {step.kind.name.lower()} has to be repeated"
             self._check_progress(scene, repeated)
-            self._loop.wait(repeated)
+            self._loop.sleep_until_next_poll(repeated)
         why = self._dispatch_step(step, scene)
         if not why:
-            if step.kind is StepKind.ATTACH or not marks <= self._done:
+            if step.kind is PromotionStepKind.ATTACH or not marks <= self._done:
                 self._progress_at = time.monotonic()
             self._done |= marks
-            self._loop.record_progress()
+            self._loop.reset_backoff_after_progress()
         return why
 
     def _dispatch_step(self, step: PromotionStep, scene: PromotionObservations) -> str:
         new, to = scene.new, self._to
         match step.kind:
-            case StepKind.FENCE | StepKind.EXPEL:
-                return self._stop_old_source(step, scene)
-            case StepKind.CHANGE:
+            case PromotionStepKind.FENCE | PromotionStepKind.EXPEL:
+                return self._stop_writes_on_old_source(step, scene)
+            case PromotionStepKind.CHANGE:
                 return self._switch_relay_to_candidate()
-            case StepKind.INSTALL:
-                install_semi_sync(self._new, new)
+            case PromotionStepKind.INSTALL:
+                install_semi_sync_plugin(self._new, new)
                 self._report(f"installed the semi-sync plugin at {to}")
-            case StepKind.APPLY:
+            case PromotionStepKind.APPLY:
                 self._execute_on_candidate(
                     statements.apply_relay_log_statements(new, step.links[0]),
                     f"{to} applies its relay log, to catch up before the promotion",
                 )
-            case StepKind.START:
+            case PromotionStepKind.START:
                 self._execute_on_candidate(
-                    statements.start_statements(new, step.links[0]), f"started replication at {to}"
+                    statements.start_replication_statements(new, step.links[0]),
+                    f"started replication at {to}",
                 )
-            case StepKind.ATTACH:
+            case PromotionStepKind.ATTACH:
                 self._attach_candidate_to_relay(scene, step.links)
-            case StepKind.RELEASE:
+            case PromotionStepKind.RELEASE:
                 message = f"switched semi-sync off at {to}, whose applier waited for it"
                 self._execute_on_candidate(statements.disable_semi_sync_statements(new), message)
-            case StepKind.CUT:
+            case PromotionStepKind.CUT:
                 message = f"{to} receives nothing more from the old source"
                 self._execute_on_candidate(
-                    statements.stop_receiving_statements(new.dialect, step.links), message
+                    statements.stop_io_thread_statements(new.dialect, step.links), message
                 )
-            case StepKind.SEMI_SYNC:
+            case PromotionStepKind.SEMI_SYNC:
                 self._enable_candidate_semi_sync(scene)
-            case StepKind.DETACH:
-                self._pass_point_of_no_return()
+            case PromotionStepKind.DETACH:
+                self._mark_promotion_irreversible()
                 if scene.relay.keeps_instances and list_channels_to_relay(scene):
                     self._relay.store_candidate_tls_settings(candidate_tls_settings(scene))
                 self._remove_candidate_channels(new, step.links)
             case _:
-                self._pass_point_of_no_return()
+                self._mark_promotion_irreversible()
                 self._execute_on_candidate(
                     statements.make_writable_statements(new), f"{to} is writable"
                 )
                 # Warn that a restart would make the new source read-only, but only in a manual
                 # promotion. A running failover guard makes a restarted source writable by itself.
                 if not scene.by_guard:
-                    self.notes += notes.restart_notes(new, self._origin)
+                    self.notes += notes.read_only_after_restart_warnings(new, self._origin)
         return ""
 
     def _execute_on_candidate(
@@ -604,7 +611,7 @@ class Promotion:
     ) -> None:
         # Allow a long timeout, because STOP REPLICA waits for the transaction that is being
         # applied.
-        seconds = max(ANSWER_SECONDS_MAX, self._loop.seconds_left)
+        seconds = max(RESPONSE_TIMEOUT_SECONDS, self._loop.seconds_left)
         if self._options.by_guard:
             seconds = NO_PROGRESS_TIMEOUT_SECONDS
         for statement in each:
@@ -619,16 +626,16 @@ class Promotion:
                 raise
         self._report(message)
 
-    def _stop_old_source(self, step: PromotionStep, scene: PromotionObservations) -> str:
+    def _stop_writes_on_old_source(self, step: PromotionStep, scene: PromotionObservations) -> str:
         old = step.old
         assert old is not None, "the step names it"
         assert old.state is not None, "it has answered"
         source = self._olds[old.address]
-        if step.kind is StepKind.EXPEL:
+        if step.kind is PromotionStepKind.EXPEL:
             source.kill_blocked_writers()
             self._report(f"ended the sessions that still wrote at the old source {old.address}")
             return ""
-        self._record_settings_before_fence(
+        self._save_settings_before_read_only(
             source, old.state, scene, is_primary=old in scene.upstreams or not scene.upstreams
         )
         self._held_up_at = self._held_up_at or time.monotonic()
@@ -640,14 +647,14 @@ class Promotion:
         kills = (
             is_lost or scene.accepts_data_loss or (kill_after is not None and waited >= kill_after)
         )
-        if why := source.fence(old.state, kills=kills):
+        if why := source.try_make_read_only(old.state, kills=kills):
             return why if kills or kill_after is not None else f"{why} (--kill-after 1s ends them)"
         self._report(f"{old.address} is read-only")
         return ""
 
-    def _record_settings_before_fence(
+    def _save_settings_before_read_only(
         self,
-        source: OldSource,
+        source: OldSourceController,
         state: DatabaseServerFacts,
         scene: PromotionObservations,
         *,
@@ -702,7 +709,7 @@ class Promotion:
                 "only channel leads elsewhere, to another source",
                 hint=by_hand,
             )
-        if not (nodes := [node for node in nodes if statements.can_attach(new, node)]):
+        if not (nodes := [node for node in nodes if statements.can_add_channel_to_node(new, node)]):
             why = "".join(f": {link.receive_error}" for link in links if link.receive_error)
             raise PromotionError(
                 f"{self._to} lacks transactions, and its replication channel to the relay "
@@ -718,7 +725,7 @@ class Promotion:
         tls = (
             candidate_tls_settings(scene)
             or (entry and entry.get("tls"))
-            or any(e.lacks_tls for e in links)
+            or any(e.is_refused_for_missing_tls for e in links)
         )
         self._execute_on_candidate(
             statements.attach_to_relay_statements(
@@ -728,10 +735,10 @@ class Promotion:
         )
 
     def _enable_candidate_semi_sync(self, scene: PromotionObservations) -> None:
-        new, required = scene.new, required_semi_sync(scene)
+        new, required = scene.new, semi_sync_settings_for_candidate(scene)
         assert new.semi_sync is not None, "the plugin is installed"
         assert required is not None, "the step is due"
-        settings = statements.candidate_settings(
+        settings = statements.choose_new_source_semi_sync_settings(
             required, new.semi_sync, is_pulled_from=scene.relay.is_changed
         )
         now = {**new.semi_sync.settings, **settings}
@@ -750,7 +757,7 @@ class Promotion:
             for name, value in settings.items()
             if value != required[name]
         ]
-        if not new.dialect.can_persist:
+        if not new.dialect.supports_set_persist:
             lasting = settings | {"enabled": "ON"}
             lines = ", ".join(
                 f"{new.semi_sync.variable_name_for(key)} = {lasting[key]}" for key in lasting
@@ -784,9 +791,9 @@ class Promotion:
     ) -> None:
         names = [link.name for link in links]
         self._execute_on_candidate(
-            statements.detach_statements(new.dialect, names), f"detached {self._to}"
+            statements.remove_channels_statements(new.dialect, names), f"detached {self._to}"
         )
-        if new.dialect.has_source_lists:
+        if new.dialect.supports_connection_failover:
             for name in names:
                 self._new.execute_ignoring_errors(
                     statements.remove_source_list_statement(name, self._relay.group_name)
@@ -794,7 +801,7 @@ class Promotion:
 
     def _finish_promotion(self, scene: PromotionObservations) -> None:
         assert self._record is not None, "it begins before the first step"
-        schedule = self._record.schedule
+        schedule = self._record.event_scheduler_state
         if schedule is not None and schedule.events:
             failures = list(events.enable_scheduled_events(self._new, scene.new, schedule))
             self.notes += failures
@@ -804,17 +811,19 @@ class Promotion:
                     f"{events.format_event_names(schedule.events)}"
                 )
         is_new = self._record.state != PROMOTION_DONE
-        self._pass_point_of_no_return()
+        self._mark_promotion_irreversible()
         self._set_promotion_state(PROMOTION_DONE)
         self._relay.record_source_start_time(scene.relay, scene.new)
         if schedule is None and is_new:
-            self.notes += self._notes_on_unmoved_events(scene.new)
-        self._disable_old_source_events(scene)
-        if user := self._relay.drop_user(relay_users.PROMOTION_USER_PREFIX, scene.new.server_id):
+            self.notes += self._unmoved_scheduled_event_warnings(scene.new)
+        self._disable_old_source_scheduled_events(scene)
+        if user := self._relay.drop_replication_user(
+            relay_users.PROMOTION_USER_PREFIX, scene.new.server_id
+        ):
             self._report(f"dropped the relay's user {user}")
         self.notes += notes.build_final_operator_notes(scene, self._options.account)
 
-    def _notes_on_unmoved_events(self, new: DatabaseServerFacts) -> list[str]:
+    def _unmoved_scheduled_event_warnings(self, new: DatabaseServerFacts) -> list[str]:
         if not new.grants.has_privilege("EVENT"):
             return [
                 (
@@ -831,18 +840,18 @@ class Promotion:
         )
         return [f"{unknown}. Enable those at {self._to}: ALTER DEFINER = ... EVENT ... ENABLE"]
 
-    def _disable_old_source_events(self, scene: PromotionObservations) -> None:
+    def _disable_old_source_scheduled_events(self, scene: PromotionObservations) -> None:
         assert self._record is not None, "it begins before the first step"
         before = {each.address: each.were_on for each in self._record.fenced}
         for old in (scene.old, *scene.upstreams):
             if old.state is not None and old.state.dialect.is_mariadb and old.address in before:
                 source, was_on = self._olds[old.address], "event_scheduler" in before[old.address]
-                source.unlock()
+                source.release_global_read_lock()
                 self.notes += events.stop_events_at_old_source(
                     source.server, old.state, was_on=was_on
                 )
 
-    def _call_off_after_failure(self) -> list[str]:
+    def _cancel_promotion_after_failure(self) -> list[str]:
         """After a failed promotion, restore the old source's and the replica's earlier settings if
         the promotion can still be cancelled. Return messages that tell the operator in which state
         the servers are.
@@ -852,7 +861,7 @@ class Promotion:
             return []
         # Close all MySQL connections, because Ctrl-C may have left a connection in the middle of a
         # statement.
-        self._disconnect()
+        self._close_server_connections()
         call_off = f"`{self._options.account.command('call-off')}`"
         # Decide whether the promotion can still be cancelled. That is possible before the relay has
         # switched to the new source, and even afterwards while that server still replicates from
@@ -864,12 +873,14 @@ class Promotion:
         try:
             if record.id:
                 record, is_recorded = (
-                    self._records.record_promotion_state(record, PROMOTION_CALLING_OFF),
+                    self._records.record_promotion_state(record, PROMOTION_CANCELLING),
                     True,
                 )
         except AdminApiError as error:
             is_open = (
-                self._was_called_off(record) if error.status == HTTP_STATUS_CONFLICT else is_open
+                self._was_promotion_cancelled_elsewhere(record)
+                if error.status == HTTP_STATUS_CONFLICT
+                else is_open
             )
         if not (is_open or is_recorded):
             if not self._may_be_changed:
@@ -902,7 +913,7 @@ class Promotion:
                 suspect=self._relay.report_start_and_check_row_loss,
             )
             if is_recorded:
-                self._records.record_promotion_state(record, PROMOTION_CALLED_OFF)
+                self._records.record_promotion_state(record, PROMOTION_CANCELLED)
         except ConcurrentPromotionError as error:
             return [f"{error}: kingbus source status"]
         except KingbusError as error:
@@ -918,7 +929,7 @@ class Promotion:
             )
         return found + self._candidate_cleanup_notes(scene.new)
 
-    def _was_called_off(self, record: PromotionRecord) -> bool:
+    def _was_promotion_cancelled_elsewhere(self, record: PromotionRecord) -> bool:
         """Return whether the cluster shows that another command has cancelled this promotion, and
         the relay still has its old source. Return False if the cluster cannot be asked.
         """
@@ -927,7 +938,7 @@ class Promotion:
             last = relay.promotion
             is_over = last is not None and (last.id, last.state) == (
                 record.id,
-                PROMOTION_CALLED_OFF,
+                PROMOTION_CANCELLED,
             )
             return is_over and relay.source == record.replaces
         return False

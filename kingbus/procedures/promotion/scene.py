@@ -7,19 +7,23 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from kingbus.procedures.shared.observations import OldSourceState, RelayState, is_temporary
-from kingbus.procedures.shared.sets import subtract_known_gtids
+from kingbus.procedures.shared.observations import (
+    OldSourceState,
+    RelayState,
+    is_temporary_kingbus_channel,
+)
+from kingbus.procedures.shared.sets import subtract_gtids_for_server_flavor
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import (
-    SAFE_SETTINGS,
+    LOSSLESS_SEMI_SYNC_SETTINGS,
     SAFE_TIMEOUT_SECONDS_MIN,
-    blocks_commits_at_least,
+    would_block_commits_for_seconds,
 )
 from kingbus.source.choice.fitness import PromotionAssessment, channel_connects_to
 
 
-class StepKind(Enum):
+class PromotionStepKind(Enum):
     INSTALL = auto()
     APPLY = auto()
     START = auto()
@@ -54,11 +58,11 @@ class PromotionObservations:
     new: DatabaseServerFacts
     upstreams: tuple[OldSourceState, ...] = ()
     accepts_data_loss: bool = False
-    done: frozenset[tuple[StepKind, str]] = frozenset()
+    done: frozenset[tuple[PromotionStepKind, str]] = frozenset()
     is_candidate_stalled: bool = False
     is_late: bool = False
     seconds_left: float = math.inf
-    apply_rate: float = math.inf
+    applied_transactions_per_second: float = math.inf
     """How many transactions per second the replica being promoted has recently applied."""
     is_cut_off: bool = False
     """Whether the cluster has recorded that the old source became unreachable while semi-sync
@@ -91,7 +95,7 @@ def can_skip_fencing_old_source(scene: PromotionObservations) -> bool:
     """Return whether the promotion may skip making the old source read-only, because that server
     was never made writable or no longer exists.
     """
-    is_gone = scene.old.lacks_account and scene.relay.status != "running"
+    is_gone = scene.old.is_login_denied and scene.relay.status != "running"
     return scene.is_cut_off and (scene.abandons or is_gone)
 
 
@@ -112,11 +116,13 @@ def has_old_source_lost_its_data(relay: RelayState, old: DatabaseServerFacts) ->
         return False
     is_new = bool(old.loading) or not old.executed.subtract(old.purged)
     return (
-        is_new and not old.links and bool(subtract_known_gtids(old, relay.executed, old.executed))
+        is_new
+        and not old.links
+        and bool(subtract_gtids_for_server_flavor(old, relay.executed, old.executed))
     )
 
 
-def are_extra_commits_unconfirmed(scene: PromotionObservations) -> bool:
+def are_old_source_only_commits_unacked(scene: PromotionObservations) -> bool:
     """Return whether the transactions that only the old source has were never confirmed to clients,
     so that a failover may discard them.
 
@@ -127,7 +133,12 @@ def are_extra_commits_unconfirmed(scene: PromotionObservations) -> bool:
         return False
     semi_sync = scene.old.state.semi_sync if scene.old.state is not None else None
     is_drained = scene.relay.status == "running" and not scene.relay.is_changed
-    return scene.is_cut_off and not is_drained and semi_sync is not None and semi_sync.holds_commits
+    return (
+        scene.is_cut_off
+        and not is_drained
+        and semi_sync is not None
+        and semi_sync.makes_commits_wait_for_ack
+    )
 
 
 def is_old_source_fenced(scene: PromotionObservations, old: OldSourceState) -> bool:
@@ -142,7 +153,7 @@ def is_old_source_fenced(scene: PromotionObservations, old: OldSourceState) -> b
     return "read_only" in old.state.guards and (old.holds_global_read_lock or is_replica)
 
 
-def required_semi_sync(scene: PromotionObservations) -> Mapping[str, str] | None:
+def semi_sync_settings_for_candidate(scene: PromotionObservations) -> Mapping[str, str] | None:
     """Return the semi-sync settings to apply to the replica being promoted, which are the old
     source's settings as far as they are known.
 
@@ -151,16 +162,24 @@ def required_semi_sync(scene: PromotionObservations) -> Mapping[str, str] | None
     """
     if not scene.relay.asks_for_semi_sync:
         return None
-    known = [] if scene.relay.former_semi_sync is None else [scene.relay.former_semi_sync]
+    known = (
+        []
+        if scene.relay.former_source_semi_sync_settings is None
+        else [scene.relay.former_source_semi_sync_settings]
+    )
     if scene.is_cut_off:
         # The old source was lost while semi-sync protected its commits. Use its semi-sync settings
         # from that time, because a restart may have weakened its current settings.
         # An automatic failover replaces only a source whose semi-sync wait could not time out.
         if scene.by_guard:
             known = [
-                each for each in known if blocks_commits_at_least(each, SAFE_TIMEOUT_SECONDS_MIN)
+                each
+                for each in known
+                if would_block_commits_for_seconds(each, SAFE_TIMEOUT_SECONDS_MIN)
             ]
-        return next((each for each in known if each.get("enabled") == "ON"), SAFE_SETTINGS)
+        return next(
+            (each for each in known if each.get("enabled") == "ON"), LOSSLESS_SEMI_SYNC_SETTINGS
+        )
     if (old := scene.old.state) is not None:
         known.insert(0, {} if old.semi_sync is None else old.semi_sync.settings)
     if not known:
@@ -194,14 +213,14 @@ def list_channels_to_other_primaries(
     return () if may_be_left else (links[0],)
 
 
-def list_unclassified_channels(scene: PromotionObservations) -> tuple[ReplicaStatus, ...]:
+def list_channels_of_unclear_origin(scene: PromotionObservations) -> tuple[ReplicaStatus, ...]:
     """Return the replication channels of the server being promoted that might lead either to its
     primary or to an unrelated source.
 
     This is unclear only if none of the server's channels leads to the relay or to a known source.
     """
     if list_relay_or_source_channels(scene) or any(
-        kind is StepKind.DETACH for kind, _ in scene.done
+        kind is PromotionStepKind.DETACH for kind, _ in scene.done
     ):
         return ()
     is_promoted = is_candidate_already_promoted(scene) and bool(scene.relay.old_source_address)
@@ -209,11 +228,11 @@ def list_unclassified_channels(scene: PromotionObservations) -> tuple[ReplicaSta
 
 
 def old_source_address_and_uuid(relay: RelayState) -> frozenset[str]:
-    return frozenset((relay.old_source_address, relay.former_uuid)) - {""}
+    return frozenset((relay.old_source_address, relay.former_source_uuid)) - {""}
 
 
 def _is_channel_to_relay(relay: RelayState, link: ReplicaStatus) -> bool:
-    return is_temporary(link) or channel_connects_to(link, relay.own)
+    return is_temporary_kingbus_channel(link) or channel_connects_to(link, relay.own)
 
 
 def list_channels_to_relay(scene: PromotionObservations) -> tuple[ReplicaStatus, ...]:
@@ -225,7 +244,11 @@ def candidate_tls_settings(scene: PromotionObservations) -> Mapping[str, str]:
     connects to the relay, or an empty mapping.
     """
     return next(
-        (link.tls for link in sorted(list_channels_to_relay(scene), key=is_temporary) if link.tls),
+        (
+            link.tls
+            for link in sorted(list_channels_to_relay(scene), key=is_temporary_kingbus_channel)
+            if link.tls
+        ),
         {},
     )
 

@@ -13,15 +13,15 @@ from uuid import uuid4
 import trio
 
 from kingbus.procedures.semi_sync import read_grants_by_user_name
-from kingbus.servers.connection import HEARTBEAT_SECONDS, SourceConnection
+from kingbus.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS, SourceConnection
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.privileges import Grants
-from kingbus.servers.server import OperatorAccount, Server
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.source.choice.advice import SettingCheckResult, check_source_settings
 
 LOGIN_SECONDS_MAX: Final = 5.0
-ANSWER_SECONDS_MAX: Final = 10.0
+QUERY_TIMEOUT_SECONDS: Final = 10.0
 _MARIADB_VARIABLE_ORIGINS_SQL: Final = (
     "SELECT variable_name AS name, global_value_origin AS origin"
     " FROM information_schema.system_variables"
@@ -60,20 +60,21 @@ class ServerInspection:
     """The settings and accounts of one database server, as `kingbus doctor` reads them with the
     operator's MySQL login.
 
-    `checks` are the results of `kingbus source check`. `persisted` names the variables that SET
-    PERSIST has stored, which take precedence over `my.cnf`. `relay_accounts` holds the grants of
-    the accounts that have the relay's MySQL user name, as far as the login may see them.
+    `checks` are the results of `kingbus source check`. `persisted_variable_names` names the
+    variables that SET PERSIST has stored, which take precedence over `my.cnf`.
+    `relay_account_grants` holds the grants of the accounts that have the relay's MySQL user name,
+    as far as the login may see them.
     """
 
     server_state: DatabaseServerFacts
     checks: Sequence[SettingCheckResult] = ()
-    origins: Mapping[str, VariableOrigin] = field(default_factory=dict)
-    persisted: frozenset[str] = frozenset()
-    relay_accounts: Sequence[Grants] = ()
-    has_pool_without_extra_port: bool = False
+    origin_by_variable: Mapping[str, VariableOrigin] = field(default_factory=dict)
+    persisted_variable_names: frozenset[str] = frozenset()
+    relay_account_grants: Sequence[Grants] = ()
+    has_thread_pool_but_no_extra_port: bool = False
 
-    def origin_of(self, variable: str) -> VariableOrigin:
-        return self.origins.get(variable, VariableOrigin.UNKNOWN)
+    def origin_of_variable(self, variable: str) -> VariableOrigin:
+        return self.origin_by_variable.get(variable, VariableOrigin.UNKNOWN)
 
 
 def inspect_server(
@@ -86,7 +87,7 @@ def inspect_server(
     This function blocks, and raises KingbusError.
     """
     server = account.create_server_connection(
-        address, login_seconds=LOGIN_SECONDS_MAX, seconds=ANSWER_SECONDS_MAX
+        address, login_seconds=LOGIN_SECONDS_MAX, seconds=QUERY_TIMEOUT_SECONDS
     )
     with closing(server):
         facts = look(server)
@@ -99,15 +100,17 @@ def inspect_server(
     return ServerInspection(
         server_state=facts,
         checks=trio.run(_run_source_setting_checks, account, address, mode),
-        origins=origins,
-        persisted=frozenset(str(row["name"]).lower() for row in persisted),
-        relay_accounts=relay_accounts,
-        has_pool_without_extra_port=facts.dialect.is_mariadb
+        origin_by_variable=origins,
+        persisted_variable_names=frozenset(str(row["name"]).lower() for row in persisted),
+        relay_account_grants=relay_accounts,
+        has_thread_pool_but_no_extra_port=facts.dialect.is_mariadb
         and pool == {"thread_handling": "pool-of-threads", "extra_port": "0"},
     )
 
 
-def _read_variable_origins(server: Server, facts: DatabaseServerFacts) -> dict[str, VariableOrigin]:
+def _read_variable_origins(
+    server: AdminServerConnection, facts: DatabaseServerFacts
+) -> dict[str, VariableOrigin]:
     rows = server.run_first_accepted_statement(
         _MARIADB_VARIABLE_ORIGINS_SQL if facts.dialect.is_mariadb else _MYSQL_VARIABLE_ORIGINS_SQL
     )
@@ -129,12 +132,14 @@ async def _run_source_setting_checks(
         address,
         user=account.user,
         password=account.password,
-        tls=account.policy.tls_options,
+        tls=account.login_policy.tls_options,
         is_trusted=True,
-        seconds=ANSWER_SECONDS_MAX,
+        seconds=QUERY_TIMEOUT_SECONDS,
     )
     with closing(connection):
-        info = await connection.ask(replica_uuid=str(uuid4()), heartbeat_seconds=HEARTBEAT_SECONDS)
+        info = await connection.ask(
+            replica_uuid=str(uuid4()), heartbeat_seconds=SOURCE_HEARTBEAT_PERIOD_SECONDS
+        )
         clock = time.time()
         return check_source_settings(
             info, await connection.survey_source_settings(), clock=clock, mode=mode

@@ -18,7 +18,7 @@ from kingbus.source.choice.fitness import PromotionObstacleKind
 from kingbus.state.instances import ROLE_REPLICA, DatabaseInstance
 from kingbus.texts import quote_shell_word
 
-ANSWER_SECONDS_MAX: Final = 3.0
+RESPONSE_TIMEOUT_SECONDS: Final = 3.0
 _TRANSIENT_PROMOTION_OBSTACLES: Final = frozenset(
     {PromotionObstacleKind.STOPPED, PromotionObstacleKind.LOCKED, PromotionObstacleKind.BLOCKED}
 )
@@ -27,7 +27,7 @@ fitness for promotion, because they end by themselves or a promotion repairs the
 """
 
 
-def candidate_warnings(
+def promotion_warnings_of_all_candidates(
     member: ClusterConnection, channel: str, account: OperatorAccount
 ) -> list[str]:
     """Check every replica that is registered as a failover candidate, and return a warning for each
@@ -44,7 +44,7 @@ def candidate_warnings(
     ]
 
 
-def server_warnings(
+def promotion_warnings_of_server(
     member: ClusterConnection, channel: str, account: OperatorAccount, address: str
 ) -> list[str]:
     """Return a warning for each problem that would prevent promoting the server at `address` to
@@ -78,7 +78,7 @@ def _list_promotion_warnings(
             member, FailoverRequest(candidate_address=address, channel=channel)
         ).state()
         with closing(
-            account.create_server_connection(address, seconds=ANSWER_SECONDS_MAX)
+            account.create_server_connection(address, seconds=RESPONSE_TIMEOUT_SECONDS)
         ) as server:
             facts = look(server)
     except KingbusError as error:

@@ -8,9 +8,9 @@ from typing import Final
 
 from kingbus.procedures.readiness.inspection import ServerInspection, VariableOrigin
 from kingbus.procedures.readiness.shortfalls import UnmetRequirement
-from kingbus.servers.semi_sync import SEMI_SYNC_PREFIX
+from kingbus.servers.semi_sync import SEMI_SYNC_VARIABLE_PREFIX
 
-_DYNAMIC_SERVER_VARIABLES: Final = frozenset(
+_VARIABLES_FIXABLE_BY_SET_GLOBAL: Final = frozenset(
     (
         *("sync_binlog", "innodb_flush_log_at_trx_commit", "gtid_strict_mode"),
         *("binlog_checksum", "binlog_row_metadata"),
@@ -22,7 +22,7 @@ affects all sessions without a restart.
 
 `binlog_format` and `binlog_row_image` are not listed, because open sessions keep their old values.
 """
-_STARTUP_ONLY_OPTION_PREFIXES: Final = ("read_only", SEMI_SYNC_PREFIX)
+_NO_RESTART_NEEDED_OPTION_PREFIXES: Final = ("read_only", SEMI_SYNC_VARIABLE_PREFIX)
 """The prefixes of the `my.cnf` options (read_only and semi-sync) for which `kingbus doctor` asks
 for no restart. They matter only at the next start, because kingbus sets these variables on a
 running server itself.
@@ -57,10 +57,10 @@ def collect_server_fixes(
     )
     statements += [statement for each in shortfalls for statement in each.sql_statements]
     for name, value in options.items():
-        if name in _DYNAMIC_SERVER_VARIABLES:
+        if name in _VARIABLES_FIXABLE_BY_SET_GLOBAL:
             statements.append(f"SET {facts.dialect.most_persistent_set_scope} {name} = {value}")
         # Remove a value stored by SET PERSIST, because it would override the new line in my.cnf.
-        elif name in found.persisted:
+        elif name in found.persisted_variable_names:
             statements.append(f"RESET PERSIST IF EXISTS {name}")
     return ServerFixes(
         my_cnf=[f"{name} = {value}" for name, value in options.items()],
@@ -69,10 +69,13 @@ def collect_server_fixes(
             name
             for name in options
             if not (
-                name in _DYNAMIC_SERVER_VARIABLES or name.startswith(_STARTUP_ONLY_OPTION_PREFIXES)
+                name in _VARIABLES_FIXABLE_BY_SET_GLOBAL
+                or name.startswith(_NO_RESTART_NEEDED_OPTION_PREFIXES)
             )
         ],
         options_on_command_line=[
-            name for name in options if found.origin_of(name) is VariableOrigin.COMMAND_LINE
+            name
+            for name in options
+            if found.origin_of_variable(name) is VariableOrigin.COMMAND_LINE
         ],
     )

@@ -19,17 +19,17 @@ from kingbus.procedures.readiness.shortfalls import (
     CheckedFeature,
     FeatureVerdict,
     UnmetRequirement,
-    judge_readiness_by_step,
+    judge_readiness_by_feature,
     select_blocking_requirements,
 )
 from kingbus.procedures.shared import sightings
 from kingbus.procedures.shared.relay import relay_state
 from kingbus.servers.look import look
 from kingbus.servers.server import OperatorAccount
-from kingbus.servers.server_info import GTID_MODE, POSITION_MODE
+from kingbus.servers.server_info import FILE_POSITION_MODE, GTID_MODE
 from kingbus.state.instances import ROLE_SOURCE
 
-PARALLEL_INSPECTIONS: Final = 8
+PARALLEL_SERVER_INSPECTIONS_MAX: Final = 8
 COMPARE_SECONDS_MAX: Final = 60.0
 
 
@@ -41,10 +41,10 @@ class ServerReadiness:
 
     address: str
     role: str
-    is_candidate: bool
+    is_failover_candidate: bool
     version: str
     unmet_requirements: Sequence[UnmetRequirement]
-    remedies: ServerFixes = field(default_factory=ServerFixes)
+    suggested_fixes: ServerFixes = field(default_factory=ServerFixes)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,7 +59,7 @@ class ChannelReadiness:
     servers: Sequence[ServerReadiness] = ()
 
     @property
-    def has_obstacles(self) -> bool:
+    def has_blocking_problems(self) -> bool:
         """Whether `kingbus doctor` has found a blocking problem for any feature or on any server. A
         replica that cannot be promoted counts even if another replica can.
         """
@@ -69,17 +69,19 @@ class ChannelReadiness:
         )
 
 
-def describe_uncheckable_channel(channel: str, reason: str, action: str = "") -> ChannelReadiness:
+def readiness_of_uncheckable_channel(
+    channel: str, reason: str, action: str = ""
+) -> ChannelReadiness:
     """Build the `kingbus doctor` result for a channel whose servers cannot be checked at all."""
     shortfalls = [UnmetRequirement(feature=CheckedFeature.RELAY, text=reason, action=action)]
     return ChannelReadiness(
         channel=channel,
-        feature_verdicts=judge_readiness_by_step(shortfalls, (), {}, {}),
+        feature_verdicts=judge_readiness_by_feature(shortfalls, (), {}, {}),
         unmet_requirements=shortfalls,
     )
 
 
-def report_crash_evidence(
+def report_whether_server_crashed(
     member: ClusterConnection, channel: str, account: OperatorAccount, address: str
 ) -> None:
     """Log in to a restarted database server as the operator, and tell the relay whether the restart
@@ -95,7 +97,7 @@ def report_crash_evidence(
         sightings.report_server_start(member, channel, server, look(server))
 
 
-def check_channel(
+def assess_channel_readiness(
     member: ClusterConnection, channel: str, account: OperatorAccount, *, outage: str = ""
 ) -> ChannelReadiness:
     """Run the checks of `kingbus doctor` on the relay and all registered database servers of one
@@ -110,14 +112,14 @@ def check_channel(
     relay = relay_state(status, listeners["nodes"], to="")
     if restarted := [row["address"] for row in rows if row.get("is_unexamined")]:
         for address in restarted:
-            report_crash_evidence(member, channel, account, address)
+            report_whether_server_crashed(member, channel, account, address)
         rows = api.get_instances(channel=channel, compare=True, seconds=COMPARE_SECONDS_MAX)
     is_by_position = bool(listeners.get("by_position"))
 
     def check_server(row: InstanceData) -> ServerReadiness:
         address, is_source = row["address"], row["role"] == ROLE_SOURCE
         is_candidate = row["may_promote"] and not is_source
-        mode = POSITION_MODE if is_by_position else GTID_MODE
+        mode = FILE_POSITION_MODE if is_by_position else GTID_MODE
         try:
             found = inspect_server(account, address, relay_user=status["mysql_user"], mode=mode)
         except KingbusError as error:
@@ -133,28 +135,30 @@ def check_channel(
             if is_source:
                 shortfalls = server_rules.list_unmet_source_requirements(found, row, status)
             elif is_candidate:
-                shortfalls = server_rules.list_unmet_candidate_needs(
+                shortfalls = server_rules.list_unmet_candidate_requirements(
                     found, row, relay.own | relay.upstream
                 )
             else:
-                shortfalls = server_rules.list_plain_replica_advice(found)
+                shortfalls = server_rules.list_non_candidate_replica_advice(found)
             version, remedies = found.server_state.version, collect_server_fixes(found, shortfalls)
         return ServerReadiness(
             address=address,
             role=row["role"],
-            is_candidate=is_candidate,
+            is_failover_candidate=is_candidate,
             version=version,
             unmet_requirements=shortfalls,
-            remedies=remedies,
+            suggested_fixes=remedies,
         )
 
-    with ThreadPoolExecutor(PARALLEL_INSPECTIONS) as threads:
+    with ThreadPoolExecutor(PARALLEL_SERVER_INSPECTIONS_MAX) as threads:
         servers = list(
             threads.map(check_server, sorted(rows, key=lambda e: e["role"] != ROLE_SOURCE))
         )
     sources = [each for each in servers if each.role == ROLE_SOURCE]
     of_source = [shortfall for each in sources for shortfall in each.unmet_requirements]
-    candidates = {each.address: each.unmet_requirements for each in servers if each.is_candidate}
+    candidates = {
+        each.address: each.unmet_requirements for each in servers if each.is_failover_candidate
+    }
     of_site = [
         each
         for each in site_rules.list_unmet_relay_requirements(
@@ -171,7 +175,7 @@ def check_channel(
                 text="no server is recorded as the source of this channel yet",
             )
         )
-    steps = judge_readiness_by_step(
+    steps = judge_readiness_by_feature(
         of_site, of_source, candidates, site_rules.describe_feature_usage(status, account.user)
     )
     return ChannelReadiness(

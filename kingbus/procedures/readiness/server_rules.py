@@ -19,40 +19,47 @@ from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.privileges import (
     GLOBAL_PRIVILEGE_LEVEL,
     SEE_REPLICATION,
-    PrivilegeNeed,
-    PrivilegeNeeds,
+    PrivilegeRequirement,
+    PrivilegeRequirements,
 )
 from kingbus.servers.reader import LOG_REPLICA_UPDATES_NAMES
-from kingbus.servers.semi_sync import SAFE_SETTINGS, unsafe_commits_problem
+from kingbus.servers.semi_sync import (
+    LOSSLESS_SEMI_SYNC_SETTINGS,
+    find_unacknowledged_commits_problem,
+)
 from kingbus.source.choice.advice import VERDICT_ERROR, VERDICT_WARNING, SettingCheckResult
 from kingbus.source.choice.fitness import (
     PromotionObstacle,
     PromotionObstacleKind,
     assess_promotion_fitness,
-    describe_possible_row_loss,
-    list_recorded_obstacles,
+    build_possible_row_loss_obstacle,
+    list_recorded_promotion_obstacles,
 )
 from kingbus.state.approvals import format_approve_address_command
 from kingbus.state.instances import DatabaseInstance
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import (
     format_instance_add_command,
     format_source_reseeded_command,
-    without_backticks,
+    remove_backticks,
 )
 
-MISSING_PRIVILEGE_CODES: Final = frozenset(
+MISSING_PRIVILEGE_OBSTACLE_CODES: Final = frozenset(
     {PromotionObstacleKind.PRIVILEGES.value, PromotionObstacleKind.PLUGIN.value}
 )
 """The codes of promotion obstacles that depend on the privileges of the MySQL user who promotes,
 rather than on the state of the server.
 """
 
-_READ_ACCOUNTS_PRIVILEGES: Final[PrivilegeNeeds] = (
-    PrivilegeNeed(purpose="see other accounts", both=("SELECT",), on=Table("mysql", "")),
+_PRIVILEGES_TO_READ_ACCOUNTS: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(
+        task_description="see other accounts",
+        both=("SELECT",),
+        privilege_level=QualifiedTableName("mysql", ""),
+    ),
 )
 _DURABILITY_VARIABLES: Final = ("sync_binlog", "innodb_flush_log_at_trx_commit")
-_FEATURE_BY_SETTING: Final = {
+_DEPENDENT_FEATURE_BY_SETTING: Final = {
     "binlog_format": CheckedFeature.UNDO,
     "binlog_row_image": CheckedFeature.UNDO,
     "binlog_row_metadata": CheckedFeature.UNDO,
@@ -93,19 +100,19 @@ def list_unmet_source_requirements(
     ):
         undoing += undo_rights.SET_BINLOG_FORMAT_PRIVILEGES
     shortfalls = [
-        *_check_settings(found, is_source=True),
-        *_check_source_is_writable(facts),
-        *_check_acknowledgements(found, status),
-        *_check_thread_pool(found, is_source=True),
-        *_check_address_approved(row),
-        *_check_privileges(
+        *_find_server_setting_problems(found, is_source=True),
+        *_find_read_only_source_problems(facts),
+        *_find_semi_sync_ack_problems(found, status),
+        *_find_thread_pool_lockout_risk(found, is_source=True),
+        *_find_unapproved_address_problem(row),
+        *_find_missing_feature_privileges(
             facts,
             CheckedFeature.SEMI_SYNC,
             switching,
             rights.KILL_COMMITS_PRIVILEGES + rights.KILL_SESSIONS_PRIVILEGES,
         ),
-        *_check_failover_privileges(facts),
-        *_check_privileges(
+        *_find_missing_failover_privileges(facts),
+        *_find_missing_feature_privileges(
             facts, CheckedFeature.UNDO, undoing, undo_rights.SEE_TRIGGERS_PRIVILEGES
         ),
     ]
@@ -114,16 +121,16 @@ def list_unmet_source_requirements(
         shortfalls.append(
             UnmetRequirement(
                 feature=CheckedFeature.FAILOVER,
-                text=describe_possible_row_loss(entry).reason,
+                text=build_possible_row_loss_obstacle(entry).reason,
                 action=action,
             )
         )
     if status["semi_sync"]:
-        shortfalls += [*_check_semi_sync_persists(found), *_check_starts_read_only(found)]
+        shortfalls += [*_advise_semi_sync_in_my_cnf(found), *_advise_read_only_at_startup(found)]
     return shortfalls
 
 
-def list_unmet_candidate_needs(
+def list_unmet_candidate_requirements(
     found: ServerInspection, row: InstanceData, ours: frozenset[str]
 ) -> list[UnmetRequirement]:
     """List the problems that `kingbus doctor` reports for a replica that may be promoted to source
@@ -135,9 +142,11 @@ def list_unmet_candidate_needs(
     facts = found.server_state
     flaws = obstacles_to_promotion(DatabaseInstance.from_api_row(row), facts, ours)
     shortfalls = [_obstacle_to_unmet_requirement(each, found) for each in flaws]
-    known = {each.flaw.value for each in flaws}
-    if not facts.grants.satisfies_needs(rights.REQUIRED_PROMOTION_PRIVILEGES, facts.dialect):
-        known |= MISSING_PRIVILEGE_CODES
+    known = {each.obstacle_kind.value for each in flaws}
+    if not facts.grants.has_required_privileges(
+        rights.REQUIRED_PROMOTION_PRIVILEGES, facts.dialect
+    ):
+        known |= MISSING_PRIVILEGE_OBSTACLE_CODES
     # Also report the cluster leader's verdict on this replica. Only the leader has compared the
     # replica's transaction history with the relay's, and knows the privileges of the failover
     # guard's MySQL user.
@@ -151,30 +160,30 @@ def list_unmet_candidate_needs(
     } | _BINLOG_FILTER_OPTIONS
     return [
         *shortfalls,
-        *_check_settings(
+        *_find_server_setting_problems(
             replace(found, checks=[each for each in found.checks if each.name not in explained]),
             is_source=False,
         ),
-        *_check_thread_pool(found, is_source=False),
-        *_check_waiting_applier(facts),
-        *_check_address_approved(row),
-        *_check_failover_privileges(facts),
-        *_check_starts_read_only(found),
+        *_find_thread_pool_lockout_risk(found, is_source=False),
+        *_find_semi_sync_blocked_applier(facts),
+        *_find_unapproved_address_problem(row),
+        *_find_missing_failover_privileges(facts),
+        *_advise_read_only_at_startup(found),
     ]
 
 
-def list_plain_replica_advice(found: ServerInspection) -> list[UnmetRequirement]:
+def list_non_candidate_replica_advice(found: ServerInspection) -> list[UnmetRequirement]:
     """List the recommendations of `kingbus doctor` for a replica that is never promoted, but whose
     replication the failover guard keeps running. None of them blocks a feature.
     """
     shortfalls = [
-        *_check_waiting_applier(found.server_state),
-        *_check_privileges(
+        *_find_semi_sync_blocked_applier(found.server_state),
+        *_find_missing_feature_privileges(
             found.server_state, CheckedFeature.FAILOVER, rejoin_rights.REQUIRED_PRIVILEGES
         ),
-        *_check_starts_read_only(found),
+        *_advise_read_only_at_startup(found),
     ]
-    return [replace(each, is_advice=True) for each in shortfalls]
+    return [replace(each, is_only_recommendation=True) for each in shortfalls]
 
 
 def obstacles_to_promotion(
@@ -183,9 +192,9 @@ def obstacles_to_promotion(
     """List every problem that would prevent promoting this server to source, for `kingbus doctor`.
     An actual promotion stops at the first problem.
     """
-    found = [] if entry is None else list(list_recorded_obstacles(entry, facts.uuid))
-    waived = {PromotionObstacleKind(each) for each in MISSING_PRIVILEGE_CODES}
-    if not facts.grants.satisfies_needs(SEE_REPLICATION, facts.dialect):
+    found = [] if entry is None else list(list_recorded_promotion_obstacles(entry, facts.uuid))
+    waived = {PromotionObstacleKind(each) for each in MISSING_PRIVILEGE_OBSTACLE_CODES}
+    if not facts.grants.has_required_privileges(SEE_REPLICATION, facts.dialect):
         # Do not report stopped replication, because this MySQL user lacks the privilege for SHOW
         # REPLICA STATUS, so the server only seems not to replicate.
         waived.add(PromotionObstacleKind.STOPPED)
@@ -205,12 +214,14 @@ def _obstacle_to_unmet_requirement(
     shortfall = UnmetRequirement(
         feature=CheckedFeature.FAILOVER, text=obstacle.reason, action=obstacle.hint
     )
-    if obstacle.flaw is PromotionObstacleKind.UNLOGGED:
+    if obstacle.obstacle_kind is PromotionObstacleKind.UNLOGGED:
         return replace(shortfall, my_cnf_options={found.server_state.unlogged: "ON"})
     return shortfall
 
 
-def _check_settings(found: ServerInspection, *, is_source: bool) -> Iterator[UnmetRequirement]:
+def _find_server_setting_problems(
+    found: ServerInspection, *, is_source: bool
+) -> Iterator[UnmetRequirement]:
     """Convert the failed setting checks of `kingbus source check` into problems for `kingbus
     doctor` to report.
 
@@ -220,8 +231,8 @@ def _check_settings(found: ServerInspection, *, is_source: bool) -> Iterator[Unm
     lax = {each.partition("=")[0] for each in found.server_state.lax_flushing}
     for check in found.checks:
         step, text = (
-            _FEATURE_BY_SETTING.get(check.name, CheckedFeature.RELAY),
-            _describe_check(check),
+            _DEPENDENT_FEATURE_BY_SETTING.get(check.name, CheckedFeature.RELAY),
+            _describe_failed_setting_check(check),
         )
         is_advice = not (is_source and check.name in _SETTINGS_REQUIRED_AT_SOURCE)
         if check.verdict == VERDICT_ERROR:
@@ -241,19 +252,19 @@ def _check_settings(found: ServerInspection, *, is_source: bool) -> Iterator[Unm
         yield UnmetRequirement(
             feature=step,
             text=text,
-            is_advice=is_advice,
+            is_only_recommendation=is_advice,
             action="" if check.wanted else check.hint,
             my_cnf_options=check.wanted,
         )
 
 
-def _describe_check(check: SettingCheckResult) -> str:
+def _describe_failed_setting_check(check: SettingCheckResult) -> str:
     # If the setting check names no problem, take the reason from its hint, which has the form
     # "reason: SQL statement".
     return f"{check.name} is {check.value}: {check.problem or check.hint.partition(': ')[0]}"
 
 
-def _check_source_is_writable(facts: DatabaseServerFacts) -> Iterator[UnmetRequirement]:
+def _find_read_only_source_problems(facts: DatabaseServerFacts) -> Iterator[UnmetRequirement]:
     if facts.guards:
         opening = "; ".join(statements.make_writable_statements(facts))
         action = f"if it is meant to be the primary, run there: {opening}"
@@ -266,7 +277,7 @@ def _check_source_is_writable(facts: DatabaseServerFacts) -> Iterator[UnmetRequi
             )
 
 
-def _check_starts_read_only(found: ServerInspection) -> Iterator[UnmetRequirement]:
+def _advise_read_only_at_startup(found: ServerInspection) -> Iterator[UnmetRequirement]:
     """Recommend `read_only = ON` in `my.cnf`, so that the server does not accept writes right after
     a restart. Yield nothing if an option file or the command line already sets that.
     """
@@ -274,9 +285,9 @@ def _check_starts_read_only(found: ServerInspection) -> Iterator[UnmetRequiremen
         found.server_state,
         {VariableOrigin.OPTION_FILE, VariableOrigin.COMMAND_LINE},
     )
-    if any(found.origin_of(name) in configured for name in facts.guards):
+    if any(found.origin_of_variable(name) in configured for name in facts.guards):
         return
-    is_unknown = found.origin_of("read_only") is VariableOrigin.UNKNOWN
+    is_unknown = found.origin_of_variable("read_only") is VariableOrigin.UNKNOWN
     yield UnmetRequirement(
         feature=CheckedFeature.FAILOVER,
         text="every server should start read-only, "
@@ -285,7 +296,7 @@ def _check_starts_read_only(found: ServerInspection) -> Iterator[UnmetRequiremen
             if is_unknown
             else "but my.cnf lacks that"
         ),
-        is_advice=True,
+        is_only_recommendation=True,
         action="with that setting, a restart of the source leaves it read-only until "
         "`kingbus source guard` makes it writable. Without a guard, run on the source: SET "
         "GLOBAL read_only = OFF"
@@ -295,7 +306,7 @@ def _check_starts_read_only(found: ServerInspection) -> Iterator[UnmetRequiremen
     )
 
 
-def _check_acknowledgements(
+def _find_semi_sync_ack_problems(
     found: ServerInspection, status: SyncerStatusData
 ) -> Iterator[UnmetRequirement]:
     """Yield the problems at the source that would undermine semi-sync with the relay.
@@ -309,22 +320,24 @@ def _check_acknowledgements(
     if semi_sync is not None and not status["semi_sync"]:
         settings = {**semi_sync.settings, "enabled": "ON"}
         waiting = replace(semi_sync, settings=settings, is_waiting=True)
-        if shared := unsafe_commits_problem(facts.address, waiting, others=semi_sync.clients):
+        if shared := find_unacknowledged_commits_problem(
+            facts.address, waiting, others=semi_sync.clients
+        ):
             yield UnmetRequirement(
                 feature=CheckedFeature.SEMI_SYNC,
                 text=shared.cause,
-                action=without_backticks(shared.advice),
+                action=remove_backticks(shared.advice),
             )
-    if not (found.relay_accounts or status["semi_sync"]):
+    if not (found.relay_account_grants or status["semi_sync"]):
         yield UnmetRequirement(
             feature=CheckedFeature.SEMI_SYNC,
             text=f"the privileges of the relay's user {status['mysql_user']} were not checked, "
             f"because {facts.grants.account} may not read the schema mysql",
-            is_advice=True,
+            is_only_recommendation=True,
             action="grant the privileges to read the schema mysql, and repeat this command",
-            missing_privileges=_READ_ACCOUNTS_PRIVILEGES,
+            missing_privileges=_PRIVILEGES_TO_READ_ACCOUNTS,
         )
-    for grants in found.relay_accounts:
+    for grants in found.relay_account_grants:
         if lockout := reserved_connection.max_connections_lockout_problem(
             facts.address, grants, facts.dialect
         ):
@@ -332,8 +345,8 @@ def _check_acknowledgements(
             yield UnmetRequirement(
                 feature=CheckedFeature.SEMI_SYNC,
                 text=lockout.text,
-                action="" if is_harmless else without_backticks(lockout.advice),
-                sql_statements=reserved_connection.reserved_connection_grants(
+                action="" if is_harmless else remove_backticks(lockout.advice),
+                sql_statements=reserved_connection.build_reserved_connection_grants(
                     grants.account, facts.dialect
                 )
                 if is_harmless
@@ -341,39 +354,48 @@ def _check_acknowledgements(
             )
 
 
-def _check_thread_pool(found: ServerInspection, *, is_source: bool) -> Iterator[UnmetRequirement]:
-    if found.has_pool_without_extra_port:
+def _find_thread_pool_lockout_risk(
+    found: ServerInspection, *, is_source: bool
+) -> Iterator[UnmetRequirement]:
+    if found.has_thread_pool_but_no_extra_port:
         yield UnmetRequirement(
             feature=CheckedFeature.SEMI_SYNC if is_source else CheckedFeature.FAILOVER,
-            text=reserved_connection.thread_pool_lockout_problem(found.server_state.address).text,
+            text=reserved_connection.build_thread_pool_lockout_warning(
+                found.server_state.address
+            ).text,
             action="let the kingbus nodes reach both the server's normal port and its "
             "extra_port directly",
             my_cnf_options=reserved_connection.THREAD_POOL_BYPASS_OPTIONS,
         )
 
 
-def _check_semi_sync_persists(found: ServerInspection) -> Iterator[UnmetRequirement]:
+def _advise_semi_sync_in_my_cnf(found: ServerInspection) -> Iterator[UnmetRequirement]:
     """Advise putting the semi-sync options into `my.cnf` at a source that has no SET PERSIST."""
     semi_sync = found.server_state.semi_sync
-    if semi_sync is None or not semi_sync.is_enabled or found.server_state.dialect.can_persist:
+    if (
+        semi_sync is None
+        or not semi_sync.is_enabled
+        or found.server_state.dialect.supports_set_persist
+    ):
         return
     options = {
         variable: value
-        for name, value in (SAFE_SETTINGS | {"enabled": "ON"}).items()
+        for name, value in (LOSSLESS_SEMI_SYNC_SETTINGS | {"enabled": "ON"}).items()
         if name in semi_sync.settings
-        and found.origin_of(variable := semi_sync.variable_name_for(name)) is VariableOrigin.UNKNOWN
+        and found.origin_of_variable(variable := semi_sync.variable_name_for(name))
+        is VariableOrigin.UNKNOWN
     }
     if options and not found.server_state.is_in_group:
         yield UnmetRequirement(
             feature=CheckedFeature.SEMI_SYNC,
             text="a restart switches semi-sync off unless my.cnf has its settings, and the server "
             "does not show whether it has them",
-            is_advice=True,
+            is_only_recommendation=True,
             my_cnf_options=options,
         )
 
 
-def _check_waiting_applier(facts: DatabaseServerFacts) -> Iterator[UnmetRequirement]:
+def _find_semi_sync_blocked_applier(facts: DatabaseServerFacts) -> Iterator[UnmetRequirement]:
     if facts.semi_sync is not None and facts.semi_sync.lacks_semi_sync_replicas:
         yield UnmetRequirement(
             feature=CheckedFeature.FAILOVER,
@@ -384,7 +406,7 @@ def _check_waiting_applier(facts: DatabaseServerFacts) -> Iterator[UnmetRequirem
         )
 
 
-def _check_address_approved(row: InstanceData) -> Iterator[UnmetRequirement]:
+def _find_unapproved_address_problem(row: InstanceData) -> Iterator[UnmetRequirement]:
     if not row.get("is_approved", True):
         yield UnmetRequirement(
             feature=CheckedFeature.FAILOVER,
@@ -394,22 +416,22 @@ def _check_address_approved(row: InstanceData) -> Iterator[UnmetRequirement]:
         )
 
 
-def _check_failover_privileges(facts: DatabaseServerFacts) -> Iterator[UnmetRequirement]:
+def _find_missing_failover_privileges(facts: DatabaseServerFacts) -> Iterator[UnmetRequirement]:
     """Report the privileges that the operator's MySQL user lacks on this server for a failover. The
     source and the replicas need the same privileges, because a failover swaps their roles.
     """
     always = rights.REQUIRED_PROMOTION_PRIVILEGES + rejoin_rights.REQUIRED_PRIVILEGES
     always += rights.INSTALL_PLUGIN_PRIVILEGES if facts.semi_sync is None else ()
-    return _check_privileges(
-        facts, CheckedFeature.FAILOVER, always, rejoin_rights.OPTIONAL_PRIVILEGES
+    return _find_missing_feature_privileges(
+        facts, CheckedFeature.FAILOVER, always, rejoin_rights.OPTIONAL_REJOIN_PRIVILEGES
     )
 
 
-def _check_privileges(
+def _find_missing_feature_privileges(
     facts: DatabaseServerFacts,
     step: CheckedFeature,
-    always: PrivilegeNeeds,
-    sometimes: PrivilegeNeeds = (),
+    always: PrivilegeRequirements,
+    sometimes: PrivilegeRequirements = (),
 ) -> Iterator[UnmetRequirement]:
     """Report the privileges that the operator's MySQL user lacks for the feature `step`, such as
     failover. A missing privilege from `always` blocks the feature, whereas one from `sometimes` is
@@ -418,12 +440,15 @@ def _check_privileges(
     Table privileges are required on `*.*`, because any table may need an undo some day.
     """
     for needs, is_advice in ((always, False), (sometimes, True)):
-        everywhere = (replace(need, on=need.on or GLOBAL_PRIVILEGE_LEVEL) for need in needs)
+        everywhere = (
+            replace(need, privilege_level=need.privilege_level or GLOBAL_PRIVILEGE_LEVEL)
+            for need in needs
+        )
         if lacked := tuple(
-            n for n in everywhere if not facts.grants.satisfies_needs((n,), facts.dialect)
+            n for n in everywhere if not facts.grants.has_required_privileges((n,), facts.dialect)
         ):
-            purposes = "; ".join(dict.fromkeys(f"to {need.purpose}" for need in lacked))
+            purposes = "; ".join(dict.fromkeys(f"to {need.task_description}" for need in lacked))
             text = f"{facts.grants.account} lacks privileges {purposes}"
             yield UnmetRequirement(
-                feature=step, text=text, is_advice=is_advice, missing_privileges=lacked
+                feature=step, text=text, is_only_recommendation=is_advice, missing_privileges=lacked
             )

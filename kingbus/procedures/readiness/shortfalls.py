@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
-from kingbus.servers.privileges import PrivilegeNeeds
+from kingbus.servers.privileges import PrivilegeRequirements
 
 
 class CheckedFeature(StrEnum):
@@ -21,7 +21,7 @@ class CheckedFeature(StrEnum):
     UNDO = "undo"
 
 
-_PREREQUISITE_STEPS: Final = {
+_PREREQUISITE_BY_FEATURE: Final = {
     CheckedFeature.SEMI_SYNC: CheckedFeature.RELAY,
     CheckedFeature.FAILOVER: CheckedFeature.SEMI_SYNC,
     CheckedFeature.UNDO: CheckedFeature.RELAY,
@@ -33,17 +33,17 @@ class UnmetRequirement:
     """A requirement for a feature, such as failover, that `kingbus doctor` found unmet at a
     database server or at the relay.
 
-    If `is_advice` is set, the problem does not block the feature. The fix consists of the `my.cnf`
-    lines in `my_cnf_options`, the privileges in `missing_privileges`, the SQL in `sql_statements`,
-    and the instruction in `action`.
+    If `is_only_recommendation` is set, the problem does not block the feature. The fix consists of
+    the `my.cnf` lines in `my_cnf_options`, the privileges in `missing_privileges`, the SQL in
+    `sql_statements`, and the instruction in `action`.
     """
 
     feature: CheckedFeature
     text: str
-    is_advice: bool = False
+    is_only_recommendation: bool = False
     action: str = ""
     my_cnf_options: Mapping[str, str] = field(default_factory=dict)
-    missing_privileges: PrivilegeNeeds = ()
+    missing_privileges: PrivilegeRequirements = ()
     sql_statements: Sequence[str] = ()
 
 
@@ -66,10 +66,14 @@ def select_blocking_requirements(
     """Select the unmet requirements that block the feature `step`, or that block any feature if
     `step` is None. Mere advice is left out.
     """
-    return [each for each in shortfalls if not each.is_advice and step in {None, each.feature}]
+    return [
+        each
+        for each in shortfalls
+        if not each.is_only_recommendation and step in {None, each.feature}
+    ]
 
 
-def judge_readiness_by_step(
+def judge_readiness_by_feature(
     of_site: Sequence[UnmetRequirement],
     of_source: Sequence[UnmetRequirement],
     of_candidates: Mapping[str, Sequence[UnmetRequirement]],
@@ -91,8 +95,10 @@ def judge_readiness_by_step(
             and all(map(select_blocking_requirements, of_candidates.values()))
         ):
             reasons.append("no candidate is ready for a promotion")
-        if step in _PREREQUISITE_STEPS and not found[_PREREQUISITE_STEPS[step]].is_ready:
-            reasons.append(f"it builds on the step {_PREREQUISITE_STEPS[step]}, which is not ready")
+        if step in _PREREQUISITE_BY_FEATURE and not found[_PREREQUISITE_BY_FEATURE[step]].is_ready:
+            reasons.append(
+                f"it builds on the step {_PREREQUISITE_BY_FEATURE[step]}, which is not ready"
+            )
         detail = "; ".join(reasons) or usage.get(step, "")
         found[step] = FeatureVerdict(feature=step, is_ready=not reasons, detail=detail)
     return list(found.values())

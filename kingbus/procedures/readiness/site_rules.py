@@ -6,11 +6,15 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.api_types import SyncerStatusData
-from kingbus.problems import LOCKOUT_RISK_CODE
+from kingbus.problems import SOURCE_LOCKOUT_RISK_PROBLEM_CODE
 from kingbus.procedures.readiness.shortfalls import CheckedFeature, UnmetRequirement
-from kingbus.texts import quote_shell_word, without_backticks
+from kingbus.texts import quote_shell_word, remove_backticks
 
-_SEMI_SYNC_CODES: Final = ("semi-sync-", "commits-wait", LOCKOUT_RISK_CODE)
+_SEMI_SYNC_PROBLEM_CODE_PREFIXES: Final = (
+    "semi-sync-",
+    "commits-wait",
+    SOURCE_LOCKOUT_RISK_PROBLEM_CODE,
+)
 """The prefixes of the problem codes in the relay's status that concern semi-sync with the
 source.
 """
@@ -28,8 +32,8 @@ def list_unmet_relay_requirements(
             feature=CheckedFeature.RELAY, text=text, action="kingbus source status"
         )
     for problem in status.get("problems", ()):
-        if problem["code"].startswith(_SEMI_SYNC_CODES):
-            action = problem.get("step") or without_backticks(problem["action"])
+        if problem["code"].startswith(_SEMI_SYNC_PROBLEM_CODE_PREFIXES):
+            action = problem.get("step") or remove_backticks(problem["action"])
             yield UnmetRequirement(
                 feature=CheckedFeature.SEMI_SYNC, text=problem["text"], action=action
             )
@@ -53,7 +57,7 @@ def list_unmet_relay_requirements(
         )
     failover = status.get("failover")
     if failover and failover["is_guarded"] and not failover["candidate"]:
-        text = f"a guard would not fail over now: {without_backticks(failover['obstacle'])}"
+        text = f"a guard would not fail over now: {remove_backticks(failover['obstacle'])}"
         yield UnmetRequirement(feature=CheckedFeature.FAILOVER, text=text)
 
 

@@ -1,8 +1,8 @@
 """Finds out what a backup contains: its GTID set, or the source's position at which it was taken.
 
-`read_backup` reads a file or directory, and `parse_backup_text` parses the text. The supported
-formats are a plain GTID set, the files of XtraBackup and mariadb-backup, dumps of mysqldump and
-mariadb-dump, the `metadata` of mydumper, and the `@.json` of MySQL Shell.
+`read_backup_metadata` reads a file or directory, and `parse_backup_text` parses the text. The
+supported formats are a plain GTID set, the files of XtraBackup and mariadb-backup, dumps of
+mysqldump and mariadb-dump, the `metadata` of mydumper, and the `@.json` of MySQL Shell.
 """
 
 import bz2
@@ -26,13 +26,13 @@ from kingbus.errors import KingbusError
 from kingbus.mysql.versions import parse_server_version
 from kingbus.procedures.recovery.dump_contents import (
     SYSTEM_SCHEMAS,
-    RowCounter,
-    has_end_mark,
-    is_dump,
-    truncation_reason,
+    DumpRowCounter,
+    dump_should_have_end_marker,
+    looks_like_sql_dump,
+    why_dump_seems_truncated,
 )
 from kingbus.recovery.plan import format_gtid_set
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import escape_and_truncate
 
 BACKUP_METADATA_FILE_NAMES: Final = (
@@ -82,12 +82,12 @@ _XTRABACKUP_INFO_PATTERN: Final = re.compile(
 _BINLOG_INFO_FILE_PATTERN: Final = re.compile(
     rf"\s*({_BINLOG_FILE_NAME_REGEX})\s+(\d{{1,20}})(?:\s+(\S[^\0]*))?\s*"
 )
-_MYDUMPER_SOURCE_SECTION: Final = re.compile(
+_MYDUMPER_SOURCE_SECTION_PATTERN: Final = re.compile(
     r"(?im)^(?:\[(?:source|master)\][ \t]*$|SHOW (?:MASTER|BINARY LOG|BINLOG) STATUS:)"
     r"(.*?)(?=^\[|^SHOW |^Finished|\Z)",
     re.DOTALL,
 )
-_MYDUMPER_REPLICA_SECTION: Final = re.compile(
+_MYDUMPER_REPLICA_SECTION_PATTERN: Final = re.compile(
     r"(?im)^(?:\[replication[^\]\n]*\][ \t]*$|SHOW (?:SLAVE|REPLICA) STATUS:)"
     r"(.*?)(?=^\[|^SHOW |^Finished|\Z)",
     re.DOTALL,
@@ -96,28 +96,28 @@ _MYDUMPER_GTID_SET_PATTERN: Final = re.compile(
     r"(?im)^[ \t#]*(?:executed_gtid_set[ \t]*=|GTID:)[ \t]*\"?([^\"#=]*?)\"?[ \t]*"
     r"(?=\n[ \t]*\n|\n[^\n]*=|\Z)"
 )
-_MYDUMPER_SLAVE_POSITION: Final = re.compile(
+_MYDUMPER_GTID_SLAVE_POS_PATTERN: Final = re.compile(
     r"(?im)^[ \t#]*gtid_slave_pos[ \t]*=[ \t]*['\"]?([-,\d]*)"
 )
 _MYDUMPER_BINLOG_FILE_PATTERN: Final = re.compile(
     r"(?im)^[ \t#]*(?:SOURCE_LOG_FILE[ \t]*=|File[ \t]*=|Log:)"
     rf"[ \t]*\"?({_BINLOG_FILE_NAME_REGEX})\"?"
 )
-_MYDUMPER_POSITION: Final = re.compile(
+_MYDUMPER_BINLOG_POSITION_PATTERN: Final = re.compile(
     r"(?im)^[ \t#]*(?:SOURCE_LOG_POS[ \t]*=|Position[ \t]*=|Pos:)[ \t]*(\d{1,20})(?!\d)"
 )
 
-_NO_SNAPSHOT_WARNING: Final = (
+_KEYLESS_INCONSISTENT_DUMP_WARNING: Final = (
     "has no primary key, and the dump does not show that it is of one moment: unless mysqldump ran "
     "with --single-transaction or --lock-all-tables, rows written meanwhile are there twice"
 )
-DUMP_MAY_HAVE_MISTAKE_WARNING: Final = (
+DUMP_MAY_HAVE_LATER_CHANGES_WARNING: Final = (
     "the dump does not show that it is of one moment, and its file's time does not show that it "
     "was finished before the mistake. Unless mysqldump ran with --single-transaction or "
     "--lock-all-tables, it may have later changes"
 )
 
-_DECOMPRESSORS: Final[dict[bytes, Callable[[IO[bytes]], object]]] = {
+_DECOMPRESSOR_BY_MAGIC_BYTES: Final[dict[bytes, Callable[[IO[bytes]], object]]] = {
     b"\x1f\x8b": lambda packed: gzip.GzipFile(fileobj=packed),
     b"\xfd7zXZ\0": lzma.LZMAFile,
     b"BZh": bz2.BZ2File,
@@ -128,12 +128,12 @@ the file.
 _ZSTD_MAGIC_PATTERN: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
 """Matches the start of a zstd frame, or of the skippable frame with which pzstd begins a file."""
 _UTF_16_BYTE_ORDER_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
-_PHYSICAL_INFO_FILES: Final = BACKUP_METADATA_FILE_NAMES[:4]
-_REPLICA_INFO_FILES: Final = ("mariadb_backup_slave_info", "xtrabackup_slave_info")
+_PHYSICAL_BACKUP_INFO_FILE_NAMES: Final = BACKUP_METADATA_FILE_NAMES[:4]
+_SLAVE_INFO_FILE_NAMES: Final = ("mariadb_backup_slave_info", "xtrabackup_slave_info")
 """The files in which XtraBackup or mariadb-backup, run with `--slave-info`, records how far the
 backed-up server had replicated.
 """
-_PLAIN_SCHEMA_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_]+")
+_UNENCODED_SCHEMA_DIRECTORY_PATTERN: Final = re.compile(r"[A-Za-z0-9_]+")
 """Matches the directory names in a physical backup that are identical to their schema's name. MySQL
 encodes any other character of a schema name on disk.
 """
@@ -166,7 +166,7 @@ class BackupContents:
     taken from one consistent snapshot.
     """
     file_modified_at: float = field(default=0.0, compare=False)
-    tables: Mapping[Table, int | None] | None = None
+    tables: Mapping[QualifiedTableName, int | None] | None = None
     stored_program_counts: Mapping[str, int] = field(default_factory=dict)
     schemas: Sequence[str] = ()
 
@@ -179,19 +179,21 @@ def parse_backup_text(text: str) -> BackupContents | None:
     its source.
     """
     if text.lstrip().startswith("{"):
-        return _parse_mysql_shell(text)
+        return _parse_mysql_shell_metadata(text)
     if dumped := _GTID_PURGED_PATTERN.search(text):
-        return _parse_mysqldump(text, _parse_gtid_set(dumped[1]), at=dumped.start())
+        return _parse_mysqldump_gtid_state(text, _parse_gtid_set(dumped[1]), at=dumped.start())
     if positions := _GTID_SLAVE_POS_PATTERN.findall(text):
         return BackupContents(gtids=_combine_gtid_sets(positions))
     if info := _XTRABACKUP_INFO_PATTERN.search(text):
-        return _make_backup_state(info[3], info[1], info[2])
-    if _MYDUMPER_SOURCE_SECTION.search(text) or _MYDUMPER_REPLICA_SECTION.search(text):
-        return _parse_mydumper(text)
+        return _backup_contents_from_metadata(info[3], info[1], info[2])
+    if _MYDUMPER_SOURCE_SECTION_PATTERN.search(text) or _MYDUMPER_REPLICA_SECTION_PATTERN.search(
+        text
+    ):
+        return _parse_mydumper_metadata(text)
     if position := _CHANGE_MASTER_PATTERN.search(text):
-        return _make_backup_state(None, position[1], position[2])
+        return _backup_contents_from_metadata(None, position[1], position[2])
     if info := _BINLOG_INFO_FILE_PATTERN.fullmatch(text):
-        return _make_backup_state(info[3], info[1], info[2])
+        return _backup_contents_from_metadata(info[3], info[1], info[2])
     try:
         gtids = _parse_gtid_set(text)
     except MalformedGtidSetError:
@@ -199,7 +201,7 @@ def parse_backup_text(text: str) -> BackupContents | None:
     return BackupContents(gtids=gtids) if gtids else None
 
 
-def _parse_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupContents:
+def _parse_mysqldump_gtid_state(text: str, gtids: GtidSet, *, at: int) -> BackupContents:
     """Determine which transactions a mysqldump contains, given the GTID_PURGED value `gtids` found
     at the offset `at` in its text.
 
@@ -243,16 +245,21 @@ def _parse_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupContents:
     return BackupContents(gtids=gtids, warning=doubt)
 
 
-def _parse_mydumper(text: str) -> BackupContents | None:
-    own = section[1] if (section := _MYDUMPER_SOURCE_SECTION.search(text)) else ""
-    applied = _MYDUMPER_REPLICA_SECTION.findall(text)
+def _parse_mydumper_metadata(text: str) -> BackupContents | None:
+    own = section[1] if (section := _MYDUMPER_SOURCE_SECTION_PATTERN.search(text)) else ""
+    applied = _MYDUMPER_REPLICA_SECTION_PATTERN.findall(text)
     sets = (
         *map(_MYDUMPER_GTID_SET_PATTERN.search, (own, *applied)),
-        *map(_MYDUMPER_SLAVE_POSITION.search, applied),
+        *map(_MYDUMPER_GTID_SLAVE_POS_PATTERN.search, applied),
     )
-    file, position = _MYDUMPER_BINLOG_FILE_PATTERN.search(own), _MYDUMPER_POSITION.search(own)
+    file, position = (
+        _MYDUMPER_BINLOG_FILE_PATTERN.search(own),
+        _MYDUMPER_BINLOG_POSITION_PATTERN.search(own),
+    )
     place = (file[1], position[1]) if file and position else ("", "0")
-    return _make_backup_state(str(_combine_gtid_sets(found[1] for found in sets if found)), *place)
+    return _backup_contents_from_metadata(
+        str(_combine_gtid_sets(found[1] for found in sets if found)), *place
+    )
 
 
 def _combine_gtid_sets(texts: Iterable[str]) -> GtidSet:
@@ -268,12 +275,13 @@ def _combine_gtid_sets(texts: Iterable[str]) -> GtidSet:
     return GtidSet.parse(format_gtid_set(found))
 
 
-def _add_replica_gtids(found: BackupContents | None, file: Path) -> BackupContents | None:
+def _add_gtids_from_slave_info(found: BackupContents | None, file: Path) -> BackupContents | None:
     """If `file` belongs to a physical backup taken with `--slave-info`, add to `found` the GTIDs
     that the backed-up server had applied as a replica.
     """
     for other in map(
-        file.with_name, _REPLICA_INFO_FILES if file.name in _PHYSICAL_INFO_FILES else ()
+        file.with_name,
+        _SLAVE_INFO_FILE_NAMES if file.name in _PHYSICAL_BACKUP_INFO_FILE_NAMES else (),
     ):
         applied = parse_backup_text(other.read_text("latin-1")) if other.is_file() else None
         if applied is not None and applied.gtids:
@@ -283,7 +291,7 @@ def _add_replica_gtids(found: BackupContents | None, file: Path) -> BackupConten
     return found
 
 
-def _parse_mysql_shell(text: str) -> BackupContents | None:
+def _parse_mysql_shell_metadata(text: str) -> BackupContents | None:
     try:
         metadata = json.loads(text)
     except (ValueError, RecursionError):
@@ -297,10 +305,12 @@ def _parse_mysql_shell(text: str) -> BackupContents | None:
             hint="take a new dump with consistent: true",
         )
     place = str(metadata.get("binlogFile") or ""), str(metadata.get("binlogPosition") or 0)
-    return _make_backup_state(metadata["gtidExecuted"], *place)
+    return _backup_contents_from_metadata(metadata["gtidExecuted"], *place)
 
 
-def _make_backup_state(gtids: str | None, file: str, position: str) -> BackupContents | None:
+def _backup_contents_from_metadata(
+    gtids: str | None, file: str, position: str
+) -> BackupContents | None:
     """Describe a backup by the GTID set, binlog file and position found in its metadata. Return
     None if there is neither a GTID set nor a file name.
 
@@ -320,26 +330,28 @@ def _parse_gtid_set(text: str) -> GtidSet:
     return GtidSet.parse(text.replace("\\n", "").strip().strip("'\""))
 
 
-def read_backup(path: Path, *, counts: bool = False) -> BackupContents:
+def read_backup_metadata(path: Path, *, counts: bool = False) -> BackupContents:
     """Find out which transactions a backup contains. `path` is a backup directory, one of its
     metadata files, or a dump, which may be compressed.
 
     With `counts`, also count the dump's rows. This function blocks, and raises BackupError, also
     for a truncated backup.
     """
-    file, counter = _find_backup_metadata_file(path), RowCounter() if counts else None
+    file, counter = _find_backup_metadata_file(path), DumpRowCounter() if counts else None
     try:
         status = file.stat()
         if not stat.S_ISREG(status.st_mode):
             raise BackupError(f"the backup {path} is not a regular file")
         with file.open("rb") as opened:
             head, tail = _read_head_and_tail(opened, counter)
-        _check_not_truncated(file, head, tail or head)
-        found = _add_replica_gtids(parse_backup_text(f"{head}\n{tail}" if tail else head), file)
-        _check_shell_dump_finished(file)
+        _require_dump_not_truncated(file, head, tail or head)
+        found = _add_gtids_from_slave_info(
+            parse_backup_text(f"{head}\n{tail}" if tail else head), file
+        )
+        _require_mysql_shell_dump_finished(file)
         schemas = (
             _list_backup_schemas(file)
-            if path.is_dir() and file.name in _PHYSICAL_INFO_FILES
+            if path.is_dir() and file.name in _PHYSICAL_BACKUP_INFO_FILE_NAMES
             else ()
         )
     except (OSError, EOFError, lzma.LZMAError, zlib.error, zstandard.ZstdError) as error:
@@ -354,7 +366,7 @@ def read_backup(path: Path, *, counts: bool = False) -> BackupContents:
         )
     tables = counter.tables if counter is not None and counter.tables else None
     doubts = [found.warning]
-    if is_dump(head) and not has_end_mark(head):
+    if looks_like_sql_dump(head) and not dump_should_have_end_marker(head):
         doubts.append(
             "the dump is compact and has no end mark such as `-- Dump completed`, so it may have "
             "been cut off unnoticed"
@@ -364,7 +376,8 @@ def read_backup(path: Path, *, counts: bool = False) -> BackupContents:
         # again. Warn only about tables without a primary key, where that silently duplicates rows.
         # With a key, the repeated event stops replication or changes nothing.
         doubts.append(
-            f"{escape_and_truncate(str(next(iter(counter.keyless))))} {_NO_SNAPSHOT_WARNING}"
+            f"{escape_and_truncate(str(next(iter(counter.keyless))))} "
+            f"{_KEYLESS_INCONSISTENT_DUMP_WARNING}"
         )
     if counter is not None and counter.partial:
         first = escape_and_truncate(str(next(iter(counter.partial))))
@@ -379,14 +392,14 @@ def read_backup(path: Path, *, counts: bool = False) -> BackupContents:
     )
 
 
-def _check_not_truncated(file: Path, head: str, tail: str) -> None:
-    if is_dump(head) and (why := truncation_reason(head, tail)):
+def _require_dump_not_truncated(file: Path, head: str, tail: str) -> None:
+    if looks_like_sql_dump(head) and (why := why_dump_seems_truncated(head, tail)):
         raise BackupError(
             f"the dump {file} was cut off before its end: {why}", hint="use another backup"
         )
 
 
-def _check_shell_dump_finished(file: Path) -> None:
+def _require_mysql_shell_dump_finished(file: Path) -> None:
     """Raise BackupError for an unfinished MySQL Shell dump.
 
     MySQL Shell writes `@.json` and `@.sql` first, and `@.done.json` last.
@@ -401,7 +414,9 @@ def _check_shell_dump_finished(file: Path) -> None:
 def _list_backup_schemas(file: Path) -> tuple[str, ...]:
     """List the schemas that have tables in the physical backup that contains `file`."""
     folders = (
-        entry for entry in file.parent.iterdir() if _PLAIN_SCHEMA_NAME_PATTERN.fullmatch(entry.name)
+        entry
+        for entry in file.parent.iterdir()
+        if _UNENCODED_SCHEMA_DIRECTORY_PATTERN.fullmatch(entry.name)
     )
     return tuple(
         folder.name
@@ -422,14 +437,14 @@ def _find_backup_metadata_file(path: Path) -> Path:
     )
 
 
-def _read_head_and_tail(opened: IO[bytes], counter: RowCounter | None) -> tuple[str, str]:
+def _read_head_and_tail(opened: IO[bytes], counter: DumpRowCounter | None) -> tuple[str, str]:
     """Return the decompressed text at the start of a file and, for a longer dump, at its end."""
     magic = opened.read(6)
     opened.seek(0)
     stream = _decompressed_stream(opened, magic)
     head = _read_up_to_size(stream, HEAD_BYTES)
     text = _decode_backup_text(head, head)
-    if not is_dump(text):
+    if not looks_like_sql_dump(text):
         return text, ""
     # Do not count the rows of a dump that was saved as UTF-16, because that encoding garbles binary
     # values.
@@ -453,7 +468,7 @@ def _decompressed_stream(opened: IO[bytes], magic: bytes) -> IO[bytes]:
     if _ZSTD_MAGIC_PATTERN.match(magic):
         stream = zstandard.ZstdDecompressor().stream_reader(opened, read_across_frames=True)
         return cast("IO[bytes]", stream)
-    for begins, unpacking in _DECOMPRESSORS.items():
+    for begins, unpacking in _DECOMPRESSOR_BY_MAGIC_BYTES.items():
         if magic.startswith(begins):
             return cast("IO[bytes]", unpacking(opened))
     return opened

@@ -10,12 +10,17 @@ from typing import Final
 
 from kingbus.api_types import NewRecoveryData, RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
-from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, is_mariadb_key, split_domain_server_key
-from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
-from kingbus.recovery.left_out import has_too_many_to_list
+from kingbus.binlog.mariadb_gtid import (
+    MARIADB,
+    MYSQL,
+    is_mariadb_domain_server_key,
+    split_domain_server_key,
+)
+from kingbus.procedures.recovery.target_status import RestoredServerError, RestoredServerStatus
+from kingbus.recovery.left_out import has_too_many_gtids_to_list
 from kingbus.recovery.left_out import named as names_of
 from kingbus.recovery.plan import find_missing_gtids, format_gtid_set
-from kingbus.servers.dialect import Dialect, quoted
+from kingbus.servers.dialect import ReplicationSqlDialect, quoted
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.texts import escape_and_truncate
 
@@ -23,17 +28,17 @@ RECOVERY_USER_PREFIX: Final = "recovery-"
 """The name prefix of the temporary replication users that the relay creates for recoveries (`POST
 /recoveries`).
 """
-LEAVE_OUT_USER_PREFIX: Final = "recovery-without-"
+SKIPPING_RECOVERY_USER_PREFIX: Final = "recovery-without-"
 """The name prefix of the temporary replication users of recoveries that skip transactions
 (`--without`).
 """
 _GTID_TABLE_SINCE_VERSION: Final = (5, 7)
-_GTID_TABLE_CURRENT_VERSION: Final = (8, 0, 17)
+_COMPLETE_GTID_TABLE_SINCE_VERSION: Final = (8, 0, 17)
 FLAVOR_DISPLAY_NAMES: Final = {MYSQL: "MySQL", MARIADB: "MariaDB"}
 _GTID_TEXT_CHARS_MAX: Final = 500
 
 
-def has_interrupted_recovery(status: TargetStatus) -> bool:
+def has_interrupted_recovery(status: RestoredServerStatus) -> bool:
     """Tell whether an earlier recovery of this server was interrupted, which shows in the server
     still being set up to replicate as a recovery user.
     """
@@ -45,89 +50,89 @@ def channel_skips_transactions(replication: ReplicaStatus) -> bool:
     """Tell whether this replication channel was set up by `kingbus recover run --without`, which
     skips chosen transactions. The channel's user name shows that.
     """
-    return replication.user.startswith(LEAVE_OUT_USER_PREFIX)
+    return replication.user.startswith(SKIPPING_RECOVERY_USER_PREFIX)
 
 
-def check(status: TargetStatus, *, names_backup: bool) -> None:
+def check(status: RestoredServerStatus, *, names_backup: bool) -> None:
     """Check that the restored server is safe to recover, as far as its own status shows.
 
-    Raise TargetError if, for example, the server is in use, is a replica, lacks GTIDs or has
-    replication filters.
+    Raise RestoredServerError if, for example, the server is in use, is a replica, lacks GTIDs or
+    has replication filters.
     """
     if status.group:
-        raise TargetError(
+        raise RestoredServerError(
             f"the server is a member of {status.group}",
             hint="restore the backup to a standalone server that belongs to no replication group",
         )
     if status.readers:
         readers = ", ".join(status.readers[:3])
-        raise TargetError(
+        raise RestoredServerError(
             f"the server is in use: its binary log is read by {readers}",
             hint="a recovery needs a restored server that nothing replicates from",
         )
     replication = status.replication
     if replication is not None and not has_interrupted_recovery(status):
         is_live = not replication.is_stopped
-        dialect = Dialect.from_flavor_and_version(status.flavor, status.version)
-        raise TargetError(
+        dialect = ReplicationSqlDialect.from_flavor_and_version(status.flavor, status.version)
+        raise RestoredServerError(
             f"the server {'is a live' if is_live else 'is still set up as a'} replica of "
             f"{replication.address}",
             hint="if the replication setup was merely restored with the backup, run on the "
             f"server: {dialect.stop_replica_statement}; {dialect.reset_replica_all_statement}",
         )
     if not status.has_gtids:
-        raise TargetError(
+        raise RestoredServerError(
             "the server has no GTIDs: gtid_mode is not ON",
             hint="restart it with gtid_mode=ON and enforce_gtid_consistency=ON",
         )
     if not names_backup and not has_interrupted_recovery(status):
-        check_gtids_cover_data(status)
+        require_gtid_set_covers_data(status)
     if status.filters:
-        raise TargetError(
+        raise RestoredServerError(
             f"the server has replication filters: {', '.join(status.filters)[:500]}",
             hint="restart the server without these filters",
         )
     if status.passes_over:
-        raise TargetError(
+        raise RestoredServerError(
             "the server is configured to continue replicating after errors, which would silently "
             f"skip transactions: {', '.join(status.passes_over)}",
             hint="restart the server without the setting that skips replication errors",
         )
     if status.super_read_only:
-        raise TargetError(
+        raise RestoredServerError(
             "the server has super_read_only=ON", hint="SET GLOBAL super_read_only=OFF"
         )
     if status.events:
-        raise TargetError(
+        raise RestoredServerError(
             f"the server runs {status.events} scheduled events, which would write to it during "
             "the recovery",
             hint="SET GLOBAL event_scheduler=OFF",
         )
 
 
-def check_gtids_cover_data(status: TargetStatus) -> None:
-    """Raise TargetError if the restored server may contain transactions that its GTID set does not
-    list, which the recovery would then apply a second time.
+def require_gtid_set_covers_data(status: RestoredServerStatus) -> None:
+    """Raise RestoredServerError if the restored server may contain transactions that its GTID set
+    does not list, which the recovery would then apply a second time.
     """
     if not status.user_table_count:
         return
     if not status.executed:
-        raise TargetError(
+        raise RestoredServerError(
             f"the server has {status.user_table_count} tables, "
             "but no GTID set for their content, so the "
             "recovery cannot tell where to start",
             hint="name the backup: --backup PATH or --backup-gtids SET",
         )
-    if _gtid_set_needs_binlogs(status):
+    if _gtid_set_incomplete_without_binlogs(status):
         variable = "gtid_slave_pos" if status.flavor == MARIADB else "gtid_executed"
-        raise TargetError(
+        raise RestoredServerError(
             f"the server may contain more than its {variable} lists, if it was restored without "
             "its binary logs",
             hint="name the backup: --backup PATH or --backup-gtids SET",
         )
 
 
-def _gtid_set_needs_binlogs(status: TargetStatus) -> bool:
+def _gtid_set_incomplete_without_binlogs(status: RestoredServerStatus) -> bool:
     """Tell whether a server that was restored from a physical copy without binlog files may contain
     transactions that its GTID set does not list.
 
@@ -139,63 +144,63 @@ def _gtid_set_needs_binlogs(status: TargetStatus) -> bool:
     """
     if status.flavor == MARIADB:
         return bool(status.purged)
-    version = Dialect.from_flavor_and_version(status.flavor, status.version).version
-    if not _GTID_TABLE_SINCE_VERSION <= version < _GTID_TABLE_CURRENT_VERSION:
+    version = ReplicationSqlDialect.from_flavor_and_version(status.flavor, status.version).version
+    if not _GTID_TABLE_SINCE_VERSION <= version < _COMPLETE_GTID_TABLE_SINCE_VERSION:
         return False
     return not find_missing_gtids(
         status.purged, status.executed.subtract(locally_written_gtids(status))
     )
 
 
-def has_current_gtid_table(status: TargetStatus) -> bool:
+def has_complete_gtid_executed_table(status: RestoredServerStatus) -> bool:
     """Tell whether a physical copy of this server has its complete GTID set even without the binary
     logs, which is true from MySQL 8.0.17 on.
     """
-    dialect = Dialect.from_flavor_and_version(status.flavor, status.version)
-    return not dialect.is_mariadb and dialect.version >= _GTID_TABLE_CURRENT_VERSION
+    dialect = ReplicationSqlDialect.from_flavor_and_version(status.flavor, status.version)
+    return not dialect.is_mariadb and dialect.version >= _COMPLETE_GTID_TABLE_SINCE_VERSION
 
 
-def check_server_against_sources(
-    status: TargetStatus, plan: RecoveryPlanData, *, names_backup: bool
+def require_compatible_with_sources(
+    status: RestoredServerStatus, plan: RecoveryPlanData, *, names_backup: bool
 ) -> None:
-    """Raise TargetError if the restored server cannot safely replay the relay's binlog: it is MySQL
-    but the binlog is from MariaDB (or vice versa), or it shares a server_uuid or server_id with a
-    source.
+    """Raise RestoredServerError if the restored server cannot safely replay the relay's binlog: it
+    is MySQL but the binlog is from MariaDB (or vice versa), or it shares a server_uuid or server_id
+    with a source.
 
     Unless a backup was named (`names_backup`), also refuse a server that has written transactions
     of its own.
     """
     if plan["flavor"] != status.flavor:
-        raise TargetError(
+        raise RestoredServerError(
             f"the server is {FLAVOR_DISPLAY_NAMES[status.flavor]}, but the "
             f"log is from {FLAVOR_DISPLAY_NAMES[plan['flavor']]}"
         )
     if status.server_uuid and status.server_uuid in plan["source_uuids"]:
-        raise TargetError(
+        raise RestoredServerError(
             f"the server has the server_uuid of a source, {status.server_uuid}, so its next "
             "transactions would get the GTIDs of others",
             hint="stop it, delete auto.cnf in its data directory, and start it again",
         )
     if status.server_id in _source_server_ids(plan):
-        raise TargetError(
+        raise RestoredServerError(
             f"the server has the server_id of a source, {status.server_id}, so it would ignore "
             "that source's transactions",
             hint="SET GLOBAL server_id to another number, and change its configuration too",
         )
     own = locally_written_gtids(status)
     if own and not names_backup:
-        raise TargetError(
+        raise RestoredServerError(
             f"the server has its own transactions, which the source never had: {own}",
             hint="if these transactions only come from loading the backup, name that backup: "
             "--backup PATH",
         )
 
 
-def check_earlier_skipped_gtids(
-    status: TargetStatus, earlier: GtidSet | None, requested: GtidSet
+def require_earlier_skips_still_wanted(
+    status: RestoredServerStatus, earlier: GtidSet | None, requested: GtidSet
 ) -> None:
-    """Raise TargetError if an interrupted recovery skipped transactions that the current recovery
-    should apply.
+    """Raise RestoredServerError if an interrupted recovery skipped transactions that the current
+    recovery should apply.
 
     The server counts them as executed, so nobody would notice that they are missing. `earlier` is
     the set that the interrupted recovery skipped, or None if the relay no longer knows it.
@@ -203,7 +208,7 @@ def check_earlier_skipped_gtids(
     undo = "or restore the backup again to have everything applied"
     if earlier is None:
         if not requested:
-            raise TargetError(
+            raise RestoredServerError(
                 "an earlier run left out transactions, and the relay no longer knows which "
                 "transactions that recovery skipped",
                 hint="repeat the command with the same --without options as in the earlier "
@@ -213,9 +218,9 @@ def check_earlier_skipped_gtids(
     passed = earlier.subtract(find_missing_gtids(status.executed, earlier)).subtract(requested)
     if passed:
         options = "the same --without options as then"
-        if not has_too_many_to_list(passed):
+        if not has_too_many_gtids_to_list(passed):
             options = " ".join(f"--without {gtid}" for gtid in iter_gtid_strings(passed))
-        raise TargetError(
+        raise RestoredServerError(
             f"an earlier run left out {names_of(passed)}, but this one does not; the server "
             "counts those skipped transactions as executed, and cannot apply them any more",
             hint=f"add {options}, {undo}",
@@ -227,10 +232,10 @@ def were_certainly_skipped(applied: Mapping[str, bool | None]) -> bool:
     certainly skipped, rather than applied.
 
     `applied` says for each such GTID whether the server applied it, with None for unknown. Raises
-    TargetError if any was applied.
+    RestoredServerError if any was applied.
     """
     if there := [gtid for gtid, was_applied in applied.items() if was_applied]:
-        raise TargetError(
+        raise RestoredServerError(
             f"the server has applied {', '.join(there)} already, so it is too late to leave those "
             "transactions out of the recovery",
             hint="restore the backup again, and repeat the command with --without for the "
@@ -239,36 +244,36 @@ def were_certainly_skipped(applied: Mapping[str, bool | None]) -> bool:
     return None not in applied.values()
 
 
-def check_unwanted_not_in_backup(start: GtidSet, had: GtidSet, end: GtidSet) -> None:
-    """Raise TargetError if the restored server's GTID set `start` already contains transactions
-    that the recovery should skip (`had`), so that its backup is too new.
+def require_unwanted_not_in_backup(start: GtidSet, had: GtidSet, end: GtidSet) -> None:
+    """Raise RestoredServerError if the restored server's GTID set `start` already contains
+    transactions that the recovery should skip (`had`), so that its backup is too new.
 
     A server that has already reached the recovery's target GTID set `end` is accepted, because an
     earlier run has probably brought it there.
     """
     if find_missing_gtids(start, end):
-        raise TargetError(
+        raise RestoredServerError(
             f"the restored server already contains {names_of(had)}, so it is too late to leave "
             "those transactions out of the recovery",
             hint="restore an older backup, taken before the unwanted transactions",
         )
 
 
-def check_no_local_writes(status: TargetStatus) -> None:
-    """Raise TargetError if the restored server has written transactions of its own since an earlier
-    run of the recovery was interrupted.
+def require_no_writes_since_interruption(status: RestoredServerStatus) -> None:
+    """Raise RestoredServerError if the restored server has written transactions of its own since an
+    earlier run of the recovery was interrupted.
     """
     if own := locally_written_gtids(status):
-        dialect = Dialect.from_flavor_and_version(status.flavor, status.version)
+        dialect = ReplicationSqlDialect.from_flavor_and_version(status.flavor, status.version)
         # On MySQL, the suggested fix must set gtid_purged again after resetting the binlog. MariaDB
         # keeps gtid_slave_pos separately, so the reset does not lose it.
         rest = (
             []
             if dialect.is_mariadb
-            else reset_gtid_statements(status, status.executed.subtract(own))[1:]
+            else reset_binlog_and_gtids_statements(status, status.executed.subtract(own))[1:]
         )
         reset = [dialect.stop_replica_statement, dialect.reset_binary_logs_statement, *rest]
-        raise TargetError(
+        raise RestoredServerError(
             "the server has written transactions of its own "
             f"since the last run: {format_gtid_set(own)}",
             hint="if these transactions only fix the error that stopped the recovery, run on "
@@ -278,12 +283,12 @@ def check_no_local_writes(status: TargetStatus) -> None:
         )
 
 
-def check_not_past_end(status: TargetStatus, end: GtidSet) -> None:
-    """Raise TargetError if an interrupted recovery has already applied transactions beyond the
-    target GTID set `end`.
+def require_not_past_recovery_target(status: RestoredServerStatus, end: GtidSet) -> None:
+    """Raise RestoredServerError if an interrupted recovery has already applied transactions beyond
+    the target GTID set `end`.
     """
     if further := find_missing_gtids(end, status.executed.subtract(locally_written_gtids(status))):
-        raise TargetError(
+        raise RestoredServerError(
             "an earlier run brought the server past that end: it already has "
             f"{escape_and_truncate(str(further), _GTID_TEXT_CHARS_MAX)}, which lies beyond the "
             "requested recovery target",
@@ -291,14 +296,16 @@ def check_not_past_end(status: TargetStatus, end: GtidSet) -> None:
         )
 
 
-def uncertain_end_error(plan: RecoveryPlanData | NewRecoveryData) -> TargetError | None:
+def missing_commits_before_target_error(
+    plan: RecoveryPlanData | NewRecoveryData,
+) -> RestoredServerError | None:
     """Return an error if the relay may not have received all commits up to the recovery's target
     time, and otherwise None.
     """
     if plan["certain"]:
         return None
     until = plan["received_until"]
-    return TargetError(
+    return RestoredServerError(
         f"the relay certainly has everything only up to {until}; the source may have committed "
         "more before the end time that you chose for the recovery",
         hint=f"use --until {until}, or wait until 'Received until' in `kingbus source status` "
@@ -311,29 +318,34 @@ def _source_server_ids(plan: RecoveryPlanData) -> Collection[int]:
     ends = GtidSet.parse(plan["end"])
     return {
         *plan["source_ids"],
-        *(split_domain_server_key(uuid)[1] for uuid in ends.uuids() if is_mariadb_key(uuid)),
+        *(
+            split_domain_server_key(uuid)[1]
+            for uuid in ends.uuids()
+            if is_mariadb_domain_server_key(uuid)
+        ),
     }
 
 
-def locally_written_gtids(status: TargetStatus) -> GtidSet:
+def locally_written_gtids(status: RestoredServerStatus) -> GtidSet:
     """Return the transactions that the server wrote itself, for example while it loaded a dump."""
     if status.flavor == MARIADB:
         uuids = status.executed.uuids()
         own = {
             uuid
             for uuid in uuids
-            if is_mariadb_key(uuid) and split_domain_server_key(uuid)[1] == status.server_id
+            if is_mariadb_domain_server_key(uuid)
+            and split_domain_server_key(uuid)[1] == status.server_id
         }
     else:
         own = {bytes.fromhex(status.server_uuid.replace("-", ""))}
     return status.executed.filter_by_uuids(own)
 
 
-def check_matches_backup(
-    status: TargetStatus, backup: GtidSet, *, end: GtidSet, claimed: GtidSet | None
+def require_no_gtids_beyond_backup(
+    status: RestoredServerStatus, backup: GtidSet, *, end: GtidSet, claimed: GtidSet | None
 ) -> None:
-    """Raise TargetError if the restored server's GTID set lists transactions that its backup does
-    not contain.
+    """Raise RestoredServerError if the restored server's GTID set lists transactions that its
+    backup does not contain.
 
     This happens if the dump's GTID_PURGED (`claimed`) lists too much, or if the server has adopted
     the binary logs of an earlier installation. A server that an earlier recovery has already
@@ -342,7 +354,7 @@ def check_matches_backup(
     if has_interrupted_recovery(status):
         return
     if claimed is not None and (outside := find_missing_gtids(claimed, backup)):
-        raise TargetError(
+        raise RestoredServerError(
             "the binlog position in the dump is not one of this log: the relay has transactions "
             "before that position that are not in the dump's GTID_PURGED, such as "
             f"{escape_and_truncate(str(outside), _GTID_TEXT_CHARS_MAX)}",
@@ -354,9 +366,9 @@ def check_matches_backup(
     if not more or (is_at_end and has != claimed):
         return
     if status.user_table_count and not backup:
-        raise _empty_backup_error(status)
-    statements = "; ".join(reset_gtid_statements(status, backup))
-    raise TargetError(
+        raise _empty_backup_gtid_set_error(status)
+    statements = "; ".join(reset_binlog_and_gtids_statements(status, backup))
+    raise RestoredServerError(
         "the restored server's GTID set lists transactions that are not in its backup: "
         f"{escape_and_truncate(str(more), _GTID_TEXT_CHARS_MAX)}",
         hint="if an earlier recovery applied those transactions, pass the server's current "
@@ -365,35 +377,35 @@ def check_matches_backup(
     )
 
 
-def backup_gtid_statements(status: TargetStatus, backup: GtidSet) -> list[str]:
+def statements_to_set_backup_gtids(status: RestoredServerStatus, backup: GtidSet) -> list[str]:
     """Return the SQL statements that give the restored server the GTID set of its backup, or an
     empty list if no change is needed.
 
-    The statements delete the server's binary log. Raises TargetError if the server has transactions
-    beyond the backup, other than those that it wrote while loading the backup.
+    The statements delete the server's binary log. Raises RestoredServerError if the server has
+    transactions beyond the backup, other than those that it wrote while loading the backup.
     """
     if has_interrupted_recovery(status):
         return []
     own = locally_written_gtids(status)
     if status.user_table_count and not backup and not status.executed.subtract(own):
-        raise _empty_backup_error(status)
+        raise _empty_backup_gtid_set_error(status)
     if not (own or find_missing_gtids(status.executed, backup)):
         return []
     if unknown := find_missing_gtids(backup, status.executed.subtract(own)):
-        raise TargetError(
+        raise RestoredServerError(
             "the server has transactions that are not in the backup: "
             f"{escape_and_truncate(str(unknown), _GTID_TEXT_CHARS_MAX)}",
             hint="check that it was restored from this backup, and that the address names "
             "the restored server",
         )
-    return reset_gtid_statements(status, backup)
+    return reset_binlog_and_gtids_statements(status, backup)
 
 
-def _empty_backup_error(status: TargetStatus) -> TargetError:
+def _empty_backup_gtid_set_error(status: RestoredServerStatus) -> RestoredServerError:
     """Build the error for a restored server that has tables although the backup's GTID set is
     empty. A likely cause is an unset shell variable in `--backup-gtids "$SET"`.
     """
-    return TargetError(
+    return RestoredServerError(
         f"the server has {status.user_table_count} tables, but "
         "the given backup contains nothing: its GTID "
         "set is empty",
@@ -401,11 +413,11 @@ def _empty_backup_error(status: TargetStatus) -> TargetError:
     )
 
 
-def reset_gtid_statements(status: TargetStatus, backup: GtidSet) -> list[str]:
+def reset_binlog_and_gtids_statements(status: RestoredServerStatus, backup: GtidSet) -> list[str]:
     """Return the statements that delete the server's binary log and give it the GTID set
     `backup`.
     """
-    dialect = Dialect.from_flavor_and_version(status.flavor, status.version)
+    dialect = ReplicationSqlDialect.from_flavor_and_version(status.flavor, status.version)
     variable = "gtid_slave_pos" if dialect.is_mariadb else "gtid_purged"
     setting = f"SET GLOBAL {variable}={quoted(format_gtid_set(backup))}"
     # Omit RESET MASTER on a MariaDB server whose binary log is disabled, because the statement

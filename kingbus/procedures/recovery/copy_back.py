@@ -12,15 +12,17 @@ from kingbus.procedures.mistakes.shapes import quote_table_name
 from kingbus.procedures.recovery.evidence import format_first_names
 from kingbus.procedures.recovery.selection import format_only_option, is_table_selected
 from kingbus.procedures.recovery.target import RestoredServer
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import quote_shell_word, quote_sql_identifier
 
 _DUMP_HISTORY_SINCE_VERSION: Final = (10, 11)
 
 
-def select_renames_to_follow(
-    renamed: Mapping[Table, Table], tables: Collection[Table], only: Sequence[str]
-) -> dict[Table, Table]:
+def select_renames_for_copy_back(
+    renamed: Mapping[QualifiedTableName, QualifiedTableName],
+    tables: Collection[QualifiedTableName],
+    only: Sequence[str],
+) -> dict[QualifiedTableName, QualifiedTableName]:
     """Of the tables that the source renamed after the recovery's target time (`renamed`), select
     those that should be copied back to the source under their new names.
 
@@ -36,9 +38,9 @@ def select_renames_to_follow(
     }
 
 
-def _rename_pairs(
-    renamed: Mapping[Table, Table], tables: Collection[Table]
-) -> list[tuple[Table, Table]]:
+def _plan_rename_table_pairs(
+    renamed: Mapping[QualifiedTableName, QualifiedTableName], tables: Collection[QualifiedTableName]
+) -> list[tuple[QualifiedTableName, QualifiedTableName]]:
     """List the (old name, new name) pairs of a RENAME TABLE statement that performs the renames in
     `renamed`.
 
@@ -46,14 +48,16 @@ def _rename_pairs(
     name.
     """
     aside = {
-        new: Table(new.schema, f"_kingbus_aside_{number}")
+        new: QualifiedTableName(new.schema, f"_kingbus_aside_{number}")
         for number, new in enumerate(renamed.values())
         if new in tables
     }
     return [*aside.items(), *((aside.get(old, old), new) for old, new in renamed.items())]
 
 
-def _rename_sql(steps: Sequence[tuple[Table, Table]], schemas: Collection[str]) -> str:
+def _rename_tables_sql(
+    steps: Sequence[tuple[QualifiedTableName, QualifiedTableName]], schemas: Collection[str]
+) -> str:
     absent = sorted({new.schema for _, new in steps}.difference(schemas))
     creates = "".join(
         f"CREATE DATABASE IF NOT EXISTS {quote_sql_identifier(name)}; " for name in absent
@@ -63,10 +67,10 @@ def _rename_sql(steps: Sequence[tuple[Table, Table]], schemas: Collection[str]) 
 
 
 def build_copy_back_commands(
-    tables: Sequence[Table],
+    tables: Sequence[QualifiedTableName],
     restored: RestoredServer,
     source: Address,
-    renamed: Mapping[Table, Table],
+    renamed: Mapping[QualifiedTableName, QualifiedTableName],
 ) -> Iterator[str]:
     """Yield shell commands that dump the recovered `tables` from the restored server and load them
     into the source, one schema at a time.
@@ -80,7 +84,7 @@ def build_copy_back_commands(
     # disables binary logging, so the loaded rows would not reach the replicas.
     options = "--single-transaction" if is_mariadb else "--single-transaction --set-gtid-purged=OFF"
     if (
-        restored.list_versioned_tables().intersection(tables)
+        restored.list_system_versioned_tables().intersection(tables)
         and restored.dialect.version >= _DUMP_HISTORY_SINCE_VERSION
     ):
         options += " --dump-history"
@@ -91,13 +95,13 @@ def build_copy_back_commands(
         place = f"--protocol=TCP --host={quote_shell_word(address.host)} --port={address.port}"
         return f"{place} --user={quote_shell_word(restored.user)} -p"
 
-    def rename(steps: Sequence[tuple[Table, Table]]) -> str:
-        sql = quote_shell_word(_rename_sql(steps, schemas), keeps_backticks=True)
+    def rename(steps: Sequence[tuple[QualifiedTableName, QualifiedTableName]]) -> str:
+        sql = quote_shell_word(_rename_tables_sql(steps, schemas), keeps_backticks=True)
         return f"{client} {login(restored.address)} -e {sql}"
 
     schemas, steps = (
         restored.read_schema_collations(),
-        _rename_pairs(renamed, restored.tables_and_sequences()),
+        _plan_rename_table_pairs(renamed, restored.list_user_tables_and_sequences()),
     )
     # Before dumping, give the tables on the restored server their current names. That includes
     # parent tables, because the dumped foreign keys name them.
@@ -123,12 +127,12 @@ def build_copy_back_commands(
 
 
 def list_copy_back_warnings(
-    tables: Sequence[Table],
+    tables: Sequence[QualifiedTableName],
     restored: RestoredServer,
     *,
     only: Sequence[str],
     unapplied: Collection[str],
-    renamed: Mapping[Table, Table],
+    renamed: Mapping[QualifiedTableName, QualifiedTableName],
 ) -> Iterator[str]:
     """Yield warnings about data or definitions that the source would lose if the recovered `tables`
     were dumped from the restored server and loaded into the source.
@@ -137,13 +141,13 @@ def list_copy_back_warnings(
     `renamed` holds the source's later table renames that the copy commands do not follow.
     """
     if renamed:
-        steps = _rename_pairs(renamed, restored.tables_and_sequences())
+        steps = _plan_rename_table_pairs(renamed, restored.list_user_tables_and_sequences())
         yield (
             "The source has since renamed "
             f"{format_first_names([f'{a} to {b}' for a, b in renamed.items()])}. "
             "The commands use the earlier names. To use the current names, put them into the "
             "copy commands, and first run on the restored server: "
-            f"{_rename_sql(steps, restored.read_schema_collations())}"
+            f"{_rename_tables_sql(steps, restored.read_schema_collations())}"
         )
     if stale := [each for each in unapplied if each.startswith(("trigger ", "a foreign key "))]:
         yield (
@@ -151,13 +155,13 @@ def list_copy_back_warnings(
             "Make those changes on this restored "
             "server before you copy the tables back, or the source loses them."
         )
-    if rounded := sorted(map(str, restored.list_tables_with_floats().intersection(tables))):
+    if rounded := sorted(map(str, restored.list_tables_with_float_columns().intersection(tables))):
         yield (
             "A dump rounds the FLOAT values in all rows of "
             f"{format_first_names(rounded)} to 6 digits. To keep "
             "them, make those columns DOUBLE here, and FLOAT again at the source."
         )
-    versioned = sorted(map(str, restored.list_versioned_tables().intersection(tables)))
+    versioned = sorted(map(str, restored.list_system_versioned_tables().intersection(tables)))
     if versioned and restored.dialect.version < _DUMP_HISTORY_SINCE_VERSION:
         yield (
             "A dump made with this MariaDB version lacks the history "
@@ -166,8 +170,8 @@ def list_copy_back_warnings(
         )
     tied = {
         other
-        for key in restored.foreign_keys()
-        for own, other in ((key.parent, key.child), (key.child, key.parent))
+        for key in restored.list_foreign_keys()
+        for own, other in ((key.parent_table, key.child_table), (key.child_table, key.parent_table))
         if own in tables and other not in tables
     }
     if others := sorted(exact_table_pattern(table.schema, table.name) for table in tied):

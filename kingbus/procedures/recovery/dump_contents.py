@@ -8,7 +8,7 @@ import re
 from collections import Counter
 from typing import Final
 
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 
 DUMP_LINE_BYTES_MAX: Final = 64 << 20
 """The longest line of an SQL dump that is parsed when counting rows. If a table's INSERT line is
@@ -30,7 +30,7 @@ _USE_STATEMENT_PATTERN: Final = re.compile(rb"USE " + _IDENTIFIER_REGEX)
 _HOST_COMMENT_PATTERN: Final = re.compile(rb"-- Host: \S* +Database: (.*?)\s*$")
 _CREATE_TABLE_PATTERN: Final = re.compile(rb"CREATE TABLE (?:IF NOT EXISTS )?" + _IDENTIFIER_REGEX)
 _PRIMARY_KEY_LINE_PREFIX: Final = b"  PRIMARY KEY "
-_UNCOUNTED_ENGINE_PATTERN: Final = re.compile(
+_UNRELIABLE_ROW_COUNT_ENGINE_PATTERN: Final = re.compile(
     rb"(?i)\) ENGINE=(?:MRG_MyISAM|FEDERATED|MEMORY|CONNECT|SPIDER|.* WITH SYSTEM VERSIONING)"
 )
 """Matches the ENGINE line of a dumped table whose row count cannot be compared with a restored
@@ -50,7 +50,7 @@ _INSERT_STATEMENT_PATTERN: Final = re.compile(
 )
 
 
-def is_dump(head: str) -> bool:
+def looks_like_sql_dump(head: str) -> bool:
     """Tell whether a file that starts with `head` is an SQL dump rather than a backup's
     metadata.
     """
@@ -60,7 +60,7 @@ def is_dump(head: str) -> bool:
     )
 
 
-def truncation_reason(head: str, tail: str) -> str:
+def why_dump_seems_truncated(head: str, tail: str) -> str:
     """Return why an SQL dump seems to be truncated, such as a missing `-- Dump completed` line, or
     "" if it looks complete. `head` and `tail` are the text at the start and the end of the file.
     """
@@ -87,7 +87,7 @@ def truncation_reason(head: str, tail: str) -> str:
     return "" if line.endswith(";") or line.startswith("--") else "it ends inside a statement"
 
 
-def has_end_mark(head: str) -> bool:
+def dump_should_have_end_marker(head: str) -> bool:
     """Tell whether an SQL dump that starts with the text `head` must end with a known line, such as
     `-- Dump completed`. Truncation can be detected reliably only in such a dump.
     """
@@ -97,29 +97,29 @@ def has_end_mark(head: str) -> bool:
     )
 
 
-class RowCounter:
+class DumpRowCounter:
     """Counts the rows of each table in a dump. Pass all bytes of the dump to `feed`.
 
     `tables` then has the row count of each non-system table, or None where the count is unknown.
     """
 
     def __init__(self) -> None:
-        self.tables: dict[Table, int | None] = {}
-        self.partial: dict[Table, None] = {}
+        self.tables: dict[QualifiedTableName, int | None] = {}
+        self.partial: dict[QualifiedTableName, None] = {}
         """The tables whose rows, according to the dump's comments, were omitted or only partly
         dumped.
         """
-        self.keyless: dict[Table, None] = {}
+        self.keyless: dict[QualifiedTableName, None] = {}
         """The tables whose CREATE TABLE in the SQL dump has no primary key, as an ordered set."""
         self.programs: Counter[str] = Counter()
         """How many `triggers`, `routines` and `views` the SQL dump creates. They are created after
         the rows, so a server that lacks them has not loaded the whole dump.
         """
         self._schema = ""
-        self._last: Table | None = None
+        self._last: QualifiedTableName | None = None
         self._has_comments = False
         # This is the table whose INSERT statement may continue on the next line of the dump.
-        self._filled: Table | None = None
+        self._filled: QualifiedTableName | None = None
         self._is_in_program = False
         self._begun = bytearray()
         self._is_too_long = False
@@ -170,8 +170,8 @@ class RowCounter:
             self._filled = table
             self._count_inserted_rows(table, line.partition(b" VALUES")[2], is_whole=is_whole)
 
-    def _parse_table_detail_line(self, table: Table, line: bytes) -> None:
-        if _UNCOUNTED_ENGINE_PATTERN.match(line):
+    def _parse_table_detail_line(self, table: QualifiedTableName, line: bytes) -> None:
+        if _UNRELIABLE_ROW_COUNT_ENGINE_PATTERN.match(line):
             self.tables[table] = None
             self.partial.pop(table, None)
         elif line.startswith(b"-- Dumping data for table "):
@@ -181,12 +181,14 @@ class RowCounter:
         elif line.startswith(b"-- WHERE: "):
             self.partial[table] = None
 
-    def _resolve_table_name(self, name: bytes) -> Table | None:
+    def _resolve_table_name(self, name: bytes) -> QualifiedTableName | None:
         if self._schema in {"", *SYSTEM_SCHEMAS} or len(self.tables) >= COUNTED_TABLES_MAX:
             return None
-        return Table(self._schema, _unquote_identifier(name))
+        return QualifiedTableName(self._schema, _unquote_identifier(name))
 
-    def _count_inserted_rows(self, table: Table, rows: bytes, *, is_whole: bool) -> None:
+    def _count_inserted_rows(
+        self, table: QualifiedTableName, rows: bytes, *, is_whole: bool
+    ) -> None:
         bare = b"".join(rows.replace(b"\\\\", b"").replace(b"\\'", b"").split(b"'")[::2])
         before = self.tables.get(table, 0)
         count = bare.count(b"),(") + (b"(" in bare)

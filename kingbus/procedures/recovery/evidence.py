@@ -9,24 +9,29 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.recovery.checks import has_current_gtid_table, locally_written_gtids
-from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
+from kingbus.procedures.recovery.checks import (
+    has_complete_gtid_executed_table,
+    locally_written_gtids,
+)
+from kingbus.procedures.recovery.target_status import RestoredServerError, RestoredServerStatus
 from kingbus.recovery.plan import find_missing_gtids, format_gtid_set
-from kingbus.statements.statement import Table
-from kingbus.texts import and_more_suffix, escape_and_truncate
+from kingbus.statements.statement import QualifiedTableName
+from kingbus.texts import escape_and_truncate, format_and_n_more_suffix
 
 NAMES_IN_MESSAGE_MAX: Final = 3
 GTID_SET_CHARS_MAX: Final = 500
 
 
 def match_dumped_table_names(
-    dumped: Collection[Table], found: Collection[Table]
-) -> dict[Table, Table]:
+    dumped: Collection[QualifiedTableName], found: Collection[QualifiedTableName]
+) -> dict[QualifiedTableName, QualifiedTableName]:
     """Map each table of an SQL dump (`dumped`) to the matching table on the restored server
     (`found`), omitting missing tables. The server's name may be in lower case because of
     lower_case_table_names.
     """
-    names = ((table, Table(table.schema.lower(), table.name.lower())) for table in dumped)
+    names = (
+        (table, QualifiedTableName(table.schema.lower(), table.name.lower())) for table in dumped
+    )
     return {
         table: table if table in found else lower
         for table, lower in names
@@ -34,19 +39,21 @@ def match_dumped_table_names(
     }
 
 
-def check_dumped_tables_exist(
-    dumped: Collection[Table], there: Collection[Table], backup: GtidSet
+def require_dumped_tables_exist(
+    dumped: Collection[QualifiedTableName], there: Collection[QualifiedTableName], backup: GtidSet
 ) -> None:
-    """Raise TargetError unless every table in the dump (`dumped`) exists on the restored server.
-    `there` lists the dump's tables that were found on that server.
+    """Raise RestoredServerError unless every table in the dump (`dumped`) exists on the restored
+    server. `there` lists the dump's tables that were found on that server.
     """
     if missing := [str(table) for table in dumped if table not in there]:
         raise _backup_mismatch_error(f"it lacks {format_first_names(missing)}", backup)
 
 
-def check_row_count_matches(table: Table, dumped: int, found: int, backup: GtidSet) -> None:
-    """Raise TargetError unless `table` has the same number of rows on the restored server (`found`)
-    as in the dump (`dumped`).
+def require_row_count_matches_dump(
+    table: QualifiedTableName, dumped: int, found: int, backup: GtidSet
+) -> None:
+    """Raise RestoredServerError unless `table` has the same number of rows on the restored server
+    (`found`) as in the dump (`dumped`).
     """
     if dumped != found:
         raise _backup_mismatch_error(
@@ -56,16 +63,20 @@ def check_row_count_matches(table: Table, dumped: int, found: int, backup: GtidS
         )
 
 
-def check_stored_program_count(kind: str, dumped: int, found: int, backup: GtidSet) -> None:
-    """Raise TargetError if the server has fewer triggers, routines or views than the dump."""
+def require_all_dumped_stored_programs(kind: str, dumped: int, found: int, backup: GtidSet) -> None:
+    """Raise RestoredServerError if the server has fewer triggers, routines or views than the
+    dump.
+    """
     if found < dumped:
         raise _backup_mismatch_error(
             f"the restored server has {found:,} of the dump's {dumped:,} {kind}", backup
         )
 
 
-def check_schemas(kept: Collection[str], found: Collection[str], backup: GtidSet) -> None:
-    """Raise TargetError unless the server has all schemas of a physical backup."""
+def require_backup_schemas_exist(
+    kept: Collection[str], found: Collection[str], backup: GtidSet
+) -> None:
+    """Raise RestoredServerError unless the server has all schemas of a physical backup."""
     there = {schema.lower() for schema in found}
     if missing := [schema for schema in kept if schema.lower() not in there]:
         raise _backup_mismatch_error(
@@ -73,8 +84,8 @@ def check_schemas(kept: Collection[str], found: Collection[str], backup: GtidSet
         )
 
 
-def _backup_mismatch_error(why: str, backup: GtidSet) -> TargetError:
-    return TargetError(
+def _backup_mismatch_error(why: str, backup: GtidSet) -> RestoredServerError:
+    return RestoredServerError(
         f"the server does not hold this backup: {why}",
         hint="check the server's address, or restore the backup again. If the server differs "
         "from the backup on purpose, pass only the backup's GTID set: --backup-gtids "
@@ -82,14 +93,14 @@ def _backup_mismatch_error(why: str, backup: GtidSet) -> TargetError:
     )
 
 
-def gtids_lost_by_reset(status: TargetStatus) -> GtidSet:
+def gtids_lost_by_binlog_reset(status: RestoredServerStatus) -> GtidSet:
     """Return the GTIDs that would be lost by resetting the restored server's binary log (RESET
     MASTER): those in its binlog files, and those that the server wrote itself.
     """
     return status.executed.subtract(status.purged).union(locally_written_gtids(status))
 
 
-def is_older_than_backup(status: TargetStatus, backup: GtidSet) -> bool:
+def is_server_older_than_backup(status: RestoredServerStatus, backup: GtidSet) -> bool:
     """Tell whether the server's GTID set is not empty but lacks transactions of the named backup,
     as if the server had been restored from an older backup.
     """
@@ -98,7 +109,7 @@ def is_older_than_backup(status: TargetStatus, backup: GtidSet) -> bool:
 
 
 def may_reset_binlog(
-    status: TargetStatus, backup: GtidSet, *, holds_dump: bool, is_untouched: bool
+    status: RestoredServerStatus, backup: GtidSet, *, holds_dump: bool, is_untouched: bool
 ) -> bool:
     """Tell whether the restored server's binary log may be deleted, because it contains nothing but
     the statements that loaded the backup.
@@ -106,11 +117,11 @@ def may_reset_binlog(
     `holds_dump` means that the server has exactly the dump's tables, with the same row counts.
     `is_untouched` means that the server's own transactions changed only system tables.
     """
-    logged, own = gtids_lost_by_reset(status), locally_written_gtids(status)
+    logged, own = gtids_lost_by_binlog_reset(status), locally_written_gtids(status)
     has_set = bool(backup) and not find_missing_gtids(status.executed.subtract(own), backup)
     if has_set:
         return holds_dump or is_untouched
-    if is_older_than_backup(status, backup) and has_current_gtid_table(status):
+    if is_server_older_than_backup(status, backup) and has_complete_gtid_executed_table(status):
         return False
     # Allow the reset only if the binlog is empty or holds just the server's own transactions from
     # loading the backup. A binlog with the source's transactions means that the server is a lagging
@@ -118,15 +129,15 @@ def may_reset_binlog(
     return not logged or (own.contains(logged) and (holds_dump or is_untouched))
 
 
-def check_discard_confirmed(status: TargetStatus, discarded: GtidSet | None) -> str:
-    """Before the restored server's binary log is reset, raise TargetError unless `--discard-gtids`
-    (`discarded`) names exactly the GTIDs that the reset deletes. Otherwise return a warning for the
-    final report.
+def require_gtid_discard_confirmed(status: RestoredServerStatus, discarded: GtidSet | None) -> str:
+    """Before the restored server's binary log is reset, raise RestoredServerError unless
+    `--discard-gtids` (`discarded`) names exactly the GTIDs that the reset deletes. Otherwise return
+    a warning for the final report.
     """
-    logged = gtids_lost_by_reset(status) or status.executed
+    logged = gtids_lost_by_binlog_reset(status) or status.executed
     named = format_gtid_set(logged)
     if discarded is None or format_gtid_set(discarded) != named:
-        raise TargetError(
+        raise RestoredServerError(
             "the server's binary log and GTID set would be reset, but nothing shows that it "
             "holds just this backup and no other data. The server "
             f"has {status.user_table_count:,} tables "
@@ -140,8 +151,9 @@ def check_discard_confirmed(status: TargetStatus, discarded: GtidSet | None) -> 
     )
 
 
-def cascaded_tables(
-    changes: Mapping[str, Sequence[str]], keys: Collection[tuple[str, Table, Table]]
+def tables_possibly_changed_by_cascades(
+    changes: Mapping[str, Sequence[str]],
+    keys: Collection[tuple[str, QualifiedTableName, QualifiedTableName]],
 ) -> list[str]:
     """List the child tables that the transactions skipped by a recovery may have changed through
     cascading foreign keys. Such changes have no row events.
@@ -156,6 +168,6 @@ def cascaded_tables(
 
 def format_first_names(names: Sequence[str]) -> str:
     """Format the first few names for a message, followed by the number of remaining names."""
-    return ", ".join(map(escape_and_truncate, names[:NAMES_IN_MESSAGE_MAX])) + and_more_suffix(
-        len(names) - NAMES_IN_MESSAGE_MAX
-    )
+    return ", ".join(
+        map(escape_and_truncate, names[:NAMES_IN_MESSAGE_MAX])
+    ) + format_and_n_more_suffix(len(names) - NAMES_IN_MESSAGE_MAX)

@@ -7,14 +7,14 @@ from collections.abc import Callable
 from kingbus.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.rows.exact_rows import split_raw_row_values
-from kingbus.rows.layout import ROW_EVENTS
+from kingbus.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
 from kingbus.rows.sessions import NULL
 from kingbus.rows.table_maps import decode_table_map
-from kingbus.statements.course import LoggedDdlStatement, SchemaHistory, trace_column_changes
-from kingbus.statements.statement import DELETE, INSERT, Table
+from kingbus.statements.course import LoggedDdlStatement, TableDdlHistory, trace_column_changes
+from kingbus.statements.statement import CHANGE_KIND_DELETE, INSERT, QualifiedTableName
 
 
-class RemovedNullScanner(TransactionReader):
+class NotNullAlterFailurePredictor(TransactionReader):
     """Predicts whether a later ALTER TABLE ... NOT NULL would fail in a recovery that skips
     transactions.
 
@@ -24,22 +24,24 @@ class RemovedNullScanner(TransactionReader):
     """
 
     def __init__(
-        self, course_of: Callable[[str, Table], SchemaHistory], *, is_mariadb: bool
+        self, course_of: Callable[[str, QualifiedTableName], TableDdlHistory], *, is_mariadb: bool
     ) -> None:
         """Prepare to scan the transactions that a recovery skips. Given a GTID and a table, the
         callback `course_of` returns the DDL that changed the table after that transaction.
         """
         super().__init__()
-        self.found: dict[tuple[Table, str], LoggedDdlStatement] = {}
+        self.found: dict[tuple[QualifiedTableName, str], LoggedDdlStatement] = {}
         """Maps each (table, column) that would still contain NULL if the transactions are skipped
         to the later ALTER TABLE that makes the column NOT NULL.
         """
         self._course_of = course_of
         self._is_mariadb = is_mariadb
 
-    def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
+    def _sample_row_event_values(
+        self, table: QualifiedTableName, table_map: bytes, event: bytes
+    ) -> None:
         course = self._course_of(self.gtid, table)
-        kind = ROW_EVENTS[event[EVENT_TYPE_OFFSET]]
+        kind = CHANGE_KIND_BY_ROW_EVENT_TYPE[event[EVENT_TYPE_OFFSET]]
         names = [spec.name for spec in course.initial_columns or ()]
         mapped = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
         for column in trace_column_changes(course.steps, names) if names else ():
@@ -60,6 +62,6 @@ class RemovedNullScanner(TransactionReader):
             elif not (column.old_name or first.is_generated or first.is_nullable is False):
                 # The column was added after these rows were deleted. If the recovery keeps the
                 # rows, no backfill reaches them, so they hold NULL in the new column.
-                has_null = kind == DELETE and first.default in {"", NULL}
+                has_null = kind == CHANGE_KIND_DELETE and first.default in {"", NULL}
             if has_null:
                 self.found[key] = required[0][0]

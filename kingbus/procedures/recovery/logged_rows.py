@@ -13,28 +13,31 @@ from typing import Final
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_OFFSET
-from kingbus.procedures.mistakes.comparison import INEXACT_DUMP_TYPES, shorten_long_literal
+from kingbus.procedures.mistakes.comparison import (
+    TYPES_INEXACT_IN_LOGICAL_BACKUP,
+    shorten_literal_for_comparison,
+)
 from kingbus.procedures.mistakes.log.changes import row_changes_of_event
 from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.rows.definitions import ColumnDefinition
 from kingbus.rows.errors import NotReproducibleInSqlError
-from kingbus.rows.exact_rows import UNLOGGED_VALUE, RowImage
+from kingbus.rows.exact_rows import UNLOGGED_COLUMN_LITERAL, SqlLiteralRowImage
 from kingbus.statements.parser import StatementEffect
-from kingbus.statements.statement import Statement, Table
+from kingbus.statements.statement import ParsedBinlogStatement, QualifiedTableName
 
 SAMPLED_TABLES_MAX: Final = 50
-SAMPLED_ROWS_MAX: Final = 200
+SAMPLED_ROWS_PER_TABLE_MAX: Final = 200
 """The maximum number of rows per table that are taken from the binlog to spot-check a restored
 server. The limit applies separately before and after the server's GTID position.
 """
-KEYLESS_ROWS_MAX: Final = 10
+SAMPLED_KEYLESS_TABLE_ROWS_MAX: Final = 10
 """The maximum number of rows that are spot-checked on a restored server for a table without a
 unique key. The limit is low because each lookup scans the table.
 """
 _ROW_VERSIONS_KEPT_MAX: Final = 8
-_UNPACKED_BYTES_MAX: Final = 8 << 20
+_SAMPLED_UNCOMPRESSED_BYTES_MAX: Final = 8 << 20
 """The maximum number of uncompressed binlog bytes from which sample rows are taken. The limit is
 needed because a compressed transaction may expand to many times its stored size.
 """
@@ -47,12 +50,12 @@ class ExpectedRowState:
     """The values that one row must have on the restored server, according to a row event of the
     transaction `gtid`.
 
-    An empty `image` means that the row must not exist.
+    An empty `expected_row_image` means that the row must not exist.
     """
 
     table_structure: TableStructure
     key: RowKey
-    image: RowImage
+    expected_row_image: SqlLiteralRowImage
     gtid: str
     is_from_later_transaction: bool
     """Whether the restored server's GTID set lacks the transaction `gtid`. If so, the expected
@@ -62,7 +65,7 @@ class ExpectedRowState:
     """A counter that orders the sampled row changes which the restored server has already executed:
     a higher number is a more recent change. It is 0 for a change that the server has not executed.
     """
-    other_versions: list[RowImage] = field(default_factory=list)
+    other_versions: list[SqlLiteralRowImage] = field(default_factory=list)
     """Other values that the binlog shows for this row, nearest in time first: older values if the
     restored server has executed the transaction `gtid`, and otherwise newer values. A server that
     has one of them is not at its claimed GTID position.
@@ -83,7 +86,7 @@ class BinlogRowSampler(TransactionReader):
     """
 
     def __init__(
-        self, shape_of: Callable[[Table], TableStructure | None], *, is_mariadb: bool
+        self, shape_of: Callable[[QualifiedTableName], TableStructure | None], *, is_mariadb: bool
     ) -> None:
         super().__init__()
         self.is_later = False
@@ -93,12 +96,12 @@ class BinlogRowSampler(TransactionReader):
         """
         self._count = 0
         self._shape_of = shape_of
-        self._shapes: dict[Table, TableStructure | None] = {}
-        self._columns: dict[Table, list[ColumnDefinition]] = {}
+        self._shapes: dict[QualifiedTableName, TableStructure | None] = {}
+        self._columns: dict[QualifiedTableName, list[ColumnDefinition]] = {}
         self._decoders = RowDecoderCache(self._columns, is_mariadb=is_mariadb)
-        self._earlier: dict[Table, dict[RowKey, ExpectedRowState]] = {}
-        self._later: dict[Table, dict[RowKey, ExpectedRowState]] = {}
-        self._hidden: set[Table] = set()
+        self._earlier: dict[QualifiedTableName, dict[RowKey, ExpectedRowState]] = {}
+        self._later: dict[QualifiedTableName, dict[RowKey, ExpectedRowState]] = {}
+        self._hidden: set[QualifiedTableName] = set()
         self._is_over = False
         self._bytes = 0
 
@@ -129,42 +132,46 @@ class BinlogRowSampler(TransactionReader):
     def _handle_event(self, event: bytes) -> None:
         type_ = event[EVENT_TYPE_OFFSET]
         self._bytes += len(event)
-        if self._bytes > _UNPACKED_BYTES_MAX or type_ == EventType.INCIDENT:
-            self._discard_all_tables()
+        if self._bytes > _SAMPLED_UNCOMPRESSED_BYTES_MAX or type_ == EventType.INCIDENT:
+            self._exclude_all_tables_from_sample()
         if not self._is_over:
             super()._handle_event(event)
 
-    def _read_statement(self, statement: Statement) -> None:
+    def _read_statement(self, statement: ParsedBinlogStatement) -> None:
         # Discard the sampled rows if a statement makes them unreliable. A change that is logged as
         # a statement may affect any table, rows before a ROLLBACK may be void, and the rows of an
         # XA transaction take effect only at a later XA COMMIT.
-        is_blind = statement.effect is StatementEffect.WRITES or statement.has_unknown_tables
+        is_blind = (
+            statement.effect is StatementEffect.WRITES or statement.may_change_unlisted_tables
+        )
         if is_blind or statement.verb in {"XA", "ROLLBACK"}:
-            self._discard_all_tables()
+            self._exclude_all_tables_from_sample()
         elif statement.effect > StatementEffect.ADMINISTERS:
             for table in statement.tables:
-                self._discard_table(table)
+                self._exclude_table_from_sample(table)
 
-    def _discard_all_tables(self) -> None:
+    def _exclude_all_tables_from_sample(self) -> None:
         self._bytes, self._is_over = 0, self.is_later
         if not self.is_later:
             self._earlier.clear()
 
-    def _discard_table(self, table: Table) -> None:
+    def _exclude_table_from_sample(self, table: QualifiedTableName) -> None:
         if self.is_later:
             self._hidden.add(table)
         else:
             for each in list(filter(table.may_be_same_table, self._earlier)):
                 del self._earlier[each]
 
-    def _cached_table_structure(self, table: Table) -> TableStructure | None:
+    def _cached_table_structure(self, table: QualifiedTableName) -> TableStructure | None:
         if table not in self._shapes and len(self._columns) < SAMPLED_TABLES_MAX:
             shape = self._shapes[table] = self._shape_of(table)
             if shape is not None:
                 self._columns[table] = list(shape.columns)
         return self._shapes.get(table)
 
-    def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
+    def _sample_row_event_values(
+        self, table: QualifiedTableName, table_map: bytes, event: bytes
+    ) -> None:
         if (
             any(map(table.may_be_same_table, self._hidden))
             or (shape := self._cached_table_structure(table)) is None
@@ -172,16 +179,16 @@ class BinlogRowSampler(TransactionReader):
             return
         try:
             decoder = self._decoders.decoder_for_table_map(table, table_map)
-            (rows,) = decoder.decode_all([event])
+            (rows,) = decoder.decode_row_events([event])
         except (NotReproducibleInSqlError, MalformedEventError):
-            self._discard_table(table)
+            self._exclude_table_from_sample(table)
             return
         names = [column.name.lower() for column in decoder.columns]
         places = [names.index(name) for name in shape.key]
         for before, after in row_changes_of_event(rows):
             old, new = (tuple(each[at] for at in places if each) for each in (before, after))
             if "" in (*old, *new) or self.gtid in self.unsure:
-                self._discard_table(table)
+                self._exclude_table_from_sample(table)
                 return
             if old == new:
                 self._record_sampled_row(shape, old, before, after)
@@ -192,16 +199,23 @@ class BinlogRowSampler(TransactionReader):
                 self._record_sampled_row(shape, new, [], after)
 
     def _record_sampled_row(
-        self, shape: TableStructure, key: RowKey, before: RowImage, after: RowImage
+        self,
+        shape: TableStructure,
+        key: RowKey,
+        before: SqlLiteralRowImage,
+        after: SqlLiteralRowImage,
     ) -> None:
-        gtid, room = self.gtid, SAMPLED_ROWS_MAX if shape.key_index_name else KEYLESS_ROWS_MAX
+        gtid, room = (
+            self.gtid,
+            SAMPLED_ROWS_PER_TABLE_MAX if shape.key_index_name else SAMPLED_KEYLESS_TABLE_ROWS_MAX,
+        )
         if self.is_later:
             rows = self._later.setdefault(shape.table, {})
             if key not in rows and len(rows) < room:
                 rows[key] = ExpectedRowState(
                     table_structure=shape,
                     key=key,
-                    image=before,
+                    expected_row_image=before,
                     gtid=gtid,
                     is_from_later_transaction=True,
                 )
@@ -216,7 +230,7 @@ class BinlogRowSampler(TransactionReader):
         rows[key] = ExpectedRowState(
             table_structure=shape,
             key=key,
-            image=after,
+            expected_row_image=after,
             gtid=gtid,
             is_from_later_transaction=False,
             change_sequence_number=self._count,
@@ -226,7 +240,7 @@ class BinlogRowSampler(TransactionReader):
             del rows[next(iter(rows))]
 
 
-def with_comparable_key(shape: TableStructure) -> TableStructure | None:
+def table_structure_with_lookup_key(shape: TableStructure) -> TableStructure | None:
     """Return the table's definition with a `key` that can match binlog rows to the rows of a
     restored server, or None if no columns are suitable.
 
@@ -234,7 +248,9 @@ def with_comparable_key(shape: TableStructure) -> TableStructure | None:
     dump exactly, unlike FLOAT or JSON. If the table's unique key is unsuitable, all suitable
     columns serve as the key, and `key_index_name` is empty.
     """
-    unsure = {each.name.lower() for each in shape.columns if each.type in INEXACT_DUMP_TYPES}
+    unsure = {
+        each.name.lower() for each in shape.columns if each.type in TYPES_INEXACT_IN_LOGICAL_BACKUP
+    }
     unsure |= _columns_set_by_cascades(shape)
     if shape.key and unsure.isdisjoint(shape.key):
         return shape
@@ -245,22 +261,25 @@ def with_comparable_key(shape: TableStructure) -> TableStructure | None:
     return replace(shape, key=key, key_index_name="") if key else None
 
 
-def is_row_state_certain(row: ExpectedRowState) -> bool:
+def is_row_presence_provable(row: ExpectedRowState) -> bool:
     """Tell whether the binlog proves that a sampled row must be present, or must be absent, on the
     restored server.
 
     A cascading delete is not logged, and may have removed the row unnoticed. In a table without a
     unique key only presence can be proved, because a deleted row may have a duplicate.
     """
-    if not (row.table_structure.key_index_name or row.image):
+    if not (row.table_structure.key_index_name or row.expected_row_image):
         return False
     may_vanish = any(
-        key.on_delete not in {"", "SET NULL"} for key in row.table_structure.foreign_keys_to_parents
+        key.on_delete_rule not in {"", "SET NULL"}
+        for key in row.table_structure.foreign_keys_to_parents
     )
-    return not may_vanish or bool(row.image) == row.is_from_later_transaction
+    return not may_vanish or bool(row.expected_row_image) == row.is_from_later_transaction
 
 
-def lookup_values(row: ExpectedRowState, image: RowImage) -> RowImage:
+def row_lookup_column_values(
+    row: ExpectedRowState, image: SqlLiteralRowImage
+) -> SqlLiteralRowImage:
     """Return the column values with which to look up the row image `image` on the restored server.
 
     If the image is empty because the row does not exist, only the key's values are filled in.
@@ -271,9 +290,9 @@ def lookup_values(row: ExpectedRowState, image: RowImage) -> RowImage:
         _columns_set_by_cascades(row.table_structure),
     )
     names = [each.name.lower() for each in row.table_structure.columns if not each.is_hidden]
-    values = image or [key.get(name, UNLOGGED_VALUE) for name in names]
+    values = image or [key.get(name, UNLOGGED_COLUMN_LITERAL) for name in names]
     return [
-        UNLOGGED_VALUE if name in unlogged else shorten_long_literal(value)
+        UNLOGGED_COLUMN_LITERAL if name in unlogged else shorten_literal_for_comparison(value)
         for name, value in zip(names, values, strict=True)
     ]
 
@@ -283,6 +302,6 @@ def _columns_set_by_cascades(shape: TableStructure) -> set[str]:
     setting = (
         key
         for key in shape.foreign_keys_to_parents
-        if key.on_update or key.on_delete not in {"", "CASCADE"}
+        if key.on_update_rule or key.on_delete_rule not in {"", "CASCADE"}
     )
     return {name for key in setting for name in key.columns}

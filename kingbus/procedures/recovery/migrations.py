@@ -13,29 +13,29 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.procedures.mistakes.columns.former_types import (
     definition_from_ddl,
+    describe_lossy_type_change,
     is_wider_integer,
     keeps_enum_member_numbers,
-    value_loss_reason,
 )
 from kingbus.procedures.mistakes.data_migrations import DataMigrationFinder, SuspectedDataMigration
-from kingbus.procedures.mistakes.history import RelayLogClient
-from kingbus.procedures.mistakes.log.found import FoundTransaction, is_in_gtid_set
+from kingbus.procedures.mistakes.history import StoredBinlogApiClient
+from kingbus.procedures.mistakes.log.found import BinlogSearchResult, is_in_gtid_set
 from kingbus.procedures.mistakes.log.later_ddl import LoggedDdl
 from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 from kingbus.procedures.mistakes.migrations import read_ddl_timeline
 from kingbus.procedures.mistakes.selection import TransactionSelection
 from kingbus.procedures.mistakes.summary import SelectionSummary
-from kingbus.procedures.recovery.kept_nulls import RemovedNullScanner
-from kingbus.procedures.recovery.planning import abandoned_gtids_of_plan
+from kingbus.procedures.recovery.kept_nulls import NotNullAlterFailurePredictor
+from kingbus.procedures.recovery.planning import gtids_lost_in_source_change
 from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.recovery.dependence import INDIRECT_STATEMENT_KIND
 from kingbus.recovery.plan import find_missing_gtids
 from kingbus.rows.definitions import ColumnDefinition
 from kingbus.rows.table_maps import decode_table_map
 from kingbus.statements.alterations import analyze_ddl_effects
-from kingbus.statements.course import SchemaHistory
+from kingbus.statements.course import TableDdlHistory
 from kingbus.statements.history import TableHistory
-from kingbus.statements.statement import INSERT, Table, read_statement
+from kingbus.statements.statement import INSERT, QualifiedTableName, parse_statement_text
 from kingbus.texts import escape_and_truncate
 
 
@@ -57,20 +57,20 @@ class MigrationFindings:
     data_migrations: Sequence[SuspectedDataMigration] = ()
 
 
-def gtids_up_to_recovery_end(history: RelayLogClient, plan: RecoveryPlanData) -> GtidSet:
+def gtids_up_to_recovery_target(history: StoredBinlogApiClient, plan: RecoveryPlanData) -> GtidSet:
     """Return the GTIDs that the relay has received up to the recovery's target, including those
     that the recovery skips.
     """
-    received = history.fetch_received_gtids().subtract(abandoned_gtids_of_plan(plan))
+    received = history.fetch_received_gtids().subtract(gtids_lost_in_source_change(plan))
     return received.subtract(find_missing_gtids(GtidSet.parse(plan["end"]), received))
 
 
-def read_migrations(
-    history: RelayLogClient,
+def find_migrations_affected_by_skipping(
+    history: StoredBinlogApiClient,
     target: RestoredServer | None,
     plan: RecoveryPlanData,
     left_out: GtidSet,
-    wanted: Callable[[Table], bool],
+    wanted: Callable[[QualifiedTableName], bool],
 ) -> MigrationFindings:
     """For a recovery that skips unwanted transactions, find later ALTER TABLE statements and data
     migrations that may miss or damage the rows which skipping preserves.
@@ -84,16 +84,19 @@ def read_migrations(
     own = history.find_selected_transactions(
         TransactionSelection(gtids=left_out), SelectionSummary(), GtidSet()
     )
-    everything = gtids_up_to_recovery_end(history, plan)
+    everything = gtids_up_to_recovery_target(history, plan)
     applied = everything.subtract(left_out)
-    ignores_case, is_mariadb = bool(target and target.ignores_case()), plan["flavor"] == MARIADB
+    ignores_case, is_mariadb = (
+        bool(target and target.has_case_insensitive_table_names()),
+        plan["flavor"] == MARIADB,
+    )
     timeline = read_ddl_timeline(history, own, names, applied, ignores_case=ignores_case)
     harmed = {
         name
         for kind in changes.keys() - {INSERT, INDIRECT_STATEMENT_KIND}
         for name in changes[kind]
     }
-    courses = _schema_histories(timeline, harmed)
+    courses = _ddl_histories_of_tables(timeline, harmed)
 
     ahead = find_missing_gtids(GtidSet.parse(plan["from"]), everything)
     schemas = {name.partition(".")[0] for name in names}
@@ -101,7 +104,7 @@ def read_migrations(
         history.find_ddl_in_gtid_set(ahead.subtract(left_out)), schemas
     )
     folded = {name.casefold() for name in names}
-    named = {table for ddl in logged for table in ddl.statement.tables}
+    named = {table for ddl in logged for table in ddl.parsed_statement.tables}
     tables = {table for table in named if str(table).casefold() in folded and wanted(table)}
     followed = tables.union(*(course.table_names for course in courses))
     defined = (
@@ -115,11 +118,13 @@ def read_migrations(
     )
     known = DdlTimeline([*defined, *logged], ignores_case=ignores_case)
 
-    def course_of(hit: FoundTransaction, table: Table) -> SchemaHistory:
-        return known.schema_history(table, known.ddl_position_of(hit, len(defined)))
+    def course_of(hit: BinlogSearchResult, table: QualifiedTableName) -> TableDdlHistory:
+        return known.schema_history(table, known.count_ddl_before_transaction(hit, len(defined)))
 
-    def columns_of(hit: FoundTransaction, table: Table, table_map: bytes) -> Sequence[str]:
-        course = timeline.schema_history(table, timeline.ddl_position_of(hit))
+    def columns_of(
+        hit: BinlogSearchResult, table: QualifiedTableName, table_map: bytes
+    ) -> Sequence[str]:
+        course = timeline.schema_history(table, timeline.count_ddl_before_transaction(hit))
         columns = decode_table_map(memoryview(table_map), is_mariadb=is_mariadb).columns
         former = [each.name for each in columns if each.has_logged_name]
         # The restored server's table definition can name the columns of an older row event only if
@@ -143,16 +148,19 @@ def read_migrations(
         migration
         for course in courses
         if course.table and wanted(course.table)
-        for migration in finder.find(course, own[0])
+        for migration in finder.find_later_migrations_of_table(course, own[0])
     ]
     if not (target and tables):
         return MigrationFindings(data_migrations=of_data)
     blank = ColumnDefinition(
         name="", type="", mysql_version=() if is_mariadb else target.dialect.version
     )
-    start, is_ahead = known.ddl_position_of(own[0], len(defined)), ahead.contains(left_out)
+    start, is_ahead = (
+        known.count_ddl_before_transaction(own[0], len(defined)),
+        ahead.contains(left_out),
+    )
     by_gtid = {hit["gtid"]: hit for hit in own}
-    nulls = RemovedNullScanner(
+    nulls = NotNullAlterFailurePredictor(
         lambda gtid, table: course_of(by_gtid[gtid], table), is_mariadb=is_mariadb
     )
     if is_ahead and any(_ddl_makes_column_not_null(ddl, tables) for ddl in known.ddl[start:]):
@@ -184,18 +192,18 @@ def read_migrations(
                 ),
             )
             for point, ddl in enumerate(known.ddl[start:], start)
-            for table in tables.intersection(ddl.statement.tables)
-            for doubt in _lossy_column_changes(known.tables, table, point, blank)
+            for table in tables.intersection(ddl.parsed_statement.tables)
+            for doubt in _describe_lossy_column_changes(known.tables, table, point, blank)
         ],
     )
 
 
-def _schema_histories(timeline: DdlTimeline, names: set[str]) -> list[SchemaHistory]:
+def _ddl_histories_of_tables(timeline: DdlTimeline, names: set[str]) -> list[TableDdlHistory]:
     """Return the DDL history of each table that has had one of these `names` at any time since the
     first skipped transaction.
     """
-    courses: dict[Table, SchemaHistory] = {}
-    tables = [Table(*name.split(".", 1)) for name in sorted(names)]
+    courses: dict[QualifiedTableName, TableDdlHistory] = {}
+    tables = [QualifiedTableName(*name.split(".", 1)) for name in sorted(names)]
     for point in range(timeline.start, timeline.tables.now + 1):
         for table in list(tables):
             if timeline.tables.get_table_name_at(table, point, point):
@@ -205,11 +213,11 @@ def _schema_histories(timeline: DdlTimeline, names: set[str]) -> list[SchemaHist
     return list(courses.values())
 
 
-def _ddl_makes_column_not_null(ddl: LoggedDdl, tables: set[Table]) -> bool:
+def _ddl_makes_column_not_null(ddl: LoggedDdl, tables: set[QualifiedTableName]) -> bool:
     changes = (
         ()
-        if tables.isdisjoint(ddl.statement.tables)
-        else analyze_ddl_effects(ddl.statement).columns
+        if tables.isdisjoint(ddl.parsed_statement.tables)
+        else analyze_ddl_effects(ddl.parsed_statement).columns
     )
     return any(
         each.old_name and each.new_definition and each.new_definition.is_nullable is False
@@ -218,7 +226,7 @@ def _ddl_makes_column_not_null(ddl: LoggedDdl, tables: set[Table]) -> bool:
 
 
 def _read_create_table_statements(
-    target: RestoredServer, tables: set[Table], ahead: DdlTimeline
+    target: RestoredServer, tables: set[QualifiedTableName], ahead: DdlTimeline
 ) -> Iterator[LoggedDdl]:
     """Yield the restored server's CREATE TABLE statement for each of `tables`, in the form of a
     logged DDL statement that precedes all others.
@@ -226,19 +234,19 @@ def _read_create_table_statements(
     `ahead` holds the DDL that the recovery will apply, and is used to find a table that the server
     has under another name.
     """
-    for table in target.tables() & {
+    for table in target.list_user_tables() & {
         name for each in tables for name in ahead.tables.get_all_table_names(each)
     }:
         # Skip tables such as MEMORY tables, for which no structure is returned. SHOW CREATE TABLE
         # would open a MEMORY table, and the server would then log a transaction that empties it.
         if target.read_table_structure(table):
-            statement = read_statement(target.definition(table), table.schema)
-            if not statement.is_unreadable:
+            statement = parse_statement_text(target.show_create_table(table), table.schema)
+            if not statement.is_unparsable:
                 yield LoggedDdl({"gtid": ""}, b"", statement, None)
 
 
-def _lossy_column_changes(
-    known: TableHistory, table: Table, point: int, blank: ColumnDefinition
+def _describe_lossy_column_changes(
+    known: TableHistory, table: QualifiedTableName, point: int, blank: ColumnDefinition
 ) -> Iterator[str]:
     """Yield a description of each column of `table` whose stored values may be altered by the DDL
     statement at index `point` of the history `known`, for example because its type is narrowed.
@@ -258,7 +266,7 @@ def _lossy_column_changes(
         # Do not warn about a change to a wider integer type. Only a negative value could be lost,
         # in a change to unsigned, and that either stops replication or is detected when the
         # recovered rows are verified.
-        reason = "" if is_wider_integer(*types) else value_loss_reason(*types)
+        reason = "" if is_wider_integer(*types) else describe_lossy_type_change(*types)
         if not (
             reason or keeps_enum_member_numbers(old.enum_or_set_members, new.enum_or_set_members)
         ):

@@ -10,11 +10,11 @@ from itertools import chain
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.mistakes.history import RelayLogClient, format_table_patterns
+from kingbus.procedures.mistakes.history import StoredBinlogApiClient, format_table_search_parameter
 from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
-from kingbus.procedures.mistakes.log.found import FoundTransaction
+from kingbus.procedures.mistakes.log.found import BinlogSearchResult
 from kingbus.procedures.mistakes.log.timeline import DdlTimeline
-from kingbus.procedures.mistakes.lookups import RowLookup
+from kingbus.procedures.mistakes.lookups import RestoredServerRowLookup
 from kingbus.procedures.mistakes.migrations import read_ddl_timeline
 from kingbus.procedures.mistakes.row_files import (
     list_rows_needing_backfill,
@@ -27,11 +27,15 @@ from kingbus.procedures.recovery.evidence import format_first_names
 from kingbus.procedures.recovery.migrations import MigrationFindings
 from kingbus.procedures.recovery.samples import SAMPLED_TRANSACTIONS_MAX
 from kingbus.procedures.recovery.target import RestoredServer
-from kingbus.procedures.recovery.touched_rows import TouchedRows
+from kingbus.procedures.recovery.touched_rows import UnwantedRowChangeCollector
 from kingbus.rows.definitions import ColumnDefinition
 from kingbus.rows.errors import NotReproducibleInSqlError
-from kingbus.rows.exact_rows import ExactTable
-from kingbus.statements.statement import DELETE, Statement, Table
+from kingbus.rows.exact_rows import TableRowLiteralDecoder
+from kingbus.statements.statement import (
+    CHANGE_KIND_DELETE,
+    ParsedBinlogStatement,
+    QualifiedTableName,
+)
 from kingbus.texts import escape_and_truncate
 
 _GTID_RANGES_PER_SEARCH_MAX: Final = 100
@@ -40,7 +44,9 @@ short enough.
 """
 
 
-def find_first_transactions(history: RelayLogClient, gtids: GtidSet) -> list[FoundTransaction]:
+def find_oldest_transactions(
+    history: StoredBinlogApiClient, gtids: GtidSet
+) -> list[BinlogSearchResult]:
     """Search the relay's binlog for the oldest transactions of `gtids`, and return up to
     `SAMPLED_TRANSACTIONS_MAX` of them, oldest first.
     """
@@ -59,12 +65,12 @@ class RecoveredRowsCheck:
 
     def __init__(
         self,
-        history: RelayLogClient,
+        history: StoredBinlogApiClient,
         target: RestoredServer,
-        wanted: Callable[[Table], bool],
+        wanted: Callable[[QualifiedTableName], bool],
         *,
         has_backup: bool,
-        precedes: Callable[[FoundTransaction], bool],
+        precedes: Callable[[BinlogSearchResult], bool],
     ) -> None:
         """Prepare to check the recovered server `target`. The callback `precedes` tells whether the
         restored backup is known to be older than a given transaction.
@@ -75,23 +81,25 @@ class RecoveredRowsCheck:
         written.
         """
         self._precedes = precedes
-        self.rows: Counter[Table] = Counter()
+        self.rows: Counter[QualifiedTableName] = Counter()
         """For each table, the number of rows that have been checked on the recovered server."""
         self._history = history
         self._target = target
         self._wanted = wanted
         self._has_backup = has_backup
 
-    def check_next_not_applied(self, gtid: GtidSet, *, compares_rows: bool) -> Iterator[str]:
+    def warn_if_stop_transaction_applied(
+        self, gtid: GtidSet, *, compares_rows: bool
+    ) -> Iterator[str]:
         """Yield warnings if the recovered server's data shows the effects of the transaction
         `gtid`, before which the recovery was to stop (`--before`). The backup may already have
         contained that transaction.
         """
-        found = find_first_transactions(self._history, gtid) if self._has_backup else []
-        tables = _TableResolver(
+        found = find_oldest_transactions(self._history, gtid) if self._has_backup else []
+        tables = _RenamedTableResolver(
             self._target, found, DdlTimeline(), lambda table: compares_rows and self._wanted(table)
         )
-        with closing(TouchedRows(tables.find_table_and_decoder)) as touched:
+        with closing(UnwantedRowChangeCollector(tables.find_table_and_decoder)) as touched:
             self._history.stream_transactions(found, touched)
             yield from self._warn_of_emptied_tables(touched)
             for shape in touched.shapes.values():
@@ -114,7 +122,7 @@ class RecoveredRowsCheck:
             found,
             summary.tables,
             applied,
-            ignores_case=target.ignores_case(),
+            ignores_case=target.has_case_insensitive_table_names(),
             known=migrations.earlier_ddl,
         )
         if timeline.unseen:
@@ -122,9 +130,9 @@ class RecoveredRowsCheck:
                 "the tables that the skipped transactions changed could not be followed through "
                 f"later DDL: {timeline.unseen}"
             )
-        tables = _TableResolver(target, found, timeline, self._wanted)
-        present = set(filter(self._wanted, target.tables()))
-        with closing(TouchedRows(tables.find_table_and_decoder)) as touched:
+        tables = _RenamedTableResolver(target, found, timeline, self._wanted)
+        present = set(filter(self._wanted, target.list_user_tables()))
+        with closing(UnwantedRowChangeCollector(tables.find_table_and_decoder)) as touched:
             history.stream_transactions(found, touched)
             yield from self._warn_of_emptied_tables(touched)
             for shape in touched.shapes.values():
@@ -132,7 +140,9 @@ class RecoveredRowsCheck:
             if any(each.table in touched.shapes for each in migrations.data_migrations):
                 rows = (
                     list_rows_needing_backfill(
-                        shape, migrations.data_migrations, touched.former_rows(shape.table)
+                        shape,
+                        migrations.data_migrations,
+                        touched.iter_rows_before_unwanted_changes(shape.table),
                     )
                     for shape in touched.shapes.values()
                 )
@@ -142,15 +152,15 @@ class RecoveredRowsCheck:
                 f"the rows of {escape_and_truncate(str(table))} that the mistake touched could "
                 f"not be compared with the recovered server: {touched.unread[table]}"
             )
-        if children := sorted({str(key.child) for key in touched.repointed}):
+        if children := sorted({str(key.child_table) for key in touched.repointed}):
             yield (
                 "the recovery skipped transactions, and what is left out changed keys to which "
                 f"{format_first_names(children)} refers by a "
                 "foreign key. Child rows that were written "
                 "afterwards may now belong to another parent"
             )
-        for child in {key.child for key in touched.orphaned if key.on_delete} & present:
-            if _table_was_replaced(timeline, child):
+        for child in {key.child_table for key in touched.orphaned if key.on_delete_rule} & present:
+            if _was_table_swapped_in_by_rename(timeline, child):
                 yield (
                     f"{escape_and_truncate(str(child))} was replaced by a copy after the skipped "
                     "transactions, as in an online schema change, so it lacks any rows that "
@@ -158,12 +168,12 @@ class RecoveredRowsCheck:
                 )
         for parent, child in self._find_cascading_parents(touched, present).items():
             former = timeline.former_table_name(parent, timeline.start) or parent
-            names = format_table_patterns(
+            names = format_table_search_parameter(
                 timeline.schema_history(former, timeline.start).table_names
             )
             if hit := next(
                 history.iter_transactions_after(
-                    found[0], applied, page=1, table=names, kind=DELETE
+                    found[0], applied, page=1, table=names, kind=CHANGE_KIND_DELETE
                 ),
                 None,
             ):
@@ -174,7 +184,7 @@ class RecoveredRowsCheck:
                     "recovery should have brought back"
                 )
 
-    def _warn_of_emptied_tables(self, touched: TouchedRows) -> Iterator[str]:
+    def _warn_of_emptied_tables(self, touched: UnwantedRowChangeCollector) -> Iterator[str]:
         for gtid, statement in touched.removals if self._has_backup else ():
             if gone := _list_emptied_tables(self._target, statement, self._wanted):
                 yield (
@@ -186,21 +196,21 @@ class RecoveredRowsCheck:
 
     def _warn_of_differing_rows(
         self,
-        touched: TouchedRows,
+        touched: UnwantedRowChangeCollector,
         shape: TableStructure,
-        related: set[Table],
-        first: FoundTransaction,
+        related: set[QualifiedTableName],
+        first: BinlogSearchResult,
     ) -> Iterator[str]:
         """Verify that the rows of one table that the unwanted transactions changed have their
         earlier values on the recovered server, and yield a warning for the first difference.
 
         Also warn of rows that lack their foreign key parent, if both tables are in `related`.
         """
-        lookup = RowLookup(self._target.query_with_long_timeout, shape)
+        lookup = RestoredServerRowLookup(self._target.query_with_long_timeout, shape)
         keys = [
             key
             for key in (*shape.foreign_keys_to_parents, *shape.foreign_keys_from_children)
-            if {key.child, key.parent} <= related
+            if {key.child_table, key.parent_table} <= related
         ]
         results = touched.iter_written_row_batches(shape.table) if self._has_backup else iter(())
         are_there = (not any(lookup.find_unrestored_rows(rows)) for rows in results)
@@ -222,17 +232,18 @@ class RecoveredRowsCheck:
                 )
                 return
             for key in keys:
-                for value in lookup.find_rows_without_parent(rows, key):
+                for value in lookup.find_orphaned_foreign_key_value(rows, key):
                     yield (
                         "because the unwanted transactions were left out, rows of "
-                        f"{escape_and_truncate(str(key.child))} lack their parent in "
-                        f"{escape_and_truncate(str(key.parent))}, such as the rows that refer to "
+                        f"{escape_and_truncate(str(key.child_table))} lack their parent in "
+                        f"{escape_and_truncate(str(key.parent_table))}, "
+                        "such as the rows that refer to "
                         f"the key {value}"
                     )
                     return
         if (
             self._has_backup
-            and touched.only_deleted_keyless_rows(shape.table)
+            and touched.is_keyless_with_only_deletes(shape.table)
             and not self._precedes(first)
         ):
             count = f"SELECT COUNT(*) FROM {quote_table_name(shape.table)}"  # noqa: S608
@@ -244,34 +255,36 @@ class RecoveredRowsCheck:
             )
 
     def _find_cascading_parents(
-        self, touched: TouchedRows, present: set[Table]
-    ) -> dict[Table, Table]:
+        self, touched: UnwantedRowChangeCollector, present: set[QualifiedTableName]
+    ) -> dict[QualifiedTableName, QualifiedTableName]:
         """Find the parent tables from which a later DELETE could cascade to recovered rows that
         cannot be verified. Map each such parent to an affected child table.
 
         Rows cannot be verified if the skipped transactions had removed them without row events: by
         a cascade, a TRUNCATE or a DROP.
         """
-        children = {key.child for key in touched.orphaned if key.on_delete} - touched.shapes.keys()
+        children = {
+            key.child_table for key in touched.orphaned if key.on_delete_rule
+        } - touched.shapes.keys()
         for _, statement in touched.removals:
             children.update(filter(statement.may_change_table, present))
         keys = [
             key
-            for key in self._target.foreign_keys()
-            if key.on_delete and key not in touched.orphaned
+            for key in self._target.list_foreign_keys()
+            if key.on_delete_rule and key not in touched.orphaned
         ]
-        found: dict[Table, Table] = {}
+        found: dict[QualifiedTableName, QualifiedTableName] = {}
         below = {child: child for child in children & present}
         while below := {
-            key.parent: below[key.child]
+            key.parent_table: below[key.child_table]
             for key in keys
-            if key.child in below and key.parent not in found
+            if key.child_table in below and key.parent_table not in found
         }:
             found |= below
         return found
 
 
-class _TableResolver:
+class _RenamedTableResolver:
     """Finds the table on the recovered server that corresponds to a row event of the unwanted
     transactions `found`, following later renames.
     """
@@ -279,30 +292,30 @@ class _TableResolver:
     def __init__(
         self,
         target: RestoredServer,
-        found: Sequence[FoundTransaction],
+        found: Sequence[BinlogSearchResult],
         timeline: DdlTimeline,
-        wanted: Callable[[Table], bool],
+        wanted: Callable[[QualifiedTableName], bool],
     ) -> None:
         self._timeline = timeline
         self._wanted = wanted
         self._shape_of = cache(target.read_table_structure)
-        self._present = cache(target.tables)
-        self._columns: dict[Table, Sequence[ColumnDefinition]] = {}
+        self._present = cache(target.list_user_tables)
+        self._columns: dict[QualifiedTableName, Sequence[ColumnDefinition]] = {}
         self._decoders = RowDecoderCache(
             self._columns, timeline, is_mariadb=target.dialect.is_mariadb
         )
         self._found = {hit["gtid"]: hit for hit in found}
 
     def find_table_and_decoder(
-        self, gtid: str, logged: Table, table_map: bytes
-    ) -> tuple[TableStructure, ExactTable] | None:
+        self, gtid: str, logged: QualifiedTableName, table_map: bytes
+    ) -> tuple[TableStructure, TableRowLiteralDecoder] | None:
         """For a row event that the transaction `gtid` logged for the table `logged`, return that
         table's current definition on the recovered server, and a decoder for the event.
 
         Return None if the table was dropped or is not being recovered. Raises
         NotReproducibleInSqlError.
         """
-        point = self._timeline.ddl_position_of(self._found[gtid], self._timeline.start)
+        point = self._timeline.count_ddl_before_transaction(self._found[gtid], self._timeline.start)
         table = self._timeline.current_table_name(logged, point)
         if table is None or not self._wanted(table):
             return None
@@ -317,7 +330,7 @@ class _TableResolver:
         return shape, self._decoders.decoder_for_table_map(table, table_map, point)
 
 
-def _table_was_replaced(timeline: DdlTimeline, table: Table) -> bool:
+def _was_table_swapped_in_by_rename(timeline: DdlTimeline, table: QualifiedTableName) -> bool:
     """Tell whether `table` took over another table's name after the first skipped transaction, as
     the copy made by an online schema change does.
     """
@@ -330,12 +343,14 @@ def _table_was_replaced(timeline: DdlTimeline, table: Table) -> bool:
 
 
 def _list_emptied_tables(
-    target: RestoredServer, statement: Statement, wanted: Callable[[Table], bool]
+    target: RestoredServer,
+    statement: ParsedBinlogStatement,
+    wanted: Callable[[QualifiedTableName], bool],
 ) -> list[str]:
     """List the tables named in a TRUNCATE or DROP `statement` that are empty or missing on the
     recovered server. Such tables suggest that the unwanted statement was applied after all.
     """
-    named, present = list(filter(wanted, statement.tables)), target.tables_and_sequences()
+    named, present = list(filter(wanted, statement.tables)), target.list_user_tables_and_sequences()
     if statement.verb == "TRUNCATE":
         present.difference_update(
             target.list_empty_tables(

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.recovery.target_status import TargetError
+from kingbus.procedures.recovery.target_status import RestoredServerError
 from kingbus.servers.replica_status import ReplicaStatus
 
 NODE_UNREACHABLE_SECONDS_MAX: Final = 15.0
@@ -32,12 +32,13 @@ class RelayNodeSelector:
     def current_address(self) -> Address:
         return self._addresses[self._at]
 
-    def switch_if_unreachable(self, replication: ReplicaStatus, *, now: float) -> str:
+    def switch_node_if_unreachable(self, replication: ReplicaStatus, *, now: float) -> str:
         """If the restored server has been unable to connect to the current kingbus node for too
         long, select the next node and return the reason. Otherwise return "".
 
-        A timeout is used because a hanging node causes no replication error. Raises TargetError if
-        the server has never reached any node, or if all nodes refuse its login.
+        A timeout is used because a hanging node causes no replication error. Raises
+        RestoredServerError if the server has never reached any node, or if all nodes refuse its
+        login.
         """
         if replication.receives == "Yes":
             self._was_reached, self._denied = True, 0
@@ -49,14 +50,14 @@ class RelayNodeSelector:
         why = str(replication.receive_error) or f"{self.current_address} does not answer"
         self._failed += 1
         if self._failed >= len(self._addresses) and not self._was_reached:
-            raise TargetError(
+            raise RestoredServerError(
                 f"the restored server cannot reach any member of the relay cluster: {why}",
                 hint="give a relay address that the restored server can reach: --listener "
                 "HOST:PORT",
             )
         self._denied += replication.is_login_refused
         if self._denied >= len(self._addresses):
-            raise TargetError(
+            raise RestoredServerError(
                 f"the relay no longer knows {replication.user}: the recovery was removed together "
                 "with this temporary replication user",
                 hint="repeat the command to start a new recovery",

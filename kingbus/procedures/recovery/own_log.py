@@ -15,9 +15,14 @@ from kingbus.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.crc import crc32
 from kingbus.procedures.recovery.dump_contents import SYSTEM_SCHEMAS
 from kingbus.rows.row_counts import TableRowCounter
-from kingbus.servers.client import Client
+from kingbus.servers.client import BlockingDatabaseClient
 from kingbus.servers.errors import ServerError
-from kingbus.statements.statement import QUERY_EVENT_TYPES, Statement, Table, parse_query_event
+from kingbus.statements.statement import (
+    QUERY_EVENT_TYPES,
+    ParsedBinlogStatement,
+    QualifiedTableName,
+    parse_query_event,
+)
 
 _GTID_EVENT_TYPES: Final = frozenset((EventType.GTID, EventType.GTID_TAGGED))
 _NON_TRANSACTION_EVENT_TYPES: Final = HEARTBEAT_TYPES | {
@@ -28,7 +33,9 @@ _NON_TRANSACTION_EVENT_TYPES: Final = HEARTBEAT_TYPES | {
 }
 
 
-def was_applied(server: Client, gtid: GtidSet, executed: GtidSet) -> bool | None:
+def was_gtid_applied_not_skipped(
+    server: BlockingDatabaseClient, gtid: GtidSet, executed: GtidSet
+) -> bool | None:
     """Tell whether the server really applied a transaction, or logged it as an empty transaction.
 
     Return None if the binary log is disabled or purged. `gtid` must be part of `executed`. If it
@@ -49,7 +56,10 @@ def was_applied(server: Client, gtid: GtidSet, executed: GtidSet) -> bool | None
 
 
 def changed_no_application_data(
-    server: Client, gtids: GtidSet, executed: GtidSet, in_memory: Collection[Table] = ()
+    server: BlockingDatabaseClient,
+    gtids: GtidSet,
+    executed: GtidSet,
+    in_memory: Collection[QualifiedTableName] = (),
 ) -> bool:
     """Tell whether the server's binlog proves that the transactions `gtids` changed no application
     data.
@@ -65,7 +75,7 @@ def changed_no_application_data(
             schemas = [TableRowCounter(event).schema] if kind == EventType.TABLE_MAP else []
             if kind in QUERY_EVENT_TYPES:
                 statement = _parse_query_event(event)
-                if statement.has_unknown_tables:
+                if statement.may_change_unlisted_tables:
                     return False
                 if not _statement_empties_table(statement, in_memory):
                     schemas = [table.schema for table in statement.tables]
@@ -76,8 +86,11 @@ def changed_no_application_data(
     return not left
 
 
-def only_emptied_memory_tables(
-    server: Client, gtids: GtidSet, executed: GtidSet, in_memory: Collection[Table]
+def gtids_only_emptied_memory_tables(
+    server: BlockingDatabaseClient,
+    gtids: GtidSet,
+    executed: GtidSet,
+    in_memory: Collection[QualifiedTableName],
 ) -> bool:
     """Tell whether the server's binlog proves that the transactions `gtids` did nothing but empty
     the MEMORY tables `in_memory`. MySQL logs such a transaction when it first opens a MEMORY table
@@ -103,11 +116,13 @@ def only_emptied_memory_tables(
     return not left
 
 
-def _parse_query_event(event: bytes) -> Statement:
+def _parse_query_event(event: bytes) -> ParsedBinlogStatement:
     return parse_query_event(event[:-CRC_BYTES] if crc32(event) == CRC32_RESIDUE else event)
 
 
-def _statement_empties_table(statement: Statement, tables: Collection[Table]) -> bool:
+def _statement_empties_table(
+    statement: ParsedBinlogStatement, tables: Collection[QualifiedTableName]
+) -> bool:
     is_emptying = statement.verb in {"TRUNCATE", "DELETE"} and len(statement.tables) == 1
     return is_emptying and statement.tables[0] in tables
 

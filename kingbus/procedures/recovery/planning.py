@@ -11,19 +11,19 @@ from kingbus.admin.api.client import AdminClient
 from kingbus.api_types import BeginRecovery, PlanRecovery, RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.mistakes.history import RelayLogClient
+from kingbus.procedures.mistakes.history import StoredBinlogApiClient
 from kingbus.procedures.recovery import (
     checks,
 )
 from kingbus.procedures.recovery.backup import BackupContents
-from kingbus.procedures.recovery.scope import RecoveryScope, determine_recovery_scope
-from kingbus.procedures.recovery.start import check_gtid_gaps_unapplied, find_gtid_gaps
+from kingbus.procedures.recovery.scope import RecoveryTableFilter, determine_recovery_table_filter
+from kingbus.procedures.recovery.start import find_gtid_gaps, require_gtid_gaps_never_applied
 from kingbus.procedures.recovery.target import RestoredServer
-from kingbus.procedures.recovery.target_status import TargetStatus
+from kingbus.procedures.recovery.target_status import RestoredServerStatus
 from kingbus.recovery.left_out import (
     compress_gtid_text,
     encode_gtids_for_request,
-    split_unless_many,
+    split_into_single_gtids_if_few,
 )
 from kingbus.recovery.left_out import named as names_of
 from kingbus.recovery.plan import find_missing_gtids, format_gtid_set
@@ -88,7 +88,7 @@ class RecoveryPlanner:
 
     def request_plan(self, fields: PlanRecovery) -> RecoveryPlanData:
         body: PlanRecovery = {
-            **plan_fields_for_end(self._options.recovery_target),
+            **plan_request_from_begin_request(self._options.recovery_target),
             "search": False,
             **fields,
         }
@@ -102,7 +102,9 @@ class RecoveryPlanner:
             body, channel=self._options.channel, seconds=PLAN_REQUEST_SECONDS_MAX
         )
 
-    def request_plan_from_gtids(self, status: TargetStatus, start: GtidSet) -> RecoveryPlanData:
+    def request_plan_from_gtids(
+        self, status: RestoredServerStatus, start: GtidSet
+    ) -> RecoveryPlanData:
         """Ask the relay for a recovery plan that starts at the restored server's GTID set `start`.
 
         Transactions that an earlier, interrupted recovery has skipped on this server are taken into
@@ -112,7 +114,10 @@ class RecoveryPlanner:
         missing = find_missing_gtids(start, requested)
         had = requested.subtract(missing)
         self.is_left_out = checks.were_certainly_skipped(
-            {names_of(gtids): self._was_applied(status, gtids) for gtids in split_unless_many(had)}
+            {
+                names_of(gtids): self._was_gtid_applied_not_skipped(status, gtids)
+                for gtids in split_into_single_gtids_if_few(had)
+            }
         )
         body: PlanRecovery = {
             "backup_gtids": format_gtid_set(start),
@@ -121,14 +126,14 @@ class RecoveryPlanner:
         plan = self.request_plan(body)
         noted = recorded_skipped_gtids(status, plan)
         if not (self.is_left_out or checks.has_interrupted_recovery(status) or noted.contains(had)):
-            checks.check_unwanted_not_in_backup(start, had, GtidSet.parse(plan["end"]))
-        for gtid in split_unless_many(
+            checks.require_unwanted_not_in_backup(start, had, GtidSet.parse(plan["end"]))
+        for gtid in split_into_single_gtids_if_few(
             noted.subtract(find_missing_gtids(start, noted)).subtract(requested)
         ):
             # Check the server's binary log instead of trusting the relay's record of skipped
             # transactions, because the server may since have been restored from a backup that
             # contains the transaction.
-            applied = self._target.was_applied(gtid, status.executed)
+            applied = self._target.was_gtid_applied_not_skipped(gtid, status.executed)
             if applied is False or (applied is None and self._options.backup is None):
                 had.update(gtid)
                 self.is_left_out &= applied is False
@@ -139,9 +144,9 @@ class RecoveryPlanner:
         return self.request_plan({**body, **more, "search": True})
 
     def determine_table_scope(
-        self, status: TargetStatus, plan: RecoveryPlanData
-    ) -> RecoveryScope | None:
-        return determine_recovery_scope(
+        self, status: RestoredServerStatus, plan: RecoveryPlanData
+    ) -> RecoveryTableFilter | None:
+        return determine_recovery_table_filter(
             self.only,
             plan,
             self.request_plan,
@@ -151,34 +156,41 @@ class RecoveryPlanner:
             channel=self._options.channel,
         )
 
-    def _was_applied(self, status: TargetStatus, gtid: GtidSet) -> bool | None:
+    def _was_gtid_applied_not_skipped(
+        self, status: RestoredServerStatus, gtid: GtidSet
+    ) -> bool | None:
         """Tell whether the restored server really applied the changes of `gtid`, rather than
         skipping it with an empty transaction. Return None if that is unknown.
         """
         if self.earlier is not None and not (gtid := gtid.subtract(self.earlier)):
             return False
-        found = self._target.was_applied(gtid, status.executed)
+        found = self._target.was_gtid_applied_not_skipped(gtid, status.executed)
         return True if found is None and self.earlier is not None else found
 
 
-def check_start_gtids(
+def reject_unexplained_gtid_gaps(
     api: AdminClient,
     target: RestoredServer,
-    status: TargetStatus,
+    status: RestoredServerStatus,
     start: GtidSet,
     channel: str,
     *,
     is_named: bool = False,
 ) -> None:
-    """Raise TargetError if the restored server's GTID set has gaps, and it is unclear whether the
-    server's data contains those transactions.
+    """Raise RestoredServerError if the restored server's GTID set has gaps, and it is unclear
+    whether the server's data contains those transactions.
     """
     # Check the restored server's GTID set for missing transactions only in a first run. After an
     # interrupted recovery, GTIDs are missing because they were skipped or are still being applied.
     if not checks.has_interrupted_recovery(status):
         plan_after = partial(_request_plan_up_to_gtid, api, start, channel)
-        check_gtid_gaps_unapplied(
-            target, status, start, RelayLogClient(api, channel), plan_after, is_named=is_named
+        require_gtid_gaps_never_applied(
+            target,
+            status,
+            start,
+            StoredBinlogApiClient(api, channel),
+            plan_after,
+            is_named=is_named,
         )
 
 
@@ -187,7 +199,9 @@ def find_backup_gtid_gaps(api: AdminClient, start: GtidSet, channel: str) -> Gti
     missing from the backup's GTID set `start`.
     """
     return find_gtid_gaps(
-        start, RelayLogClient(api, channel), partial(_request_plan_up_to_gtid, api, start, channel)
+        start,
+        StoredBinlogApiClient(api, channel),
+        partial(_request_plan_up_to_gtid, api, start, channel),
     )[0]
 
 
@@ -202,14 +216,14 @@ def _request_plan_up_to_gtid(
     return api.post_recovery_plan(body, channel=channel, seconds=PLAN_REQUEST_SECONDS_MAX)
 
 
-def plan_fields_for_end(end: BeginRecovery) -> PlanRecovery:
+def plan_request_from_begin_request(end: BeginRecovery) -> PlanRecovery:
     """Convert the request body for beginning a recovery (`end`) to a request body for a recovery
     plan, by dropping the field `empties`, which plans do not accept.
     """
     return cast("PlanRecovery", {key: value for key, value in end.items() if key != "empties"})
 
 
-def plan_fields_for_backup(backup: BackupContents) -> PlanRecovery:
+def plan_request_fields_for_backup(backup: BackupContents) -> PlanRecovery:
     """Convert a backup's GTID set, or else its binlog file and position, to the JSON fields of an
     admin API request for a recovery plan.
     """
@@ -218,21 +232,21 @@ def plan_fields_for_backup(backup: BackupContents) -> PlanRecovery:
     return {"backup_file": backup.binlog_file, "backup_position": backup.position}
 
 
-def server_identity_of(status: TargetStatus) -> str:
+def server_identity_of(status: RestoredServerStatus) -> str:
     """Return the identifier, derived from server_uuid or server_id, under which the relay keeps its
     records about this database server.
     """
     return derive_server_identity(status.server_uuid, status.server_id)
 
 
-def recorded_skipped_gtids(status: TargetStatus, plan: RecoveryPlanData) -> GtidSet:
+def recorded_skipped_gtids(status: RestoredServerStatus, plan: RecoveryPlanData) -> GtidSet:
     """Return the GTIDs that, according to the relay's records, earlier recoveries have skipped on
     this database server.
     """
     return GtidSet.parse(plan.get("left_out_at", {}).get(server_identity_of(status), ""))
 
 
-def abandoned_gtids_of_plan(plan: RecoveryPlanData) -> GtidSet:
+def gtids_lost_in_source_change(plan: RecoveryPlanData) -> GtidSet:
     """Return the GTIDs that a recovery omits because they were lost in a change of source: the old
     source committed them, but the new source never applied them.
 

@@ -13,19 +13,19 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.table_patterns import TABLE_PATTERNS_MAX, TablePatterns
 from kingbus.procedures.recovery.evidence import format_first_names
 from kingbus.procedures.recovery.selection import (
-    RECOVER_ALL_HINT,
+    RECOVER_ALL_TABLES_HINT,
     format_only_option,
-    is_excluded,
+    is_table_explicitly_excluded,
     is_table_selected,
 )
-from kingbus.procedures.recovery.target_status import TargetError
+from kingbus.procedures.recovery.target_status import RestoredServerError
 from kingbus.recovery.plan import parse_single_gtid
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import quote_sql_identifier
 
 
 def list_names_to_add_to_filter(
-    patterns: TablePatterns, survey: OnlyData, tables: Collection[Table] | None
+    patterns: TablePatterns, survey: OnlyData, tables: Collection[QualifiedTableName] | None
 ) -> list[str]:
     """List the table names to add to the `--only` filter of a recovery, because RENAME TABLE gives
     the selected tables those names at some point in the replayed binlog.
@@ -41,27 +41,31 @@ def list_names_to_add_to_filter(
     ]
     unknown = set(_unmatched_patterns(patterns, tables or ())).intersection(survey["unseen"])
     for old, new in survey.get("later_names", {}).items():
-        if _pattern_matching_name(patterns, new) in unknown and not is_table_selected(
+        if _most_specific_pattern_for_table(patterns, new) in unknown and not is_table_selected(
             patterns, _parse_table_pattern(old)
         ):
             found.append(old)
     found = sorted(
-        {it for it in found if it not in patterns.texts and not is_excluded(patterns, it)}
+        {
+            it
+            for it in found
+            if it not in patterns.texts and not is_table_explicitly_excluded(patterns, it)
+        }
     )
     return found if len(found) + len(patterns.texts) <= TABLE_PATTERNS_MAX else []
 
 
-def check_rename_schemas_exist(
+def require_rename_schemas_exist(
     added: Sequence[str], survey: OnlyData, schemas: Collection[str]
 ) -> None:
-    """Raise TargetError if a table to recover is renamed from or to a schema that the restored
-    server lacks.
+    """Raise RestoredServerError if a table to recover is renamed from or to a schema that the
+    restored server lacks.
     """
     known = {name.lower() for name in (*schemas, *survey.get("new_schemas", ()))}
     used = {_parse_table_pattern(name).schema for name in added}
     if absent := sorted(name for name in used if name.lower() not in known):
         creates = "; ".join(f"CREATE DATABASE {quote_sql_identifier(name)}" for name in absent)
-        raise TargetError(
+        raise RestoredServerError(
             "a table is renamed from or to the schema "
             f"{format_first_names(absent)}, which the server lacks",
             hint="create the missing schemas on the restored server: SET sql_log_bin=0; "
@@ -70,7 +74,7 @@ def check_rename_schemas_exist(
         )
 
 
-def names_given_after_end(survey: OnlyData) -> list[Table]:
+def tables_renamed_after_target_time(survey: OnlyData) -> list[QualifiedTableName]:
     """List the new names of the tables that the source renamed after the point in time at which the
     recovery stops.
     """
@@ -80,8 +84,8 @@ def names_given_after_end(survey: OnlyData) -> list[Table]:
 def check_renames_within_filter(
     patterns: TablePatterns, survey: OnlyData, left_out: GtidSet, *, again: str
 ) -> None:
-    """Raise TargetError if the recovery would apply a RENAME TABLE between a name that `--only`
-    selects and a name that it does not select.
+    """Raise RestoredServerError if the recovery would apply a RENAME TABLE between a name that
+    `--only` selects and a name that it does not select.
 
     `again` replaces the usual hint if an earlier run has already fixed this server's table filter.
     """
@@ -96,16 +100,16 @@ def check_renames_within_filter(
     hint = f"use {format_only_option(names)}"
     if old := [other["table"] for other in others if not other["is_created"]]:
         hint = f"with a backup that has {format_first_names(old)}, {hint}"
-    raise TargetError(
+    raise RestoredServerError(
         f"transaction {others[0]['gtid']} cannot be filtered by --only: it renames one of the "
         f"tables from or to {format_first_names([others[0]['table']])}, which is not recovered",
-        hint=again or (hint if len(names) <= TABLE_PATTERNS_MAX else RECOVER_ALL_HINT),
+        hint=again or (hint if len(names) <= TABLE_PATTERNS_MAX else RECOVER_ALL_TABLES_HINT),
     )
 
 
 def select_requested_tables(
-    asked: TablePatterns, survey: OnlyData, tables: Sequence[Table]
-) -> list[Table]:
+    asked: TablePatterns, survey: OnlyData, tables: Sequence[QualifiedTableName]
+) -> list[QualifiedTableName]:
     """Select those of the recovered `tables` that the operator asked for with `--only`, under any
     name that they have had.
 
@@ -121,7 +125,7 @@ def select_requested_tables(
     followed = {
         _find_table_by_name(at_end, tables, survey)
         for name, at_end in (survey.get("names_at_end", {}) | later).items()
-        if _pattern_matching_name(asked, name) in absent
+        if _most_specific_pattern_for_table(asked, name) in absent
     }
     return [
         each
@@ -130,7 +134,9 @@ def select_requested_tables(
     ]
 
 
-def current_names_at_source(survey: OnlyData, tables: Collection[Table]) -> dict[Table, Table]:
+def current_table_names_at_source(
+    survey: OnlyData, tables: Collection[QualifiedTableName]
+) -> dict[QualifiedTableName, QualifiedTableName]:
     """Map each of the recovered `tables` that the source renamed after the recovery's stopping
     point to its current name on the source.
     """
@@ -142,7 +148,7 @@ def current_names_at_source(survey: OnlyData, tables: Collection[Table]) -> dict
 
 
 def list_table_name_warnings(
-    asked: TablePatterns, survey: OnlyData, tables: Collection[Table]
+    asked: TablePatterns, survey: OnlyData, tables: Collection[QualifiedTableName]
 ) -> list[str]:
     """List warnings that the recovered tables may not be the tables that the operator means by
     `--only`, because no table matches or because tables were renamed.
@@ -152,7 +158,10 @@ def list_table_name_warnings(
         f"{new} was {old}"
         for old, new in survey.get("later_names", {}).items()
         if _find_table_by_name(new, tables, survey)
-        or (_pattern_matching_name(asked, new) and not _find_table_by_name(old, tables, survey))
+        or (
+            _most_specific_pattern_for_table(asked, new)
+            and not _find_table_by_name(old, tables, survey)
+        )
     ]
     if taken:
         found.append(
@@ -167,22 +176,26 @@ def list_table_name_warnings(
     return found
 
 
-def _parse_table_pattern(pattern: str) -> Table:
+def _parse_table_pattern(pattern: str) -> QualifiedTableName:
     ((schema, name),) = TablePatterns.from_patterns([pattern]).exact_names
-    return Table(schema, name or "")
+    return QualifiedTableName(schema, name or "")
 
 
-def _pattern_matching_name(patterns: TablePatterns, name: str) -> str:
+def _most_specific_pattern_for_table(patterns: TablePatterns, name: str) -> str:
     table = _parse_table_pattern(name)
     return patterns.most_specific_pattern(table.schema, table.name)
 
 
-def _find_table_by_name(name: str, tables: Collection[Table], survey: OnlyData) -> Table | None:
+def _find_table_by_name(
+    name: str, tables: Collection[QualifiedTableName], survey: OnlyData
+) -> QualifiedTableName | None:
     one = TablePatterns.from_patterns([name], survey["ignores_case"])
     return next(
         (each for each in tables if one.most_specific_pattern(each.schema, each.name)), None
     )
 
 
-def _unmatched_patterns(patterns: TablePatterns, tables: Collection[Table]) -> tuple[str, ...]:
+def _unmatched_patterns(
+    patterns: TablePatterns, tables: Collection[QualifiedTableName]
+) -> tuple[str, ...]:
     return patterns.inclusions_without_match((table.schema, table.name) for table in tables)

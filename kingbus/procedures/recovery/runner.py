@@ -9,11 +9,11 @@ from typing import Final
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.api_types import BeginRecovery, LeftOut, RecoveryPlanData
-from kingbus.backoff import Backoff
+from kingbus.backoff import ExponentialBackoff
 from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.procedures.mistakes.history import RelayLogClient
+from kingbus.procedures.mistakes.history import StoredBinlogApiClient
 from kingbus.procedures.progress import ApplyProgress
 from kingbus.procedures.recovery import (
     checks,
@@ -29,31 +29,35 @@ from kingbus.procedures.recovery.planning import (
     PLAN_REQUEST_SECONDS_MAX,
     RecoveryOptions,
     RecoveryPlanner,
-    abandoned_gtids_of_plan,
-    check_start_gtids,
-    plan_fields_for_backup,
+    gtids_lost_in_source_change,
+    plan_request_fields_for_backup,
     recorded_skipped_gtids,
+    reject_unexplained_gtid_gaps,
     server_identity_of,
 )
-from kingbus.procedures.recovery.scope import RecoveryScope
-from kingbus.procedures.recovery.steps import NextRecoveryStep, ReplicationStage
+from kingbus.procedures.recovery.scope import RecoveryTableFilter
+from kingbus.procedures.recovery.steps import NextRecoveryStep, RecoveryReplicationStage
 from kingbus.procedures.recovery.target import RestoredServer
-from kingbus.procedures.recovery.target_status import TargetError, TargetLostError, TargetStatus
+from kingbus.procedures.recovery.target_status import (
+    RestoredServerConnectionError,
+    RestoredServerError,
+    RestoredServerStatus,
+)
 from kingbus.procedures.recovery.verification import RecoveryVerifier
 from kingbus.recovery.left_out import (
     compress_gtid_text,
     decode_gtids_from_request,
     encode_gtids_for_request,
-    has_too_many_to_list,
+    has_too_many_gtids_to_list,
 )
 from kingbus.recovery.plan import find_missing_gtids, format_gtid_set
 from kingbus.search.question import transactions
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import escape_and_truncate
 
 PROGRESS_POLL_SECONDS: Final = 0.5
-STALL_REPORT_SECONDS: Final = 60.0
+NO_PROGRESS_WARNING_SECONDS: Final = 60.0
 """How long the restored server may apply no transaction before the recovery tells the operator, who
 can then check for a very large transaction or a replication problem.
 """
@@ -83,7 +87,7 @@ class PointInTimeRecovery:
         self._target = target
         self._options = options
         self.planner = RecoveryPlanner(api, target, options)
-        history = RelayLogClient(api, options.channel)
+        history = StoredBinlogApiClient(api, options.channel)
         self.verification = RecoveryVerifier(history, target, options, self.planner, report)
         self._report = report
         self._shown = shown
@@ -93,7 +97,7 @@ class PointInTimeRecovery:
         """
         self._tls = False
         """Whether the relay nodes require the restored server to replicate over TLS."""
-        self._in_memory: Sequence[Table] = ()
+        self._in_memory: Sequence[QualifiedTableName] = ()
         self._users: set[str] = set()
         """The temporary replication users that this recovery has created on the relay, and deletes
         when it finishes.
@@ -104,11 +108,11 @@ class PointInTimeRecovery:
         recovered and still have the backup's data. `recovered` lists the tables that were
         recovered.
         """
-        self.wanted: list[Table] = []
+        self.wanted: list[QualifiedTableName] = []
         """The recovered tables that the operator listed with `--only`, excluding the tables that
         kingbus added because of renames or foreign keys.
         """
-        self.renamed: dict[Table, Table] = {}
+        self.renamed: dict[QualifiedTableName, QualifiedTableName] = {}
         """Maps each recovered table that the source renamed after the recovery's stopping point to
         its current name on the source.
         """
@@ -136,68 +140,76 @@ class PointInTimeRecovery:
         status, named = self._target.status(), self._options.backup
         checks.check(status, names_backup=named is not None)
         if checks.has_interrupted_recovery(status):
-            status = self._stop_interrupted_run(status)
+            status = self._stop_interrupted_replication(status)
         own = checks.locally_written_gtids(status)
         backup = start = status.executed.subtract(own)
         adopting = list[str]()
         if named is not None:
-            backup_plan = self.planner.request_plan(plan_fields_for_backup(named))
+            backup_plan = self.planner.request_plan(plan_request_fields_for_backup(named))
             backup, end = GtidSet.parse(backup_plan["from"]), GtidSet.parse(backup_plan["end"])
-            checks.check_server_against_sources(status, backup_plan, names_backup=True)
-            checks.check_matches_backup(status, backup, end=end, claimed=named.claimed_gtids)
-            self.verification.warn(*warnings.backup_warnings(named, backup_plan))
-            adopting = checks.backup_gtid_statements(status, backup)
+            checks.require_compatible_with_sources(status, backup_plan, names_backup=True)
+            checks.require_no_gtids_beyond_backup(
+                status, backup, end=end, claimed=named.claimed_gtids
+            )
+            self.verification.report_and_keep_warnings(
+                *warnings.backup_position_warnings(named, backup_plan)
+            )
+            adopting = checks.statements_to_set_backup_gtids(status, backup)
             if not checks.has_interrupted_recovery(status) and not find_missing_gtids(
                 backup, start
             ):
-                self.verification.check_contains_backup(
+                self.verification.require_server_matches_backup(
                     status, named, backup, resets=bool(adopting)
                 )
             start = backup if adopting else start
         elif self._target.gtids_only_emptied_memory_tables(own, status):
-            adopting = checks.reset_gtid_statements(status, start)
+            adopting = checks.reset_binlog_and_gtids_statements(status, start)
         plan = self.planner.request_plan_from_gtids(status, start)
-        checks.check_server_against_sources(
+        checks.require_compatible_with_sources(
             status, plan, names_backup=named is not None or bool(adopting)
         )
         channel = self._options.channel
-        check_start_gtids(
+        reject_unexplained_gtid_gaps(
             self._api, self._target, status, start, channel, is_named=named is not None
         )
         if not plan["complete"]:
-            raise TargetError(
+            raise RestoredServerError(
                 "the restored server lacks transactions that are in neither log nor archive, so "
                 f"the relay cannot supply them: {plan['missing'][:500]}",
                 hint="restore a later backup",
             )
-        error = checks.uncertain_end_error(plan)
+        error = checks.missing_commits_before_target_error(plan)
         if error is not None and not self._options.may_end_at_last_received:
             raise error
         scope = self.planner.determine_table_scope(status, plan)
         if scope is not None and scope.added_patterns:
-            self._report(selection.added_tables_message(scope.added_patterns))
+            self._report(selection.related_tables_added_message(scope.added_patterns))
             self.planner.only = [*self.planner.only, *scope.added_patterns]
             plan = self.planner.request_plan_from_gtids(status, start)
         if not self._options.accepts_dependent_changes:
-            warnings.check_dependents(plan)
-        self.verification.check_migrations(plan, scope)
+            warnings.reject_dependent_transactions(plan)
+        self.verification.reject_migrations_broken_by_skipping(plan, scope)
         if find_missing_gtids(start, GtidSet.parse(plan["end"])):
             self._resolve_relay_addresses(plan["addresses"])
-        self.verification.compare_rows_at_start(status, plan, scope, start=start, backup=backup)
+        self.verification.compare_sample_rows_before_recovery(
+            status, plan, scope, start=start, backup=backup
+        )
         self._report_plan_and_warnings(plan)
         self._record_table_filter(status, scope)
         self._record_skipped_gtids(status, plan)
         self._in_memory = status.memory_tables
         if self.verification.warn_of_emptied_tables(status, scope, start):
-            adopting = checks.reset_gtid_statements(status, start)
+            adopting = checks.reset_binlog_and_gtids_statements(status, start)
         self._target.run_statements(adopting)
         if status.replication is not None:
             self._users.add(status.replication.user)
         self._settings = steps.compute_recovery_settings(self._target.dialect, status.settings)
         self._report(f"transactions to apply: {plan['transactions']:,}, up to {plan['end']}")
         for stage in self._iter_replication_stages(plan, start):
-            self._replicate_to_stage_end(stage, plan)
-            self._target.run_statements(steps.skip_statements(self._target.dialect, stage))
+            self._replicate_to_stage_target(stage, plan)
+            self._target.run_statements(
+                steps.mariadb_skip_gtid_statements(self._target.dialect, stage)
+            )
             if (
                 stage.gtids_to_skip_at_end
                 and (replication := self._target.read_replica_status()) is not None
@@ -206,8 +218,8 @@ class PointInTimeRecovery:
                 # earlier parts of the binlog, because the relay allows only a few such users at a
                 # time.
                 self._delete_recovery_users(self._users - {replication.user})
-        self._detach_and_check_gtids(status, GtidSet.parse(plan["end"]))
-        self.verification.check_result(plan, scope, start)
+        self._detach_and_verify_target_gtids(status, GtidSet.parse(plan["end"]))
+        self.verification.verify_data_after_recovery(plan, scope, start)
         self._record_recovered_tables(scope)
         return plan
 
@@ -217,47 +229,49 @@ class PointInTimeRecovery:
                 "the last transaction up to the time given with --until was committed at "
                 f"{plan['time']}"
             )
-        if given_up := abandoned_gtids_of_plan(plan):
+        if given_up := gtids_lost_in_source_change(plan):
             names = escape_and_truncate(str(given_up), evidence.GTID_SET_CHARS_MAX)
             self._report(
                 f"{names} is left out of the recovery: a former source committed these "
                 "transactions, but after a failover the new source never applied them"
             )
-        self.verification.warn(
+        self.verification.report_and_keep_warnings(
             *warnings.recovery_target_warnings(plan), *warnings.skipped_transaction_warnings(plan)
         )
 
-    def _record_recovered_tables(self, scope: RecoveryScope | None) -> None:
+    def _record_recovered_tables(self, scope: RecoveryTableFilter | None) -> None:
         if scope is not None:
             self.unapplied = scope.skipped_definitions
             texts = (text for text in self.planner.only if text not in scope.added_patterns)
-            asked = TablePatterns.from_patterns(texts, scope.patterns.ignore_case)
-            tables = sorted(self._target.tables_and_sequences(), key=str)
+            asked = TablePatterns.from_patterns(texts, scope.table_patterns.ignore_case)
+            tables = sorted(self._target.list_user_tables_and_sequences(), key=str)
             for table in tables:
                 names = (
                     self.recovered
-                    if selection.is_table_selected(scope.patterns, table)
+                    if selection.is_table_selected(scope.table_patterns, table)
                     else self.behind
                 )
                 names.append(str(table))
             recovered = [
-                table for table in tables if selection.is_table_selected(scope.patterns, table)
+                table
+                for table in tables
+                if selection.is_table_selected(scope.table_patterns, table)
             ]
             self.wanted = renames.select_requested_tables(asked, scope.filter_effects, recovered)
-            self.renamed = renames.current_names_at_source(scope.filter_effects, recovered)
+            self.renamed = renames.current_table_names_at_source(scope.filter_effects, recovered)
             self.cautions = renames.list_table_name_warnings(
                 asked, scope.filter_effects, self.wanted
             )
 
-    def _stop_interrupted_run(self, status: TargetStatus) -> TargetStatus:
+    def _stop_interrupted_replication(self, status: RestoredServerStatus) -> RestoredServerStatus:
         """Stop the replication that an earlier, interrupted recovery left running on the restored
         server, and return the server's status afterwards.
 
         That replication may be heading for a later target than the one requested now. Raises
-        TargetError if this run cannot continue the earlier recovery.
+        RestoredServerError if this run cannot continue the earlier recovery.
         """
         assert status.replication is not None, "a run was interrupted"
-        checks.check_no_local_writes(status)
+        checks.require_no_writes_since_interruption(status)
         if error := status.replication.apply_error:
             self.verification.warnings.append(
                 "the recovered data includes anything that was changed by hand after an earlier "
@@ -266,29 +280,31 @@ class PointInTimeRecovery:
         plan = self.planner.request_plan({"backup_gtids": ""})
         # Do not count as beyond the recovery's target the transactions that a former source
         # committed but its successor never applied, because the restored backup may contain them.
-        end = GtidSet.parse(plan["end"]).union(abandoned_gtids_of_plan(plan))
-        checks.check_not_past_end(status, end)
+        end = GtidSet.parse(plan["end"]).union(gtids_lost_in_source_change(plan))
+        checks.require_not_past_recovery_target(status, end)
         known = {found["user"]: found for found in self._api.get_recoveries()}
         recovery = known.get(status.replication.user)
         if recovery is not None or not checks.channel_skips_transactions(status.replication):
             self.planner.earlier = decode_gtids_from_request(
                 recovery["without"] if recovery is not None else []
             )
-        checks.check_earlier_skipped_gtids(
+        checks.require_earlier_skips_still_wanted(
             status, self.planner.earlier, self._options.skipped_gtids
         )
         self._target.run_statements([self._target.dialect.stop_replica_statement])
         status = self._target.status()
-        checks.check_not_past_end(status, end)
+        checks.require_not_past_recovery_target(status, end)
         return status
 
-    def _record_table_filter(self, status: TargetStatus, scope: RecoveryScope | None) -> None:
+    def _record_table_filter(
+        self, status: RestoredServerStatus, scope: RecoveryTableFilter | None
+    ) -> None:
         """In a recovery with `--only`, record in the kingbus cluster which tables the restored
         server receives. Its GTID set will not reveal that the changes to all other tables were
         filtered out.
         """
         if scope is not None:
-            self.verification.warn(*scope.warnings)
+            self.verification.report_and_keep_warnings(*scope.warnings)
             body: LeftOut = {
                 "server_uuid": server_identity_of(status),
                 "gtid_set": "",
@@ -297,7 +313,7 @@ class PointInTimeRecovery:
             }
             self._api.put_binlog_syncer_left_out(body, channel=self._options.channel)
 
-    def _record_skipped_gtids(self, status: TargetStatus, plan: RecoveryPlanData) -> None:
+    def _record_skipped_gtids(self, status: RestoredServerStatus, plan: RecoveryPlanData) -> None:
         """Record in the cluster which transactions this recovery skips on the restored server. If
         that server later becomes the source, future recoveries then skip the same transactions.
         """
@@ -317,7 +333,7 @@ class PointInTimeRecovery:
 
     def _iter_replication_stages(
         self, plan: RecoveryPlanData, start: GtidSet
-    ) -> Iterator[ReplicationStage]:
+    ) -> Iterator[RecoveryReplicationStage]:
         """Yield the stages in which the restored server replicates up to the recovery's target.
         MySQL needs one stage, whereas MariaDB may stop before each transaction to skip.
 
@@ -331,7 +347,7 @@ class PointInTimeRecovery:
         # MariaDB can skip transactions in two ways. For a few, stop replication before each and
         # advance gtid_slave_pos, which works with any kingbus version. For many, have the relay
         # send them as empty transactions, because each stop takes a second.
-        empties = is_mariadb and has_too_many_to_list(self._options.skipped_gtids)
+        empties = is_mariadb and has_too_many_gtids_to_list(self._options.skipped_gtids)
         for stop in plan["stops"] if is_mariadb and not empties else ():
             passed, before = transactions(stop["gtid"]), GtidSet.parse(stop["before"])
             if find_missing_gtids(start, before):
@@ -340,18 +356,18 @@ class PointInTimeRecovery:
                     "without": without,
                 }
                 yield self._create_replication_stage(
-                    body, before, abandoned_gtids_of_plan(plan), passed=passed
+                    body, before, gtids_lost_in_source_change(plan), passed=passed
                 )
             else:
                 # The transaction to skip is the next one that the restored server would apply.
                 # Nothing has to be replicated first, so no temporary replication user is needed.
-                yield ReplicationStage(end=before, gtids_to_skip_at_end=passed)
+                yield RecoveryReplicationStage(end=before, gtids_to_skip_at_end=passed)
         left_out = GtidSet() if is_mariadb else self._options.skipped_gtids
         body = {**self._options.recovery_target, "without": without}
         if empties:
             body["empties"] = True
         yield self._create_replication_stage(
-            body, end, abandoned_gtids_of_plan(plan), left_out=left_out
+            body, end, gtids_lost_in_source_change(plan), left_out=left_out
         )
 
     def _create_replication_stage(
@@ -362,7 +378,7 @@ class PointInTimeRecovery:
         *,
         left_out: GtidSet | None = None,
         passed: GtidSet | None = None,
-    ) -> ReplicationStage:
+    ) -> RecoveryReplicationStage:
         if self.planner.only:
             body = {**body, "only": list(self.planner.only)}
         recovery = self._api.post_recoveries(
@@ -371,15 +387,15 @@ class PointInTimeRecovery:
         self._users.add(recovery["user"])
         seen = GtidSet.parse(recovery["end"]["gtid_set"]).subtract(given_up)
         if find_missing_gtids(seen, end) or find_missing_gtids(end, seen):
-            raise TargetError(
+            raise RestoredServerError(
                 "the end has changed since the recovery was planned, because the source has "
                 "written more transactions meanwhile",
                 hint="repeat the command",
             )
-        return ReplicationStage(
+        return RecoveryReplicationStage(
             user=recovery["user"],
             password=recovery["password"],
-            addresses=self._resolve_relay_addresses(recovery["addresses"]),
+            relay_node_addresses=self._resolve_relay_addresses(recovery["addresses"]),
             end=end,
             file=recovery["end"]["file"],
             position=recovery["end"]["position"],
@@ -392,32 +408,35 @@ class PointInTimeRecovery:
 
     def _resolve_relay_addresses(self, listeners: Sequence[str]) -> Sequence[Address]:
         """Return the addresses of the kingbus nodes from which the restored server can replicate:
-        those given by the operator, or else `listeners`. Raises TargetError if there are none.
+        those given by the operator, or else `listeners`. Raises RestoredServerError if there are
+        none.
         """
         found = self._options.relay_addresses or [Address.parse(text) for text in listeners]
         if not found:
-            raise TargetError(
+            raise RestoredServerError(
                 "no member listens for replicas, so the restored server cannot replicate from "
                 "the relay",
                 hint="run kingbus server start on one of the cluster's members",
             )
         return found
 
-    def _replicate_to_stage_end(self, stage: ReplicationStage, plan: RecoveryPlanData) -> None:
+    def _replicate_to_stage_target(
+        self, stage: RecoveryReplicationStage, plan: RecoveryPlanData
+    ) -> None:
         """Make the restored server replicate from the relay until it has executed the GTID set
         `stage.end`.
 
         Report progress, and switch to another kingbus node if the current node is unreachable.
         """
         nodes, standstill = (
-            RelayNodeSelector(stage.addresses, now=time.monotonic()),
-            _StallDetector(),
+            RelayNodeSelector(stage.relay_node_addresses, now=time.monotonic()),
+            _ReplicationStallDetector(),
         )
         starts = 0
         while True:
             try:
                 replication, executed = self._target.poll_replication_progress()
-                step = steps.next_step(stage, replication, executed)
+                step = steps.decide_next_recovery_step(stage, replication, executed)
                 if step is NextRecoveryStep.REACHED:
                     return
                 if replication is not None and replication.user == stage.user:
@@ -430,10 +449,10 @@ class PointInTimeRecovery:
                             f"nothing was applied for {seconds} s during the recovery; the "
                             f"restored server's replication status is: {why}"
                         )
-                    if steps.node_requires_tls(stage, replication):
+                    if steps.was_refused_for_missing_tls(stage, replication):
                         self._tls, stage = True, replace(stage, tls=True)
                         step = NextRecoveryStep.ATTACH
-                    elif why := nodes.switch_if_unreachable(replication, now=time.monotonic()):
+                    elif why := nodes.switch_node_if_unreachable(replication, now=time.monotonic()):
                         self._report(f"{why}; trying {nodes.current_address}")
                         step = NextRecoveryStep.ATTACH
                 starts = (
@@ -443,21 +462,21 @@ class PointInTimeRecovery:
                 )
                 if starts > REPLICATION_RESTARTS_MAX:
                     assert replication is not None, "it was started"
-                    raise TargetError(
+                    raise RestoredServerError(
                         "the server does not replicate from the relay, despite repeated restarts "
                         f"of its replication: {replication.receive_error}"
                     )
                 self._perform_replication_step(
                     step, stage, nodes.current_address, executed, replication
                 )
-            except TargetLostError as error:
-                self._target.wait_for_return(self._report, error)
+            except RestoredServerConnectionError as error:
+                self._target.wait_until_reconnected(self._report, error)
             time.sleep(PROGRESS_POLL_SECONDS)
 
     def _perform_replication_step(
         self,
         step: NextRecoveryStep,
-        stage: ReplicationStage,
+        stage: RecoveryReplicationStage,
         node: Address,
         executed: GtidSet,
         replication: ReplicaStatus | None,
@@ -468,7 +487,7 @@ class PointInTimeRecovery:
         elif step is NextRecoveryStep.ATTACH:
             is_set_up = replication is not None
             self._target.run_statements(
-                steps.attach_statements(
+                steps.replication_setup_statements(
                     dialect,
                     stage,
                     node,
@@ -478,16 +497,18 @@ class PointInTimeRecovery:
                 )
             )
 
-    def _detach_and_check_gtids(self, status: TargetStatus, end: GtidSet) -> None:
-        """End the restored server's replication, and raise TargetError unless its GTID set equals
-        the recovery's target `end`.
+    def _detach_and_verify_target_gtids(self, status: RestoredServerStatus, end: GtidSet) -> None:
+        """End the restored server's replication, and raise RestoredServerError unless its GTID set
+        equals the recovery's target `end`.
         """
         if self._target.read_replica_status() is not None:
             own = {name: status.settings[name] for name in self._settings}
-            self._target.run_statements(steps.detach_statements(self._target.dialect, own))
+            self._target.run_statements(
+                steps.replication_teardown_statements(self._target.dialect, own)
+            )
         executed = self._target.read_executed_gtids()
         if find_missing_gtids(executed, end) or find_missing_gtids(end, executed):
-            raise TargetError(
+            raise RestoredServerError(
                 "after the recovery, the server has the GTID set "
                 f"{escape_and_truncate(str(executed), 500)}, which is not the end you chose",
                 hint="restore the backup again, and prevent writes to the server during the "
@@ -507,7 +528,7 @@ class PointInTimeRecovery:
             )
 
 
-class _StallDetector:
+class _ReplicationStallDetector:
     """Detects that the restored server's executed GTID set has stopped growing during a recovery,
     and decides when to tell the operator, at doubling intervals.
     """
@@ -515,7 +536,7 @@ class _StallDetector:
     def __init__(self) -> None:
         self._executed: GtidSet | None = None
         self._since = 0.0
-        self._after = Backoff(STALL_REPORT_SECONDS, float("inf"))
+        self._after = ExponentialBackoff(NO_PROGRESS_WARNING_SECONDS, float("inf"))
 
     def stalled_seconds_to_report(self, executed: GtidSet) -> int:
         """Return for how many seconds the restored server's GTID set `executed` has been unchanged,
@@ -539,5 +560,5 @@ def _compute_progress(
         transactions=plan["transactions"],
         transactions_applied=max(0, plan["transactions"] - left),
         size=plan["bytes"],
-        applied_bytes=steps.bytes_applied(plan["files"], *replication.executed_until),
+        applied_bytes=steps.count_applied_binlog_bytes(plan["files"], *replication.executed_until),
     )

@@ -12,22 +12,22 @@ from typing import Final
 
 from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
-from kingbus.procedures.mistakes.history import RelayLogClient
-from kingbus.procedures.mistakes.log.found import FoundTransaction
-from kingbus.procedures.mistakes.lookups import RowBeforeAndAfter, RowLookup
+from kingbus.procedures.mistakes.history import StoredBinlogApiClient
+from kingbus.procedures.mistakes.log.found import BinlogSearchResult
+from kingbus.procedures.mistakes.lookups import RestoredServerRowLookup, RowBeforeAndAfter
 from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.procedures.recovery.logged_rows import (
     BinlogRowSampler,
     ExpectedRowState,
-    is_row_state_certain,
-    lookup_values,
-    with_comparable_key,
+    is_row_presence_provable,
+    row_lookup_column_values,
+    table_structure_with_lookup_key,
 )
 from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.recovery.plan import find_missing_gtids, parse_single_gtid
-from kingbus.rows.exact_rows import RowImage
+from kingbus.rows.exact_rows import SqlLiteralRowImage
 from kingbus.search.question import SEARCH_RESULTS_MAX, transactions
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import escape_and_truncate, format_count_with_noun
 
 SAMPLED_TRANSACTIONS_MAX: Final = 500
@@ -35,7 +35,7 @@ SAMPLED_BINLOG_BYTES_MAX: Final = 1 << 20
 """How many bytes of binlog are read on each side of a restored server's GTID position, to collect
 sample rows for checking the server's data.
 """
-SCANNED_ROWS_MAX: Final = 50_000
+SAMPLED_KEYLESS_TABLE_SIZE_ROWS_MAX: Final = 50_000
 """A table without a unique key is included in the spot check of a restored server only if it has at
 most this many rows, because each lookup scans the table.
 """
@@ -60,7 +60,7 @@ class RowSampleResult:
     """Whether the rows show that the server's GTID set is wrong: the server lacks the last change
     in its set, or has a change from a later transaction.
     """
-    first_unapplied: FoundTransaction | None = None
+    first_unapplied_transaction: BinlogSearchResult | None = None
     """The first transaction beyond the server's GTID set that the server has provably not applied,
     judging by a row with a unique key.
     """
@@ -80,8 +80,8 @@ class RowSampleResult:
 
 
 def _find_newest_transactions(
-    history: RelayLogClient, gtids: GtidSet
-) -> tuple[list[FoundTransaction], bool]:
+    history: StoredBinlogApiClient, gtids: GtidSet
+) -> tuple[list[BinlogSearchResult], bool]:
     """Find the newest `SAMPLED_TRANSACTIONS_MAX` transactions of the GTID set `gtids`, in binlog
     order. Also return whether some of them fall into a range for which the relay has no binlog
     files.
@@ -95,23 +95,26 @@ def _find_newest_transactions(
     return found[-SAMPLED_TRANSACTIONS_MAX:], has_gap
 
 
-def _make_row_sampler(target: RestoredServer, wanted: Callable[[Table], bool]) -> BinlogRowSampler:
+def _make_row_sampler(
+    target: RestoredServer, wanted: Callable[[QualifiedTableName], bool]
+) -> BinlogRowSampler:
     """Create a binlog reader that samples row images of the `wanted` tables, for comparison with
     the restored server. Large tables without a unique key are omitted.
     """
 
-    def shape_of(table: Table) -> TableStructure | None:
+    def shape_of(table: QualifiedTableName) -> TableStructure | None:
         found = target.read_table_structure(table) if wanted(table) else None
-        shape = None if found is None else with_comparable_key(found)
+        shape = None if found is None else table_structure_with_lookup_key(found)
         is_cheap = shape and (
-            shape.key_index_name or target.has_at_most_rows(table, SCANNED_ROWS_MAX)
+            shape.key_index_name
+            or target.has_at_most_rows(table, SAMPLED_KEYLESS_TABLE_SIZE_ROWS_MAX)
         )
         return shape if is_cheap else None
 
     return BinlogRowSampler(shape_of, is_mariadb=target.dialect.is_mariadb)
 
 
-def _row_proves_position(target: RestoredServer, row: ExpectedRowState) -> bool:
+def _can_row_indicate_binlog_position(target: RestoredServer, row: ExpectedRowState) -> bool:
     """Tell whether a sampled row can show which binlog position the restored server as a whole is
     at.
 
@@ -121,8 +124,8 @@ def _row_proves_position(target: RestoredServer, row: ExpectedRowState) -> bool:
     return row.table_structure.table not in target.without_transactions
 
 
-def find_provably_unapplied(
-    history: RelayLogClient, target: RestoredServer, holes: GtidSet, upto: GtidSet
+def find_provably_unapplied_gtids(
+    history: StoredBinlogApiClient, target: RestoredServer, holes: GtidSet, upto: GtidSet
 ) -> GtidSet:
     """Of the transactions `holes`, which are missing from a restored server's GTID set, return
     those whose changes are provably absent from its data too.
@@ -139,26 +142,26 @@ def find_provably_unapplied(
     logged.is_later = True
     history.stream_transactions(found, logged)
     shown = GtidSet()
-    for row in filter(logged.are_later_changes_known, filter(is_row_state_certain, logged)):
+    for row in filter(logged.are_later_changes_known, filter(is_row_presence_provable, logged)):
         changes = transactions(",".join(row.later_change_gtids))
         if (
             row.table_structure.key_index_name
-            and _row_proves_position(target, row)
+            and _can_row_indicate_binlog_position(target, row)
             and holes.contains(changes)
         ):
             if shown.contains(changes) or _matches_other_row_version(target, row):
                 continue
-            if all(_server_has_images(target, [(row, row.image)])):
+            if all(_match_row_images_on_server(target, [(row, row.expected_row_image)])):
                 shown.update(changes)
     return shown
 
 
 def compare_sample_with_binlog(
-    history: RelayLogClient,
+    history: StoredBinlogApiClient,
     target: RestoredServer,
     plan: RecoveryPlanData,
     at: GtidSet,
-    wanted: Callable[[Table], bool],
+    wanted: Callable[[QualifiedTableName], bool],
 ) -> RowSampleResult:
     """Check a restored server against its GTID set `at`, by comparing sample rows of the `wanted`
     tables with the row events just before and after that position. Nothing is changed.
@@ -180,10 +183,10 @@ def compare_sample_with_binlog(
         ]
     logged.is_later, logged.unsure = True, set()
     history.stream_transactions(_oldest_within_byte_limit(later), logged)
-    return _evaluate_sample(target, logged, end, later)
+    return _compare_sample_with_server(target, logged, end, later)
 
 
-def _newest_within_byte_limit(found: Sequence[FoundTransaction]) -> Sequence[FoundTransaction]:
+def _newest_within_byte_limit(found: Sequence[BinlogSearchResult]) -> Sequence[BinlogSearchResult]:
     size = 0
     for at in reversed(range(len(found))):
         size += found[at]["size"]
@@ -192,11 +195,11 @@ def _newest_within_byte_limit(found: Sequence[FoundTransaction]) -> Sequence[Fou
     return found
 
 
-def _oldest_within_byte_limit(found: Sequence[FoundTransaction]) -> list[FoundTransaction]:
+def _oldest_within_byte_limit(found: Sequence[BinlogSearchResult]) -> list[BinlogSearchResult]:
     """Return the oldest of the transactions `found` that fit into `SAMPLED_BINLOG_BYTES_MAX` bytes,
     cutting the last one short if necessary. That is enough to sample rows from.
     """
-    parts: list[FoundTransaction] = []
+    parts: list[BinlogSearchResult] = []
     room = SAMPLED_BINLOG_BYTES_MAX
     for hit in found:
         if room > 0:
@@ -205,19 +208,19 @@ def _oldest_within_byte_limit(found: Sequence[FoundTransaction]) -> list[FoundTr
     return parts
 
 
-def _evaluate_sample(
+def _compare_sample_with_server(
     target: RestoredServer,
     logged: BinlogRowSampler,
     end: GtidSet,
-    later: Sequence[FoundTransaction],
+    later: Sequence[BinlogSearchResult],
 ) -> RowSampleResult:
-    rows = list(filter(is_row_state_certain, logged))
-    answers = _server_has_images(target, [(row, row.image) for row in rows])
+    rows = list(filter(is_row_presence_provable, logged))
+    answers = _match_row_images_on_server(target, [(row, row.expected_row_image) for row in rows])
     wrong = [row for row, is_right in zip(rows, answers, strict=True) if not is_right]
     keyed = (
         row
         for row in logged
-        if row.table_structure.key_index_name and _row_proves_position(target, row)
+        if row.table_structure.key_index_name and _can_row_indicate_binlog_position(target, row)
     )
     newest = max(
         (row for row in keyed if row.change_sequence_number),
@@ -227,7 +230,7 @@ def _evaluate_sample(
     telling = [
         row
         for row in wrong
-        if _row_proves_position(target, row)
+        if _can_row_indicate_binlog_position(target, row)
         and (
             row is newest
             or (
@@ -250,33 +253,33 @@ def _evaluate_sample(
         if row.is_from_later_transaction and row.table_structure.key_index_name
     }
     return RowSampleResult(
-        first_unapplied=None
+        first_unapplied_transaction=None
         if wrong
         else next((it for it in later if it["gtid"] in unapplied), None),
         compared_row_count=len({(row.table_structure.table, row.key) for row in rows}),
         compared_table_count=len({row.table_structure.table for row in rows}),
         rows_from_executed_gtids=sum(not row.is_from_later_transaction for row in rows),
         differ=len({(row.table_structure.table, row.key) for row in wrong}),
-        example_difference=_describe_difference(moved or wrong[0], is_moved=moved is not None)
+        example_difference=_describe_row_difference(moved or wrong[0], is_moved=moved is not None)
         if wrong
         else "",
         is_gtid_set_wrong=moved is not None,
     )
 
 
-def _server_has_images(
-    target: RestoredServer, images: Sequence[tuple[ExpectedRowState, RowImage]]
+def _match_row_images_on_server(
+    target: RestoredServer, images: Sequence[tuple[ExpectedRowState, SqlLiteralRowImage]]
 ) -> Iterator[bool]:
     """Yield for each pair of a sampled row and a row image whether the restored server has that row
     with exactly those values. An empty image matches if the row does not exist on the server.
     """
     for shape, group in groupby(images, lambda each: each[0].table_structure):
-        lookup = RowLookup(
+        lookup = RestoredServerRowLookup(
             target.query_with_long_timeout,
             shape if shape.key_index_name else replace(shape, key=()),
         )
         rows = [
-            (RowBeforeAndAfter(lookup_values(row, image), [], 1), bool(image))
+            (RowBeforeAndAfter(row_lookup_column_values(row, image), [], 1), bool(image))
             for row, image in group
         ]
         missing = {id(row) for row in lookup.find_unrestored_rows(row for row, _ in rows)}
@@ -284,10 +287,10 @@ def _server_has_images(
 
 
 def _matches_other_row_version(target: RestoredServer, row: ExpectedRowState) -> bool:
-    return any(_server_has_images(target, [(row, image) for image in row.other_versions]))
+    return any(_match_row_images_on_server(target, [(row, image) for image in row.other_versions]))
 
 
-def _describe_difference(row: ExpectedRowState, *, is_moved: bool) -> str:
+def _describe_row_difference(row: ExpectedRowState, *, is_moved: bool) -> str:
     if is_moved:
         how = (
             "already has the change of" if row.is_from_later_transaction else "lacks the change of"

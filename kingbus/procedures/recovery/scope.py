@@ -11,18 +11,18 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.recovery import renames, selection
 from kingbus.procedures.recovery.checks import locally_written_gtids
 from kingbus.procedures.recovery.target import RestoredServer
-from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
+from kingbus.procedures.recovery.target_status import RestoredServerError, RestoredServerStatus
 from kingbus.recovery.plan import format_gtid_set
 from kingbus.texts import quote_shell_word
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RecoveryScope:
+class RecoveryTableFilter:
     """The table filter of a partial recovery (`--only`). After the GTID set `filter_start_gtids`,
-    the restored server receives only the changes to tables that match `patterns`.
+    the restored server receives only the changes to tables that match `table_patterns`.
     """
 
-    patterns: TablePatterns
+    table_patterns: TablePatterns
     filter_start_gtids: GtidSet
     filter_effects: OnlyData
     added_patterns: Sequence[str] = ()
@@ -34,7 +34,7 @@ class RecoveryScope:
     warnings: list[str] = field(default_factory=list)
 
 
-def determine_recovery_scope(
+def determine_recovery_table_filter(
     only: Sequence[str],
     plan: RecoveryPlanData,
     plan_with: Callable[[PlanRecovery], RecoveryPlanData],
@@ -43,19 +43,19 @@ def determine_recovery_scope(
     target: RestoredServer | None,
     server_uuid: str,
     channel: str,
-    leaving_out: str = selection.ADD_WITHOUT_HINT,
+    leaving_out: str = selection.SKIP_GTID_HINT_PREFIX,
     may_add: bool = True,
-) -> RecoveryScope | None:
+) -> RecoveryTableFilter | None:
     """Determine which tables a recovery with `--only` applies, adding the tables that renames and
     foreign keys require. Return None if all tables are recovered.
 
-    Nothing is changed. Raises TargetError if the tables cannot be recovered separately.
+    Nothing is changed. Raises RestoredServerError if the tables cannot be recovered separately.
     """
     start = GtidSet.parse(plan["from"])
     reseeded = f"kingbus source reseeded {server_uuid}"
     reseeded += f" --channel {quote_shell_word(channel)}" if channel else ""
     record = plan.get("filtered_at", {}).get(server_uuid)
-    added = selection.patterns_added_earlier(record, only, start) if may_add else []
+    added = selection.patterns_added_by_earlier_run(record, only, start) if may_add else []
     since = selection.filter_start_gtids(record, [*only, *added], start, reseeded=reseeded)
     if not only:
         return None
@@ -64,16 +64,16 @@ def determine_recovery_scope(
         # Scan the binlog from where the first run of this recovery began, so that a repeated run
         # ends with the same warnings.
         fields: PlanRecovery = {"backup_gtids": format_gtid_set(since), "only": [*only, *added]}
-        return selection.table_filter_survey_of(plan_with({**fields, "search": True}))
+        return selection.table_filter_report_of_plan(plan_with({**fields, "search": True}))
 
     survey = (
-        selection.table_filter_survey_of(plan)
+        selection.table_filter_report_of_plan(plan)
         if since == start and plan.get("only")
         else surveyed()
     )
     patterns = TablePatterns.from_patterns([*only, *added], survey["ignores_case"])
-    tables = target.tables_and_sequences() if target is not None else None
-    keys = target.foreign_keys() if target is not None else []
+    tables = target.list_user_tables_and_sequences() if target is not None else None
+    keys = target.list_foreign_keys() if target is not None else []
     # Run some checks of the table list only in the first run of a recovery. After an interrupted
     # run, tables may have been dropped or skipped, which would make those checks fail wrongly.
     is_first = since == start
@@ -85,7 +85,7 @@ def determine_recovery_scope(
         and (
             new := renames.list_names_to_add_to_filter(patterns, survey, tables)
             or selection.list_related_table_patterns(patterns, keys, tables or ())
-            or selection.find_future_parent_tables(patterns, survey, tables or ())
+            or selection.parent_tables_of_future_foreign_keys(patterns, survey, tables or ())
         )
     ):
         added = [*added, *new]
@@ -93,19 +93,21 @@ def determine_recovery_scope(
         patterns = TablePatterns.from_patterns([*only, *added], survey["ignores_case"])
     if target is not None and tables is not None:
         if is_first:
-            later = renames.names_given_after_end(survey) if may_add else []
-            selection.check_patterns(patterns, survey, tables, later)
-            renames.check_rename_schemas_exist(added, survey, target.read_schema_collations())
-        selection.check_crossing_foreign_keys(
+            later = renames.tables_renamed_after_target_time(survey) if may_add else []
+            selection.require_each_pattern_matches_table(patterns, survey, tables, later)
+            renames.require_rename_schemas_exist(added, survey, target.read_schema_collations())
+        selection.reject_foreign_keys_across_filter(
             patterns, keys, selection.list_related_table_patterns(patterns, keys, tables)
         )
-    again = "" if is_first else selection.restore_again_hint(reseeded)
+    again = "" if is_first else selection.restore_backup_again_hint(reseeded)
     renames.check_renames_within_filter(patterns, survey, left_out, again=again)
-    selection.check_all_filterable(survey, start, left_out, only=only, leaving_out=leaving_out)
+    selection.require_transactions_filterable(
+        survey, start, left_out, only=only, leaving_out=leaving_out
+    )
     warnings = list(selection.list_skipped_change_warnings(survey, start, left_out))
     if survey.get("checksum_tables"):
         triggered = target.list_views_and_trigger_tables() if target is not None else set()
-        warnings += selection.check_checksum_tables(survey, tables or (), triggered)
+        warnings += selection.reject_triggers_on_checksum_table(survey, tables or (), triggered)
     if survey.get("other_names") is None:
         warnings.append(
             "this version of the relay drops a table that is renamed out of --only: list all of "
@@ -118,8 +120,8 @@ def determine_recovery_scope(
             "without --target, the patterns of --only and the foreign keys are not checked "
             "against a restored server"
         )
-    return RecoveryScope(
-        patterns=patterns,
+    return RecoveryTableFilter(
+        table_patterns=patterns,
         filter_start_gtids=since,
         filter_effects=survey,
         added_patterns=added,
@@ -128,12 +130,12 @@ def determine_recovery_scope(
     )
 
 
-def check_scope_for_manual_attach(
+def validate_filter_for_manual_setup(
     only: Sequence[str],
     plan_with: Callable[[PlanRecovery], RecoveryPlanData],
     *,
     target: RestoredServer,
-    status: TargetStatus,
+    status: RestoredServerStatus,
     server_uuid: str,
     channel: str,
 ) -> list[str]:
@@ -145,7 +147,7 @@ def check_scope_for_manual_attach(
     """
     start = status.executed.subtract(locally_written_gtids(status))
     if status.user_table_count and not start:
-        raise TargetError(
+        raise RestoredServerError(
             "the server has tables, but no GTID set for their content, so the relay cannot tell "
             "where to start",
             hint="set the server's GTID set to that of the backup, or use kingbus recover "
@@ -153,12 +155,12 @@ def check_scope_for_manual_attach(
         )
     plan = plan_with({"backup_gtids": format_gtid_set(start), "only": list(only)})
     if not plan["complete"]:
-        raise TargetError(
+        raise RestoredServerError(
             "the restored server lacks transactions that are in neither log nor archive, so the "
             "relay cannot supply them",
             hint="restore a later backup",
         )
-    scope = determine_recovery_scope(
+    scope = determine_recovery_table_filter(
         only,
         plan,
         plan_with,

@@ -10,26 +10,26 @@ from typing import Final
 
 from kingbus.api_types import FilteredServerData, OnlyData, RecoveryPlanData, UnfilterableData
 from kingbus.binlog.gtid import GtidSet
-from kingbus.filtering.refusals import parse_filter_refusal, reword_for_option
+from kingbus.filtering.refusals import parse_filter_refusal, replace_tables_option_name
 from kingbus.inputs.table_patterns import TABLE_PATTERNS_MAX, TablePatterns, exact_table_pattern
 from kingbus.procedures.mistakes.shapes import quote_table_name
 from kingbus.procedures.recovery.evidence import NAMES_IN_MESSAGE_MAX, format_first_names
-from kingbus.procedures.recovery.target_status import TargetError
-from kingbus.recovery.plan import SKIPPED_INDIVIDUALLY_MAX, find_missing_gtids, parse_single_gtid
+from kingbus.procedures.recovery.target_status import RestoredServerError
+from kingbus.recovery.plan import SKIPPED_GTIDS_LISTED_MAX, find_missing_gtids, parse_single_gtid
 from kingbus.servers.foreign_keys import HIDDEN_FOREIGN_KEY_RULE, ForeignKey
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import (
-    and_more_suffix,
     escape_and_truncate,
+    format_and_n_more_suffix,
     quote_shell_word,
     quote_sql_identifier,
 )
 
-RECOVER_ALL_HINT: Final = "restore a backup of all tables, and recover it without --only"
+RECOVER_ALL_TABLES_HINT: Final = "restore a backup of all tables, and recover it without --only"
 _MISSING_TABLE_ERROR_CODES: Final = frozenset((1049, 1146))
 """MySQL's error codes for an unknown schema and an unknown table."""
-ADD_WITHOUT_HINT: Final = "add --without"
+SKIP_GTID_HINT_PREFIX: Final = "add --without"
 """The phrase that error hints put before a GTID to tell the operator how to make the recovery skip
 that transaction.
 """
@@ -41,22 +41,22 @@ def format_only_option(only: Sequence[str]) -> str:
     return f"--only {quote_shell_word(text, keeps_backticks=True)}"
 
 
-def table_filter_survey_of(plan: RecoveryPlanData) -> OnlyData:
+def table_filter_report_of_plan(plan: RecoveryPlanData) -> OnlyData:
     """Return the part of a recovery plan that reports how the table filter `--only` affects the
     transactions to apply.
 
-    Raise TargetError if the relay node does not support `--only`.
+    Raise RestoredServerError if the relay node does not support `--only`.
     """
     found = plan.get("only")
     if found is None:
-        raise TargetError(
+        raise RestoredServerError(
             "the relay does not know --only, because it runs an older version of kingbus",
             hint="upgrade every member of the relay cluster first",
         )
     return found
 
 
-def patterns_added_earlier(
+def patterns_added_by_earlier_run(
     record: FilteredServerData | None, only: Sequence[str], start: GtidSet
 ) -> list[str]:
     """Return the table patterns that an earlier run of the recovery added to the operator's
@@ -72,7 +72,7 @@ def patterns_added_earlier(
     return others if has_applied and not is_wider else []
 
 
-def added_tables_message(added: Sequence[str]) -> str:
+def related_tables_added_message(added: Sequence[str]) -> str:
     return (
         "renames or foreign keys tie the tables of --only to "
         f"{format_first_names(added)}, so these are "
@@ -86,8 +86,8 @@ def filter_start_gtids(
     """Return the GTID set at which the `--only` filter began to apply to the restored server:
     `start` in a first run, or the starting point of the interrupted run in `record`.
 
-    Raises TargetError if an earlier run used a different filter. `reseeded` is the command that
-    removes the relay's record of that run.
+    Raises RestoredServerError if an earlier run used a different filter. `reseeded` is the command
+    that removes the relay's record of that run.
     """
     if record is None:
         return start
@@ -99,8 +99,8 @@ def filter_start_gtids(
             return start
         if set(only) == set(record["only"]):
             return since
-    again = restore_again_hint(reseeded)
-    raise TargetError(
+    again = restore_backup_again_hint(reseeded)
+    raise RestoredServerError(
         "in an earlier recovery with --only, the server has got only "
         f"{escape_and_truncate(','.join(record['only']), 500) or 'some tables'}, although it "
         "counts the changes of all other tables as executed",
@@ -110,24 +110,24 @@ def filter_start_gtids(
     )
 
 
-def restore_again_hint(reseeded: str) -> str:
+def restore_backup_again_hint(reseeded: str) -> str:
     return (
         "restore the backup again; once that is done, clear the relay's record of the earlier "
         f"recovery: {reseeded}"
     )
 
 
-def check_all_filterable(
+def require_transactions_filterable(
     survey: OnlyData,
     start: GtidSet,
     left_out: GtidSet,
     *,
     only: Sequence[str] = (),
-    leaving_out: str = ADD_WITHOUT_HINT,
+    leaving_out: str = SKIP_GTID_HINT_PREFIX,
 ) -> None:
-    """Raise TargetError if a recovery with `--only` would reach a transaction that the relay cannot
-    split by table, such as a change logged in statement format, unless the operator skips it with
-    `--without`.
+    """Raise RestoredServerError if a recovery with `--only` would reach a transaction that the
+    relay cannot split by table, such as a change logged in statement format, unless the operator
+    skips it with `--without`.
     """
     ahead = [
         transaction
@@ -137,21 +137,21 @@ def check_all_filterable(
     ]
     # The relay lists only a limited number of the transactions that `--only` cannot filter. If the
     # list is full, unlisted ones may follow, so refuse the recovery.
-    if not ahead and len(survey["unfilterable"]) > SKIPPED_INDIVIDUALLY_MAX:
-        raise TargetError(
-            f"more than {SKIPPED_INDIVIDUALLY_MAX} transactions cannot be filtered by --only, and "
+    if not ahead and len(survey["unfilterable"]) > SKIPPED_GTIDS_LISTED_MAX:
+        raise RestoredServerError(
+            f"more than {SKIPPED_GTIDS_LISTED_MAX} transactions cannot be filtered by --only, and "
             "the relay lists no more than that, so it is unknown whether the later transactions "
             "can be filtered",
-            hint=RECOVER_ALL_HINT,
+            hint=RECOVER_ALL_TABLES_HINT,
         )
     if not ahead:
         return
     first = next((transaction for transaction in ahead if transaction["is_lasting"]), ahead[0])
-    may_skip = not first["is_lasting"] and len(ahead) + left_out.count() <= SKIPPED_INDIVIDUALLY_MAX
+    may_skip = not first["is_lasting"] and len(ahead) + left_out.count() <= SKIPPED_GTIDS_LISTED_MAX
     # In the hint, suggest `--without` only for the transactions that cannot be filtered for the
     # reason shown in the error, so that the operator never skips a transaction without knowing why.
     skipped = _group_gtids_by_reason(ahead)[first["reason"]] if may_skip else []
-    otherwise = RECOVER_ALL_HINT
+    otherwise = RECOVER_ALL_TABLES_HINT
     if parents := sorted(survey.get("parents", ())):
         wider = (
             TablePatterns.from_patterns(only, survey["ignores_case"]).patterns_with_tables_added(
@@ -164,7 +164,7 @@ def check_all_filterable(
             f"restore a backup that has {format_first_names(parents)}, "
             f"and use {format_only_option(wider)}"
         )
-    raise _unfilterable_error(
+    raise _unfilterable_transaction_error(
         first["gtid"], first["reason"], skipped, otherwise=otherwise, leaving_out=leaving_out
     )
 
@@ -176,34 +176,38 @@ def _group_gtids_by_reason(transactions: Sequence[UnfilterableData]) -> dict[str
     return found
 
 
-def _unfilterable_error(
+def _unfilterable_transaction_error(
     gtid: str,
     reason: str,
     skipped: Sequence[str],
     *,
     otherwise: str,
-    leaving_out: str = ADD_WITHOUT_HINT,
-) -> TargetError:
+    leaving_out: str = SKIP_GTID_HINT_PREFIX,
+) -> RestoredServerError:
     hint = otherwise
     if names := ",".join(skipped):
         hint = f"look at it: kingbus binlog find --gtid {names}. "
         hint += f"If your tables can do without it, {leaving_out} {names}. Otherwise {otherwise}"
-    more = and_more_suffix(len(skipped) - 1)
-    why = reword_for_option("--only", reason)
-    return TargetError(f"transaction {gtid}{more} cannot be filtered by --only: {why}", hint=hint)
+    more = format_and_n_more_suffix(len(skipped) - 1)
+    why = replace_tables_option_name("--only", reason)
+    return RestoredServerError(
+        f"transaction {gtid}{more} cannot be filtered by --only: {why}", hint=hint
+    )
 
 
-def check_replication_errors(replication: ReplicaStatus, *, is_filtered: bool) -> None:
-    """Raise TargetError if the restored server's replication has stopped because the relay could
-    not apply `--only` to a transaction, or because the server lacks a table or schema.
+def raise_on_filter_or_missing_table(replication: ReplicaStatus, *, is_filtered: bool) -> None:
+    """Raise RestoredServerError if the restored server's replication has stopped because the relay
+    could not apply `--only` to a transaction, or because the server lacks a table or schema.
     """
     if refusal := parse_filter_refusal(replication.receive_error.text):
-        skipped = [refusal.transaction] if refusal.may_skip else []
-        otherwise = f"on a new server, {RECOVER_ALL_HINT}"
-        raise _unfilterable_error(refusal.transaction, refusal.reason, skipped, otherwise=otherwise)
+        skipped = [refusal.transaction] if refusal.may_skip_transaction else []
+        otherwise = f"on a new server, {RECOVER_ALL_TABLES_HINT}"
+        raise _unfilterable_transaction_error(
+            refusal.transaction, refusal.reason, skipped, otherwise=otherwise
+        )
     if replication.apply_error.number in _MISSING_TABLE_ERROR_CODES:
         name = "restore it again and name just those in" if is_filtered else "name them:"
-        raise TargetError(
+        raise RestoredServerError(
             f"the server cannot apply a transaction: {replication.apply_error}",
             hint=f"if the backup has only some tables, {name} --only 'DB.TABLE,DB.*'. "
             "Otherwise run SET sql_log_bin=0 on the restored server and fix the replication "
@@ -211,30 +215,30 @@ def check_replication_errors(replication: ReplicaStatus, *, is_filtered: bool) -
         )
 
 
-def check_patterns(
+def require_each_pattern_matches_table(
     patterns: TablePatterns,
     survey: OnlyData,
-    tables: Collection[Table],
-    later: Collection[Table] = (),
+    tables: Collection[QualifiedTableName],
+    later: Collection[QualifiedTableName] = (),
 ) -> None:
-    """Raise TargetError if a pattern of `--only` matches no table, either on the restored server or
-    created during the recovery.
+    """Raise RestoredServerError if a pattern of `--only` matches no table, either on the restored
+    server or created during the recovery.
 
     `later` lists the names that tables get on the source after the recovery's target, which are
     accepted too.
     """
     for table in tables:
-        error = patterns.case_error(table.schema, table.name)
+        error = patterns.describe_letter_case_mismatch(table.schema, table.name)
         # A pattern of `--only` differs from this table's name only in letter case. Raise here if
         # the table is selected anyway, because a mistyped exclusion (`!table`) then fails to
         # exclude it.
         if error and patterns.most_specific_pattern(table.schema, table.name):
-            raise TargetError(reword_for_option("--only", error))
+            raise RestoredServerError(replace_tables_option_name("--only", error))
     absent = patterns.inclusions_without_match(
         (table.schema, table.name) for table in (*tables, *later)
     )
     if unknown := [pattern for pattern in absent if pattern in survey["unseen"]]:
-        raise TargetError(
+        raise RestoredServerError(
             f"--only {format_first_names(unknown)} matches no table "
             "on the server, and none is created before "
             "the end",
@@ -244,7 +248,7 @@ def check_patterns(
 
 
 def list_related_table_patterns(
-    patterns: TablePatterns, keys: Collection[ForeignKey], tables: Collection[Table]
+    patterns: TablePatterns, keys: Collection[ForeignKey], tables: Collection[QualifiedTableName]
 ) -> list[str]:
     """Return patterns for the tables that must be recovered together with the tables of `--only`,
     because foreign keys connect them directly or indirectly.
@@ -256,18 +260,22 @@ def list_related_table_patterns(
     tables = {
         table for table in tables if not patterns.is_blocked_by_exclusion(table.schema, table.name)
     }
-    upwards = [(key.child, key.parent) for key in keys]
-    found = _reachable_tables(patterns, [*upwards, *((parent, child) for child, parent in upwards)])
+    upwards = [(key.child_table, key.parent_table) for key in keys]
+    found = _tables_linked_by_foreign_keys(
+        patterns, [*upwards, *((parent, child) for child, parent in upwards)]
+    )
     if not found.issubset(tables):
-        cascades = [(key.child, key.parent) for key in keys if key.may_change_rows]
-        found = _reachable_tables(patterns, cascades).intersection(tables)
+        cascades = [
+            (key.child_table, key.parent_table) for key in keys if key.may_change_child_rows
+        ]
+        found = _tables_linked_by_foreign_keys(patterns, cascades).intersection(tables)
     if len(found) + len(patterns.texts) > TABLE_PATTERNS_MAX:
         return []
     return sorted(exact_table_pattern(table.schema, table.name) for table in found)
 
 
-def find_future_parent_tables(
-    patterns: TablePatterns, survey: OnlyData, tables: Collection[Table]
+def parent_tables_of_future_foreign_keys(
+    patterns: TablePatterns, survey: OnlyData, tables: Collection[QualifiedTableName]
 ) -> list[str]:
     """Return patterns for the parent tables that must be added to `--only`, because DDL replayed by
     the recovery gives the selected tables foreign keys to them.
@@ -278,7 +286,7 @@ def find_future_parent_tables(
     names, found = [(table.schema, table.name) for table in tables], []
     for text, is_created in sorted(survey.get("parents", {}).items()):
         parent = TablePatterns.from_patterns([text], patterns.ignore_case)
-        if is_excluded(patterns, text):
+        if is_table_explicitly_excluded(patterns, text):
             continue
         has_schema = any(parent.may_match_in_database(schema) for schema, _ in names)
         if not parent.inclusions_without_match(names) or (is_created and has_schema):
@@ -286,7 +294,9 @@ def find_future_parent_tables(
     return found if len(found) + len(patterns.texts) <= TABLE_PATTERNS_MAX else []
 
 
-def _reachable_tables(patterns: TablePatterns, steps: Sequence[tuple[Table, Table]]) -> set[Table]:
+def _tables_linked_by_foreign_keys(
+    patterns: TablePatterns, steps: Sequence[tuple[QualifiedTableName, QualifiedTableName]]
+) -> set[QualifiedTableName]:
     """Return the tables outside the `--only` patterns that can be reached from the selected tables.
     Each pair in `steps` is a foreign key link from one table to another.
     """
@@ -297,33 +307,40 @@ def _reachable_tables(patterns: TablePatterns, steps: Sequence[tuple[Table, Tabl
     return found
 
 
-def check_crossing_foreign_keys(
+def reject_foreign_keys_across_filter(
     patterns: TablePatterns, keys: Collection[ForeignKey], more: Sequence[str] = ()
 ) -> None:
-    """Raise TargetError if a foreign key connects a table that `--only` selects for recovery with a
-    table that it does not select.
+    """Raise RestoredServerError if a foreign key connects a table that `--only` selects for
+    recovery with a table that it does not select.
 
     `more` holds the patterns of related tables, which the error's hint suggests adding to `--only`.
     """
     crossing = [
         key
         for key in keys
-        if is_table_selected(patterns, key.child) != is_table_selected(patterns, key.parent)
+        if is_table_selected(patterns, key.child_table)
+        != is_table_selected(patterns, key.parent_table)
     ]
     if blind := [
-        key for key in crossing if key.may_change_rows and is_table_selected(patterns, key.child)
+        key
+        for key in crossing
+        if key.may_change_child_rows and is_table_selected(patterns, key.child_table)
     ]:
-        if hidden := [str(key.child) for key in blind if key.on_delete == HIDDEN_FOREIGN_KEY_RULE]:
-            raise TargetError(
+        if hidden := [
+            str(key.child_table) for key in blind if key.on_delete_rule == HIDDEN_FOREIGN_KEY_RULE
+        ]:
+            raise RestoredServerError(
                 "this MySQL account lacks the privileges to see whether the foreign keys of "
                 f"{format_first_names(hidden)} cascade",
                 hint="use a MySQL account with all privileges on the restored server",
             )
-        parents = sorted({exact_table_pattern(key.parent.schema, key.parent.name) for key in blind})
+        parents = sorted(
+            {exact_table_pattern(key.parent_table.schema, key.parent_table.name) for key in blind}
+        )
         everything = patterns.patterns_with_tables_added(sorted({*parents, *more}))
-        raise TargetError(
+        raise RestoredServerError(
             f"changes of {format_first_names(parents)} cascade to "
-            f"{format_first_names(sorted({str(key.child) for key in blind}))}, "
+            f"{format_first_names(sorted({str(key.child_table) for key in blind}))}, "
             "which cannot be recovered alone, "
             "because the binlog does not have the rows that a cascade changes",
             hint="with a backup that has both the parent and the child tables, use "
@@ -331,22 +348,24 @@ def check_crossing_foreign_keys(
         )
     if crossing:
         drops = "; ".join(
-            f"ALTER TABLE {quote_table_name(key.child)} DROP "
+            f"ALTER TABLE {quote_table_name(key.child_table)} DROP "
             f"FOREIGN KEY {quote_sql_identifier(key.name)}"
             for key in crossing
         )
         hint = f"on the server: SET sql_log_bin=0; {drops}; and repeat the command"
         if adds := "; ".join(
-            _add_foreign_key_sql(key) for key in crossing if is_table_selected(patterns, key.child)
+            _add_foreign_key_sql(key)
+            for key in crossing
+            if is_table_selected(patterns, key.child_table)
         ):
             hint += (
                 ". Before you copy the tables back, or the source loses the keys too: "
                 f"SET sql_log_bin=0, foreign_key_checks=0; {adds}"
             )
-        raise TargetError(
+        raise RestoredServerError(
             "these foreign keys would be checked against tables that are not recovered, because "
             "--only selects only one side: "
-            f"{format_first_names([f'{key.child} to {key.parent}' for key in crossing])}",
+            f"{format_first_names([f'{fk.child_table} to {fk.parent_table}' for fk in crossing])}",
             hint=hint,
         )
 
@@ -360,9 +379,9 @@ def _add_foreign_key_sql(key: ForeignKey) -> str:
         for names in (key.columns, key.referenced_columns)
     )
     return (
-        f"ALTER TABLE {quote_table_name(key.child)} ADD "
+        f"ALTER TABLE {quote_table_name(key.child_table)} ADD "
         f"CONSTRAINT {quote_sql_identifier(key.name)} "
-        f"FOREIGN KEY ({own}) REFERENCES {quote_table_name(key.parent)} ({other})"
+        f"FOREIGN KEY ({own}) REFERENCES {quote_table_name(key.parent_table)} ({other})"
     )
 
 
@@ -392,15 +411,17 @@ def list_skipped_change_warnings(
         yield (
             f"{format_first_names(gtids)} could not be filtered and "
             "is left out, including any changes that it "
-            f"made to the recovered tables: {reword_for_option('--only', reason)}"
+            f"made to the recovered tables: {replace_tables_option_name('--only', reason)}"
         )
 
 
-def check_checksum_tables(
-    survey: OnlyData, tables: Collection[Table], triggered: Collection[Table]
+def reject_triggers_on_checksum_table(
+    survey: OnlyData,
+    tables: Collection[QualifiedTableName],
+    triggered: Collection[QualifiedTableName],
 ) -> Iterator[str]:
-    """Raise TargetError if the results table of pt-table-checksum has a trigger. The tool logs in
-    statement format, so `--only` cannot tell which tables the trigger wrote.
+    """Raise RestoredServerError if the results table of pt-table-checksum has a trigger. The tool
+    logs in statement format, so `--only` cannot tell which tables the trigger wrote.
 
     Yield a warning instead if the restored server lacks the results table, so that its triggers
     cannot be checked.
@@ -410,7 +431,9 @@ def check_checksum_tables(
             reason = (
                 f"it is logged as a statement, and fires a trigger on {escape_and_truncate(name)}"
             )
-            raise _unfilterable_error(gtid, reason, (), otherwise=RECOVER_ALL_HINT)
+            raise _unfilterable_transaction_error(
+                gtid, reason, (), otherwise=RECOVER_ALL_TABLES_HINT
+            )
         if name not in map(str, tables):
             yield (
                 f"pt-table-checksum's statements such as {gtid} are left out. Check at the source "
@@ -419,7 +442,9 @@ def check_checksum_tables(
             )
 
 
-def warn_of_unused_exclusions(patterns: TablePatterns, tables: Collection[Table]) -> Iterator[str]:
+def warn_of_unused_exclusions(
+    patterns: TablePatterns, tables: Collection[QualifiedTableName]
+) -> Iterator[str]:
     """Yield a warning if an exclusion (`!table`) in `--only` matches no table on the restored
     server, because it may be misspelled.
     """
@@ -432,7 +457,7 @@ def warn_of_unused_exclusions(patterns: TablePatterns, tables: Collection[Table]
         )
 
 
-def is_excluded(patterns: TablePatterns, name: str) -> bool:
+def is_table_explicitly_excluded(patterns: TablePatterns, name: str) -> bool:
     """Tell whether the patterns of `--only` explicitly exclude a table, so that adding the table's
     name would have no effect.
     """
@@ -440,6 +465,6 @@ def is_excluded(patterns: TablePatterns, name: str) -> bool:
     return patterns.is_blocked_by_exclusion(schema, table or "")
 
 
-def is_table_selected(patterns: TablePatterns, table: Table) -> bool:
+def is_table_selected(patterns: TablePatterns, table: QualifiedTableName) -> bool:
     """Tell whether the patterns of `kingbus recover run --only` select this table for recovery."""
     return patterns.matches(table.schema, table.name)

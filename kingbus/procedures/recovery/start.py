@@ -9,12 +9,15 @@ from typing import Final
 from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MYSQL
-from kingbus.procedures.mistakes.history import RelayLogClient
-from kingbus.procedures.recovery.checks import has_current_gtid_table, reset_gtid_statements
+from kingbus.procedures.mistakes.history import StoredBinlogApiClient
+from kingbus.procedures.recovery.checks import (
+    has_complete_gtid_executed_table,
+    reset_binlog_and_gtids_statements,
+)
 from kingbus.procedures.recovery.evidence import GTID_SET_CHARS_MAX
-from kingbus.procedures.recovery.samples import RowSampleResult, find_provably_unapplied
+from kingbus.procedures.recovery.samples import RowSampleResult, find_provably_unapplied_gtids
 from kingbus.procedures.recovery.target import RestoredServer
-from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
+from kingbus.procedures.recovery.target_status import RestoredServerError, RestoredServerStatus
 from kingbus.recovery.plan import (
     find_missing_gtids,
     format_gtid_set,
@@ -24,14 +27,14 @@ from kingbus.recovery.plan import (
 from kingbus.servers.dialect import quoted
 from kingbus.texts import escape_and_truncate
 
-_UUIDS_PER_SEARCH: Final = 80
+_UUIDS_PER_SEARCH_REQUEST_MAX: Final = 80
 """How many server UUIDs, each with its last GTID, are sent in one binlog search request. The limit
 keeps the request's URL short enough.
 """
 
 
 def find_gtid_gaps(
-    start: GtidSet, history: RelayLogClient, plan_after: Callable[[str], RecoveryPlanData]
+    start: GtidSet, history: StoredBinlogApiClient, plan_after: Callable[[str], RecoveryPlanData]
 ) -> tuple[GtidSet, str]:
     """Return the GTIDs that are missing from the set `start` although the binlog has them before
     the set's newest transaction, and the GTID of that newest transaction.
@@ -43,28 +46,28 @@ def find_gtid_gaps(
     if gtid_set_flavor(start) != MYSQL or len(list(islice(start.runs(), 2))) < 2:
         return holes, newest
     lasts = list({(uuid, tag): last for uuid, tag, _, last in start.runs()}.items())
-    for at in range(0, len(lasts), _UUIDS_PER_SEARCH):
+    for at in range(0, len(lasts), _UUIDS_PER_SEARCH_REQUEST_MAX):
         ends = GtidSet()
-        for (uuid, tag), last in lasts[at : at + _UUIDS_PER_SEARCH]:
+        for (uuid, tag), last in lasts[at : at + _UUIDS_PER_SEARCH_REQUEST_MAX]:
             ends.add(uuid, tag, last, last)
-        found, _ = history.find_oldest_in_gtid_set(ends, limit=_UUIDS_PER_SEARCH)
+        found, _ = history.find_oldest_in_gtid_set(ends, limit=_UUIDS_PER_SEARCH_REQUEST_MAX)
         if found and not upto.contains(parse_single_gtid(found[-1]["gtid"])):
             newest = found[-1]["gtid"]
             upto = GtidSet.parse(plan_after(newest)["end"])
     return find_missing_gtids(start, upto), newest
 
 
-def check_gtid_gaps_unapplied(
+def require_gtid_gaps_never_applied(
     target: RestoredServer,
-    status: TargetStatus,
+    status: RestoredServerStatus,
     start: GtidSet,
-    history: RelayLogClient,
+    history: StoredBinlogApiClient,
     plan_after: Callable[[str], RecoveryPlanData],
     *,
     is_named: bool,
 ) -> None:
-    """Raise TargetError unless the restored server's rows prove that the transactions in the gaps
-    of its GTID set were never applied.
+    """Raise RestoredServerError unless the restored server's rows prove that the transactions in
+    the gaps of its GTID set were never applied.
 
     InnoDB stores only the GTIDs of transactions that it took part in. So in a copy made without the
     binary logs, other applied transactions appear as gaps, just like the transactions that a
@@ -74,18 +77,20 @@ def check_gtid_gaps_unapplied(
     holes, newest = find_gtid_gaps(start, history, plan_after)
     if not holes:
         return
-    unknown = holes.subtract(find_provably_unapplied(history, target, holes, start.union(holes)))
+    unknown = holes.subtract(
+        find_provably_unapplied_gtids(history, target, holes, start.union(holes))
+    )
     if not unknown:
         return
-    statements = reset_gtid_statements(status, start.union(unknown))
-    if has_current_gtid_table(status) and status.executed.contains(start):
+    statements = reset_binlog_and_gtids_statements(status, start.union(unknown))
+    if has_complete_gtid_executed_table(status) and status.executed.contains(start):
         statements = [f"SET GLOBAL gtid_purged={quoted(f'+{unknown}')}"]
 
     def repeat(closed: GtidSet) -> str:
         option = f" with --backup-gtids '{start.union(closed)}'" if is_named else ""
         return f"repeat the command{option}"
 
-    raise TargetError(
+    raise RestoredServerError(
         f"the {'backup' if is_named else 'server'}'s GTID set has holes, and nothing shows "
         "whether their changes are in its data. The missing GTIDs are: "
         f"{escape_and_truncate(str(unknown), GTID_SET_CHARS_MAX)}",
@@ -97,11 +102,11 @@ def check_gtid_gaps_unapplied(
     )
 
 
-def check_sample_matches_gtids(
-    sample: RowSampleResult, status: TargetStatus, start: GtidSet, backup: GtidSet
+def require_sampled_rows_match_gtids(
+    sample: RowSampleResult, status: RestoredServerStatus, start: GtidSet, backup: GtidSet
 ) -> None:
-    """Raise TargetError if the rows sampled from the restored server belong to another binlog
-    position than its GTID set `start`.
+    """Raise RestoredServerError if the rows sampled from the restored server belong to another
+    binlog position than its GTID set `start`.
 
     `backup` is the GTID set of the named backup, or `start` if no backup was named.
     """
@@ -112,11 +117,11 @@ def check_sample_matches_gtids(
         "it is not of one moment, like a dump that took no snapshot: restore another backup"
     )
     if find_missing_gtids(backup, start):
-        statements = "; ".join(reset_gtid_statements(status, backup))
+        statements = "; ".join(reset_binlog_and_gtids_statements(status, backup))
         hint = (
             f"if the backup was loaded again, on the server: {statements}; and repeat the command"
         )
-    raise TargetError(
+    raise RestoredServerError(
         "the server's rows are not those of its GTID set "
         f"{escape_and_truncate(format_gtid_set(start), GTID_SET_CHARS_MAX)}. "
         f"{sample.difference_summary}",

@@ -17,12 +17,12 @@ from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.mistakes.shapes import quote_table_name
-from kingbus.procedures.recovery.selection import check_replication_errors
-from kingbus.procedures.recovery.target_status import TargetError
+from kingbus.procedures.recovery.selection import raise_on_filter_or_missing_table
+from kingbus.procedures.recovery.target_status import RestoredServerError
 from kingbus.recovery.plan import find_missing_gtids, format_gtid_set, gtid_set_flavor
-from kingbus.servers.dialect import Dialect, quoted
+from kingbus.servers.dialect import ReplicationSqlDialect, quoted
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import escape_and_truncate
 
 REPLICA_WORKERS_MIN: Final = 16
@@ -46,7 +46,7 @@ class NextRecoveryStep(Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ReplicationStage:
+class RecoveryReplicationStage:
     """One stage of a point-in-time recovery, in which the restored server replicates up to the GTID
     set `end`. The server logs in as `user`, to whom no kingbus node sends any later transaction.
 
@@ -58,7 +58,7 @@ class ReplicationStage:
 
     user: str = ""
     password: str = ""
-    addresses: Sequence[Address] = ()
+    relay_node_addresses: Sequence[Address] = ()
     end: GtidSet
     file: str = ""
     position: int = 0
@@ -66,23 +66,23 @@ class ReplicationStage:
     gtids_to_skip_at_end: GtidSet = field(default_factory=GtidSet)
     tls: bool = False
     has_table_filter: bool = False
-    memory_tables: Sequence[Table] = ()
+    memory_tables: Sequence[QualifiedTableName] = ()
     """The restored server's MEMORY tables, which a physical backup leaves empty, so that replicated
     changes to them may fail.
     """
 
 
-def next_step(
-    stage: ReplicationStage, replication: ReplicaStatus | None, executed: GtidSet
+def decide_next_recovery_step(
+    stage: RecoveryReplicationStage, replication: ReplicaStatus | None, executed: GtidSet
 ) -> NextRecoveryStep:
     """Decide the next action of a recovery: configure the restored server's replication (ATTACH),
     start it (START), wait for it (WAIT), or finish because `stage.end` is executed (REACHED).
 
-    `executed` must have been read after `replication`. Raises TargetError if the server cannot
-    continue.
+    `executed` must have been read after `replication`. Raises RestoredServerError if the server
+    cannot continue.
     """
     if extra := find_missing_gtids(stage.end.union(stage.gtids_to_skip_at_end), executed):
-        raise TargetError(
+        raise RestoredServerError(
             "the restored server has transactions that are not before the end point of the "
             f"recovery: {_abbreviate_gtid_set(extra)}",
             hint="restore the server from the backup again, and prevent writes to it until "
@@ -97,22 +97,22 @@ def next_step(
         or find_missing_gtids(executed, stage.gtids_to_skip)
     ):
         return NextRecoveryStep.ATTACH
-    _check_replica_can_continue(stage, replication, missing)
+    _require_replication_can_continue(stage, replication, missing)
     runs = replication.applies and replication.receives != "No"
     return NextRecoveryStep.WAIT if runs else NextRecoveryStep.START
 
 
-def _check_replica_can_continue(
-    stage: ReplicationStage, replication: ReplicaStatus, missing: GtidSet
+def _require_replication_can_continue(
+    stage: RecoveryReplicationStage, replication: ReplicaStatus, missing: GtidSet
 ) -> None:
-    check_replication_errors(replication, is_filtered=stage.has_table_filter)
+    raise_on_filter_or_missing_table(replication, is_filtered=stage.has_table_filter)
     error = replication.apply_error
     for table in stage.memory_tables if error.number == _ROW_NOT_FOUND_ERROR_CODE else ():
         if f" on table {table};" in error.text:
             alter = f"ALTER TABLE {quote_table_name(table)} ENGINE"
             install = "INSTALL PLUGIN IF NOT EXISTS blackhole SONAME 'ha_blackhole'; "
             install *= gtid_set_flavor(stage.end) == MARIADB
-            raise TargetError(
+            raise RestoredServerError(
                 "the server cannot apply a change of the MEMORY table "
                 f"{escape_and_truncate(str(table))}, whose "
                 "rows are not in a copy of a server's files",
@@ -120,24 +120,24 @@ def _check_replica_can_continue(
                 f"the command. Afterwards, in the same way: {alter}=MEMORY",
             )
     if replication.apply_error:
-        raise TargetError(
+        raise RestoredServerError(
             f"the server cannot apply a transaction: {replication.apply_error}",
             hint="on the restored server, run SET sql_log_bin=0 and fix the cause of the "
             "error in that session; then repeat the command",
         )
     if replication.filters:
-        raise TargetError(
+        raise RestoredServerError(
             "the server has replication filters: "
             f"{', '.join(replication.filters)[:_MESSAGE_DETAIL_CHARS_MAX]}",
             hint="restart the restored server without replication filters, and repeat the command",
         )
     if replication.is_dump_refused:
-        raise TargetError(
+        raise RestoredServerError(
             f"the server cannot receive the missing transactions: {replication.receive_error}"
         )
     file, position = replication.executed_until
     if file == stage.file and position >= stage.position:
-        raise TargetError(
+        raise RestoredServerError(
             "the restored server has read everything, but has not applied the transactions "
             f"{_abbreviate_gtid_set(missing)}",
             hint="a replica ignores transactions that carry its own server_id: give the "
@@ -145,14 +145,18 @@ def _check_replica_can_continue(
         )
 
 
-def node_requires_tls(stage: ReplicationStage, replication: ReplicaStatus) -> bool:
+def was_refused_for_missing_tls(
+    stage: RecoveryReplicationStage, replication: ReplicaStatus
+) -> bool:
     """Tell whether the relay node refused the restored server's connection because the connection
     did not use TLS.
     """
-    return not stage.tls and replication.lacks_tls
+    return not stage.tls and replication.is_refused_for_missing_tls
 
 
-def compute_recovery_settings(dialect: Dialect, own: Mapping[str, int]) -> dict[str, int]:
+def compute_recovery_settings(
+    dialect: ReplicationSqlDialect, own: Mapping[str, int]
+) -> dict[str, int]:
     """Return the server variables that must change during a recovery (more parallel replication
     workers, a shorter network timeout), with their new values. `own` has the restored server's
     current values.
@@ -168,9 +172,9 @@ def compute_recovery_settings(dialect: Dialect, own: Mapping[str, int]) -> dict[
     return {name: value for name, value in needed.items() if value != own[name]}
 
 
-def attach_statements(
-    dialect: Dialect,
-    stage: ReplicationStage,
+def replication_setup_statements(
+    dialect: ReplicationSqlDialect,
+    stage: RecoveryReplicationStage,
     node: Address,
     *,
     executed: GtidSet,
@@ -200,7 +204,9 @@ def attach_statements(
     return [*statements, attach]
 
 
-def skip_statements(dialect: Dialect, stage: ReplicationStage) -> list[str]:
+def mariadb_skip_gtid_statements(
+    dialect: ReplicationSqlDialect, stage: RecoveryReplicationStage
+) -> list[str]:
     """Return the SQL statements that advance a MariaDB server's gtid_slave_pos past an unwanted
     transaction, once the server has replicated up to that transaction.
     """
@@ -212,7 +218,9 @@ def skip_statements(dialect: Dialect, stage: ReplicationStage) -> list[str]:
     )
 
 
-def detach_statements(dialect: Dialect, settings: Mapping[str, int]) -> list[str]:
+def replication_teardown_statements(
+    dialect: ReplicationSqlDialect, settings: Mapping[str, int]
+) -> list[str]:
     """Return the SQL statements that remove the restored server's replication setup after a
     recovery, and set the global variables back to the values in `settings`.
     """
@@ -227,7 +235,7 @@ def _set_global_statements(settings: Mapping[str, int]) -> list[str]:
     return [f"SET GLOBAL {name}={value}" for name, value in settings.items()]
 
 
-def bytes_applied(files: Sequence[PlannedFileData], file: str, position: int) -> int:
+def count_applied_binlog_bytes(files: Sequence[PlannedFileData], file: str, position: int) -> int:
     """Return how many binlog bytes a recovery has applied when it reaches `position` in `file`, for
     the progress display. `files` lists the binlog files to apply, in order.
     """

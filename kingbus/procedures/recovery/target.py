@@ -17,16 +17,20 @@ from kingbus.procedures.recovery import rights
 from kingbus.procedures.recovery.dump_contents import SYSTEM_SCHEMAS
 from kingbus.procedures.recovery.own_log import (
     changed_no_application_data,
-    only_emptied_memory_tables,
-    was_applied,
+    gtids_only_emptied_memory_tables,
+    was_gtid_applied_not_skipped,
 )
-from kingbus.procedures.recovery.target_status import TargetError, TargetLostError, TargetStatus
+from kingbus.procedures.recovery.target_status import (
+    RestoredServerConnectionError,
+    RestoredServerError,
+    RestoredServerStatus,
+)
 from kingbus.rows.errors import NotReproducibleInSqlError
 from kingbus.rows.sessions import SESSION_SETUP_STATEMENTS, SET_NON_STRICT_MODE_SQL
 from kingbus.security.secrets import Secret
-from kingbus.servers.client import Client, Row
-from kingbus.servers.dialect import Dialect, quoted
-from kingbus.servers.errors import ServerLostError, ServerRefusedError
+from kingbus.servers.client import BlockingDatabaseClient, RowByColumnName
+from kingbus.servers.dialect import ReplicationSqlDialect, quoted
+from kingbus.servers.errors import ServerConnectionLostError, ServerRefusedError
 from kingbus.servers.foreign_keys import (
     FOREIGN_KEY_COLUMNS_QUERY,
     FOREIGN_KEY_RULES_QUERY,
@@ -34,15 +38,15 @@ from kingbus.servers.foreign_keys import (
     parse_foreign_keys,
 )
 from kingbus.servers.login_policy import PERMISSIVE_LOGIN_POLICY, LoginPolicy
-from kingbus.servers.privileges import PrivilegeNeeds
+from kingbus.servers.privileges import PrivilegeRequirements
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.statements.statement import DELETE, UPDATE, Table
+from kingbus.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE, QualifiedTableName
 
 LOGIN_SECONDS_MAX: Final = 30.0
 STATEMENT_SECONDS_MAX: Final = 600.0
 """The timeout of a statement. It is long because STOP REPLICA waits for the current transaction."""
 TABLE_SCAN_SECONDS_MAX: Final = 6 * 3600.0
-POLL_SECONDS_MAX: Final = 30.0
+PROGRESS_QUERY_TIMEOUT_SECONDS: Final = 30.0
 """The timeout in seconds of the queries that poll the restored server's replication progress. After
 this time the server counts as hung or unreachable.
 """
@@ -50,7 +54,7 @@ RECOVERY_LOCK_NAME: Final = "kingbus recover run"
 """The name of the MySQL user lock (GET_LOCK) that `kingbus recover run` holds on the restored
 server, so that only one recovery runs there at a time.
 """
-LOCK_WAIT_SECONDS_MAX: Final = 5
+RECOVERY_LOCK_TIMEOUT_SECONDS: Final = 5
 """The GET_LOCK timeout in seconds for the lock that allows only one recovery per server. The wait
 gives the server time to release the lock of an earlier `kingbus recover run` that was killed.
 """
@@ -59,11 +63,11 @@ RECONNECT_SECONDS_MAX: Final = 600.0
 InnoDB crash recovery after a restart may take minutes.
 """
 
-_NON_FILTER_VARIABLES: Final = frozenset(
+_NON_FILTER_REPLICATE_VARIABLES: Final = frozenset(
     ("replicate_annotate_row_events", "replicate_events_marked_for_skip")
 )
-_VALUE_SETTING_KEY_ACTIONS: Final = frozenset(("CASCADE", "SET NULL"))
-_STOP_ON_ERROR_VALUES: Final = frozenset(("", "OFF", "STRICT"))
+_CHILD_MODIFYING_FOREIGN_KEY_ACTIONS: Final = frozenset(("CASCADE", "SET NULL"))
+_STOP_ON_ERROR_SETTING_VALUES: Final = frozenset(("", "OFF", "STRICT"))
 """The values of `replica_skip_errors` and `replica_exec_mode` with which a replica stops at every
 replication error, instead of ignoring some errors.
 """
@@ -87,24 +91,24 @@ class RestoredServer:
         policy: LoginPolicy = PERMISSIVE_LOGIN_POLICY,
     ) -> None:
         self.address = address
-        self._client = Client(
+        self._client = BlockingDatabaseClient(
             str(address),
             user=user,
             password=password,
             policy=policy,
             login_seconds=LOGIN_SECONDS_MAX,
             seconds=STATEMENT_SECONDS_MAX,
-            after_login=self._relock_after_login,
+            after_login=self._reacquire_lock_after_reconnect,
         )
         self._read_seconds = STATEMENT_SECONDS_MAX
         self._is_claimed = False
         self._catalogue: SchemaReader | None = None
-        self.without_transactions: set[Table] = set()
+        self.without_transactions: set[QualifiedTableName] = set()
         """The restored server's MyISAM and Aria tables, which have no transactions. The set is
         filled when the first table definition is read (`read_table_structure`).
         """
         self.user = user
-        self.dialect = Dialect(flavor=MYSQL, version=(0,))
+        self.dialect = ReplicationSqlDialect(flavor=MYSQL, version=(0,))
         """The syntax of replication statements for this server's flavor and version. It is a
         placeholder until `status` has read the version.
         """
@@ -114,11 +118,11 @@ class RestoredServer:
 
     def acquire_recovery_lock(self) -> None:
         """Take a named lock on the restored server, which keeps other recoveries away until this
-        connection ends. Raise TargetError if another recovery holds the lock.
+        connection ends. Raise RestoredServerError if another recovery holds the lock.
         """
-        owner = self._try_recovery_lock()
+        owner = self._take_recovery_lock_or_get_holder()
         if owner:
-            raise TargetError(
+            raise RestoredServerError(
                 f"another `kingbus recover run` works on {self.address}",
                 hint="wait for the other recovery to finish; if that command is no longer "
                 f"running, end its session on the server: KILL {owner}",
@@ -128,21 +132,22 @@ class RestoredServer:
     def poll_replication_progress(self) -> tuple[ReplicaStatus | None, GtidSet]:
         """Read the server's replica status, and then its executed GTID set.
 
-        Raises TargetLostError if the server does not answer within POLL_SECONDS_MAX.
+        Raises RestoredServerConnectionError if the server does not answer within
+        PROGRESS_QUERY_TIMEOUT_SECONDS.
         """
-        self._read_seconds = POLL_SECONDS_MAX
+        self._read_seconds = PROGRESS_QUERY_TIMEOUT_SECONDS
         try:
             return self.read_replica_status(), self.read_executed_gtids()
         finally:
             self._read_seconds = STATEMENT_SECONDS_MAX
 
-    def was_applied(self, gtid: GtidSet, executed: GtidSet) -> bool | None:
+    def was_gtid_applied_not_skipped(self, gtid: GtidSet, executed: GtidSet) -> bool | None:
         """Tell from the server's binlog whether it really applied the changes of `gtid`, rather
         than skipping it with an empty transaction. Return None if unknown, as always on MariaDB.
         """
         if self.dialect.is_mariadb:
             return None
-        return was_applied(self._client, gtid, executed)
+        return was_gtid_applied_not_skipped(self._client, gtid, executed)
 
     def gtids_changed_no_user_data(self, gtids: GtidSet, executed: GtidSet) -> bool:
         """Tell whether the server's binary log proves that these GTIDs changed no application
@@ -154,34 +159,40 @@ class RestoredServer:
             self._client, gtids, executed, self._list_tables_by_engine("'MEMORY'")
         )
 
-    def gtids_only_emptied_memory_tables(self, gtids: GtidSet, status: TargetStatus) -> bool:
+    def gtids_only_emptied_memory_tables(
+        self, gtids: GtidSet, status: RestoredServerStatus
+    ) -> bool:
         """Tell whether the server's binary log proves that these GTIDs only emptied its MEMORY
         tables.
         """
         if not (gtids and status.memory_tables) or self.dialect.is_mariadb:
             return False
-        return only_emptied_memory_tables(
+        return gtids_only_emptied_memory_tables(
             self._client, gtids, status.executed, status.memory_tables
         )
 
-    def require_privileges(self, needs: PrivilegeNeeds) -> None:
-        """Raise TargetError if the MySQL user lacks any of the privileges `needs` on the restored
-        server.
+    def require_privileges(self, needs: PrivilegeRequirements) -> None:
+        """Raise RestoredServerError if the MySQL user lacks any of the privileges `needs` on the
+        restored server.
         """
-        _with_target_errors(lambda: self._client.require_privileges(needs, error=TargetError))
+        _call_translating_server_errors(
+            lambda: self._client.require_privileges(needs, error=RestoredServerError)
+        )
 
-    def wait_for_return(self, report: Callable[[str], None], lost: TargetLostError) -> None:
+    def wait_until_reconnected(
+        self, report: Callable[[str], None], lost: RestoredServerConnectionError
+    ) -> None:
         """Keep trying to reconnect to the restored server after the connection error `lost`, and
         tell the operator once if the first attempt fails.
 
-        Raises TargetLostError after `RECONNECT_SECONDS_MAX` seconds.
+        Raises RestoredServerConnectionError after `RECONNECT_SECONDS_MAX` seconds.
         """
         give_up_at = time.monotonic() + RECONNECT_SECONDS_MAX
         is_reported = False
         while True:
             try:
                 self.run_statement("SELECT 1")
-            except TargetLostError:
+            except RestoredServerConnectionError:
                 if time.monotonic() > give_up_at:
                     raise
                 if not is_reported:
@@ -191,39 +202,45 @@ class RestoredServer:
             else:
                 return
 
-    def run_statement(self, statement: str) -> list[Row]:
-        """Run a statement, and return its rows as dictionaries. Raises TargetError and
-        TargetLostError.
+    def run_statement(self, statement: str) -> list[RowByColumnName]:
+        """Run a statement, and return its rows as dictionaries. Raises RestoredServerError and
+        RestoredServerConnectionError.
         """
-        return _with_target_errors(lambda: self._client.ask(statement, seconds=self._read_seconds))
+        return _call_translating_server_errors(
+            lambda: self._client.ask(statement, seconds=self._read_seconds)
+        )
 
     def query_with_long_timeout(self, query: str) -> list[tuple[Any, ...]]:
         """Run a query with a timeout long enough for a table scan, and return its rows as
         tuples.
         """
-        return _with_target_errors(lambda: self._client.rows(query, seconds=TABLE_SCAN_SECONDS_MAX))
+        return _call_translating_server_errors(
+            lambda: self._client.rows(query, seconds=TABLE_SCAN_SECONDS_MAX)
+        )
 
     def run_statements(self, statements: Iterable[str]) -> None:
         """Execute the statements in order, on one connection."""
         for statement in statements:
             self.run_statement(statement)
 
-    def _try_recovery_lock(self) -> int:
+    def _take_recovery_lock_or_get_holder(self) -> int:
         """Try to take the MySQL user lock (GET_LOCK) that allows only one recovery per server.
         Return 0 on success, or else the ID of the connection that holds the lock.
         """
         while True:
-            got = f"GET_LOCK('{RECOVERY_LOCK_NAME}', {LOCK_WAIT_SECONDS_MAX})"
+            got = f"GET_LOCK('{RECOVERY_LOCK_NAME}', {RECOVERY_LOCK_TIMEOUT_SECONDS})"
             held, owner = self.run_statement(f"SELECT {got}, IS_USED_LOCK('{RECOVERY_LOCK_NAME}')")[
                 0
             ].values()
             if held == 1 or owner:
                 return 0 if held == 1 else int(owner)
 
-    def _relock_after_login(self) -> None:
-        if self._is_claimed and self._try_recovery_lock():
+    def _reacquire_lock_after_reconnect(self) -> None:
+        if self._is_claimed and self._take_recovery_lock_or_get_holder():
             self.close()
-            raise TargetLostError(f"{self.address} has not closed the previous connection yet")
+            raise RestoredServerConnectionError(
+                f"{self.address} has not closed the previous connection yet"
+            )
 
     def _select_value(self, expression: str, unknown: str = "") -> str:
         """Return the value of an SQL expression as text, or `unknown` if the server does not
@@ -252,15 +269,15 @@ class RestoredServer:
     def _is_variable_on(self, variable: str) -> bool:
         return self._select_value(f"@@GLOBAL.{variable}", "0").upper() in {"1", "ON"}
 
-    def status(self) -> TargetStatus:
+    def status(self) -> RestoredServerStatus:
         """Read the restored server's version, GTID sets, replication setup and other settings that
         the safety checks before a recovery need.
         """
         self.require_privileges(rights.INSPECTION_PRIVILEGES)
         version = self._select_value("VERSION()")
-        self.dialect = Dialect.from_version_string(version)
+        self.dialect = ReplicationSqlDialect.from_version_string(version)
         flavor, is_mariadb = self.dialect.flavor, self.dialect.is_mariadb
-        return TargetStatus(
+        return RestoredServerStatus(
             flavor=flavor,
             version=version,
             server_id=int(self._select_value("@@GLOBAL.server_id", "0") or 0),
@@ -291,43 +308,45 @@ class RestoredServer:
             replication=self.read_replica_status(),
             memory_tables=self._list_tables_by_engine("'MEMORY'"),
             tables_clone_leaves_empty=self._list_tables_by_engine("'MyISAM', 'CSV', 'ARCHIVE'"),
-            is_clone=self._is_clone(),
+            was_copied_by_clone_plugin=self._was_copied_by_clone_plugin(),
         )
 
-    def ignores_case(self) -> bool:
+    def has_case_insensitive_table_names(self) -> bool:
         return self._select_value("@@lower_case_table_names") != "0"
 
-    def tables(self) -> set[Table]:
+    def list_user_tables(self) -> set[QualifiedTableName]:
         """List the restored server's user tables. Views, sequences and the tables of system schemas
         are excluded.
         """
         return self._list_tables_except_types("'VIEW', 'SEQUENCE'")
 
-    def tables_and_sequences(self) -> set[Table]:
+    def list_user_tables_and_sequences(self) -> set[QualifiedTableName]:
         """List the restored server's user tables and MariaDB sequences, but not its views. These
         are the objects that `--only` can select.
         """
         return self._list_tables_except_types("'VIEW'")
 
-    def _list_tables_except_types(self, without: str) -> set[Table]:
+    def _list_tables_except_types(self, without: str) -> set[QualifiedTableName]:
         return self._query_table_names(f"{_USER_TABLES_SQL} AND table_type NOT IN ({without})")
 
-    def _list_tables_by_engine(self, engines: str, types: str = "<> 'VIEW'") -> list[Table]:
+    def _list_tables_by_engine(
+        self, engines: str, types: str = "<> 'VIEW'"
+    ) -> list[QualifiedTableName]:
         found = self._query_table_names(
             f"{_USER_TABLES_SQL} AND engine IN ({engines}) AND table_type {types}"
         )
         return sorted(found, key=str)
 
-    def list_versioned_tables(self) -> set[Table]:
+    def list_system_versioned_tables(self) -> set[QualifiedTableName]:
         """List the system-versioned tables of a MariaDB server."""
         return self._query_table_names("tables WHERE table_type = 'SYSTEM VERSIONED'")
 
-    def list_tables_with_floats(self) -> set[Table]:
+    def list_tables_with_float_columns(self) -> set[QualifiedTableName]:
         return self._query_table_names("columns WHERE data_type = 'float'")
 
-    def _query_table_names(self, rows: str) -> set[Table]:
+    def _query_table_names(self, rows: str) -> set[QualifiedTableName]:
         query = f"SELECT table_schema AS s, table_name AS t FROM information_schema.{rows}"  # noqa: S608
-        return {Table(row["s"], row["t"]) for row in self.run_statement(query)}
+        return {QualifiedTableName(row["s"], row["t"]) for row in self.run_statement(query)}
 
     def read_schema_collations(self) -> dict[str, str]:
         """Map each of the server's schemas to its default collation."""
@@ -336,7 +355,7 @@ class RestoredServer:
         )
         return {str(row["s"]): str(row["c"]) for row in rows}
 
-    def _is_clone(self) -> bool:
+    def _was_copied_by_clone_plugin(self) -> bool:
         """Tell whether the server's data was copied with MySQL's CLONE statement.
 
         The clone plugin records that only if CLONE replaced the data of a running server, so False
@@ -347,7 +366,7 @@ class RestoredServer:
             has_plugin and self._query_if_supported("SELECT 1 FROM performance_schema.clone_status")
         )
 
-    def list_empty_tables(self, tables: Iterable[Table]) -> list[Table]:
+    def list_empty_tables(self, tables: Iterable[QualifiedTableName]) -> list[QualifiedTableName]:
         """List the `tables` that have no rows.
 
         This opens the tables. When a server first opens a MEMORY table, it logs a transaction that
@@ -360,7 +379,7 @@ class RestoredServer:
             if not self.run_statement(query.format(quote_table_name(table)))
         ]
 
-    def read_table_structure(self, table: Table) -> TableStructure | None:
+    def read_table_structure(self, table: QualifiedTableName) -> TableStructure | None:
         """Read a table's columns, keys and triggers from the restored server, for comparing its
         rows with the binlog.
 
@@ -375,7 +394,9 @@ class RestoredServer:
             if self._catalogue is None:
                 client.execute_statements((*SESSION_SETUP_STATEMENTS, SET_NON_STRICT_MODE_SQL))
                 is_mariadb = self.dialect.is_mariadb
-                self._catalogue = SchemaReader(client.rows, client.grants(), is_mariadb=is_mariadb)
+                self._catalogue = SchemaReader(
+                    client.rows, client.read_current_user_grants(), is_mariadb=is_mariadb
+                )
                 engines = (
                     "'Aria'" if self._list_tables_by_engine("'MRG_MyISAM'") else "'Aria', 'MyISAM'"
                 )
@@ -387,14 +408,14 @@ class RestoredServer:
             return self._catalogue.read_undoable_table(table)
 
         try:
-            return _with_target_errors(look)
+            return _call_translating_server_errors(look)
         except (UndoRefusedError, NotReproducibleInSqlError):
             return None
 
     def clear_definition_cache(self) -> None:
         self._catalogue = None
 
-    def definition(self, table: Table) -> str:
+    def show_create_table(self, table: QualifiedTableName) -> str:
         """Return a table's CREATE TABLE statement from SHOW CREATE TABLE. Call
         `read_table_structure` first, because that method sets the session's SQL mode and other
         settings that affect the output.
@@ -403,46 +424,48 @@ class RestoredServer:
             self.run_statement(f"SHOW CREATE TABLE {quote_table_name(table)}")[0]["Create Table"]
         )
 
-    def has_at_most_rows(self, table: Table, rows: int) -> bool:
+    def has_at_most_rows(self, table: QualifiedTableName, rows: int) -> bool:
         """Tell whether a table has at most `rows` rows, reading no more than `rows` + 1."""
         first_rows = f"SELECT 1 FROM {quote_table_name(table)} LIMIT {rows + 1}"  # noqa: S608
         return self._count_rows_from(f"({first_rows}) AS t") <= rows
 
-    def count_rows(self, table: Table) -> int:
+    def count_rows(self, table: QualifiedTableName) -> int:
         """Count a table's rows, which takes as long as a scan of one of its indexes."""
         query = f"SELECT COUNT(*) FROM {quote_table_name(table)}"  # noqa: S608
         return int(self.query_with_long_timeout(query)[0][0])
 
-    def count_programs(self, kind: str) -> int:
+    def count_stored_programs(self, kind: str) -> int:
         """Count the server's `triggers`, `routines` or `views` outside the system schemas."""
         column = {"triggers": "trigger", "routines": "routine", "views": "table"}[kind]
         return self._count_rows_from(
             f"information_schema.{kind} WHERE {column}_schema NOT IN ({_SYSTEM_SCHEMAS_SQL})"
         )
 
-    def foreign_keys(self) -> list[ForeignKey]:
+    def list_foreign_keys(self) -> list[ForeignKey]:
         """List the foreign keys of all tables."""
         return parse_foreign_keys(
             map(dict.values, self.run_statement(FOREIGN_KEY_COLUMNS_QUERY)),
             map(dict.values, self.run_statement(FOREIGN_KEY_RULES_QUERY)),
         )
 
-    def list_value_setting_keys(self) -> list[tuple[str, Table, Table]]:
+    def list_child_modifying_foreign_keys(
+        self,
+    ) -> list[tuple[str, QualifiedTableName, QualifiedTableName]]:
         """List the foreign key actions that overwrite values in child rows (ON UPDATE CASCADE, or
         SET NULL). Each item holds the triggering kind of change (update or delete), the parent
         table and the child table.
         """
         return [
-            (kind, key.parent, key.child)
-            for key in self.foreign_keys()
+            (kind, key.parent_table, key.child_table)
+            for key in self.list_foreign_keys()
             for kind, sets in (
-                (UPDATE, key.on_update in _VALUE_SETTING_KEY_ACTIONS),
-                (DELETE, key.on_delete == "SET NULL"),
+                (CHANGE_KIND_UPDATE, key.on_update_rule in _CHILD_MODIFYING_FOREIGN_KEY_ACTIONS),
+                (CHANGE_KIND_DELETE, key.on_delete_rule == "SET NULL"),
             )
             if sets
         ]
 
-    def list_views_and_trigger_tables(self) -> set[Table]:
+    def list_views_and_trigger_tables(self) -> set[QualifiedTableName]:
         """List the views and the tables with triggers, through which a statement can change other
         tables.
         """
@@ -476,7 +499,7 @@ class RestoredServer:
             return [
                 f"{row['Variable_name']}={row['Value']}"
                 for row in rows
-                if row["Value"] and str(row["Variable_name"]) not in _NON_FILTER_VARIABLES
+                if row["Value"] and str(row["Variable_name"]) not in _NON_FILTER_REPLICATE_VARIABLES
             ]
         return [
             f"{row['name']}={row['rule']}"
@@ -496,7 +519,7 @@ class RestoredServer:
         return [
             f"{name}={value}"
             for name, value in values.items()
-            if value.upper() not in _STOP_ON_ERROR_VALUES
+            if value.upper() not in _STOP_ON_ERROR_SETTING_VALUES
         ]
 
     def _count_rows_from(self, rows: str) -> int:
@@ -525,10 +548,10 @@ class RestoredServer:
         """
         if not self.dialect.is_mariadb:
             return GtidSet.parse(self._select_value("@@GLOBAL.gtid_executed"))
-        found = MariadbGtidPosition.parse(",".join(self._read_mariadb_positions()))
+        found = MariadbGtidPosition.parse(",".join(self._read_mariadb_gtid_positions()))
         return GtidSet.parse(str(found))
 
-    def _read_mariadb_positions(self) -> tuple[str, str]:
+    def _read_mariadb_gtid_positions(self) -> tuple[str, str]:
         """Read MariaDB's gtid_slave_pos (applied as a replica) and gtid_binlog_pos (written to the
         binlog).
         """
@@ -543,14 +566,14 @@ class RestoredServer:
         if not self.dialect.is_mariadb:
             return GtidSet.parse(self._select_value("@@GLOBAL.gtid_purged"))
         applied, logged = (
-            MariadbGtidPosition.parse(text).last for text in self._read_mariadb_positions()
+            MariadbGtidPosition.parse(text).last for text in self._read_mariadb_gtid_positions()
         )
         rest = {domain: end for domain, end in applied.items() if domain not in logged}
         return GtidSet.parse(str(MariadbGtidPosition(rest)))
 
     def read_replica_status(self) -> ReplicaStatus | None:
         """Read the server's replica status, or return None if it is not set up as a replica."""
-        channels = _with_target_errors(
+        channels = _call_translating_server_errors(
             lambda: self._client.replica_status(seconds=self._read_seconds)
         )
         # If the server has several replication channels, return a named channel. A recovery uses
@@ -559,17 +582,17 @@ class RestoredServer:
         return min(channels, key=lambda channel: not channel.name, default=None)
 
 
-class _StatementRefusedError(TargetError):
+class _StatementRefusedError(RestoredServerError):
     def __init__(self, error: ServerRefusedError) -> None:
         super().__init__(str(error))
-        self.is_unsupported = error.is_unsupported
+        self.is_unsupported = error.is_unsupported_feature
 
 
-def _with_target_errors(run: Callable[[], _T]) -> _T:
+def _call_translating_server_errors(run: Callable[[], _T]) -> _T:
     try:
         return run()
-    except ServerLostError as error:
-        raise TargetLostError(str(error)) from error
+    except ServerConnectionLostError as error:
+        raise RestoredServerConnectionError(str(error)) from error
     except ServerRefusedError as error:
         raise _StatementRefusedError(error) from error
 

@@ -8,23 +8,23 @@ from dataclasses import dataclass, field
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 
 
-class TargetError(KingbusError):
+class RestoredServerError(KingbusError):
     """Raised when the server that was restored from a backup rejects an SQL statement, or fails a
     safety check of the point-in-time recovery.
     """
 
 
-class TargetLostError(TargetError):
+class RestoredServerConnectionError(RestoredServerError):
     """Raised when the connection to the server that is being recovered is lost or cannot be
     opened.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TargetStatus:
+class RestoredServerStatus:
     """The state of a server before its recovery.
 
     `executed` is the server's GTID set, and `purged` is the part that its binary logs lack (for
@@ -52,11 +52,11 @@ class TargetStatus:
     filters: Sequence[str] = ()
     passes_over: Sequence[str] = ()
     replication: ReplicaStatus | None = None
-    memory_tables: Sequence[Table] = ()
+    memory_tables: Sequence[QualifiedTableName] = ()
     """The server's MEMORY tables, which are empty after every restart."""
-    tables_clone_leaves_empty: Sequence[Table] = ()
+    tables_clone_leaves_empty: Sequence[QualifiedTableName] = ()
     """The server's MyISAM, CSV and ARCHIVE tables, whose rows CLONE does not copy."""
-    is_clone: bool = False
+    was_copied_by_clone_plugin: bool = False
     """Whether the server reports that its data was copied with MySQL's CLONE. A copy made with
     CLONE ... DATA DIRECTORY does not report that.
     """

@@ -8,32 +8,43 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from kingbus.procedures.mistakes.comparison import shorten_long_literal
+from kingbus.procedures.mistakes.comparison import shorten_literal_for_comparison
 from kingbus.procedures.mistakes.log.changes import row_changes_of_event
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.procedures.mistakes.lookups import (
     RowBeforeAndAfter,
-    column_indexes,
-    lookup_column_indexes,
+    column_indexes_by_names,
+    lookup_key_column_indexes,
 )
 from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.rows.errors import NotReproducibleInSqlError
-from kingbus.rows.exact_rows import UNLOGGED_VALUE, EventRowImages, ExactTable, RowImage
+from kingbus.rows.exact_rows import (
+    UNLOGGED_COLUMN_LITERAL,
+    EventRowImages,
+    SqlLiteralRowImage,
+    TableRowLiteralDecoder,
+)
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.parser import StatementEffect
-from kingbus.statements.statement import DELETE, Statement, Table
+from kingbus.statements.statement import (
+    CHANGE_KIND_DELETE,
+    ParsedBinlogStatement,
+    QualifiedTableName,
+)
 
 _LOOKUP_BATCH_CHARS: Final = 150_000
 _KEYLESS_LOOKUP_BATCH_CHARS: Final = 3_000_000
 """The maximum characters of row values in one query that looks rows up on the restored server, for
 a table without a key. The limit is high because each such query scans the whole table.
 """
-_ROW_OVERHEAD_CHARS: Final = 40
+_LOOKUP_SQL_OVERHEAD_CHARS_PER_ROW: Final = 40
 """The estimated characters of SQL syntax per row, on top of the row's values, in a query that looks
 rows up on the restored server. Used to keep each query below its size limit.
 """
 
-TableDecoderLookup = Callable[[str, Table, bytes], tuple[TableStructure, ExactTable] | None]
+TableDecoderLookup = Callable[
+    [str, QualifiedTableName, bytes], tuple[TableStructure, TableRowLiteralDecoder] | None
+]
 """The type of a function that finds how to decode a row event. The function takes the transaction's
 GTID, the table's name and the TABLE_MAP event. It returns the table's definition on the restored
 server and a row decoder, or None if the table is to be ignored.
@@ -53,7 +64,7 @@ def _old_values_prove_not_applied(row: RowBeforeAndAfter) -> bool:
     )
 
 
-class TouchedRows(TransactionReader):
+class UnwantedRowChangeCollector(TransactionReader):
     """Collects the rows that the unwanted transactions changed, so that they can be looked up on
     the recovered server.
 
@@ -62,12 +73,12 @@ class TouchedRows(TransactionReader):
 
     def __init__(self, decoder_of: TableDecoderLookup) -> None:
         super().__init__()
-        self.shapes: dict[Table, TableStructure] = {}
-        self.unread: dict[Table, str] = {}
+        self.shapes: dict[QualifiedTableName, TableStructure] = {}
+        self.unread: dict[QualifiedTableName, str] = {}
         """Maps each table whose rows from before the unwanted transactions cannot be read from the
         binlog to the reason, such as a change that was logged as a statement.
         """
-        self.removals: list[tuple[str, Statement]] = []
+        self.removals: list[tuple[str, ParsedBinlogStatement]] = []
         """The TRUNCATE, DROP TABLE and DROP DATABASE statements among the unwanted transactions,
         each with its GTID. A statement is omitted if earlier unwanted DDL has already changed one
         of its tables.
@@ -81,8 +92,8 @@ class TouchedRows(TransactionReader):
         ON DELETE CASCADE.
         """
         self._decoder_of = decoder_of
-        self._altered: set[Table] = set()
-        self._first_gtids: dict[Table, str] = {}
+        self._altered: set[QualifiedTableName] = set()
+        self._first_gtids: dict[QualifiedTableName, str] = {}
         self._why_blind = ""
         self._file = sqlite3.connect("")
         self._file.execute(
@@ -93,29 +104,35 @@ class TouchedRows(TransactionReader):
     def close(self) -> None:
         self._file.close()
 
-    def former_rows(self, table: Table) -> Iterator[dict[str, str]]:
+    def iter_rows_before_unwanted_changes(
+        self, table: QualifiedTableName
+    ) -> Iterator[dict[str, str]]:
         """Yield the earlier values of the rows that the unwanted transactions deleted or updated in
         `table`. Each row maps column names to SQL literals.
         """
         names = [column.name for column in self.shapes[table].columns]
-        rows = self._rows(table, "former <> '[]' AND copies >= 0")
+        rows = self._select_collected_rows(table, "former <> '[]' AND copies >= 0")
         return (dict(zip(names, row.before_image, strict=False)) for row in rows)
 
-    def only_deleted_keyless_rows(self, table: Table) -> bool:
+    def is_keyless_with_only_deletes(self, table: QualifiedTableName) -> bool:
         """Return whether `table` has no key and the unwanted transactions only deleted rows from
         it.
 
         Finding those rows on the restored server then proves little, because identical duplicates
         would be found even after the DELETE.
         """
-        return not self.shapes[table].key and not any(self._rows(table, "copies <= 0"))
+        return not self.shapes[table].key and not any(
+            self._select_collected_rows(table, "copies <= 0")
+        )
 
-    def iter_changed_row_batches(self, table: Table) -> Iterator[list[RowBeforeAndAfter]]:
+    def iter_changed_row_batches(
+        self, table: QualifiedTableName
+    ) -> Iterator[list[RowBeforeAndAfter]]:
         """Return the rows that the unwanted transactions changed in `table`, in batches that each
         fit into one lookup query. Rows that those transactions first inserted and then deleted are
         omitted.
         """
-        rows = self._rows(table, "copies > 0 OR last <> '[]'")
+        rows = self._select_collected_rows(table, "copies > 0 OR last <> '[]'")
         return self._split_into_batches(
             table,
             (
@@ -124,7 +141,9 @@ class TouchedRows(TransactionReader):
             ),
         )
 
-    def iter_written_row_batches(self, table: Table) -> Iterator[list[RowBeforeAndAfter]]:
+    def iter_written_row_batches(
+        self, table: QualifiedTableName
+    ) -> Iterator[list[RowBeforeAndAfter]]:
         """Yield batches of the rows that the first unwanted transaction wrote to `table`, with the
         written values in `before_image`. A restored server that has all of these rows may have
         applied that transaction.
@@ -134,8 +153,8 @@ class TouchedRows(TransactionReader):
         (`iter_changed_row_batches`) is conclusive.
         """
         changed = "is_first AND (last <> '[]' AND last <> former OR copies <> 0 AND former <> '[]')"
-        if not any(map(_old_values_prove_not_applied, self._rows(table, changed))):
-            rows = self._rows(table, changed)
+        if not any(map(_old_values_prove_not_applied, self._select_collected_rows(table, changed))):
+            rows = self._select_collected_rows(table, changed)
             yield from self._split_into_batches(
                 table,
                 (
@@ -146,31 +165,35 @@ class TouchedRows(TransactionReader):
                 ),
             )
 
-    def _rows(self, table: Table, condition: str) -> Iterator[RowBeforeAndAfter]:
+    def _select_collected_rows(
+        self, table: QualifiedTableName, condition: str
+    ) -> Iterator[RowBeforeAndAfter]:
         query = f"SELECT former, last, copies FROM touched WHERE name = ? AND ({condition})"  # noqa: S608
         for former, left, copies in self._file.execute(query, (repr(table),)):
             yield RowBeforeAndAfter(json.loads(former), json.loads(left), copies)
 
     def _split_into_batches(
-        self, table: Table, rows: Iterator[RowBeforeAndAfter]
+        self, table: QualifiedTableName, rows: Iterator[RowBeforeAndAfter]
     ) -> Iterator[list[RowBeforeAndAfter]]:
         batch, size = list[RowBeforeAndAfter](), 0
         limit = (
             _LOOKUP_BATCH_CHARS
-            if lookup_column_indexes(self.shapes[table])
+            if lookup_key_column_indexes(self.shapes[table])
             else _KEYLESS_LOOKUP_BATCH_CHARS
         )
         for row in rows:
             batch.append(row)
-            size += len(repr(row.before_image + row.after_image)) + _ROW_OVERHEAD_CHARS
+            size += (
+                len(repr(row.before_image + row.after_image)) + _LOOKUP_SQL_OVERHEAD_CHARS_PER_ROW
+            )
             if size > limit:
                 yield batch
                 batch, size = [], 0
         if batch:
             yield batch
 
-    def _read_statement(self, statement: Statement) -> None:
-        if statement.effect is StatementEffect.WRITES or statement.has_unknown_tables:
+    def _read_statement(self, statement: ParsedBinlogStatement) -> None:
+        if statement.effect is StatementEffect.WRITES or statement.may_change_unlisted_tables:
             self._why_blind = f"{self.gtid} was logged as a statement"
             for table in statement.tables:
                 self.unread.setdefault(table, self._why_blind)
@@ -184,7 +207,9 @@ class TouchedRows(TransactionReader):
                 self.removals.append((self.gtid, statement))
             self._altered.update(statement.tables)
 
-    def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
+    def _sample_row_event_values(
+        self, table: QualifiedTableName, table_map: bytes, event: bytes
+    ) -> None:
         # After an unwanted write that was logged as an SQL statement, the before-images of later
         # row events may already include that write. The table's original rows are then unknown.
         if self._why_blind:
@@ -194,14 +219,14 @@ class TouchedRows(TransactionReader):
         try:
             if found := self._decoder_of(self.gtid, table, table_map):
                 shape, decoder = found
-                self._store_row_changes(shape, *decoder.decode_all([event]))
+                self._store_row_changes(shape, *decoder.decode_row_events([event]))
         except NotReproducibleInSqlError as error:
             self.unread[table] = str(error)
 
     def _store_row_changes(self, shape: TableStructure, rows: EventRowImages) -> None:
         self.shapes[shape.table] = shape
         pairs = list(row_changes_of_event(rows))
-        self._record_cascading_keys(shape, rows.kind, pairs)
+        self._record_cascading_foreign_keys(shape, rows.kind, pairs)
         origin = (
             repr(shape.table),
             self._first_gtids.setdefault(shape.table, self.gtid) == self.gtid,
@@ -222,35 +247,35 @@ class TouchedRows(TransactionReader):
         )
 
     def _iter_changes_by_key(
-        self, shape: TableStructure, pairs: list[tuple[RowImage, RowImage]]
+        self, shape: TableStructure, pairs: list[tuple[SqlLiteralRowImage, SqlLiteralRowImage]]
     ) -> Iterator[tuple[list[str], RowBeforeAndAfter]]:
         """Convert the (before, after) row images of one event into pairs of a key value and the
         change of the row with that key. In a table without a usable key, all values of a row serve
         as its key, and `copies` counts identical rows.
         """
-        places, unknown, may_be_freed = lookup_column_indexes(shape), set[int](), False
+        places, unknown, may_be_freed = lookup_key_column_indexes(shape), set[int](), False
         # Find the columns whose original values are unknown, because a foreign key cascade from an
         # earlier unwanted change may already have changed or deleted these rows without logging
         # that.
         for key in shape.foreign_keys_to_parents:
-            on_delete = key.on_delete if key in self.orphaned else ""
+            on_delete = key.on_delete_rule if key in self.orphaned else ""
             may_be_freed |= on_delete not in {"", "SET NULL"}
-            if on_delete not in {"", "CASCADE"} or (key.on_update and key in self.repointed):
-                unknown.update(column_indexes(shape, key.columns))
+            if on_delete not in {"", "CASCADE"} or (key.on_update_rule and key in self.repointed):
+                unknown.update(column_indexes_by_names(shape, key.columns))
         for pair in pairs:
             before, after = (
                 [
-                    UNLOGGED_VALUE
+                    UNLOGGED_COLUMN_LITERAL
                     if at in unknown
                     else value
                     if at in places
-                    else shorten_long_literal(value)
+                    else shorten_literal_for_comparison(value)
                     for at, value in enumerate(image)
                 ]
                 for image in pair
             )
-            if UNLOGGED_VALUE in before and any(
-                was and was != now and not shorten_long_literal(was)
+            if UNLOGGED_COLUMN_LITERAL in before and any(
+                was and was != now and not shorten_literal_for_comparison(was)
                 for was, now in zip(*pair, strict=False)
             ):
                 raise NotReproducibleInSqlError(
@@ -258,7 +283,7 @@ class TouchedRows(TransactionReader):
                     "a query"
                 )
             old, new = ([image[at] for at in places if image] for image in (before, after))
-            if not places or UNLOGGED_VALUE in old or UNLOGGED_VALUE in new:
+            if not places or UNLOGGED_COLUMN_LITERAL in old or UNLOGGED_COLUMN_LITERAL in new:
                 for image, copies in ((before, 1), (after, -1)):
                     if image:
                         yield image, RowBeforeAndAfter(image, [], copies)
@@ -270,17 +295,20 @@ class TouchedRows(TransactionReader):
                 if new:
                     yield new, RowBeforeAndAfter([], [] if may_be_freed else after, -1)
 
-    def _record_cascading_keys(
-        self, shape: TableStructure, kind: str, pairs: list[tuple[RowImage, RowImage]]
+    def _record_cascading_foreign_keys(
+        self,
+        shape: TableStructure,
+        kind: str,
+        pairs: list[tuple[SqlLiteralRowImage, SqlLiteralRowImage]],
     ) -> None:
         for key in shape.foreign_keys_from_children:
-            places = column_indexes(shape, key.referenced_columns)
+            places = column_indexes_by_names(shape, key.referenced_columns)
             if any(old[at] != new[at] for old, new in pairs if old and new for at in places):
                 self.repointed.add(key)
-        tables = {shape.table} if kind == DELETE else set()
+        tables = {shape.table} if kind == CHANGE_KIND_DELETE else set()
         while (
-            keys := {key for key in shape.descendant_foreign_keys if key.parent in tables}
+            keys := {key for key in shape.descendant_foreign_keys if key.parent_table in tables}
             - self.orphaned
         ):
             self.orphaned |= keys
-            tables = {key.child for key in keys if key.on_delete not in {"", "SET NULL"}}
+            tables = {key.child_table for key in keys if key.on_delete_rule not in {"", "SET NULL"}}

@@ -9,8 +9,8 @@ from dataclasses import replace
 from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.procedures.mistakes.history import RelayLogClient
-from kingbus.procedures.mistakes.log.found import FoundTransaction, is_logged_after
+from kingbus.procedures.mistakes.history import StoredBinlogApiClient
+from kingbus.procedures.mistakes.log.found import BinlogSearchResult, is_logged_after
 from kingbus.procedures.recovery import (
     checks,
     evidence,
@@ -22,23 +22,25 @@ from kingbus.procedures.recovery import (
 from kingbus.procedures.recovery.backup import BackupContents
 from kingbus.procedures.recovery.migrations import (
     MigrationFindings,
-    gtids_up_to_recovery_end,
-    read_migrations,
+    find_migrations_affected_by_skipping,
+    gtids_up_to_recovery_target,
 )
 from kingbus.procedures.recovery.planning import RecoveryOptions, RecoveryPlanner
 from kingbus.procedures.recovery.samples import RowSampleResult
-from kingbus.procedures.recovery.scope import RecoveryScope
-from kingbus.procedures.recovery.start import check_sample_matches_gtids
+from kingbus.procedures.recovery.scope import RecoveryTableFilter
+from kingbus.procedures.recovery.start import require_sampled_rows_match_gtids
 from kingbus.procedures.recovery.target import RestoredServer
-from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
+from kingbus.procedures.recovery.target_status import RestoredServerError, RestoredServerStatus
 from kingbus.recovery.dependence import INDIRECT_STATEMENT_KIND
 from kingbus.recovery.plan import find_missing_gtids
 from kingbus.search.question import transactions
-from kingbus.statements.statement import ALL_TABLES, Table
+from kingbus.statements.statement import ALL_TABLES, QualifiedTableName
 
 
-def make_table_predicate(scope: RecoveryScope | None) -> Callable[[Table], bool]:
-    return lambda table: scope is None or selection.is_table_selected(scope.patterns, table)
+def make_is_table_recovered_predicate(
+    scope: RecoveryTableFilter | None,
+) -> Callable[[QualifiedTableName], bool]:
+    return lambda table: scope is None or selection.is_table_selected(scope.table_patterns, table)
 
 
 class RecoveryVerifier:
@@ -50,7 +52,7 @@ class RecoveryVerifier:
 
     def __init__(
         self,
-        history: RelayLogClient,
+        history: StoredBinlogApiClient,
         target: RestoredServer,
         options: RecoveryOptions,
         planner: RecoveryPlanner,
@@ -80,7 +82,7 @@ class RecoveryVerifier:
         at the recovery's target point in time.
         """
 
-    def warn(self, *texts: str) -> None:
+    def report_and_keep_warnings(self, *texts: str) -> None:
         """Print warnings immediately, while the operator can still stop the recovery, and keep them
         for the summary at the end of the command.
         """
@@ -88,29 +90,31 @@ class RecoveryVerifier:
             self.warnings.append(text)
             self._report(text)
 
-    def check_contains_backup(
-        self, status: TargetStatus, named: BackupContents, backup: GtidSet, *, resets: bool
+    def require_server_matches_backup(
+        self, status: RestoredServerStatus, named: BackupContents, backup: GtidSet, *, resets: bool
     ) -> None:
-        """Raise TargetError unless the restored server has the schemas, tables, row counts and
-        stored programs of the backup `named`.
+        """Raise RestoredServerError unless the restored server has the schemas, tables, row counts
+        and stored programs of the backup `named`.
 
         If the recovery will reset the server's binlog (`resets`), also check that the reset deletes
         nothing but the loading of the backup.
         """
         target, holds_dump = self._target, False
-        tables = target.tables() if named.tables or named.schemas else set()
-        evidence.check_schemas(named.schemas, {table.schema for table in tables}, backup)
+        tables = target.list_user_tables() if named.tables or named.schemas else set()
+        evidence.require_backup_schemas_exist(
+            named.schemas, {table.schema for table in tables}, backup
+        )
         if named.tables:
             names = evidence.match_dumped_table_names(named.tables, tables)
-            evidence.check_dumped_tables_exist(named.tables, names, backup)
+            evidence.require_dumped_tables_exist(named.tables, names, backup)
             for table, rows in named.tables.items():
                 if rows is not None:
-                    evidence.check_row_count_matches(
+                    evidence.require_row_count_matches_dump(
                         table, rows, target.count_rows(names[table]), backup
                     )
             for kind, count in named.stored_program_counts.items():
-                evidence.check_stored_program_count(
-                    kind, count, target.count_programs(kind), backup
+                evidence.require_all_dumped_stored_programs(
+                    kind, count, target.count_stored_programs(kind), backup
                 )
             self.is_compared, holds_dump = True, len(names) == len(tables)
         if not resets:
@@ -120,19 +124,29 @@ class RecoveryVerifier:
         if not evidence.may_reset_binlog(
             status, backup, holds_dump=holds_dump, is_untouched=is_untouched
         ):
-            self.warn(evidence.check_discard_confirmed(status, self._options.discardable_gtids))
-        elif evidence.is_older_than_backup(status, backup) and not holds_dump:
-            self.warn(warnings.older_backup_warning(status.executed.subtract(own)))
+            self.report_and_keep_warnings(
+                evidence.require_gtid_discard_confirmed(status, self._options.discardable_gtids)
+            )
+        elif evidence.is_server_older_than_backup(status, backup) and not holds_dump:
+            self.report_and_keep_warnings(
+                warnings.older_backup_warning(status.executed.subtract(own))
+            )
 
-    def check_migrations(self, plan: RecoveryPlanData, scope: RecoveryScope | None) -> None:
+    def reject_migrations_broken_by_skipping(
+        self, plan: RecoveryPlanData, scope: RecoveryTableFilter | None
+    ) -> None:
         """Check the schema changes and backfills that ran after the transactions which the recovery
         skips.
 
-        Raise TargetError if such a migration may miss or damage the rows that skipping those
-        transactions preserves. With `--accept-dependent`, only warn.
+        Raise RestoredServerError if such a migration may miss or damage the rows that skipping
+        those transactions preserves. With `--accept-dependent`, only warn.
         """
-        self._migrations = read_migrations(
-            self._history, self._target, plan, self._planner.left_out, make_table_predicate(scope)
+        self._migrations = find_migrations_affected_by_skipping(
+            self._history,
+            self._target,
+            plan,
+            self._planner.left_out,
+            make_is_table_recovered_predicate(scope),
         )
         for found, hint in (
             (
@@ -149,23 +163,23 @@ class RecoveryVerifier:
         ):
             for gtid, doubt in found:
                 if not self._options.accepts_dependent_changes:
-                    raise TargetError(doubt, hint=hint.format(gtid))
-                self.warn(doubt)
+                    raise RestoredServerError(doubt, hint=hint.format(gtid))
+                self.report_and_keep_warnings(doubt)
         for migration in self._migrations.data_migrations:
             if migration.needs_restored_rows and not self._options.accepts_dependent_changes:
-                raise TargetError(
+                raise RestoredServerError(
                     migration.description,
                     hint="to continue, add --accept-dependent, which saves the keys of the "
                     "rows that need the backfill again. To end the recovery before the "
                     f"backfill instead, use --before {migration.gtid}",
                 )
-            self.warn(migration.warning)
+            self.report_and_keep_warnings(migration.warning)
 
-    def compare_rows_at_start(
+    def compare_sample_rows_before_recovery(
         self,
-        status: TargetStatus,
+        status: RestoredServerStatus,
         plan: RecoveryPlanData,
-        scope: RecoveryScope | None,
+        scope: RecoveryTableFilter | None,
         *,
         start: GtidSet,
         backup: GtidSet,
@@ -178,20 +192,22 @@ class RecoveryVerifier:
         # recovery (the operator may have repaired rows by hand) or when the backup has changes that
         # a failover skipped.
         if not (is_resumed or plan.get("left_out_in_backup")):
-            check_sample_matches_gtids(sample, status, start, backup)
+            require_sampled_rows_match_gtids(sample, status, start, backup)
         if sample.differ:
-            self.warn(f"before the recovery applied any transaction, {sample.difference_summary}")
+            self.report_and_keep_warnings(
+                f"before the recovery applied any transaction, {sample.difference_summary}"
+            )
         elif find_missing_gtids(backup, start) and not (
             is_resumed or sample.rows_from_executed_gtids
         ):
-            self.warn(
+            self.report_and_keep_warnings(
                 "the restored server's GTID set has more transactions than its backup, and the "
                 "sampled rows do not show whether an earlier recovery applied them or the backup "
                 "was loaded again afterwards"
             )
 
     def warn_of_emptied_tables(
-        self, status: TargetStatus, scope: RecoveryScope | None, start: GtidSet
+        self, status: RestoredServerStatus, scope: RecoveryTableFilter | None, start: GtidSet
     ) -> bool:
         """Warn about tables that a physical backup leaves empty: MEMORY tables, and non-InnoDB
         tables after CLONE. Return whether the server has GTIDs of its own after its MEMORY tables
@@ -200,15 +216,18 @@ class RecoveryVerifier:
         A server logs a transaction of its own when it first opens a MEMORY table. The tables are
         opened now so that this does not happen in the middle of the recovery.
         """
-        in_memory, uncloned = self._target.list_empty_tables(status.memory_tables), list[Table]()
+        in_memory, uncloned = (
+            self._target.list_empty_tables(status.memory_tables),
+            list[QualifiedTableName](),
+        )
         # Look for tables that CLONE left empty only on MySQL 8.0.17 and later, because earlier
         # versions have no CLONE.
-        if checks.has_current_gtid_table(status):
+        if checks.has_complete_gtid_executed_table(status):
             uncloned = self._target.list_empty_tables(status.tables_clone_leaves_empty)
         # Only physical backups from tools other than CLONE list their schemas. If this backup has
         # such a list, CLONE cannot be the reason for empty tables.
         is_other = self._options.backup is not None and bool(self._options.backup.schemas)
-        may_be_clone = status.is_clone or (
+        may_be_clone = status.was_copied_by_clone_plugin or (
             len(uncloned) == len(status.tables_clone_leaves_empty) and not is_other
         )
         for empty, why in (
@@ -222,9 +241,9 @@ class RecoveryVerifier:
                 listed = [
                     each
                     for each in empty
-                    if not scope or selection.is_table_selected(scope.patterns, each)
+                    if not scope or selection.is_table_selected(scope.table_patterns, each)
                 ]
-                self.warn(*warnings.emptied_table_warnings(listed, why))
+                self.report_and_keep_warnings(*warnings.emptied_table_warnings(listed, why))
         if not status.memory_tables:
             return False
         return bool(
@@ -233,29 +252,31 @@ class RecoveryVerifier:
             )
         )
 
-    def check_result(
-        self, plan: RecoveryPlanData, scope: RecoveryScope | None, start: GtidSet
+    def verify_data_after_recovery(
+        self, plan: RecoveryPlanData, scope: RecoveryTableFilter | None, start: GtidSet
     ) -> None:
         """Check the restored server's data once it has reached the recovery's target, and collect
         warnings about any differences from the binlog.
         """
-        self._add_server_side_warnings(plan)
+        self._warn_of_unlogged_effects_and_xa(plan)
         if find_missing_gtids(start, GtidSet.parse(plan["end"])):
-            self._compare_rows_at_end(plan, scope)
-        self._check_mistake_not_applied(plan, scope)
+            self._compare_sample_rows_after_recovery(plan, scope)
+        self._verify_unwanted_changes_absent(plan, scope)
         if start and not self.at_start.compared_row_count:
             self.warnings.append(warnings.NO_ROWS_COMPARED_WARNING)
         if not self._planner.is_left_out:
-            self.warnings.append(warnings.unknown_outcome_warning(self._planner.left_out))
+            self.warnings.append(warnings.skipped_gtids_in_backup_warning(self._planner.left_out))
 
-    def _add_server_side_warnings(self, plan: RecoveryPlanData) -> None:
+    def _warn_of_unlogged_effects_and_xa(self, plan: RecoveryPlanData) -> None:
         """Query the recovered server, and warn if the skipped transactions may have had unlogged
         effects through foreign keys, triggers or views, or if XA transactions are left prepared.
         """
         try:
             if changes := plan.get("left_out_tables"):
-                children = evidence.cascaded_tables(changes, self._target.list_value_setting_keys())
-                self.warnings += warnings.foreign_key_warnings(children)
+                children = evidence.tables_possibly_changed_by_cascades(
+                    changes, self._target.list_child_modifying_foreign_keys()
+                )
+                self.warnings += warnings.foreign_key_cascade_warnings(children)
                 indirect = (
                     self._target.list_views_and_trigger_tables()
                     if INDIRECT_STATEMENT_KIND in changes
@@ -264,18 +285,18 @@ class RecoveryVerifier:
                 self.warnings += warnings.indirect_write_warnings(
                     changes.get(INDIRECT_STATEMENT_KIND, ()), indirect
                 )
-        except TargetError as error:
+        except RestoredServerError as error:
             self.warnings.append(
                 "the check for unlogged effects of foreign keys, triggers and views failed: "
                 f"{error}"
             )
         try:
             self.warnings += warnings.prepared_xa_warnings(self._target.list_prepared_xa_ids())
-        except TargetError as error:
+        except RestoredServerError as error:
             self.warnings.append(f"the check for prepared XA transactions failed: {error}")
 
-    def _check_mistake_not_applied(
-        self, plan: RecoveryPlanData, scope: RecoveryScope | None
+    def _verify_unwanted_changes_absent(
+        self, plan: RecoveryPlanData, scope: RecoveryTableFilter | None
     ) -> None:
         """Verify that the restored server has applied neither the skipped transactions nor the
         transaction named by `--before`, by looking up the rows that those transactions changed. Any
@@ -287,9 +308,9 @@ class RecoveryVerifier:
         check = mistakes.RecoveredRowsCheck(
             self._history,
             self._target,
-            make_table_predicate(scope),
+            make_is_table_recovered_predicate(scope),
             has_backup=bool(plan["from"]),
-            precedes=self._backup_precedes,
+            precedes=self._is_backup_older_than,
         )
         if left_out or (following and plan["from"]):
             self._report(
@@ -300,11 +321,11 @@ class RecoveryVerifier:
             # Compare rows with the transaction named by `--before` only if the recovery skipped no
             # other transactions. After skipping, the server's rows differ from the binlog's on
             # purpose.
-            self.warnings += check.check_next_not_applied(
+            self.warnings += check.warn_if_stop_transaction_applied(
                 transactions(following), compares_rows=not left_out
             )
             if left_out:
-                applied = gtids_up_to_recovery_end(self._history, plan).subtract(left_out)
+                applied = gtids_up_to_recovery_target(self._history, plan).subtract(left_out)
                 self.warnings += check.check_skipped_transactions(
                     left_out, applied, self._migrations
                 )
@@ -313,10 +334,10 @@ class RecoveryVerifier:
                 compared_row_count=check.rows.total(), compared_table_count=len(check.rows)
             )
             if backup is not None and backup.may_contain_later_changes:
-                first = mistakes.find_first_transactions(
+                first = mistakes.find_oldest_transactions(
                     self._history, left_out.union(transactions(following))
                 )
-                self.warnings += warnings.no_snapshot_warnings(
+                self.warnings += warnings.inconsistent_dump_warnings(
                     backup, (first[0] if first else plan)["time"]
                 )
         except (KingbusError, OSError, sqlite3.Error) as error:
@@ -325,17 +346,17 @@ class RecoveryVerifier:
                 f"{error}"
             )
 
-    def _backup_precedes(self, transaction: FoundTransaction) -> bool:
+    def _is_backup_older_than(self, transaction: BinlogSearchResult) -> bool:
         """Return whether the backup is known to be older than `transaction`. The evidence is either
         the backup file itself, if one with a write time was given, or the rows sampled before the
         recovery began.
         """
-        backup, unapplied = self._options.backup, self.at_start.first_unapplied
+        backup, unapplied = self._options.backup, self.at_start.first_unapplied_transaction
         has_file = backup is not None and bool(backup.file_modified_at)
         return has_file or (unapplied is not None and not is_logged_after(unapplied, transaction))
 
     def _compare_sample_rows(
-        self, plan: RecoveryPlanData, scope: RecoveryScope | None, at: GtidSet
+        self, plan: RecoveryPlanData, scope: RecoveryTableFilter | None, at: GtidSet
     ) -> RowSampleResult:
         """Compare a sample of the restored server's rows with the values that the binlog shows for
         them at the GTID set `at`.
@@ -347,9 +368,13 @@ class RecoveryVerifier:
         changes = plan.get("left_out_tables", {}).values() if has_left_out else ()
         spared = {name.casefold() for names in changes for name in names}
 
-        def is_wanted(table: Table) -> bool:
-            names = (table, Table(table.schema, ALL_TABLES), Table(ALL_TABLES, ALL_TABLES))
-            is_listed = scope is None or selection.is_table_selected(scope.patterns, table)
+        def is_wanted(table: QualifiedTableName) -> bool:
+            names = (
+                table,
+                QualifiedTableName(table.schema, ALL_TABLES),
+                QualifiedTableName(ALL_TABLES, ALL_TABLES),
+            )
+            is_listed = scope is None or selection.is_table_selected(scope.table_patterns, table)
             return is_listed and spared.isdisjoint(str(name).casefold() for name in names)
 
         self._target.clear_definition_cache()
@@ -358,13 +383,15 @@ class RecoveryVerifier:
                 self._history, self._target, plan, at, is_wanted
             )
         except KingbusError as error:
-            self.warn(
+            self.report_and_keep_warnings(
                 "the server's rows could not be compared with the log to verify the recovery: "
                 f"{error}"
             )
             return RowSampleResult()
 
-    def _compare_rows_at_end(self, plan: RecoveryPlanData, scope: RecoveryScope | None) -> None:
+    def _compare_sample_rows_after_recovery(
+        self, plan: RecoveryPlanData, scope: RecoveryTableFilter | None
+    ) -> None:
         """After the recovery, warn if sampled rows of the restored server differ from the values
         that the binlog shows for the recovery's end point.
 

@@ -11,17 +11,17 @@ from typing import Final
 from kingbus.api_types import RecoveryPlanData, SyncerStatusData
 from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
 from kingbus.inputs.units import parse_time
-from kingbus.procedures.recovery.backup import DUMP_MAY_HAVE_MISTAKE_WARNING, BackupContents
+from kingbus.procedures.recovery.backup import DUMP_MAY_HAVE_LATER_CHANGES_WARNING, BackupContents
 from kingbus.procedures.recovery.evidence import GTID_SET_CHARS_MAX, format_first_names
-from kingbus.procedures.recovery.target_status import TargetError
+from kingbus.procedures.recovery.target_status import RestoredServerError
 from kingbus.recovery.dependence import ANY_TABLE
-from kingbus.recovery.left_out import has_too_many_to_list, named
+from kingbus.recovery.left_out import has_too_many_gtids_to_list, named
 from kingbus.recovery.plan import format_gtid_set
 from kingbus.search.question import transactions
-from kingbus.statements.statement import DDL, Table
+from kingbus.statements.statement import CHANGE_KIND_DDL, QualifiedTableName
 from kingbus.texts import escape_and_truncate
 
-RECEIVER_LAG_SECONDS_MAX: Final = 5
+RELAY_LAG_WARNING_THRESHOLD_SECONDS: Final = 5
 """The largest replication lag of the relay, in seconds, at which a recovery assumes that the relay
 has all commits made before the command started. A larger lag causes a warning.
 """
@@ -35,11 +35,11 @@ NO_ROWS_COMPARED_WARNING: Final = (
 )
 
 
-def receiver_warning(status: SyncerStatusData) -> str:
+def relay_behind_source_warning(status: SyncerStatusData) -> str:
     """Return why the relay may lack the source's newest transactions, or "" if it is up to date."""
     if status["status"] != "running":
         why = f"the receiver's status is {status['status']}"
-    elif (behind := status.get("seconds_behind_source") or 0) > RECEIVER_LAG_SECONDS_MAX:
+    elif (behind := status.get("seconds_behind_source") or 0) > RELAY_LAG_WARNING_THRESHOLD_SECONDS:
         why = f"the receiver is {behind} s behind"
     else:
         return ""
@@ -49,12 +49,14 @@ def receiver_warning(status: SyncerStatusData) -> str:
     )
 
 
-def backup_warnings(backup: BackupContents | None, plan: RecoveryPlanData) -> Iterator[str]:
+def backup_position_warnings(
+    backup: BackupContents | None, plan: RecoveryPlanData
+) -> Iterator[str]:
     """Yield warnings about how reliably the backup's starting point is known, for example if the
     backup records only a binlog file and position instead of GTIDs.
 
-    Raises TargetError if the source's file of that name is newer than the backup, so that the
-    position must belong to another server.
+    Raises RestoredServerError if the source's file of that name is newer than the backup, so that
+    the position must belong to another server.
     """
     if backup is None:
         return
@@ -72,7 +74,7 @@ def backup_warnings(backup: BackupContents | None, plan: RecoveryPlanData) -> It
         and backup.file_modified_at
         and parse_time(began) > backup.file_modified_at + CLOCK_SKEW_SECONDS_MAX
     ):
-        raise TargetError(
+        raise RestoredServerError(
             f"the backup's binlog position {place} must belong to another server, because the "
             f"source's file of that name began after the backup was written, at {began}",
             hint=hint,
@@ -85,7 +87,7 @@ def backup_warnings(backup: BackupContents | None, plan: RecoveryPlanData) -> It
     )
 
 
-def no_snapshot_warnings(backup: BackupContents, mistaken_after: str | None) -> Iterator[str]:
+def inconsistent_dump_warnings(backup: BackupContents, mistaken_after: str | None) -> Iterator[str]:
     """Yield a warning if an SQL dump may already contain the unwanted changes, because it was not
     taken from a consistent snapshot and may have finished after those changes.
 
@@ -96,7 +98,7 @@ def no_snapshot_warnings(backup: BackupContents, mistaken_after: str | None) -> 
         mistaken_after
     )
     if backup.may_contain_later_changes and not is_before:
-        yield DUMP_MAY_HAVE_MISTAKE_WARNING
+        yield DUMP_MAY_HAVE_LATER_CHANGES_WARNING
 
 
 def recovery_target_warnings(plan: RecoveryPlanData) -> Iterator[str]:
@@ -124,7 +126,7 @@ def recovery_target_warnings(plan: RecoveryPlanData) -> Iterator[str]:
         )
 
 
-def dependent_gtids_of_plan(plan: RecoveryPlanData) -> GtidSet:
+def gtids_depending_on_skipped(plan: RecoveryPlanData) -> GtidSet:
     """Return the GTIDs of the later transactions that, according to the recovery plan, depend on a
     transaction which the recovery skips (`--without`), for example by updating the same rows.
     """
@@ -135,27 +137,30 @@ def dependent_gtids_of_plan(plan: RecoveryPlanData) -> GtidSet:
     )
 
 
-def check_dependents(plan: RecoveryPlanData) -> None:
+def reject_dependent_transactions(plan: RecoveryPlanData) -> None:
     """Refuse a recovery that skips transactions (`--without`) on which later transactions depend.
-    The TargetError's hint says how to list, apply or also skip the dependent transactions.
+    The RestoredServerError's hint says how to list, apply or also skip the dependent transactions.
     """
-    found = dependent_gtids_of_plan(plan)
+    found = gtids_depending_on_skipped(plan)
     if not found:
         return
     hint = "see them all: kingbus recover plan --list-dependent. To apply them: --accept-dependent"
     chain = GtidSet.parse(plan["chain_gtid_set"]) if "chain_gtid_set" in plan else found
-    if chain and not has_too_many_to_list(chain):
+    if chain and not has_too_many_gtids_to_list(chain):
         more = chain.subtract(found).count()
         also = f", and {more:,} more depending on them" if more else ""
         hint += f". To leave them out too{also}: --without {chain}"
     listed = [*(each for stop in plan["stops"] for each in stop["later"]), *plan.get("later", ())]
-    ddl = [each for each in listed if each["kind"] == DDL and not each.get("is_doubtful")]
-    which = _format_first_gtid(found)
-    if ddl and DDL not in plan.get("left_out_tables", {}):
+    ddl = [
+        each for each in listed if each["kind"] == CHANGE_KIND_DDL and not each.get("is_doubtful")
+    ]
+    which = _format_first_gtid_and_count(found)
+    if ddl and CHANGE_KIND_DDL not in plan.get("left_out_tables", {}):
         which += f". {ddl[0]['gtid']} is DDL on {format_first_names(ddl[0]['tables'])}"
         hint += ". After an online schema change, use kingbus recover undo instead"
-    raise TargetError(
-        f"{_dependent_count_text(found)} on what is left out of this recovery, and would bring "
+    raise RestoredServerError(
+        f"{_format_dependent_transaction_count(found)} on what "
+        "is left out of this recovery, and would bring "
         f"the skipped changes back or go wrong without them: {which}",
         hint=hint,
     )
@@ -166,21 +171,27 @@ def skipped_transaction_warnings(plan: RecoveryPlanData) -> Iterator[str]:
         yield (
             "because this recovery skips transactions, later transactions met other rows at the "
             "source than on the restored server, so their result may be wrong: "
-            f"{_format_first_gtid(doubtful)}. See kingbus recover plan --list-dependent"
+            f"{_format_first_gtid_and_count(doubtful)}. See kingbus recover plan --list-dependent"
         )
-    if found := dependent_gtids_of_plan(plan):
+    if found := gtids_depending_on_skipped(plan):
         yield (
             "the recovered data is not as if what was left out had never happened: "
-            f"{_dependent_count_text(found)} on the skipped transactions, and may have brought "
-            f"their changes back or put values into wrong columns: {_format_first_gtid(found)}"
+            f"{_format_dependent_transaction_count(found)} on the "
+            "skipped transactions, and may have brought "
+            "their changes back or put values into wrong columns: "
+            f"{_format_first_gtid_and_count(found)}"
         )
 
 
-def unknown_outcome_warning(left_out: GtidSet) -> str:
+def skipped_gtids_in_backup_warning(left_out: GtidSet) -> str:
     """Return a warning that the server's GTID set already contained transactions that the recovery
     should skip, so that it is unknown whether they were applied.
     """
-    shown = next(iter_gtid_strings(left_out)) if has_too_many_to_list(left_out) else named(left_out)
+    shown = (
+        next(iter_gtid_strings(left_out))
+        if has_too_many_gtids_to_list(left_out)
+        else named(left_out)
+    )
     return (
         f"the restored server's GTID set already had {named(left_out)} before this recovery, so "
         "it is unknown whether that was skipped or applied. To see the changes: kingbus binlog "
@@ -188,7 +199,7 @@ def unknown_outcome_warning(left_out: GtidSet) -> str:
     )
 
 
-def foreign_key_warnings(children: Sequence[str]) -> Iterator[str]:
+def foreign_key_cascade_warnings(children: Sequence[str]) -> Iterator[str]:
     if children:
         yield (
             f"foreign keys set values in {format_first_names(children)} "
@@ -198,7 +209,9 @@ def foreign_key_warnings(children: Sequence[str]) -> Iterator[str]:
         )
 
 
-def indirect_write_warnings(named: Sequence[str], indirect: Collection[Table]) -> Iterator[str]:
+def indirect_write_warnings(
+    named: Sequence[str], indirect: Collection[QualifiedTableName]
+) -> Iterator[str]:
     """Yield a warning if a statement that the recovery skips may have changed further tables
     through a trigger, a view or a stored program.
 
@@ -234,7 +247,7 @@ def older_backup_warning(executed: GtidSet) -> str:
     )
 
 
-def emptied_table_warnings(tables: Sequence[Table], why: str) -> Iterator[str]:
+def emptied_table_warnings(tables: Sequence[QualifiedTableName], why: str) -> Iterator[str]:
     if tables:
         names = format_first_names([str(table) for table in tables])
         yield f"any rows that {names} had at the backup are missing on the restored server: {why}"
@@ -249,12 +262,12 @@ def prepared_xa_warnings(xids: Sequence[str]) -> Iterator[str]:
         )
 
 
-def _dependent_count_text(gtids: GtidSet) -> str:
+def _format_dependent_transaction_count(gtids: GtidSet) -> str:
     count = gtids.count()
     return "1 later transaction depends" if count == 1 else f"{count:,} later transactions depend"
 
 
-def _format_first_gtid(gtids: GtidSet) -> str:
+def _format_first_gtid_and_count(gtids: GtidSet) -> str:
     """Format the first GTID of a set in full, followed by the number of other GTIDs."""
     first, more = next(iter(iter_gtid_strings(gtids))), gtids.count() - 1
     return f"{first} and {more:,} more" if more else first

@@ -9,18 +9,22 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.errors import KingbusError
 from kingbus.procedures.member import ClusterConnection
-from kingbus.procedures.mistakes.history import RelayLogClient
+from kingbus.procedures.mistakes.history import StoredBinlogApiClient
 from kingbus.procedures.mistakes.log.found import transaction_time
 from kingbus.procedures.rejoin import own_log
-from kingbus.procedures.rejoin.errors import InexactRewindError
-from kingbus.procedures.rejoin.sets import GtidSplit, split_mariadb_gtids, split_mysql_gtids
+from kingbus.procedures.rejoin.errors import RewindCannotRestoreDataError
+from kingbus.procedures.rejoin.sets import (
+    SharedAndUnreplicatedGtids,
+    split_mariadb_unreplicated_gtids,
+    split_mysql_unreplicated_gtids,
+)
 from kingbus.procedures.semi_sync import get_source_address
 from kingbus.procedures.shared.next_source import FailoverRequest
-from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_known_gtids
+from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_gtids_for_server_flavor
 from kingbus.procedures.shared.upstreams import executed_at
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import DatabaseServerFacts
-from kingbus.servers.server import OperatorAccount, Server
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.state.choice import select_gtids_written_by
 
@@ -33,8 +37,8 @@ class GtidHistoryComparer:
     """Compares a former source's transactions with the relay's before that server becomes a
     replica, without changing anything.
 
-    The methods raise InexactRewindError if the histories have diverged so that the server needs a
-    fresh copy of the data.
+    The methods raise RewindCannotRestoreDataError if the histories have diverged so that the server
+    needs a fresh copy of the data.
     """
 
     def __init__(
@@ -45,8 +49,8 @@ class GtidHistoryComparer:
         self._account = account
 
     def split_shared_and_unreplicated(
-        self, server: Server, state: DatabaseServerFacts
-    ) -> GtidSplit:
+        self, server: AdminServerConnection, state: DatabaseServerFacts
+    ) -> SharedAndUnreplicatedGtids:
         """Split a former source's executed GTID set into the GTIDs that the relay or the current
         source also has, and the GTIDs that only this server has. The transactions' contents are not
         compared.
@@ -59,10 +63,12 @@ class GtidHistoryComparer:
         had = relayed.subtract(GtidSet.parse(status.get("given_up_gtid_set", "")))
         purged = GtidSet.parse(status["purged_gtid_set"])
 
-        def compared() -> GtidSplit:
+        def compared() -> SharedAndUnreplicatedGtids:
             if state.dialect.is_mariadb:
-                return split_mariadb_gtids(executed, had, purged=purged, server_id=state.server_id)
-            return split_mysql_gtids(executed, had)
+                return split_mariadb_unreplicated_gtids(
+                    executed, had, purged=purged, server_id=state.server_id
+                )
+            return split_mysql_unreplicated_gtids(executed, had)
 
         # If the server has GTIDs that the relay lacks, ask the current source too. The source may
         # have those transactions, and the relay may simply not have received them yet.
@@ -82,35 +88,42 @@ class GtidHistoryComparer:
                     raise
         split = compared()
         if had and not split.shared_gtids.overlaps(had):
-            raise InexactRewindError("the server has no transaction in common with the source")
+            raise RewindCannotRestoreDataError(
+                "the server has no transaction in common with the source"
+            )
         # Refuse the server if it has lost transactions that it wrote itself as the source. A
         # replica skips events with its own server_id, so only a fresh copy of the data can bring
         # them back.
-        if lost := subtract_known_gtids(
+        if lost := subtract_gtids_for_server_flavor(
             state, select_gtids_written_by(state.uuid, relayed), split.shared_gtids
         ):
-            raise InexactRewindError(
+            raise RewindCannotRestoreDataError(
                 "the server has lost transactions that it wrote while it was the source: "
                 f"{abbreviate_gtid_set(lost)}"
             )
         return split
 
-    def check_rows_agree(self) -> None:
+    def require_binlog_samples_match_relay(self) -> None:
         """Ask the relay to compare samples of the server's binary log with its own log. Raises
-        InexactRewindError if they differ.
+        RewindCannotRestoreDataError if they differ.
         """
         compared = self._request.compare_candidate_with_relay(
             self._member.api, ignores_old_source=True
         )
         if compared.get("code") in _DIVERGED_HISTORY_CODES:
-            raise InexactRewindError(compared["reason"])
+            raise RewindCannotRestoreDataError(compared["reason"])
 
-    def check_history(self, server: Server, state: DatabaseServerFacts, split: GtidSplit) -> None:
+    def require_shared_gtids_identical(
+        self,
+        server: AdminServerConnection,
+        state: DatabaseServerFacts,
+        split: SharedAndUnreplicatedGtids,
+    ) -> None:
         """Check that the GTIDs that the server shares with the relay denote the same transactions.
 
         A server that lost the end of its binary log, or was restored, reuses GTIDs for other rows.
         """
-        self.check_rows_agree()
+        self.require_binlog_samples_match_relay()
         runs = list(select_gtids_written_by(state.uuid, split.shared_gtids).runs())
         if not runs:
             return
@@ -123,9 +136,9 @@ class GtidHistoryComparer:
             )
             if written is None or written < (started := server.query_start_time()):
                 return
-            (relayed,) = RelayLogClient(self._member.api, self._request.channel).find_by_gtids(
-                [format_gtid(key, tag, number)]
-            )
+            (relayed,) = StoredBinlogApiClient(
+                self._member.api, self._request.channel
+            ).find_by_gtids([format_gtid(key, tag, number)])
         except AdminApiError:
             raise
         except KingbusError:
@@ -133,7 +146,7 @@ class GtidHistoryComparer:
             # relay, because one of the two has already purged that transaction.
             return
         if transaction_time(relayed).timestamp() < min(started, written - 1):
-            raise InexactRewindError(
+            raise RewindCannotRestoreDataError(
                 "since its last start, the server has logged a different transaction under the "
                 f"already relayed GTID {abbreviate_gtid_set(last)}"
             )

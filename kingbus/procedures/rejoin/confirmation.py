@@ -10,8 +10,8 @@ from typing import Final
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import GTID_NUMBER_OFFSET, FormatDescription
-from kingbus.binlog.header import HEADER_BYTES, EventHeader
-from kingbus.binlog.mariadb import commit_id_of
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EventHeader
+from kingbus.binlog.mariadb import read_group_commit_id
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.semi_sync import SAFE_TIMEOUT_SECONDS_MIN
 
@@ -20,11 +20,11 @@ CLOCK_SKEW_TOLERANCE_SECONDS: Final = 2
 """The tolerated clock difference, in seconds, when a former source's commit times are compared with
 the time at which the relay lost that source.
 """
-BLOCKED_COMMIT_WINDOW_SECONDS: Final = 2
+SEMI_SYNC_BLOCKED_COMMITS_SECONDS: Final = 2
 """When semi-sync blocks a source, further commits reach its binlog for at most this many seconds.
 Unreplicated commits that span a longer time show that the source did not wait for acknowledgements.
 """
-BLOCKED_COMMIT_GROUPS_MAX: Final = 2
+UNACKED_GROUP_COMMITS_MAX: Final = 2
 """How many group commits MariaDB writes to its binlog while waiting for a semi-sync
 acknowledgement: the waiting group and one more. Making the server read-only can release a third
 group.
@@ -36,7 +36,7 @@ MySQL's GTID event.
 
 
 @dataclass(slots=True, kw_only=True)
-class ServerRun:
+class UnreplicatedCommitsPerUptime:
     """Summarizes the commits that a former source logged between one start of its mysqld and the
     next, and that never reached the relay. The summary shows whether those commits waited for
     semi-sync. `times` are by the server's clock.
@@ -56,13 +56,14 @@ class ServerRun:
     commit_group_count: int = 0
 
 
-class ServerRunCollector:
+class UnreplicatedCommitCollector:
     """Reads a former source's binlog events, and summarizes its unreplicated commits in one
-    `ServerRun` for each start of mysqld. The last item of `all` covers the running mysqld.
+    `UnreplicatedCommitsPerUptime` for each start of mysqld. The last item of `all` covers the
+    running mysqld.
     """
 
     def __init__(self) -> None:
-        self.all: list[ServerRun] = []
+        self.all: list[UnreplicatedCommitsPerUptime] = []
         self._is_rotated = False
         self._first_number = 0
         self._group = b""
@@ -76,7 +77,9 @@ class ServerRunCollector:
                 # the first file of the stream, rely on the `created` timestamp instead, which the
                 # server clears if it skips that file's first transaction.
                 is_start = bool(self.all or FormatDescription.decode(event).created)
-                self.all.append(ServerRun(first_commits_were_relayed=not is_start))
+                self.all.append(
+                    UnreplicatedCommitsPerUptime(first_commits_were_relayed=not is_start)
+                )
                 self._sessions, self._group = set(), b""
             self._is_rotated, self._first_number = False, 0
         elif header.type == EventType.ROTATE:
@@ -89,11 +92,13 @@ class ServerRunCollector:
             self._add_unreplicated_event(self.all[-1], header, event)
         self._previous_type = header.type
 
-    def _add_unreplicated_event(self, run: ServerRun, header: EventHeader, event: bytes) -> None:
+    def _add_unreplicated_event(
+        self, run: UnreplicatedCommitsPerUptime, header: EventHeader, event: bytes
+    ) -> None:
         if header.type in GTID_EVENT_TYPES:
             run.times.add(header.timestamp)
         if header.type == EventType.GTID_MARIADB:
-            group = commit_id_of(event)
+            group = read_group_commit_id(event)
             if not group or group != self._group:
                 run.commit_group_count += 1
             self._group = group
@@ -110,13 +115,13 @@ class ServerRunCollector:
             # commit.
             run.kept_committing = run.may_have_kept_committing and run.first_commits_were_relayed
         elif header.type == EventType.QUERY and self._previous_type in GTID_EVENT_TYPES:
-            session = event[HEADER_BYTES : HEADER_BYTES + 4]
+            session = event[EVENT_HEADER_BYTES : EVENT_HEADER_BYTES + 4]
             run.kept_committing = session in self._sessions
             self._sessions.add(session)
 
 
 def reasons_commits_may_be_confirmed(
-    runs: list[ServerRun], facts: DatabaseServerFacts, *, lost_at: float
+    runs: list[UnreplicatedCommitsPerUptime], facts: DatabaseServerFacts, *, lost_at: float
 ) -> Iterator[str]:
     """Yield the reasons why a former source may have reported success to a client for a commit that
     never reached the relay.
@@ -128,7 +133,7 @@ def reasons_commits_may_be_confirmed(
     semi_sync = facts.semi_sync
     waits = (
         semi_sync is not None
-        and semi_sync.holds_commits
+        and semi_sync.makes_commits_wait_for_ack
         and semi_sync.timeout_seconds >= SAFE_TIMEOUT_SECONDS_MIN
     )
     went_on = "it went on committing, so semi-sync was off or had timed out"
@@ -150,16 +155,16 @@ def reasons_commits_may_be_confirmed(
             )
         if (
             run.kept_committing
-            or run.commit_group_count > BLOCKED_COMMIT_GROUPS_MAX
-            or max(run.times) - min(run.times) > BLOCKED_COMMIT_WINDOW_SECONDS
+            or run.commit_group_count > UNACKED_GROUP_COMMITS_MAX
+            or max(run.times) - min(run.times) > SEMI_SYNC_BLOCKED_COMMITS_SECONDS
         ):
             yield went_on
-    if present.kept_committing or present.commit_group_count > BLOCKED_COMMIT_GROUPS_MAX + 1:
+    if present.kept_committing or present.commit_group_count > UNACKED_GROUP_COMMITS_MAX + 1:
         yield went_on
     # Report semi-sync being off only if that is relevant to the unreplicated commits. A server
     # without SET PERSIST forgets semi-sync at a restart, so its current setting says nothing about
     # commits before the restart.
-    if not waits and (present.times or facts.dialect.can_persist):
+    if not waits and (present.times or facts.dialect.supports_set_persist):
         yield (
             "the server's semi-sync is off, or can time out and confirm commits without an "
             "acknowledgement"

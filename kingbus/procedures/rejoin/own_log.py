@@ -12,20 +12,20 @@ from typing import IO, Final
 
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType
-from kingbus.binlog.events import FormatDescription, Gtid
+from kingbus.binlog.events import FormatDescription, GtidEvent
 from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.binlog.header import FILE_MAGIC, EventHeader
+from kingbus.binlog.header import BINLOG_FILE_MAGIC, EventHeader
 from kingbus.binlog.mariadb import MariaDBGtid
 from kingbus.binlog.mariadb_gtid import make_domain_server_key
 from kingbus.durable_files import sync_directory
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.errors import UndoRefusedError
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
-from kingbus.procedures.rejoin.confirmation import GTID_EVENT_TYPES, ServerRunCollector
-from kingbus.procedures.rejoin.sets import GtidSplit
-from kingbus.servers.server import Server
+from kingbus.procedures.rejoin.confirmation import GTID_EVENT_TYPES, UnreplicatedCommitCollector
+from kingbus.procedures.rejoin.sets import SharedAndUnreplicatedGtids
+from kingbus.servers.server import AdminServerConnection
 
-_FILE_LEVEL_EVENTS: Final = frozenset(
+_BINLOG_FILE_LEVEL_EVENT_TYPES: Final = frozenset(
     {
         *(EventType.FORMAT_DESCRIPTION, EventType.ROTATE, EventType.STOP, EventType.PREVIOUS_GTIDS),
         *(EventType.GTID_LIST, EventType.BINLOG_CHECKPOINT, EventType.START_ENCRYPTION),
@@ -34,7 +34,7 @@ _FILE_LEVEL_EVENTS: Final = frozenset(
 
 
 @dataclass(slots=True, kw_only=True)
-class UnreplicatedLog:
+class UnreplicatedTransactions:
     """The transactions that only a former source has, as read from its binary log and saved in
     `file`.
 
@@ -45,13 +45,16 @@ class UnreplicatedLog:
     file: Path
     changes_to_undo: UnwantedTransactions
     gtids: GtidSet = field(default_factory=GtidSet)
-    runs: ServerRunCollector = field(default_factory=ServerRunCollector)
+    runs: UnreplicatedCommitCollector = field(default_factory=UnreplicatedCommitCollector)
     why_not_undoable: str = ""
 
 
 def read_unreplicated_transactions(
-    server: Server, split: GtidSplit, directory: Path, spool: IO[bytes]
-) -> UnreplicatedLog:
+    server: AdminServerConnection,
+    split: SharedAndUnreplicatedGtids,
+    directory: Path,
+    spool: IO[bytes],
+) -> UnreplicatedTransactions:
     """Read a former source's unreplicated transactions from its binlog, and save them as a binlog
     file in `directory`.
 
@@ -59,11 +62,11 @@ def read_unreplicated_transactions(
     overwrite a different file. Raises ServerError, and KingbusError if the file cannot be written.
     """
     name = "".join(each if each.isalnum() or each in ".-" else "_" for each in server.address)
-    found = UnreplicatedLog(
+    found = UnreplicatedTransactions(
         file=directory / f"rejoin-{name}.part", changes_to_undo=UnwantedTransactions(spool)
     )
     with (
-        _write_atomically(found) as saved,
+        _open_file_for_atomic_write(found) as saved,
         closing(server.stream_binlog_events(split.shared_gtids)) as events,
     ):
         reader = _UnreplicatedEventReader(found, split.unreplicated_gtids, saved)
@@ -76,7 +79,9 @@ def read_unreplicated_transactions(
     runs = split.unreplicated_gtids.runs()
     has_ends = all(found.gtids.contains_gtid(key, tag, last) for key, tag, _, last in runs)
     if not (
-        has_ends if server.dialect().is_mariadb else found.gtids.contains(split.unreplicated_gtids)
+        has_ends
+        if server.get_sql_dialect().is_mariadb
+        else found.gtids.contains(split.unreplicated_gtids)
     ):
         found.why_not_undoable = (
             found.why_not_undoable or "its binary log no longer has all of these transactions"
@@ -84,7 +89,9 @@ def read_unreplicated_transactions(
     return found
 
 
-def read_transaction_timestamp(server: Server, skipped: GtidSet, wanted: GtidSet) -> int | None:
+def read_transaction_timestamp(
+    server: AdminServerConnection, skipped: GtidSet, wanted: GtidSet
+) -> int | None:
     """Stream the server's binlog, leaving out the GTIDs `skipped`, and return the Unix timestamp of
     the first transaction. Return None if that transaction is not `wanted`.
     """
@@ -101,7 +108,7 @@ def read_transaction_timestamp(server: Server, skipped: GtidSet, wanted: GtidSet
 
 
 class _UnreplicatedEventReader:
-    def __init__(self, found: UnreplicatedLog, own: GtidSet, saved: IO[bytes]) -> None:
+    def __init__(self, found: UnreplicatedTransactions, own: GtidSet, saved: IO[bytes]) -> None:
         self.digest = sha256()
         self._found = found
         self._own = own
@@ -129,7 +136,7 @@ class _UnreplicatedEventReader:
                 "the server has applied transactions of the source after its own unreplicated "
                 "transactions"
             )
-        if not self._is_own or header.type in _FILE_LEVEL_EVENTS:
+        if not self._is_own or header.type in _BINLOG_FILE_LEVEL_EVENT_TYPES:
             return
         self._saved.write(self._description + event)
         self.digest.update(event)
@@ -160,12 +167,12 @@ def _decode_gtid(event: bytes, header: EventHeader, crc_bytes: int) -> tuple[byt
     if header.type == EventType.GTID_MARIADB:
         found = MariaDBGtid.decode(event)
         return make_domain_server_key(found.domain, found.server), "", found.sequence
-    gtid = Gtid.decode(event, crc_bytes=crc_bytes)
+    gtid = GtidEvent.decode(event, crc_bytes=crc_bytes)
     return gtid.uuid, gtid.tag, gtid.number
 
 
 @contextmanager
-def _write_atomically(log: UnreplicatedLog) -> Iterator[IO[bytes]]:
+def _open_file_for_atomic_write(log: UnreplicatedTransactions) -> Iterator[IO[bytes]]:
     """Open the temporary path `log.file` for writing. When the block ends, sync the file and rename
     it to the final path, which the caller has meanwhile stored in `log.file`.
 
@@ -176,7 +183,7 @@ def _write_atomically(log: UnreplicatedLog) -> Iterator[IO[bytes]]:
     try:
         part.unlink(missing_ok=True)  # Remove a partial file that a killed command may have left.
         with open(part, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as saved:
-            saved.write(FILE_MAGIC)
+            saved.write(BINLOG_FILE_MAGIC)
             yield saved
             saved.flush()
             os.fsync(saved.fileno())

@@ -14,23 +14,23 @@ from kingbus.inputs.addresses import Address
 from kingbus.procedures import attachment
 from kingbus.procedures.loop import DeadlinePassedError, PollingLoop
 from kingbus.procedures.member import ClusterConnection
-from kingbus.procedures.rejoin.errors import InexactRewindError
+from kingbus.procedures.rejoin.errors import RewindCannotRestoreDataError
 from kingbus.procedures.shared import relay_users, statements
 from kingbus.procedures.shared.channels import (
-    Origin,
+    ChannelOrigin,
     choose_channel_for_source,
     choose_unused_channel_name,
     find_duplicate_channels,
 )
 from kingbus.procedures.shared.next_source import FailoverRequest
-from kingbus.procedures.shared.observations import is_temporary
+from kingbus.procedures.shared.observations import is_temporary_kingbus_channel
 from kingbus.procedures.shared.relay import PromotionRelayClient
-from kingbus.procedures.shared.upstreams import build_source_history, classify_replication_channels
+from kingbus.procedures.shared.upstreams import build_source_lineage, classify_replication_channels
 from kingbus.security.secrets import Secret
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.server import OperatorAccount, Server
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
 
 REPLICATION_START_WAIT_SECONDS: Final = 60.0
 _PURGED_GTIDS_ERROR_PATTERN: Final = re.compile("purged|Could not find GTID state")
@@ -72,7 +72,12 @@ class RelayReplicationSetup:
         self.keeps_position = False
 
     def start(
-        self, server: Server, *, recorded: Mapping[str, str], tls: Mapping[str, str], replaces: bool
+        self,
+        server: AdminServerConnection,
+        *,
+        recorded: Mapping[str, str],
+        tls: Mapping[str, str],
+        replaces: bool,
     ) -> None:
         """Make `server` replicate from the relay, and wait until replication works. Raises
         KingbusError.
@@ -83,30 +88,39 @@ class RelayReplicationSetup:
         options in `recorded`, and `tls` overrides individual options.
         """
         relay, state = self._relay.state(), look(server)
-        temporary = [link.name for link in state.links if is_temporary(link)]
-        server.execute_statements(statements.detach_statements(state.dialect, temporary))
-        history = build_source_history(relay, relay.executed)
+        temporary = [link.name for link in state.links if is_temporary_kingbus_channel(link)]
+        server.execute_statements(statements.remove_channels_statements(state.dialect, temporary))
+        history = build_source_lineage(relay, relay.executed)
         channels = classify_replication_channels(server, state, self._account, history)
         # Ignore stopped replication channels whose origin cannot be determined. A former source
         # often has such leftovers, and they must not keep the failover guard from making that
         # server a replica.
-        counted = [e for e in channels if e.origin is not Origin.UNKNOWN or not e.link.is_stopped]
+        counted = [
+            e
+            for e in channels
+            if e.origin is not ChannelOrigin.UNKNOWN or not e.replica_status.is_stopped
+        ]
         kept = choose_channel_for_source(state, counted)
         if replaces:
             duplicates = find_duplicate_channels(kept, state, channels, history)
             server.execute_statements(
-                statements.detach_statements(state.dialect, [e.link.name for e in duplicates])
+                statements.remove_channels_statements(
+                    state.dialect, [e.replica_status.name for e in duplicates]
+                )
             )
-        self.tls, self._replaces = {**((kept and kept.link.tls) or recorded), **tls}, replaces
-        stays = {Origin.RELAY} if replaces else {Origin.RELAY, Origin.SOURCE}
-        name = kept.link.name if kept else choose_unused_channel_name(state, channels)
+        self.tls, self._replaces = (
+            {**((kept and kept.replica_status.tls) or recorded), **tls},
+            replaces,
+        )
+        stays = {ChannelOrigin.RELAY} if replaces else {ChannelOrigin.RELAY, ChannelOrigin.SOURCE}
+        name = kept.replica_status.name if kept else choose_unused_channel_name(state, channels)
         if kept is None or kept.origin not in stays or tls:
             self._point_channel_at_relay(server, name)
         else:
-            if all(each.link.is_stopped for each in channels):
-                self._set_gtid_position(server, state)
+            if all(each.replica_status.is_stopped for each in channels):
+                self._set_mariadb_gtid_slave_pos(server, state)
             server.ask(statements.start_channel_statement(state.dialect, name))
-        turn = partial(self._poll_replication, server, name, state, relay.executed)
+        turn = partial(self._poll_and_repair_replication, server, name, state, relay.executed)
         try:
             PollingLoop(self._member, REPLICATION_START_WAIT_SECONDS, self._report, quiet=5.0).run(
                 turn
@@ -114,8 +128,12 @@ class RelayReplicationSetup:
         except DeadlinePassedError as error:
             raise KingbusError(f"{server.address} does not replicate yet: {error}") from error
 
-    def _poll_replication(
-        self, server: Server, name: str, before: DatabaseServerFacts, relayed: GtidSet
+    def _poll_and_repair_replication(
+        self,
+        server: AdminServerConnection,
+        name: str,
+        before: DatabaseServerFacts,
+        relayed: GtidSet,
     ) -> str | None:
         """Check once whether the replication channel `name` works, and configure it again if that
         can fix a login or TLS error.
@@ -127,7 +145,7 @@ class RelayReplicationSetup:
         link = next((each for each in now.links if each.name == name), ReplicaStatus())
         is_ours = self._replaces or relay_users.is_generated_replica_user(link.user, now.server_id)
         is_broken = link.receive_error if self._replaces else link.is_login_refused
-        if link.lacks_tls and not self.tls and (is_ours or self._is_set_up):
+        if link.is_refused_for_missing_tls and not self.tls and (is_ours or self._is_set_up):
             # Switch TLS on, because the relay requires it and no TLS settings were recorded for
             # this server.
             self.tls = {"SSL": "1"}
@@ -135,7 +153,7 @@ class RelayReplicationSetup:
         elif is_broken and is_ours and not self._is_set_up:
             self._point_channel_at_relay(server, name)
         elif link.is_dump_refused and _PURGED_GTIDS_ERROR_PATTERN.search(link.receive_error.text):
-            raise InexactRewindError(
+            raise RewindCannotRestoreDataError(
                 "the relay no longer has the transactions that the server needs: "
                 f"{link.receive_error}"
             )
@@ -151,7 +169,7 @@ class RelayReplicationSetup:
             )
         return str(link.receive_error) or "the replica is still connecting"
 
-    def _point_channel_at_relay(self, server: Server, name: str) -> None:
+    def _point_channel_at_relay(self, server: AdminServerConnection, name: str) -> None:
         """Configure the server's replication channel `name` to replicate from a kingbus node,
         creating the channel if necessary. An existing channel keeps its delay and filters.
         """
@@ -159,7 +177,7 @@ class RelayReplicationSetup:
         dialect = state.dialect
         nodes = self._listeners or [
             Address(host=node["host"], port=node["port"])
-            for node in attachment.nodes_by_preference(sources)
+            for node in attachment.rank_nodes_as_replica_source(sources)
         ]
         self._is_set_up = True
         if not nodes:
@@ -176,16 +194,16 @@ class RelayReplicationSetup:
                 otherwise=relay_users.USE_EXISTING_USER_HINT,
             )
         existing = [link for link in state.links if link.name == name]
-        server.execute_statements(statements.stop_statements(dialect, existing))
-        if dialect.has_source_lists:
+        server.execute_statements(statements.stop_replication_statements(dialect, existing))
+        if dialect.supports_connection_failover:
             server.execute_ignoring_errors(
                 statements.remove_source_list_statement(name, self._relay.group_name)
             )
-        self._set_gtid_position(server, look(server))
+        self._set_mariadb_gtid_slave_pos(server, look(server))
         server.execute_statements(
             attachment.attach_replica_statements(
                 # An empty `primary_ids` keeps `attach_replica_statements` from changing MariaDB's
-                # gtid_slave_pos, which `_set_gtid_position` has already set.
+                # gtid_slave_pos, which `_set_mariadb_gtid_slave_pos` has already set.
                 sources | {"primary_ids": []},
                 nodes[0],
                 dialect,
@@ -197,7 +215,7 @@ class RelayReplicationSetup:
             )
         )
         self._report(f"attached {server.address} to the relay at {nodes[0]}, as {user}")
-        if len(nodes) > 1 and not (dialect.has_source_lists or self._listeners):
+        if len(nodes) > 1 and not (dialect.supports_connection_failover or self._listeners):
             self._report(
                 f"note: if its kingbus node fails, {server.address} moves to another node only "
                 "while `kingbus source guard` runs; use --listener "
@@ -205,7 +223,9 @@ class RelayReplicationSetup:
                 "instead"
             )
 
-    def _set_gtid_position(self, server: Server, state: DatabaseServerFacts) -> None:
+    def _set_mariadb_gtid_slave_pos(
+        self, server: AdminServerConnection, state: DatabaseServerFacts
+    ) -> None:
         """Set a MariaDB server's gtid_slave_pos to include the transactions that it wrote while it
         was the source, so that replication resumes after them.
 

@@ -20,17 +20,17 @@ from kingbus.inputs.addresses import Address
 from kingbus.procedures.mistakes.errors import UndoRefusedError
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.procedures.mistakes.selection import TransactionSelection
-from kingbus.procedures.rejoin.errors import InexactRewindError
+from kingbus.procedures.rejoin.errors import RewindCannotRestoreDataError
 from kingbus.procedures.rejoin.sets import (
-    GtidSplit,
+    SharedAndUnreplicatedGtids,
     format_gtid_binlog_state,
     has_no_writes_since_rewind,
 )
 from kingbus.procedures.shared import statements
-from kingbus.procedures.shared.old_source import OldSource
+from kingbus.procedures.shared.old_source import OldSourceController
 from kingbus.procedures.undo.plans import UndoOptions
 from kingbus.procedures.undo.reports import UndoReport
-from kingbus.procedures.undo.runner import Undo
+from kingbus.procedures.undo.runner import TransactionUndoRunner
 from kingbus.procedures.undo.session import (
     DUPLICATE_KEY_ERROR_CODES,
     MISSING_PARENT_ERROR_CODES,
@@ -39,7 +39,7 @@ from kingbus.procedures.undo.session import (
 from kingbus.rows.errors import NotReproducibleInSqlError
 from kingbus.servers.dialect import quoted
 from kingbus.servers.errors import ServerError, ServerRefusedError
-from kingbus.servers.server import OperatorAccount, Server
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
 
 REWIND_SCHEMA_NAME: Final = "kingbus_rewind"
 _PENDING_REWIND_TABLE: Final = f"{REWIND_SCHEMA_NAME}.pending"
@@ -55,20 +55,23 @@ a former source. Retrying would not help, so the server needs a fresh copy of th
 """
 
 
-def has_unfinished_rewind(server: Server) -> bool:
+def has_unfinished_rewind(server: AdminServerConnection) -> bool:
     """Return whether an earlier `kingbus source rejoin --rewind` was interrupted on this server, as
     shown by its leftover schema `kingbus_rewind`.
     """
     return (REWIND_SCHEMA_NAME,) in server.rows("SHOW DATABASES")
 
 
-def rewind(
-    account: OperatorAccount, old: OldSource, split: GtidSplit, mistake: UnwantedTransactions
+def undo_unreplicated_transactions(
+    account: OperatorAccount,
+    old: OldSourceController,
+    split: SharedAndUnreplicatedGtids,
+    mistake: UnwantedTransactions,
 ) -> int:
     """Undo the server's unreplicated transactions, remove their GTIDs, and return the number of
     changed rows.
 
-    The server is read-only before and after. Raises InexactRewindError and ServerError.
+    The server is read-only before and after. Raises RewindCannotRestoreDataError and ServerError.
     """
     sets = f"{quoted(str(split.shared_gtids))}, {quoted(str(split.unreplicated_gtids))}"
     note = f"INSERT INTO {_PENDING_REWIND_TABLE} VALUES (1, {sets})"  # noqa: S608
@@ -92,16 +95,17 @@ def rewind(
         # the row changes cancelled each other out, no such transaction ran, so insert the row now.
         if not report.applied:
             server.ask(note)
-        _reset_gtids(old, split)
+        _reset_binlog_to_kept_gtids(old, split)
     return report.planned_row_count
 
 
-def finish_interrupted_rewind(old: OldSource) -> bool:
+def finish_interrupted_rewind(old: OldSourceController) -> bool:
     """Finish an interrupted `kingbus source rejoin --rewind` by removing the GTIDs of the
     transactions whose rows were already undone. Return False if the interrupted command had not
     changed any row.
 
-    Raises InexactRewindError if the server has committed something since the interruption.
+    Raises RewindCannotRestoreDataError if the server has committed something since the
+    interruption.
     """
     with exclusive_unlogged_session(old) as server:
         # Read with FOR UPDATE, so that the query waits for any COMMIT of the interrupted `--rewind`
@@ -112,11 +116,13 @@ def finish_interrupted_rewind(old: OldSource) -> bool:
             server.ask(f"DROP DATABASE {REWIND_SCHEMA_NAME}")
             return False
         kept, own = map(GtidSet.parse, notes[0])
-        _reset_gtids(old, GtidSplit(shared_gtids=kept, unreplicated_gtids=own))
+        _reset_binlog_to_kept_gtids(
+            old, SharedAndUnreplicatedGtids(shared_gtids=kept, unreplicated_gtids=own)
+        )
     return True
 
 
-def clear_global_tx_read_only(old: OldSource) -> None:
+def clear_global_tx_read_only(old: OldSourceController) -> None:
     """Revert SET GLOBAL TRANSACTION READ ONLY, which would stop the replication SQL thread. Call
     this only after read_only has been switched on.
 
@@ -124,8 +130,8 @@ def clear_global_tx_read_only(old: OldSource) -> None:
     killed. On MariaDB they are kept, because nothing else prevents them from writing.
     """
     server = old.server
-    dialect = server.dialect()
-    variable = "transaction_read_only" if dialect.can_persist else "tx_read_only"
+    dialect = server.get_sql_dialect()
+    variable = "transaction_read_only" if dialect.supports_set_persist else "tx_read_only"
     if int(server.rows(f"SELECT @@GLOBAL.{variable}")[0][0]):
         server.ask("SET GLOBAL TRANSACTION READ WRITE")
         if not dialect.is_mariadb:
@@ -136,7 +142,7 @@ def _undo_row_changes(
     account: OperatorAccount, mistake: UnwantedTransactions, note: str, report: UndoReport
 ) -> None:
     options = UndoOptions(
-        selection=TransactionSelection(),
+        transaction_selection=TransactionSelection(),
         applies_changes=True,
         skips_changed_rows=False,
         accepted_risk_options=frozenset(),
@@ -145,15 +151,15 @@ def _undo_row_changes(
     )
     session = Session(Address.parse(report.target), user=account.user, password=account.password)
     try:
-        with closing(session), closing(Undo(session, options, report)) as undo:
+        with closing(session), closing(TransactionUndoRunner(session, options, report)) as undo:
             session.run("SET sql_log_bin = 0", "SET SESSION TRANSACTION READ WRITE")
-            undo.prepare_last_transactions(mistake)
+            undo.plan_unreplicated_undo(mistake)
             undo.run(lambda **_: None)
     except (UndoRefusedError, NotReproducibleInSqlError, MalformedEventError) as error:
-        raise InexactRewindError(str(error)) from error
+        raise RewindCannotRestoreDataError(str(error)) from error
     except ServerRefusedError as error:
         if error.code in _ROW_REJECTED_ERROR_CODES:
-            raise InexactRewindError(
+            raise RewindCannotRestoreDataError(
                 "the server does not take its former rows back, because a constraint or trigger "
                 f"rejects them: {error}"
             ) from error
@@ -163,7 +169,9 @@ def _undo_row_changes(
         raise KingbusError(f"a temporary file: {error}", hint=hint) from error
 
 
-def _reset_gtids(old: OldSource, split: GtidSplit) -> None:
+def _reset_binlog_to_kept_gtids(
+    old: OldSourceController, split: SharedAndUnreplicatedGtids
+) -> None:
     """Remove the GTIDs of the undone transactions from a former source, by deleting its binary log
     and setting its GTID state to `split.kept`. No transaction is lost, because the relay has the
     replicated transactions of that log.
@@ -175,12 +183,12 @@ def _reset_gtids(old: OldSource, split: GtidSplit) -> None:
     variable = "gtid_binlog_state" if dialect.is_mariadb else "gtid_executed"
     logged = GtidSet.parse(server.rows(f"SELECT @@GLOBAL.{variable}")[0][0])
     if not has_no_writes_since_rewind(split, logged, is_mariadb=dialect.is_mariadb):
-        raise InexactRewindError(
+        raise RewindCannotRestoreDataError(
             "the server committed a new transaction while its unreplicated transactions were "
             "being undone"
         )
     server.ask(dialect.reset_binary_logs_statement, seconds=_SLOW_STATEMENT_SECONDS_MAX)
-    old.unlock()
+    old.release_global_read_lock()
     if not dialect.is_mariadb:
         server.ask("SET GLOBAL super_read_only = OFF")
     # Clear the list of undone GTIDs in the progress table. The server's next commit reuses the
@@ -198,7 +206,7 @@ def _reset_gtids(old: OldSource, split: GtidSplit) -> None:
 
 
 @contextmanager
-def exclusive_unlogged_session(old: OldSource) -> Iterator[Server]:
+def exclusive_unlogged_session(old: OldSourceController) -> Iterator[AdminServerConnection]:
     """Let only this session write to a former source, with binary logging off, for the duration of
     the block.
 
@@ -213,14 +221,14 @@ def exclusive_unlogged_session(old: OldSource) -> Iterator[Server]:
     server.ask("SET GLOBAL TRANSACTION READ ONLY")
     try:
         old.kill_other_sessions()
-        old.unlock()
+        old.release_global_read_lock()
         if statements.is_super_read_only(state):
             server.ask("SET GLOBAL super_read_only = OFF")
         server.execute_statements(["SET sql_log_bin = 0", "SET SESSION TRANSACTION READ WRITE"])
         yield server
     finally:
         old.force_read_only()
-        old.unlock()
+        old.release_global_read_lock()
         # On MySQL, revert SET GLOBAL TRANSACTION READ ONLY, which is no longer needed now that
         # `super_read_only` is on again.
         if not state.dialect.is_mariadb:

@@ -5,16 +5,22 @@ replica.
 from typing import Final
 
 from kingbus.procedures.shared import rights
-from kingbus.servers.privileges import REPLICATION_ADMIN_PRIVILEGES, PrivilegeNeed, PrivilegeNeeds
+from kingbus.servers.privileges import (
+    REPLICATION_ADMIN_PRIVILEGES,
+    PrivilegeRequirement,
+    PrivilegeRequirements,
+)
 
-REQUIRED_PRIVILEGES: Final[PrivilegeNeeds] = (
+REQUIRED_PRIVILEGES: Final[PrivilegeRequirements] = (
     *rights.SET_READ_ONLY_PRIVILEGES,
     *REPLICATION_ADMIN_PRIVILEGES,
-    PrivilegeNeed(purpose="read the former source's binary log", both=("REPLICATION SLAVE",)),
+    PrivilegeRequirement(
+        task_description="read the former source's binary log", both=("REPLICATION SLAVE",)
+    ),
 )
-REWIND_PRIVILEGES: Final[PrivilegeNeeds] = (
-    PrivilegeNeed(
-        purpose="take transactions back",
+REWIND_PRIVILEGES: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(
+        task_description="take transactions back",
         both=(
             *("SELECT", "INSERT", "UPDATE", "DELETE", "TRIGGER"),
             *("CREATE", "DROP", "CREATE TEMPORARY TABLES"),
@@ -22,8 +28,10 @@ REWIND_PRIVILEGES: Final[PrivilegeNeeds] = (
         mysql=("CONNECTION_ADMIN",),  # MySQL needs this privilege to write while `read_only` is on.
         mariadb=("BINLOG ADMIN",),
     ),
-    PrivilegeNeed(purpose="end the other sessions during a rewind", both=("PROCESS",)),
+    PrivilegeRequirement(
+        task_description="end the other sessions during a rewind", both=("PROCESS",)
+    ),
 )
-OPTIONAL_PRIVILEGES: Final = (
+OPTIONAL_REJOIN_PRIVILEGES: Final = (
     REWIND_PRIVILEGES + rights.KILL_SESSIONS_PRIVILEGES + rights.MOVE_EVENTS_PRIVILEGES
 )

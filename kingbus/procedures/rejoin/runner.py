@@ -24,29 +24,29 @@ from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.rejoin import confirmation, own_log, rewind, rights
 from kingbus.procedures.rejoin.comparison import GtidHistoryComparer
 from kingbus.procedures.rejoin.errors import (
-    InexactRewindError,
-    MaybeConfirmedError,
-    OwnTransactionsError,
-    RebuildError,
-    UnexpectedServerError,
+    ErrantTransactionsError,
+    PossiblyConfirmedCommitsError,
+    ReseedRequiredError,
+    RewindCannotRestoreDataError,
+    ServerUuidMismatchError,
 )
-from kingbus.procedures.rejoin.own_log import UnreplicatedLog
+from kingbus.procedures.rejoin.own_log import UnreplicatedTransactions
 from kingbus.procedures.rejoin.replication import RelayReplicationSetup
-from kingbus.procedures.rejoin.sets import GtidSplit
+from kingbus.procedures.rejoin.sets import SharedAndUnreplicatedGtids
 from kingbus.procedures.shared import events, sightings, statements
 from kingbus.procedures.shared.next_source import FailoverRequest
 from kingbus.procedures.shared.observations import ConcurrentPromotionError
-from kingbus.procedures.shared.old_source import OldSource
+from kingbus.procedures.shared.old_source import OldSourceController
 from kingbus.procedures.shared.rights import check
 from kingbus.procedures.shared.sets import abbreviate_gtid_set
 from kingbus.procedures.undo.reports import format_row_count
 from kingbus.security.secrets import Secret
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.errors import ServerError, ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
-from kingbus.servers.server import OperatorAccount, Server
-from kingbus.source.choice.fitness import describe_possible_row_loss
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
+from kingbus.source.choice.fitness import build_possible_row_loss_obstacle
 from kingbus.state.choice import count_gtids_of_other_servers
 from kingbus.state.instances import ROLE_REPLICA, ROLE_SEEDING, DatabaseInstance
 from kingbus.texts import (
@@ -57,7 +57,13 @@ from kingbus.texts import (
     quote_shell_word,
 )
 
-__all__ = ["RebuildError", "Rejoin", "RejoinOptions", "fence", "fence_and_detach_server"]
+__all__ = [
+    "FormerSourceRejoiner",
+    "RejoinOptions",
+    "ReseedRequiredError",
+    "fence",
+    "fence_and_detach_server",
+]
 
 REJOIN_LOCK_NAME: Final = "kingbus_rejoin"
 LOCK_SESSION_IDLE_SECONDS: Final = 6 * 3600
@@ -75,10 +81,10 @@ class RejoinOptions:
     """The options of `kingbus source rejoin`, which makes the server at `address` a replica of the
     relay.
 
-    If `replica_user` is None, a replication user is created on the relay. `listeners` overrides the
-    addresses at which the server reaches the relay. With `only_unconfirmed`, a commit is not undone
-    if its client may have been told that it succeeded. If `identity` is set, a server with a
-    different UUID is left unchanged.
+    If `replica_credentials` is None, a replication user is created on the relay.
+    `relay_listener_addresses` overrides the addresses at which the server reaches the relay. With
+    `undoes_only_unconfirmed`, a commit is not undone if its client may have been told that it
+    succeeded. If `identity` is set, a server with a different UUID is left unchanged.
     """
 
     address: str
@@ -86,10 +92,10 @@ class RejoinOptions:
     identity: str = ""
     channel: str = ""
     undo_unreplicated: bool = False
-    only_unconfirmed: bool = False
-    save_to: Path = Path()
-    replica_user: tuple[str, Secret] | None = None
-    listeners: Sequence[Address] = ()
+    undoes_only_unconfirmed: bool = False
+    undone_changes_save_path: Path = Path()
+    replica_credentials: tuple[str, Secret] | None = None
+    relay_listener_addresses: Sequence[Address] = ()
     adds: bool = False
     """Whether the server is being added to the cluster's list of database servers (`kingbus
     instance add` or `instance seed`). Its UUID then need not match an earlier record of the same
@@ -112,12 +118,16 @@ def fence(
     the source.
     """
     with closing(
-        OldSource(account.create_server_connection(address, login_seconds=3.0), report=report)
+        OldSourceController(
+            account.create_server_connection(address, login_seconds=3.0), report=report
+        )
     ) as old:
-        state = _read_expected_server(old.server, identity)
-        roles.check_not_source(member.api.get_binlog_syncer_status(channel=channel), state)
+        state = _read_state_and_verify_uuid(old.server, identity)
+        roles.check_server_is_not_source(
+            member.api.get_binlog_syncer_status(channel=channel), state
+        )
         acquire_rejoin_lock(old.server)
-        _fence_persistently(old)
+        _make_read_only_persistently(old)
         for note in _stop_mariadb_scheduled_events(old.server, state):
             report(f"note: {note}")
 
@@ -129,18 +139,25 @@ def fence_and_detach_server(
     Raises KingbusError.
     """
     with closing(
-        OldSource(options.account.create_server_connection(options.address), report=report)
+        OldSourceController(
+            options.account.create_server_connection(options.address), report=report
+        )
     ) as old:
-        server, state = old.server, _read_expected_server(old.server, identity)
-        roles.check_not_source(member.api.get_binlog_syncer_status(channel=options.channel), state)
+        server, state = old.server, _read_state_and_verify_uuid(old.server, identity)
+        roles.check_server_is_not_source(
+            member.api.get_binlog_syncer_status(channel=options.channel), state
+        )
         acquire_rejoin_lock(server, waits=True)
         # Switch semi-sync off before removing the replication channels, because STOP REPLICA hangs
         # while the SQL thread waits for a semi-sync acknowledgement.
-        server.execute_statements(statements.disable_semi_sync_statements(_fence_persistently(old)))
+        server.execute_statements(
+            statements.disable_semi_sync_statements(_make_read_only_persistently(old))
+        )
         rewind.clear_global_tx_read_only(old)
         names = [link.name for link in state.links]
         server.execute_statements(
-            statements.detach_statements(state.dialect, names), seconds=STOP_REPLICA_SECONDS_MAX
+            statements.remove_channels_statements(state.dialect, names),
+            seconds=STOP_REPLICA_SECONDS_MAX,
         )
         if not state.dialect.is_mariadb:
             # Run RESET REPLICA ALL even if no channel is listed, because a channel that was copied
@@ -148,13 +165,15 @@ def fence_and_detach_server(
             server.ask(state.dialect.reset_replica_all_statement)
 
 
-def _read_expected_server(server: Server, identity: str) -> DatabaseServerFacts:
-    """Read a server's state. Raises UnexpectedServerError if the server does not have the expected
-    UUID.
+def _read_state_and_verify_uuid(
+    server: AdminServerConnection, identity: str
+) -> DatabaseServerFacts:
+    """Read a server's state. Raises ServerUuidMismatchError if the server does not have the
+    expected UUID.
     """
     state = look(server)
     if identity and state.uuid != identity:
-        raise UnexpectedServerError(
+        raise ServerUuidMismatchError(
             f"{server.address} is the server {state.uuid}, not {identity}. Nothing was changed",
             hint="if the new server has the source's data, record it in the cluster: "
             f"{format_instance_add_command(server.address)}",
@@ -162,7 +181,7 @@ def _read_expected_server(server: Server, identity: str) -> DatabaseServerFacts:
     return state
 
 
-def acquire_rejoin_lock(server: Server, *, waits: bool = False) -> None:
+def acquire_rejoin_lock(server: AdminServerConnection, *, waits: bool = False) -> None:
     """Take the MySQL user lock (GET_LOCK) that lets only one kingbus process at a time turn this
     server into a replica. Two such processes would kill each other's sessions.
 
@@ -178,16 +197,18 @@ def acquire_rejoin_lock(server: Server, *, waits: bool = False) -> None:
     server.ask(f"SET SESSION wait_timeout = {LOCK_SESSION_IDLE_SECONDS}")
 
 
-def _fence_persistently(old: OldSource) -> DatabaseServerFacts:
+def _make_read_only_persistently(old: OldSourceController) -> DatabaseServerFacts:
     """Make the server read-only, persistently if it supports SET PERSIST."""
     state = old.force_read_only()
-    if state.dialect.can_persist and state.persisted_guard != "ON":
+    if state.dialect.supports_set_persist and state.persisted_guard != "ON":
         old.server.ask(statements.fence(state.dialect))
-    old.unlock()
+    old.release_global_read_lock()
     return state
 
 
-def _stop_mariadb_scheduled_events(server: Server, before: DatabaseServerFacts) -> list[str]:
+def _stop_mariadb_scheduled_events(
+    server: AdminServerConnection, before: DatabaseServerFacts
+) -> list[str]:
     """Keep scheduled events (CREATE EVENT) from running on a former MariaDB source, where
     `read_only` does not stop them. Returns a note for the operator if that fails.
     """
@@ -196,31 +217,33 @@ def _stop_mariadb_scheduled_events(server: Server, before: DatabaseServerFacts) 
     return list(events.stop_events_at_old_source(server, look(server), was_on=before.runs_events))
 
 
-def rebuild_error(options: RejoinOptions, dialect: Dialect, reason: str) -> RebuildError:
+def make_reseed_required_error(
+    options: RejoinOptions, dialect: ReplicationSqlDialect, reason: str
+) -> ReseedRequiredError:
     """Build the error that tells the operator that the server cannot become a replica without a
     fresh copy of the data. Its hint is the `kingbus instance seed` command to run.
     """
     why = f"{options.address} has to be rebuilt: {reason}"
     command = format_instance_seed_command(options.address, options.account.user)
-    if not dialect.can_clone:
+    if not dialect.has_clone_plugin:
         command += " --with COMMAND"
         why += ". It needs a COMMAND that copies, such as conf/seed-mariadb.sh"
-    return RebuildError(why, hint=command)
+    return ReseedRequiredError(why, hint=command)
 
 
-def configuration_notes(state: DatabaseServerFacts) -> list[str]:
+def advise_on_replica_config_file(state: DatabaseServerFacts) -> list[str]:
     """Return a note that tells the operator to make the replica read-only and disable semi-sync in
     its configuration file. The list is empty if the server supports SET PERSIST, which makes that
     unnecessary.
     """
-    if state.dialect.can_persist:
+    if state.dialect.supports_set_persist:
         return []
     variable = "read_only" if state.dialect.is_mariadb else "super_read_only"
     note = f"for its next start, put {variable} = ON into the configuration of {state.address}"
     return [f"{note}, and switch semi-sync off there"]
 
 
-class Rejoin:
+class FormerSourceRejoiner:
     """Runs `kingbus source rejoin`, which makes a former source a read-only replica of the relay.
     All methods block, and the callback `report` receives a progress line for each step.
     """
@@ -240,11 +263,11 @@ class Rejoin:
             member,
             request,
             account=options.account,
-            user=options.replica_user,
-            listeners=options.listeners,
+            user=options.replica_credentials,
+            listeners=options.relay_listener_addresses,
             report=report,
         )
-        self._old = OldSource(
+        self._old = OldSourceController(
             options.account.create_server_connection(options.address), report=report
         )
         self._keeps_own = False
@@ -253,28 +276,28 @@ class Rejoin:
         """
 
     @property
-    def _server(self) -> Server:
+    def _server(self) -> AdminServerConnection:
         return self._old.server
 
-    def run(self, *, judge_copy: Callable[[Server], str] = lambda _: "") -> None:
+    def run(self, *, judge_copy: Callable[[AdminServerConnection], str] = lambda _: "") -> None:
         """Make the server a read-only replica of the relay.
 
         For a freshly copied server, the callback `judge_copy` returns why its data may differ from
         the source's, or "". It is called once replication works, and before the cluster records the
         server as a replica that a failover may promote. Raises KingbusError, including
-        OwnTransactionsError and RebuildError.
+        ErrantTransactionsError and ReseedRequiredError.
         """
         options, api = self._options, self._member.api
         entry = roles.fetch_instance_by_address(self._member, options.channel, self._address)
         with closing(self._old):
             identity = "" if options.adds else options.identity or entry.identity
-            state = _read_expected_server(self._server, identity)
+            state = _read_state_and_verify_uuid(self._server, identity)
             is_replica = bool(identity) and entry.role == ROLE_REPLICA and not entry.awaits_rejoin
             self._keeps_own = is_replica and not (entry.may_promote or options.undo_unreplicated)
             self._replication.keeps_position = self._keeps_own
             acquire_rejoin_lock(self._server, waits=options.adds)
             status = api.get_binlog_syncer_status(channel=options.channel)
-            roles.check_not_source(status, state)
+            roles.check_server_is_not_source(status, state)
             roles.check_not_in_replication_group(state)
             check(state, rights.REQUIRED_PRIVILEGES)
             if options.adds:
@@ -287,8 +310,8 @@ class Rejoin:
                 self._check_copy_is_complete(entry, state)
                 self._fence_and_remove_extra_gtids(state)
                 self._attach_server_to_relay(entry, state)
-            except InexactRewindError as error:
-                raise rebuild_error(options, state.dialect, str(error)) from error
+            except RewindCannotRestoreDataError as error:
+                raise make_reseed_required_error(options, state.dialect, str(error)) from error
             if options.adds or entry.identity:
                 self._record_server_as_replica(entry, state, inherits=judge_copy(self._server))
             if status.get("keeps_promotions"):
@@ -299,7 +322,7 @@ class Rejoin:
         dump may have left its data incomplete. The server's GTIDs would not reveal that.
         """
         if entry.role == ROLE_SEEDING and not self._options.has_fresh_copy:
-            raise InexactRewindError(
+            raise RewindCannotRestoreDataError(
                 "`kingbus instance seed` began to copy data to the server, and has not finished"
             )
         if state.loading:
@@ -307,13 +330,13 @@ class Rejoin:
                 f"{self._address}: {state.loading}",
                 hint="wait until the data import has ended, and repeat the command",
             )
-        if self._options.only_unconfirmed and entry.awaits_rejoin:
+        if self._options.undoes_only_unconfirmed and entry.awaits_rejoin:
             # Refuse a server whose binary log was reset by somebody else, as happens when a dump is
             # loaded. `--rewind` resets the log too, so the server's start time is recorded below.
             # If that time is unchanged, a repeated command knows that kingbus did the reset.
             is_ours = entry.started == state.started or rewind.has_unfinished_rewind(self._server)
             if state.executed and state.purged.contains(state.executed) and not is_ours:
-                raise InexactRewindError(
+                raise RewindCannotRestoreDataError(
                     "the server's binary log was reset, as happens when an SQL dump is loaded"
                 )
             self._update_instance_record(
@@ -353,12 +376,12 @@ class Rejoin:
 
     def _fence_and_remove_extra_gtids(self, before: DatabaseServerFacts) -> None:
         """Make the server read-only, and deal with transactions that no other server has: undo them
-        if `--rewind` was given, and otherwise raise OwnTransactionsError unless the server is
+        if `--rewind` was given, and otherwise raise ErrantTransactionsError unless the server is
         allowed to keep them.
         """
         if not (self._options.undo_unreplicated or self._keeps_own):
-            self._refuse_own_transactions(before)
-        state = _fence_persistently(self._old)
+            self._refuse_unreplicated_gtids(before)
+        state = _make_read_only_persistently(self._old)
         # Report the server's last restart to the relay before any transaction is undone. The undo
         # deletes the server's binlog files, which are the evidence of a crash.
         self._report_restart_to_relay(state)
@@ -384,7 +407,7 @@ class Rejoin:
         )
         if suspect and not self._options.has_fresh_copy:
             entry = DatabaseInstance(address=self._address, identity=state.uuid, suspect=suspect)
-            _, reason, hint = describe_possible_row_loss(entry)
+            _, reason, hint = build_possible_row_loss_obstacle(entry)
             self.notes.append(
                 f"{reason}. No failover guard will promote this server until you {hint}"
             )
@@ -394,23 +417,23 @@ class Rejoin:
         # `read_only`, so new commits may be waiting for semi-sync, and switching semi-sync off
         # would confirm them.
         state = self._old.force_read_only()
-        self._check_no_own_transactions(state)
+        self._check_no_unreplicated_gtids(state)
         # Switch semi-sync off, and remove its persisted settings too.
         self._server.execute_statements(statements.disable_semi_sync_statements(state))
-        self._old.unlock()
+        self._old.release_global_read_lock()
         if state.semi_sync is not None and state.semi_sync.is_enabled:
             self._report(f"switched semi-sync off at {self._address}")
         self.notes += _stop_mariadb_scheduled_events(self._server, before)
-        self._disable_events(state)
+        self._disable_scheduled_events(state)
         rewind.clear_global_tx_read_only(self._old)
         self._replication.start(
             self._server, recorded=entry.tls, tls=self._options.tls, replaces=self._options.adds
         )
-        self._check_no_own_transactions(state)
+        self._check_no_unreplicated_gtids(state)
         self._report(f"{self._address} is a read-only replica")
-        self.notes += configuration_notes(state)
+        self.notes += advise_on_replica_config_file(state)
 
-    def _disable_events(self, state: DatabaseServerFacts) -> None:
+    def _disable_scheduled_events(self, state: DatabaseServerFacts) -> None:
         """Disable the scheduled events of a MySQL server.
 
         MySQL would run them whenever `super_read_only` is off for a moment.
@@ -429,29 +452,29 @@ class Rejoin:
                 f"{events.format_event_names(schedule.events)}"
             )
 
-    def _find_unreplicated_gtids(self, state: DatabaseServerFacts) -> GtidSplit:
+    def _find_unreplicated_gtids(self, state: DatabaseServerFacts) -> SharedAndUnreplicatedGtids:
         split = self._comparison.split_shared_and_unreplicated(self._server, state)
         # Do not compare a freshly copied server's transactions with the relay's, because the relay
         # may still remember the diverged history that this server had before the copy.
         if not self._options.has_fresh_copy:
-            self._comparison.check_history(self._server, state, split)
+            self._comparison.require_shared_gtids_identical(self._server, state, split)
         return split
 
-    def _check_no_own_transactions(self, state: DatabaseServerFacts) -> None:
+    def _check_no_unreplicated_gtids(self, state: DatabaseServerFacts) -> None:
         if not self._keeps_own and (
             own := self._comparison.split_shared_and_unreplicated(
                 self._server, state
             ).unreplicated_gtids
         ):
-            raise OwnTransactionsError(
+            raise ErrantTransactionsError(
                 f"{self._address} is read-only now, but has just been "
                 f"written to: {abbreviate_gtid_set(own)}",
                 hint=f"to undo those writes on that server, run: {self._again} --rewind",
             )
 
-    def _refuse_own_transactions(self, state: DatabaseServerFacts) -> None:
+    def _refuse_unreplicated_gtids(self, state: DatabaseServerFacts) -> None:
         if rewind.has_unfinished_rewind(self._server):
-            raise OwnTransactionsError(
+            raise ErrantTransactionsError(
                 f"a rewind of {self._address} was interrupted before its unreplicated "
                 "transactions were fully undone",
                 hint=f"finish it: {self._again} --rewind",
@@ -460,23 +483,25 @@ class Rejoin:
             return
         with suppress(ServerError), tempfile.TemporaryFile() as spool:
             log = own_log.read_unreplicated_transactions(
-                self._server, split, self._options.save_to, spool
+                self._server, split, self._options.undone_changes_save_path, spool
             )
             self._report_unreplicated_changes(log, split)
             if log.why_not_undoable and self._options.adds:
-                raise InexactRewindError(log.why_not_undoable)
+                raise RewindCannotRestoreDataError(log.why_not_undoable)
         hint = f"take them back there: {self._again} --rewind"
         if state.is_writable:
             stop = self._options.account.command("fence", self._address)
             hint += f"; or only stop its writes: {stop}"
-        raise OwnTransactionsError(
+        raise ErrantTransactionsError(
             f"{self._address} has transactions that no replica "
             f"has: {abbreviate_gtid_set(split.unreplicated_gtids)}. "
             "Nothing was changed",
             hint=hint,
         )
 
-    def _report_unreplicated_changes(self, log: UnreplicatedLog, split: GtidSplit) -> None:
+    def _report_unreplicated_changes(
+        self, log: UnreplicatedTransactions, split: SharedAndUnreplicatedGtids
+    ) -> None:
         self._report(f"only {self._address} has {abbreviate_gtid_set(split.unreplicated_gtids)}")
         # Report the transaction counts as "at least N" if parsing stopped early at a transaction
         # that cannot be undone.
@@ -485,46 +510,54 @@ class Rejoin:
             count = least + format_count_with_noun(len(use.gtids), "transaction")
             self._report(
                 f"  {escape_and_truncate(str(table), 140)}: "
-                f"{', '.join(sorted(use.kinds))} in {count}"
+                f"{', '.join(sorted(use.row_change_kinds))} in {count}"
             )
         if log.why_not_undoable:
             self._report(
                 "  they cannot be taken back, so the server needs a fresh copy of the data: "
                 f"{log.why_not_undoable}"
             )
-        reader = "mariadb-binlog" if self._server.dialect().is_mariadb else "mysqlbinlog"
+        reader = "mariadb-binlog" if self._server.get_sql_dialect().is_mariadb else "mysqlbinlog"
         self._report(
             f"saved the unreplicated transactions to a file; to see their rows: {reader} -v "
             f"{quote_shell_word(log.file)}"
         )
 
-    def _undo_unreplicated_changes(self, before: DatabaseServerFacts, split: GtidSplit) -> None:
+    def _undo_unreplicated_changes(
+        self, before: DatabaseServerFacts, split: SharedAndUnreplicatedGtids
+    ) -> None:
         check(look(self._server), rights.REWIND_PRIVILEGES)
         if running := [link for link in before.links if not link.is_stopped]:
-            self._server.execute_statements(statements.stop_statements(before.dialect, running))
+            self._server.execute_statements(
+                statements.stop_replication_statements(before.dialect, running)
+            )
             split = self._find_unreplicated_gtids(before)
         with tempfile.TemporaryFile() as spool:
             try:
                 log = own_log.read_unreplicated_transactions(
-                    self._server, split, self._options.save_to, spool
+                    self._server, split, self._options.undone_changes_save_path, spool
                 )
             except ServerRefusedError as error:
-                raise InexactRewindError(
+                raise RewindCannotRestoreDataError(
                     f"the server's binary log cannot be read: {error}"
                 ) from error
             self._report_unreplicated_changes(log, split)
-            if self._options.only_unconfirmed:
+            if self._options.undoes_only_unconfirmed:
                 self._check_no_commit_was_confirmed(log, before)
             if log.why_not_undoable:
-                raise InexactRewindError(log.why_not_undoable)
-            rows = rewind.rewind(self._options.account, self._old, split, log.changes_to_undo)
+                raise RewindCannotRestoreDataError(log.why_not_undoable)
+            rows = rewind.undo_unreplicated_transactions(
+                self._options.account, self._old, split, log.changes_to_undo
+            )
         self._report(
             f"undid the unreplicated transactions (took them back) at {self._address}: "
             f"{format_row_count(rows)}"
         )
         self._record_rewind_in_journal(log, split)
 
-    def _record_rewind_in_journal(self, log: UnreplicatedLog, split: GtidSplit) -> None:
+    def _record_rewind_in_journal(
+        self, log: UnreplicatedTransactions, split: SharedAndUnreplicatedGtids
+    ) -> None:
         """Record in the cluster's event journal that this server's unreplicated transactions were
         undone. The rejoin continues even if that fails.
         """
@@ -542,7 +575,7 @@ class Rejoin:
             )
 
     def _check_no_commit_was_confirmed(
-        self, log: UnreplicatedLog, before: DatabaseServerFacts
+        self, log: UnreplicatedTransactions, before: DatabaseServerFacts
     ) -> None:
         status = self._member.api.get_binlog_syncer_status(channel=self._options.channel)
         losses = {old["server_uuid"]: old.get("lost_at") for old in status.get("retired", ())}
@@ -554,7 +587,7 @@ class Rejoin:
         if count_gtids_of_other_servers(before.uuid, log.gtids):
             why = "another server wrote these transactions"
         if why:
-            raise MaybeConfirmedError(
+            raise PossiblyConfirmedCommitsError(
                 f"{self._address} may have confirmed commits that only it has: {why}",
                 hint="repeat on the current source any of these transactions that you need, "
                 f"and then run: {self._again} --rewind",

@@ -9,7 +9,7 @@ from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, split_domain_server
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class GtidSplit:
+class SharedAndUnreplicatedGtids:
     """A former source's GTIDs: `shared_gtids` are shared with the relay or source, and
     `unreplicated_gtids` exist only on this server.
 
@@ -21,18 +21,18 @@ class GtidSplit:
     unreplicated_gtids: GtidSet
 
 
-def split_mysql_gtids(executed: GtidSet, had: GtidSet) -> GtidSplit:
+def split_mysql_unreplicated_gtids(executed: GtidSet, had: GtidSet) -> SharedAndUnreplicatedGtids:
     """Split a former MySQL source's `executed` GTID set into the GTIDs that the relay or the
     current source also has (`had`), and the GTIDs that were never replicated.
     """
-    return GtidSplit(
+    return SharedAndUnreplicatedGtids(
         shared_gtids=executed.intersect(had), unreplicated_gtids=executed.subtract(had)
     )
 
 
-def split_mariadb_gtids(
+def split_mariadb_unreplicated_gtids(
     state: GtidSet, had: GtidSet, *, purged: GtidSet, server_id: int
-) -> GtidSplit:
+) -> SharedAndUnreplicatedGtids:
     """Split a former MariaDB source's GTIDs into those that the relay or the current source also
     has (`had`), and those that were never replicated.
 
@@ -64,10 +64,12 @@ def split_mariadb_gtids(
             # These MariaDB transactions are older than the oldest binlog file of the relay, so they
             # cannot be checked. Assume that they were replicated.
             kept.add(key, "", 1, last)
-    return GtidSplit(shared_gtids=kept, unreplicated_gtids=own)
+    return SharedAndUnreplicatedGtids(shared_gtids=kept, unreplicated_gtids=own)
 
 
-def has_no_writes_since_rewind(split: GtidSplit, logged: GtidSet, *, is_mariadb: bool) -> bool:
+def has_no_writes_since_rewind(
+    split: SharedAndUnreplicatedGtids, logged: GtidSet, *, is_mariadb: bool
+) -> bool:
     """Return whether nobody has written to a former source while its unreplicated transactions were
     being undone.
 

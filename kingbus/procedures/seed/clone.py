@@ -7,8 +7,8 @@ from typing import Final
 
 from kingbus.inputs.addresses import Address
 from kingbus.servers.dialect import quoted
-from kingbus.servers.errors import ServerError, ServerLostError, ServerRefusedError
-from kingbus.servers.server import OperatorAccount, Server
+from kingbus.servers.errors import ServerConnectionLostError, ServerError, ServerRefusedError
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.texts import quote_sql_identifier
 
 COPY_SECONDS_MAX: Final = 7 * 86400.0
@@ -21,29 +21,32 @@ _CLONE_PLUGIN_LIBRARY: Final = {"clone": "mysql_clone.so"}
 _ER_RESTART_SERVER_FAILED: Final = 3707
 
 
-def is_clone_running(server: Server) -> bool:
+def is_clone_running(server: AdminServerConnection) -> bool:
     """Return whether a clone into this server is running. A clone continues even after its client
     has disconnected.
     """
     return any(str(e["Info"]).startswith("CLONE INSTANCE") for e in server.ask("SHOW PROCESSLIST"))
 
 
-def _bytes_received(server: Server) -> int:
+def _read_bytes_received_status(server: AdminServerConnection) -> int:
     return int(server.show_global_values("STATUS LIKE 'Bytes_received'")["bytes_received"])
 
 
-def _describe_clone_progress(server: Server, received_before: int) -> str:
+def _describe_clone_progress(server: AdminServerConnection, received_before: int) -> str:
     query = "SELECT SUM(data), SUM(estimate) FROM performance_schema.clone_progress"
     done, total = (float(each or 0) / 1e6 for each in server.rows(query)[0])
     if total:
         return f"copied {done:,.0f} of {total:,.0f} MB"
     # Fall back to the bytes received, because clone_progress is empty while `performance_schema` is
     # off.
-    return f"copied {(_bytes_received(server) - received_before) / 1e6:,.0f} MB"
+    return f"copied {(_read_bytes_received_status(server) - received_before) / 1e6:,.0f} MB"
 
 
 def install_clone_plugins(
-    server: Server, report: Callable[[str], None], *, like: Server | None = None
+    server: AdminServerConnection,
+    report: Callable[[str], None],
+    *,
+    like: AdminServerConnection | None = None,
 ) -> list[str]:
     """Install the clone plugin, or all plugins of the donor `like` if that is given. Return the
     names of the newly installed plugins.
@@ -51,7 +54,7 @@ def install_clone_plugins(
     wanted, installed = _CLONE_PLUGIN_LIBRARY if like is None else _list_active_plugins(like), []
     for name in sorted(wanted.keys() - _list_active_plugins(server).keys()):
         try:
-            _run_plugin_statement(
+            _install_or_uninstall_plugin(
                 server, f"INSTALL PLUGIN {quote_sql_identifier(name)} SONAME {quoted(wanted[name])}"
             )
         except ServerRefusedError:
@@ -65,12 +68,14 @@ def install_clone_plugins(
     return installed
 
 
-def uninstall_plugin(server: Server, name: str, report: Callable[[str], None]) -> None:
-    _run_plugin_statement(server, f"UNINSTALL PLUGIN {quote_sql_identifier(name)}")
+def uninstall_plugin(
+    server: AdminServerConnection, name: str, report: Callable[[str], None]
+) -> None:
+    _install_or_uninstall_plugin(server, f"UNINSTALL PLUGIN {quote_sql_identifier(name)}")
     report(f"uninstalled the plugin {name} at {server.address}")
 
 
-def _run_plugin_statement(server: Server, change: str) -> None:
+def _install_or_uninstall_plugin(server: AdminServerConnection, change: str) -> None:
     """Run INSTALL PLUGIN or UNINSTALL PLUGIN, switching `super_read_only` off meanwhile because it
     would block the write to `mysql.plugin`.
     """
@@ -98,14 +103,17 @@ def build_clone_statement(donor: str, account: OperatorAccount) -> str:
 
 
 def clone_from_donor(
-    server: Server, donor: str, account: OperatorAccount, report: Callable[[str], None]
+    server: AdminServerConnection,
+    donor: str,
+    account: OperatorAccount,
+    report: Callable[[str], None],
 ) -> bool:
     """Run CLONE INSTANCE at the server, and report its progress.
 
     Returns True if the clone finished and the server is restarting, and False if the connection was
     lost. Raises ServerRefusedError.
     """
-    before, pause = _bytes_received(server), 1.0
+    before, pause = _read_bytes_received_status(server), 1.0
     server.ask(f"SET GLOBAL clone_valid_donor_list = {quoted(donor)}")
     with closing(server.create_second_connection()) as watcher, ThreadPoolExecutor(1) as thread:
         cloning = thread.submit(
@@ -121,7 +129,7 @@ def clone_from_donor(
             with suppress(ServerError):
                 report(_describe_clone_progress(watcher, before))
             cloning.result()
-        except ServerLostError:
+        except ServerConnectionLostError:
             return False
         except ServerRefusedError as error:
             if error.code != _ER_RESTART_SERVER_FAILED:
@@ -131,10 +139,10 @@ def clone_from_donor(
                 "no supervisor to restart it: start it yourself"
             )
         finally:
-            server.interrupt()
+            server.interrupt_running_statement()
     return True
 
 
-def _list_active_plugins(server: Server) -> dict[str, str]:
+def _list_active_plugins(server: AdminServerConnection) -> dict[str, str]:
     rows = server.ask("SHOW PLUGINS")
     return {e["Name"]: e["Library"] for e in rows if e["Library"] and e["Status"] == "ACTIVE"}

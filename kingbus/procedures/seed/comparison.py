@@ -8,9 +8,9 @@ from contextlib import closing
 from kingbus.procedures import contents
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.semi_sync import get_source_address
-from kingbus.procedures.shared.catching_up import catch_up
+from kingbus.procedures.shared.catching_up import wait_for_replica_to_apply_gtids
 from kingbus.servers.look import look
-from kingbus.servers.server import OperatorAccount, Server
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.texts import escape_and_truncate
 
 
@@ -18,7 +18,7 @@ def describe_missing_tables(
     member: ClusterConnection,
     channel: str,
     account: OperatorAccount,
-    replica: Server,
+    replica: AdminServerConnection,
     report: Callable[[str], None],
 ) -> str:
     """Return the names of the source's tables that are missing or empty at a replica, or "" if
@@ -30,7 +30,7 @@ def describe_missing_tables(
     with closing(account.create_server_connection(address, login_seconds=3.0)) as source:
         if not (suspected := contents.find_possibly_missing_tables(replica, source)):
             return ""
-        catch_up(member, replica, look(source).executed, report)
+        wait_for_replica_to_apply_gtids(member, replica, look(source).executed, report)
         # Reconnect to the source, because the wait may have exceeded its wait_timeout.
         source.close()
         lacking = contents.find_tables_still_missing(replica, source, suspected)

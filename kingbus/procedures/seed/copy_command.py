@@ -132,7 +132,9 @@ def run_script_preflight_checks(command: str, environment: Mapping[str, str]) ->
     """Run the operator's copy script in its dry-run mode (`SEED_CHECK=1`), if it has one, before
     any data is erased. Raises KingbusError if the script exits with an error.
     """
-    if supports_seed_check(command) and (code := run(command, {**environment, "SEED_CHECK": "1"})):
+    if supports_seed_check(command) and (
+        code := run_copy_command(command, {**environment, "SEED_CHECK": "1"})
+    ):
         raise KingbusError(
             "the copy script given with --with failed its preliminary checks (SEED_CHECK=1), "
             f"with exit status {code}",
@@ -140,7 +142,7 @@ def run_script_preflight_checks(command: str, environment: Mapping[str, str]) ->
         )
 
 
-def run(command: str, environment: Mapping[str, str]) -> int:
+def run_copy_command(command: str, environment: Mapping[str, str]) -> int:
     """Run the operator's copy command in a shell, with this process's stdin, stdout and stderr, and
     return its exit status.
     """

@@ -16,12 +16,12 @@ from kingbus.procedures import roles
 from kingbus.procedures.loop import DeadlinePassedError, PollingLoop
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.seed.comparison import describe_missing_tables
-from kingbus.procedures.semi_sync import get_source_address, is_source
+from kingbus.procedures.semi_sync import get_source_address, is_relay_source
 from kingbus.procedures.shared import sightings
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
-from kingbus.servers.server import OperatorAccount, Server
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.source.choice.fitness import (
     PromotionAssessment,
     PromotionObstacleKind,
@@ -30,7 +30,7 @@ from kingbus.source.choice.fitness import (
 from kingbus.state.choice import select_gtids_written_by
 from kingbus.state.instances import ROLE_REPLICA, ROLE_SOURCE, DatabaseInstance
 
-_FLAWS_IRRELEVANT_TO_DONORS: Final = (
+_OBSTACLES_IGNORED_FOR_DONORS: Final = (
     PromotionObstacleKind.PRIVILEGES,
     PromotionObstacleKind.PLUGIN,
     PromotionObstacleKind.UNSUPPORTED,
@@ -38,7 +38,7 @@ _FLAWS_IRRELEVANT_TO_DONORS: Final = (
 """The problems, such as missing privileges, that keep a replica from being promoted but say nothing
 about its data. `kingbus instance seed` may still copy from such a replica.
 """
-_FLAWS_ALLOWED_IF_NAMED: Final = (
+_OBSTACLES_ALLOWED_FOR_GIVEN_DONOR: Final = (
     PromotionObstacleKind.NOT_PERMITTED,
     PromotionObstacleKind.SUSPECT,
     PromotionObstacleKind.RESTORED,
@@ -47,7 +47,7 @@ _FLAWS_ALLOWED_IF_NAMED: Final = (
 operator may still name such a server with `--from`.
 """
 _COMPARISON_SECONDS_MAX: Final = 120.0
-_STALL_SECONDS_MAX: Final = 15.0
+_RELAY_STALL_SECONDS_MAX: Final = 15.0
 """Before copying from the source, `kingbus instance seed` waits for the relay to catch up. It gives
 up if the relay receives nothing for this many seconds.
 """
@@ -76,7 +76,7 @@ class DonorChooser:
         channel: str,
         account: OperatorAccount,
         target: DatabaseInstance,
-        check: Callable[[Server, DatabaseServerFacts], None],
+        check: Callable[[AdminServerConnection, DatabaseServerFacts], None],
     ) -> None:
         self._member = member
         self._channel = channel
@@ -85,7 +85,7 @@ class DonorChooser:
         self._check = check
         self._status = member.api.get_binlog_syncer_status(channel=channel)
 
-    def choose(self, named: str, report: Callable[[str], None]) -> Donor:
+    def choose_donor(self, named: str, report: Callable[[str], None]) -> Donor:
         """Choose the server to copy from: the address `named` if the operator gave one, else a
         replica that is fit for promotion, else the source. Raises KingbusError if the named server
         or the source is unusable.
@@ -120,22 +120,24 @@ class DonorChooser:
                 )
             # Recognize the source by its server identity too, because `--from` may name it by a
             # different address than the cluster has recorded.
-            is_the_source = entry.role == ROLE_SOURCE or is_source(self._status, facts)
+            is_the_source = entry.role == ROLE_SOURCE or is_relay_source(self._status, facts)
             suspect = sightings.report_server_start(self._member, self._channel, server, facts)
             suspect = suspect or entry.suspect
             if not is_the_source:
                 self._check_donor_is_promotable(
                     replace(entry, suspect=suspect), facts, is_named=is_named
                 )
-            self._check_transactions(facts, report, is_the_source=is_the_source)
+            self._check_relay_can_fill_gtid_gap(facts, report, is_the_source=is_the_source)
             if not is_the_source and (self._target.may_promote or not is_named):
-                self._check_tables(server, report)
+                self._check_donor_has_source_tables(server, report)
             # Run the caller's check last, because it may install the clone plugin, which a server
             # that fails another check should not get.
             self._check(server, facts)
         return Donor(facts, suspect)
 
-    def _check_tables(self, donor: Server, report: Callable[[str], None]) -> None:
+    def _check_donor_has_source_tables(
+        self, donor: AdminServerConnection, report: Callable[[str], None]
+    ) -> None:
         """Raise KingbusError if tables of the source are missing or empty on the server to copy
         from (`donor`). This check runs before any data is erased.
         """
@@ -151,7 +153,7 @@ class DonorChooser:
                     "the new replica is never to become the source, add --no-promote",
                 )
 
-    def _check_transactions(
+    def _check_relay_can_fill_gtid_gap(
         self, facts: DatabaseServerFacts, report: Callable[[str], None], *, is_the_source: bool
     ) -> None:
         """Raise KingbusError if the server to copy from lacks transactions that its copy could
@@ -180,9 +182,9 @@ class DonorChooser:
     ) -> None:
         """Before copying from the source, wait until the relay has received all transactions in the
         source's binary log. Raises KingbusError if the relay receives nothing for
-        `_STALL_SECONDS_MAX`.
+        `_RELAY_STALL_SECONDS_MAX`.
         """
-        loop, last = PollingLoop(self._member, _STALL_SECONDS_MAX, report, quiet=2.0), ""
+        loop, last = PollingLoop(self._member, _RELAY_STALL_SECONDS_MAX, report, quiet=2.0), ""
         logged = source.executed.subtract(source.purged)
 
         def turn() -> str | None:
@@ -190,7 +192,7 @@ class DonorChooser:
             status = self._member.api.get_binlog_syncer_status(channel=self._channel)
             if status["executed_gtid_set"] != last:
                 last = status["executed_gtid_set"]
-                loop.grant(_STALL_SECONDS_MAX)
+                loop.grant(_RELAY_STALL_SECONDS_MAX)
             if replace(source, executed=GtidSet.parse(last)).missing_gtids(logged):
                 return f"the relay lacks transactions of {source.address}"
             return None
@@ -218,7 +220,9 @@ class DonorChooser:
             seconds=_COMPARISON_SECONDS_MAX,
         )
         ours = frozenset(link.address for link in facts.links)
-        waived = _FLAWS_IRRELEVANT_TO_DONORS + (_FLAWS_ALLOWED_IF_NAMED if is_named else ())
+        waived = _OBSTACLES_IGNORED_FOR_DONORS + (
+            _OBSTACLES_ALLOWED_FOR_GIVEN_DONOR if is_named else ()
+        )
         found = assess_promotion_fitness(
             entry, facts, PromotionAssessment.from_candidate_data(row), ours=ours, waived=waived
         )

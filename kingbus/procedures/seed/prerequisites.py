@@ -9,11 +9,11 @@ from typing import Final
 
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.contents import list_user_tables
+from kingbus.procedures.contents import read_user_table_engines
 from kingbus.procedures.seed import rights
 from kingbus.procedures.seed.clone import COPY_COMMAND_HINT
 from kingbus.servers.facts import DatabaseServerFacts
-from kingbus.servers.server import Server
+from kingbus.servers.server import AdminServerConnection
 from kingbus.texts import escape_and_truncate
 
 _CROSS_PATCH_CLONE_VERSION: Final = (8, 0, 37)
@@ -64,7 +64,10 @@ _QUERY_SECONDS_MAX: Final = 120.0
 
 
 def check_clone_prerequisites(
-    server: Server, target: DatabaseServerFacts, donor: Server, facts: DatabaseServerFacts
+    server: AdminServerConnection,
+    target: DatabaseServerFacts,
+    donor: AdminServerConnection,
+    facts: DatabaseServerFacts,
 ) -> None:
     """Raise KingbusError if cloning `donor` into `server` would leave tables empty, produce a
     server that cannot start, or replace the MySQL account with which this command logs in.
@@ -83,7 +86,7 @@ def check_clone_prerequisites(
     donor.require_privileges(rights.CLONE_PRIVILEGES)
     if left := [
         str(table)
-        for table, engine in list_user_tables(donor).items()
+        for table, engine in read_user_table_engines(donor).items()
         if engine not in _CLONABLE_ENGINES
     ]:
         raise KingbusError(
@@ -92,18 +95,20 @@ def check_clone_prerequisites(
             hint=f"convert these tables to InnoDB at the source, or {COPY_COMMAND_HINT}",
         )
     _check_datadir_settings_match(server, donor)
-    _check_external_files(server, donor)
-    _check_keyring(server, donor)
-    _check_login(server, donor)
+    _check_external_tablespace_paths(server, donor)
+    _check_recipient_has_keyring(server, donor)
+    _check_login_survives_clone(server, donor)
 
 
-def has_encrypted_data(donor: Server) -> bool:
+def has_encrypted_data(donor: AdminServerConnection) -> bool:
     """Tell whether the donor has encrypted tablespaces or logs, which CLONE sends only over TLS."""
     has_logs = "ON" in donor.variables(_LOG_ENCRYPTION_VARIABLES).values()
     return has_logs or bool(donor.rows(_ENCRYPTED_TABLESPACE_QUERY, seconds=_QUERY_SECONDS_MAX))
 
 
-def _check_datadir_settings_match(server: Server, donor: Server) -> None:
+def _check_datadir_settings_match(
+    server: AdminServerConnection, donor: AdminServerConnection
+) -> None:
     own, wanted = (
         server.variables(_DATADIR_LAYOUT_VARIABLES),
         donor.variables(_DATADIR_LAYOUT_VARIABLES),
@@ -119,7 +124,9 @@ def _check_datadir_settings_match(server: Server, donor: Server) -> None:
         )
 
 
-def _check_external_files(server: Server, donor: Server) -> None:
+def _check_external_tablespace_paths(
+    server: AdminServerConnection, donor: AdminServerConnection
+) -> None:
     """Raise KingbusError if `donor` has a tablespace file outside its data directory, in a place
     where `server` would not look for it at startup.
 
@@ -136,7 +143,9 @@ def _check_external_files(server: Server, donor: Server) -> None:
             )
 
 
-def _check_keyring(server: Server, donor: Server) -> None:
+def _check_recipient_has_keyring(
+    server: AdminServerConnection, donor: AdminServerConnection
+) -> None:
     if has_encrypted_data(donor) and not (
         server.rows(_KEYRING_PLUGIN_QUERY)
         or server.run_first_accepted_statement(_KEYRING_COMPONENT_QUERY)
@@ -147,7 +156,9 @@ def _check_keyring(server: Server, donor: Server) -> None:
         )
 
 
-def _check_login(server: Server, donor: Server) -> None:
+def _check_login_survives_clone(
+    server: AdminServerConnection, donor: AdminServerConnection
+) -> None:
     """Raise KingbusError if this command could no longer log in at `server` after the clone. CLONE
     replaces the server's accounts with the accounts of `donor`.
     """

@@ -14,11 +14,11 @@ from typing import Final, Self
 from kingbus.errors import KingbusError
 from kingbus.procedures.seed import clone, prerequisites
 from kingbus.servers.dialect import quoted
-from kingbus.servers.errors import ServerError, ServerLostError, ServerRefusedError
-from kingbus.servers.server import OperatorAccount, Server
+from kingbus.servers.errors import ServerConnectionLostError, ServerError, ServerRefusedError
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
 
-_IMPOSSIBLE_DIRECTORY: Final = "/dev/null/kingbus"
-_CANNOT_CREATE_DIRECTORY: Final = 1006
+_UNCREATABLE_DIRECTORY_PATH: Final = "/dev/null/kingbus"
+_CANNOT_CREATE_DIRECTORY_ERROR_CODE: Final = 1006
 _MISSING_PLUGIN_ERROR_CODE: Final = 3870
 _TRIAL_CLONE_SECONDS_MAX: Final = 60.0
 
@@ -32,7 +32,7 @@ class CloneDryRun:
     """
 
     def __init__(
-        self, server: Server, account: OperatorAccount, report: Callable[[str], None]
+        self, server: AdminServerConnection, account: OperatorAccount, report: Callable[[str], None]
     ) -> None:
         self._server = server
         self._account = account
@@ -51,7 +51,7 @@ class CloneDryRun:
             except ServerError as failure:
                 self._report(f"note: the plugin {name} stays installed: {failure}")
 
-    def run(self, donor: Server) -> None:
+    def run(self, donor: AdminServerConnection) -> None:
         """Test CLONE from the server `donor` without copying data, installing the required plugins
         first. Raises KingbusError if a real clone would fail at its start.
         """
@@ -73,7 +73,7 @@ class CloneDryRun:
                 hint="nothing was erased; fix the cause, or name another donor with --from",
             ) from refusal
 
-    def _attempt_trial_clone(self, donor: Server) -> ServerError | None:
+    def _attempt_trial_clone(self, donor: AdminServerConnection) -> ServerError | None:
         """Run CLONE INSTANCE into a directory that cannot be created, so that MySQL makes all its
         checks but copies nothing. Return the error with which a real clone of `donor` would fail at
         its start, or None.
@@ -82,7 +82,7 @@ class CloneDryRun:
         # Begin the statement with an SQL comment, so that `is_clone_running`, which looks for
         # "CLONE INSTANCE" in the process list, does not take this test for a real clone.
         statement = f"/* rehearsal */ {clone.build_clone_statement(donor.address, self._account)}"
-        statement += f" DATA DIRECTORY = {quoted(_IMPOSSIBLE_DIRECTORY)}"
+        statement += f" DATA DIRECTORY = {quoted(_UNCREATABLE_DIRECTORY_PATH)}"
         if prerequisites.has_encrypted_data(donor):
             statement += " REQUIRE SSL"
         allowed = server.rows("SELECT @@GLOBAL.clone_valid_donor_list")[0][0]
@@ -92,8 +92,8 @@ class CloneDryRun:
             try:
                 session.ask(statement, seconds=_TRIAL_CLONE_SECONDS_MAX)
             except ServerRefusedError as error:
-                return None if error.code == _CANNOT_CREATE_DIRECTORY else error
-            except ServerLostError:
+                return None if error.code == _CANNOT_CREATE_DIRECTORY_ERROR_CODE else error
+            except ServerConnectionLostError:
                 with suppress(ServerRefusedError):
                     server.ask(f"KILL {session_id}")
                 return ServerError(

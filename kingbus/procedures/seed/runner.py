@@ -17,7 +17,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures import roles
-from kingbus.procedures.contents import list_user_tables
+from kingbus.procedures.contents import read_user_table_engines
 from kingbus.procedures.loop import DeadlinePassedError, PollingLoop
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.seed import clone, copy_command, prerequisites, rights
@@ -26,14 +26,14 @@ from kingbus.procedures.seed.donors import DonorChooser
 from kingbus.procedures.seed.rehearsal import CloneDryRun
 from kingbus.procedures.shared.next_source import FailoverRequest
 from kingbus.procedures.shared.relay import PromotionRelayClient
-from kingbus.servers.errors import ServerError, ServerLostError, ServerRefusedError
+from kingbus.servers.errors import ServerConnectionLostError, ServerError, ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
-from kingbus.servers.privileges import PrivilegeNeeds
-from kingbus.servers.server import OperatorAccount, Server
+from kingbus.servers.privileges import PrivilegeRequirements
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.source.choice.fitness import channel_connects_to
 from kingbus.state.instances import ROLE_SEEDING, DatabaseInstance
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import (
     escape_and_truncate,
     format_instance_seed_command,
@@ -59,11 +59,11 @@ class SeedOptions:
     address: str
     account: OperatorAccount
     channel: str = ""
-    donor: str = ""
+    donor_address: str = ""
     command: str = ""
     may_erase_tables: bool = False
     may_promote: bool = True
-    replication_privileges: PrivilegeNeeds = ()
+    replication_privileges: PrivilegeRequirements = ()
 
 
 class ServerSeeder:
@@ -117,7 +117,7 @@ class ServerSeeder:
         # Remove the replication channels that the copy may have inherited from the donor.
         self._isolate(identity)
 
-    def find_reason_copy_is_suspect(self, copy: Server) -> str:
+    def find_reason_copy_is_suspect(self, copy: AdminServerConnection) -> str:
         """Compare the finished copy's tables with the source's. Return why the copy's data may be
         wrong, or "" if there is no such reason.
         """
@@ -137,7 +137,7 @@ class ServerSeeder:
             )
         return self._inherited
 
-    def check_result(self) -> None:
+    def check_new_replica_data(self) -> None:
         """At the end of `kingbus instance seed`, tell the operator if the new replica's data may
         differ from the source's. Raise KingbusError if the replica lacks tables although it is
         meant to be promotable. Otherwise only add a note.
@@ -159,7 +159,7 @@ class ServerSeeder:
         server, account = self._server, self._options.account
         facts = self._wait_until_server_is_up() if entry.role == ROLE_SEEDING else look(server)
         self._check_target_may_be_erased(entry, facts)
-        if not facts.dialect.can_clone:
+        if not facts.dialect.has_clone_plugin:
             why = f"{self._address} ({facts.version}) has no CLONE"
             raise KingbusError(why, hint=clone.COPY_COMMAND_HINT)
         if self._has_finished_earlier_clone(entry, facts):
@@ -171,14 +171,14 @@ class ServerSeeder:
             return
         with CloneDryRun(server, account, self._report) as rehearsal:
 
-            def check_donor(other: Server, found: DatabaseServerFacts) -> None:
+            def check_donor(other: AdminServerConnection, found: DatabaseServerFacts) -> None:
                 self._check_donor_privileges(other, found)
                 prerequisites.check_clone_prerequisites(server, facts, other, found)
                 rehearsal.run(other)
 
             donor = self._choose_donor(entry, facts.uuid, check_donor)
             with closing(account.create_server_connection(donor.address)) as other:
-                tables = list_user_tables(other)
+                tables = read_user_table_engines(other)
             self._prove_relay()
         self._prepare_target_for_copy(entry, facts)
         # Record the server's start time just before the clone. If this command is interrupted, a
@@ -197,7 +197,7 @@ class ServerSeeder:
         now = self._wait_until_server_is_up(ended=facts.started if restarts else 0)
         if now.started == facts.started or now.missing_gtids(donor.executed):
             raise KingbusError(f"the clone was interrupted at {self._address}", hint=_RETRY_HINT)
-        self._check_copy(now, donor, tables)
+        self._check_copy_has_gtids_and_tables(now, donor, tables)
 
     def _has_finished_earlier_clone(
         self, entry: DatabaseInstance, facts: DatabaseServerFacts
@@ -222,7 +222,7 @@ class ServerSeeder:
         facts = None
         try:
             facts = look(self._server)
-        except ServerLostError:
+        except ServerConnectionLostError:
             # Continue although the server to overwrite is down, if an earlier `kingbus instance
             # seed` was interrupted. Its partial copy may keep mysqld from starting.
             if entry.role != ROLE_SEEDING:
@@ -232,7 +232,7 @@ class ServerSeeder:
         identity = entry.identity if facts is None else facts.uuid
         donor = self._choose_donor(entry, identity, self._check_donor_privileges)
         with closing(account.create_server_connection(donor.address)) as other:
-            tables = list_user_tables(other)
+            tables = read_user_table_engines(other)
         environment = copy_command.build_command_environment(
             account, donor=donor.address, target=self._address
         )
@@ -246,24 +246,27 @@ class ServerSeeder:
             self._prove_relay()
             self._prepare_target_for_copy(entry, facts)
         self._report(f"copying {donor.address} to {self._address}")
-        if code := copy_command.run(command, environment):
+        if code := copy_command.run_copy_command(command, environment):
             raise KingbusError(
                 f"the copy command given with --with has exited with {code} as its status",
                 hint=_RETRY_HINT,
             )
-        self._check_copy(self._wait_until_server_is_up(), donor, tables)
+        self._check_copy_has_gtids_and_tables(self._wait_until_server_is_up(), donor, tables)
 
-    def _check_copy(
-        self, facts: DatabaseServerFacts, donor: DatabaseServerFacts, tables: Mapping[Table, str]
+    def _check_copy_has_gtids_and_tables(
+        self,
+        facts: DatabaseServerFacts,
+        donor: DatabaseServerFacts,
+        tables: Mapping[QualifiedTableName, str],
     ) -> None:
         """Raise KingbusError if the finished copy lacks any GTIDs or `tables` that the original
         server (`donor`) had before the copy began.
         """
         lacks = str(facts.missing_gtids(donor.executed))
-        if missing := tables.keys() - list_user_tables(self._server).keys():
+        if missing := tables.keys() - read_user_table_engines(self._server).keys():
             with closing(self._options.account.create_server_connection(donor.address)) as other:
                 # Ignore tables that were dropped at the donor during the copy.
-                missing &= list_user_tables(other).keys()
+                missing &= read_user_table_engines(other).keys()
             lacks = ", ".join(sorted(map(str, missing))) or lacks
         if lacks:
             raise KingbusError(
@@ -281,16 +284,16 @@ class ServerSeeder:
         """
         options, server = self._options, self._server
         status = self._member.api.get_binlog_syncer_status(channel=options.channel)
-        roles.check_not_source(status, facts)
+        roles.check_server_is_not_source(status, facts)
         roles.check_not_in_replication_group(facts)
-        clones = facts.dialect.can_clone and not options.command
+        clones = facts.dialect.has_clone_plugin and not options.command
         server.require_privileges(
             options.replication_privileges
             + rights.REQUIRED_SEED_PRIVILEGES
             + (rights.CLONE_PRIVILEGES if clones else ())
         )
         if not (options.may_erase_tables or _is_resuming_earlier_seed(entry, facts)) and (
-            tables := list_user_tables(server)
+            tables := read_user_table_engines(server)
         ):
             raise KingbusError(
                 f"{self._address} has tables: "
@@ -320,10 +323,10 @@ class ServerSeeder:
             if clone.is_clone_running(server):
                 hint = "wait until it has ended"
                 raise KingbusError(f"a clone runs at {self._address}", hint=hint)
-            self._check_channels(facts)
+            self._check_no_foreign_replication(facts)
         self._acquire_seed_lock(facts)
 
-    def _check_channels(self, facts: DatabaseServerFacts) -> None:
+    def _check_no_foreign_replication(self, facts: DatabaseServerFacts) -> None:
         """Raise KingbusError if the server to overwrite is replicating from a server other than the
         relay or its sources, because the copy would remove that replication channel.
 
@@ -338,7 +341,9 @@ class ServerSeeder:
             if not (link.is_stopped or channel_connects_to(link, relay.own | relay.upstream)):
                 stop = dialect.stop_replica_statement
                 stop = (
-                    dialect.statement_for_channel(stop, link.name) if dialect.has_channels else stop
+                    dialect.statement_for_channel(stop, link.name)
+                    if dialect.supports_multiple_channels
+                    else stop
                 )
                 raise KingbusError(
                     f"{self._address} replicates from {link.address}, and a seed would remove "
@@ -347,7 +352,7 @@ class ServerSeeder:
                     f"{stop}",
                 )
 
-    def _check_donor_privileges(self, donor: Server, _: DatabaseServerFacts) -> None:
+    def _check_donor_privileges(self, donor: AdminServerConnection, _: DatabaseServerFacts) -> None:
         """Check that the operator's MySQL user has, on the server to copy from, the privileges that
         it will need on the copy. The copy inherits that server's accounts.
         """
@@ -376,20 +381,22 @@ class ServerSeeder:
         self,
         entry: DatabaseInstance,
         identity: str,
-        check: Callable[[Server, DatabaseServerFacts], None],
+        check: Callable[[AdminServerConnection, DatabaseServerFacts], None],
     ) -> DatabaseServerFacts:
         """Choose the server to copy from, and return its state. If the cluster suspects that this
         server has lost rows, remember the reason, so that the copy is marked as suspect too.
         """
         options = self._options
-        target = replace(entry, identity=identity, may_promote=self._may_promote(entry))
+        target = replace(
+            entry, identity=identity, may_promote=self._may_promote_after_seeding(entry)
+        )
         donors = DonorChooser(self._member, options.channel, options.account, target, check)
-        donor = donors.choose(options.donor, self._report)
+        donor = donors.choose_donor(options.donor_address, self._report)
         if donor.suspect_reason:
             self._inherited = f"its donor {donor.facts.address} was suspect: {donor.suspect_reason}"
         return donor.facts
 
-    def _may_promote(self, entry: DatabaseInstance) -> bool:
+    def _may_promote_after_seeding(self, entry: DatabaseInstance) -> bool:
         """Return whether the server may be promoted to source after its data has been copied. If
         the server was earlier added with `--no-promote`, that setting stays in force.
         """
@@ -403,7 +410,7 @@ class ServerSeeder:
         # Check again that the server is not the source, because a promotion may have chosen it
         # while the other checks ran.
         status = self._member.api.get_binlog_syncer_status(channel=self._options.channel)
-        roles.check_not_source(status, facts)
+        roles.check_server_is_not_source(status, facts)
         relay = self._fetch_relay_addresses()
         # Take the TLS settings from the server's replication channel to the relay, unless an
         # interrupted `kingbus instance seed` may have left it with channels copied from another
@@ -415,7 +422,7 @@ class ServerSeeder:
                 "address": self._address,
                 "identity": facts.uuid,
                 "role": "seeding",
-                "may_promote": self._may_promote(entry),
+                "may_promote": self._may_promote_after_seeding(entry),
                 "started": 0,
                 "tls": dict(tls or entry.tls),
             },
@@ -427,7 +434,7 @@ class ServerSeeder:
         if not facts.dialect.is_mariadb:
             self._server.ask("SET GLOBAL super_read_only = OFF")
         # Roll back prepared XA transactions, whose locks would block the removal of tables.
-        for xid in _prepared_xa_ids(self._server):
+        for xid in _list_prepared_xa_ids(self._server):
             self._server.ask(f"XA ROLLBACK {xid}")
         self._server.ask(
             facts.dialect.reset_binary_logs_statement, seconds=SERVER_START_SECONDS_MAX
@@ -453,7 +460,7 @@ class ServerSeeder:
                     busy_until = time.monotonic() + POST_CLONE_SHUTDOWN_SECONDS
                 if self._server.query_start_time() == ended:
                     return f"{self._address} has not restarted yet"
-            except ServerLostError:
+            except ServerConnectionLostError:
                 return f"{self._address} is down; start it unless its supervisor does"
             return f"a clone runs at {self._address}" if time.monotonic() < busy_until else None
 
@@ -471,12 +478,12 @@ def _is_resuming_earlier_seed(entry: DatabaseInstance, facts: DatabaseServerFact
     return entry.role == ROLE_SEEDING and entry.identity == facts.uuid
 
 
-def _prepared_xa_ids(server: Server) -> list[str]:
+def _list_prepared_xa_ids(server: AdminServerConnection) -> list[str]:
     """List the ids of the prepared XA transactions, formatted for use in SQL."""
     # Return no XA transactions if the server refuses XA RECOVER, because the MySQL user may lack
     # XA_RECOVER_ADMIN.
     with suppress(ServerRefusedError):
-        if server.dialect().is_mariadb:
+        if server.get_sql_dialect().is_mariadb:
             return [str(row["data"]) for row in server.ask("XA RECOVER FORMAT = 'SQL'")]
         return [
             f"X'{data[2 : 2 + 2 * length]}', X'{data[2 + 2 * length :]}', {format_}"

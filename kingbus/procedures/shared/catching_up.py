@@ -8,13 +8,16 @@ from kingbus.errors import KingbusError
 from kingbus.procedures.loop import PollingLoop
 from kingbus.procedures.member import ClusterConnection
 from kingbus.servers.look import look
-from kingbus.servers.server import Server
+from kingbus.servers.server import AdminServerConnection
 
 APPLIER_STALL_TIMEOUT_SECONDS: Final = 600.0
 
 
-def catch_up(
-    member: ClusterConnection, server: Server, gtids: GtidSet, report: Callable[[str], None]
+def wait_for_replica_to_apply_gtids(
+    member: ClusterConnection,
+    server: AdminServerConnection,
+    gtids: GtidSet,
+    report: Callable[[str], None],
 ) -> None:
     """Wait until the replica has applied `gtids`, for as long as it makes progress.
 

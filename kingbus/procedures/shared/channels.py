@@ -17,10 +17,10 @@ from kingbus.procedures.shared import statements
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.state.identity import derive_server_identity
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 
 
-class Origin(Enum):
+class ChannelOrigin(Enum):
     """The kind of server from which a database server's replication channel gets its transactions:
     the relay, the source, or another server.
     """
@@ -63,7 +63,7 @@ class SourceLineage:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Upstream:
+class UpstreamServer:
     """The server from which a replication channel replicates, as that server describes itself.
 
     `host_and_port` is the server's host name and port, which distinguish two MariaDB servers with
@@ -73,11 +73,11 @@ class Upstream:
     facts: DatabaseServerFacts
     gtids: GtidSet
     host_and_port: str
-    tables: frozenset[Table] = frozenset()
+    tables: frozenset[QualifiedTableName] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Channel:
+class ClassifiedReplicationChannel:
     """One replication channel of a database server, with the evidence for deciding whether it
     delivers the transactions of the relay's source.
 
@@ -85,14 +85,14 @@ class Channel:
     from which the channel replicates, nearest first, as far as they could be queried.
     """
 
-    link: ReplicaStatus
+    replica_status: ReplicaStatus
     received_gtids: GtidSet = field(default_factory=GtidSet)
-    upstreams: tuple[Upstream, ...] = ()
-    origin: Origin = Origin.UNKNOWN
+    upstreams: tuple[UpstreamServer, ...] = ()
+    origin: ChannelOrigin = ChannelOrigin.UNKNOWN
 
     @property
     def delivers_source_transactions(self) -> bool:
-        return self.origin in {Origin.RELAY, Origin.SOURCE, Origin.INDIRECT}
+        return self.origin in {ChannelOrigin.RELAY, ChannelOrigin.SOURCE, ChannelOrigin.INDIRECT}
 
     @property
     def gtids(self) -> GtidSet:
@@ -110,8 +110,12 @@ class Channel:
         """A description of the replication channel for messages, with its name and source
         address.
         """
-        name = f"channel '{self.link.name}'" if self.link.name else "default channel"
-        return f"{name} from {self.link.address}"
+        name = (
+            f"channel '{self.replica_status.name}'"
+            if self.replica_status.name
+            else "default channel"
+        )
+        return f"{name} from {self.replica_status.address}"
 
 
 def identify_connected_server(link: ReplicaStatus, *, is_mariadb: bool) -> str:
@@ -126,12 +130,14 @@ def identify_connected_server(link: ReplicaStatus, *, is_mariadb: bool) -> str:
     return link.source_uuid
 
 
-def origin_of(channel: Channel, history: SourceLineage, *, is_mariadb: bool) -> Origin:
+def determine_channel_origin(
+    channel: ClassifiedReplicationChannel, history: SourceLineage, *, is_mariadb: bool
+) -> ChannelOrigin:
     """Decide whether a replication channel gets its transactions from the relay, from the relay's
     source, from an intermediate server, or from an unrelated server. The evidence is the upstream
     server's UUID or address, and the GTIDs received.
     """
-    link, upstream = channel.link, next(iter(channel.upstreams), None)
+    link, upstream = channel.replica_status, next(iter(channel.upstreams), None)
     peer = (
         upstream.facts.uuid if upstream else identify_connected_server(link, is_mariadb=is_mariadb)
     )
@@ -140,9 +146,9 @@ def origin_of(channel: Channel, history: SourceLineage, *, is_mariadb: bool) -> 
     # one kingbus address can relay several different sources.
     name = peer or link.address
     if name in history.relay:
-        return Origin.RELAY
+        return ChannelOrigin.RELAY
     if gtids and not gtids.overlaps(history.source_gtids):
-        return Origin.OTHER
+        return ChannelOrigin.OTHER
     if name in history.source_identifiers:
         # Compare host names too, because two MariaDB shards may have the same server ids, and then
         # also the same GTIDs.
@@ -151,20 +157,22 @@ def origin_of(channel: Channel, history: SourceLineage, *, is_mariadb: bool) -> 
             and upstream
             and history.source_host_and_port not in {"", upstream.host_and_port}
         )
-        return Origin.OTHER if is_twin else Origin.SOURCE
+        return ChannelOrigin.OTHER if is_twin else ChannelOrigin.SOURCE
     if name in history.former_source_identifiers:
-        return Origin.INDIRECT
+        return ChannelOrigin.INDIRECT
     if upstream and not upstream.facts.links and history.has_other_writers(upstream.gtids):
         # The upstream server shares GTIDs with the source, but replicates from nobody and has other
         # transactions too. Treat it as unrelated: it is a copy of the source that has become an
         # independent primary.
-        return Origin.OTHER
+        return ChannelOrigin.OTHER
     if gtids:
-        return Origin.INDIRECT
-    return Origin.OTHER if upstream and history.source_gtids else Origin.UNKNOWN
+        return ChannelOrigin.INDIRECT
+    return ChannelOrigin.OTHER if upstream and history.source_gtids else ChannelOrigin.UNKNOWN
 
 
-def must_sole_channel_be_from_source(channels: Sequence[Channel], foreign: GtidSet) -> bool:
+def must_sole_channel_be_from_source(
+    channels: Sequence[ClassifiedReplicationChannel], foreign: GtidSet
+) -> bool:
     """Return whether a server's only replication channel, whose origin is otherwise unknown, must
     have delivered the transactions of the relay's source.
 
@@ -172,14 +180,14 @@ def must_sole_channel_be_from_source(channels: Sequence[Channel], foreign: GtidS
     servers (`foreign`). This case arises when a replica has restarted after its upstream server
     went down.
     """
-    if len(channels) != 1 or channels[0].origin is not Origin.UNKNOWN:
+    if len(channels) != 1 or channels[0].origin is not ChannelOrigin.UNKNOWN:
         return False
-    return bool(channels[0].link.executed_until[0]) and not foreign
+    return bool(channels[0].replica_status.executed_until[0]) and not foreign
 
 
 def choose_channel_for_source(
-    facts: DatabaseServerFacts, channels: Sequence[Channel]
-) -> Channel | None:
+    facts: DatabaseServerFacts, channels: Sequence[ClassifiedReplicationChannel]
+) -> ClassifiedReplicationChannel | None:
     """Choose which of a server's replication channels should deliver the source's transactions, or
     return None if a new channel must be created.
 
@@ -188,7 +196,7 @@ def choose_channel_for_source(
     """
     if ours := [each for each in channels if each.delivers_source_transactions]:
         return min(ours, key=_channel_preference_key)
-    for unknown in (each for each in channels if each.origin is Origin.UNKNOWN):
+    for unknown in (each for each in channels if each.origin is ChannelOrigin.UNKNOWN):
         raise KingbusError(
             f"the {unknown.label} of {facts.address} has received no transaction, and its "
             "upstream server cannot be queried, so the channel may or may not bring the source's "
@@ -201,11 +209,11 @@ def choose_channel_for_source(
 
 
 def find_duplicate_channels(
-    kept: Channel | None,
+    kept: ClassifiedReplicationChannel | None,
     facts: DatabaseServerFacts,
-    channels: Sequence[Channel],
+    channels: Sequence[ClassifiedReplicationChannel],
     history: SourceLineage,
-) -> list[Channel]:
+) -> list[ClassifiedReplicationChannel]:
     """List the server's replication channels that merely duplicate the channel `kept` by also
     delivering the source's transactions, so that they can be removed.
 
@@ -218,9 +226,12 @@ def find_duplicate_channels(
         each for each in channels if each.delivers_source_transactions and each is not kept
     ]
     for other in duplicates:
-        if (other.link.delay, other.link.filters) != (kept.link.delay, kept.link.filters):
+        if (other.replica_status.delay, other.replica_status.filters) != (
+            kept.replica_status.delay,
+            kept.replica_status.filters,
+        ):
             why = "They differ in delay or filters"
-        elif other.origin is Origin.INDIRECT and history.has_other_writers(other.gtids):
+        elif other.origin is ChannelOrigin.INDIRECT and history.has_other_writers(other.gtids):
             why = "The second also brings other transactions"
         elif facts.dialect.is_mariadb and not (
             _is_channel_origin_proven(kept) and _is_channel_origin_proven(other)
@@ -237,11 +248,13 @@ def find_duplicate_channels(
     return duplicates
 
 
-def choose_unused_channel_name(facts: DatabaseServerFacts, channels: Sequence[Channel]) -> str:
+def choose_unused_channel_name(
+    facts: DatabaseServerFacts, channels: Sequence[ClassifiedReplicationChannel]
+) -> str:
     """Choose the name for a new replication channel to the relay: the default channel ("") if that
     is unused, and otherwise `kingbus`, `kingbus_2` and so on.
     """
-    taken = {each.link.name for each in channels}
+    taken = {each.replica_status.name for each in channels}
     if taken and facts.has_one_channel:
         raise KingbusError(
             f"{facts.address} replicates from another source, and cannot have a further channel",
@@ -251,22 +264,26 @@ def choose_unused_channel_name(facts: DatabaseServerFacts, channels: Sequence[Ch
     return next(name for name in ("", "kingbus", *numbered) if name not in taken)
 
 
-def _channel_preference_key(channel: Channel) -> tuple[bool, bool, bool]:
+def _channel_preference_key(channel: ClassifiedReplicationChannel) -> tuple[bool, bool, bool]:
     """Return a sort key that puts running channels first, and among them the channel that leads to
     the relay.
     """
-    link = channel.link
-    return link.is_stopped, channel.origin is not Origin.RELAY, link.receives != "Yes"
+    link = channel.replica_status
+    return link.is_stopped, channel.origin is not ChannelOrigin.RELAY, link.receives != "Yes"
 
 
-def _is_channel_origin_proven(channel: Channel) -> bool:
+def _is_channel_origin_proven(channel: ClassifiedReplicationChannel) -> bool:
     """Return whether a MariaDB replication channel was classified by more than its GTIDs, which two
     unrelated MariaDB sources can share. That is so if the channel leads to the relay, its upstream
     server answered, or it has never applied anything.
     """
-    is_unused = not channel.link.executed_until[0]
-    return channel.origin is Origin.RELAY or bool(channel.upstreams) or is_unused
+    is_unused = not channel.replica_status.executed_until[0]
+    return channel.origin is ChannelOrigin.RELAY or bool(channel.upstreams) or is_unused
 
 
-def _format_channel_removal_sql(facts: DatabaseServerFacts, channel: Channel) -> str:
-    return "; ".join(statements.detach_statements(facts.dialect, [channel.link.name]))
+def _format_channel_removal_sql(
+    facts: DatabaseServerFacts, channel: ClassifiedReplicationChannel
+) -> str:
+    return "; ".join(
+        statements.remove_channels_statements(facts.dialect, [channel.replica_status.name])
+    )

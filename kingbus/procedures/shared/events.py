@@ -11,12 +11,12 @@ from typing import Final
 
 from kingbus.procedures.shared import statements
 from kingbus.procedures.shared.observations import EventSchedulerState
-from kingbus.servers.client import Row
+from kingbus.servers.client import RowByColumnName
 from kingbus.servers.dialect import quoted
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
-from kingbus.servers.server import Server
-from kingbus.statements.statement import Table
+from kingbus.servers.server import AdminServerConnection
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import escape_and_truncate, quote_sql_identifier
 
 _SCHEDULED_EVENTS_QUERY: Final = (
@@ -28,7 +28,9 @@ _ENABLED_EVENT_STATUSES: Final = frozenset({"ENABLED"})
 _REPLICATED_EVENT_STATUSES: Final = frozenset({"SLAVESIDE_DISABLED", "REPLICA_SIDE_DISABLED"})
 
 
-def read_scheduled_events(server: Server, state: DatabaseServerFacts) -> EventSchedulerState | None:
+def read_scheduled_events(
+    server: AdminServerConnection, state: DatabaseServerFacts
+) -> EventSchedulerState | None:
     """Read a source's enabled events and the state of its event scheduler. Return None if the user
     lacks the EVENT privilege.
     """
@@ -41,7 +43,7 @@ def read_scheduled_events(server: Server, state: DatabaseServerFacts) -> EventSc
 
 
 def enable_scheduled_events(
-    server: Server, state: DatabaseServerFacts, schedule: EventSchedulerState
+    server: AdminServerConnection, state: DatabaseServerFacts, schedule: EventSchedulerState
 ) -> Iterator[str]:
     """Enable the former source's scheduled events at the new source, and yield a message for each
     failure.
@@ -57,7 +59,9 @@ def enable_scheduled_events(
             yield f"the event scheduler does not run: {error}"
 
 
-def disable_scheduled_events(server: Server, state: DatabaseServerFacts) -> Iterator[str]:
+def disable_scheduled_events(
+    server: AdminServerConnection, state: DatabaseServerFacts
+) -> Iterator[str]:
     """Disable a former source's scheduled events with ALTER EVENT ... DISABLE ON REPLICA, the
     status that replicated events have. Yield a message for each failure.
     """
@@ -71,7 +75,7 @@ def disable_scheduled_events(server: Server, state: DatabaseServerFacts) -> Iter
 
 
 def stop_events_at_old_source(
-    server: Server, state: DatabaseServerFacts, *, was_on: bool
+    server: AdminServerConnection, state: DatabaseServerFacts, *, was_on: bool
 ) -> Iterator[str]:
     """Stop scheduled events from writing at a former MariaDB source, where `read_only` does not
     stop them.
@@ -91,24 +95,28 @@ def stop_events_at_old_source(
         server.ask(statements.set_event_scheduler_statement("ON"))
 
 
-def list_replicated_events(server: Server) -> list[Table]:
+def list_replicated_events(server: AdminServerConnection) -> list[QualifiedTableName]:
     """List the scheduled events that are disabled because they arrived through replication."""
     return list(_read_events_with_status(server, _REPLICATED_EVENT_STATUSES))
 
 
-def format_event_names(events: Collection[Table]) -> str:
+def format_event_names(events: Collection[QualifiedTableName]) -> str:
     return escape_and_truncate(", ".join(map(str, events)), 300)
 
 
-def _read_events_with_status(server: Server, statuses: frozenset[str]) -> dict[Table, Row]:
+def _read_events_with_status(
+    server: AdminServerConnection, statuses: frozenset[str]
+) -> dict[QualifiedTableName, RowByColumnName]:
     return {
-        Table(row["db"], row["name"]): row
+        QualifiedTableName(row["db"], row["name"]): row
         for row in server.ask(_SCHEDULED_EVENTS_QUERY)
         if row["status"] in statuses
     }
 
 
-def _set_event_status(server: Server, rows: Collection[Row], status: str) -> Iterator[str]:
+def _set_event_status(
+    server: AdminServerConnection, rows: Collection[RowByColumnName], status: str
+) -> Iterator[str]:
     """Set the status of scheduled events, and yield a message for each failure.
 
     Each event's definer and character set are passed explicitly, because ALTER EVENT would replace

@@ -12,7 +12,7 @@ from kingbus.errors import KingbusError
 from kingbus.procedures.shared import relay_users
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 
 PROBE_CHANNEL: Final = "kingbus_probe"
 """The name of the temporary replication channel that `kingbus instance add` creates on a server, to
@@ -30,7 +30,7 @@ class ConcurrentPromotionError(PromotionError):
     """
 
 
-def is_temporary(link: ReplicaStatus) -> bool:
+def is_temporary_kingbus_channel(link: ReplicaStatus) -> bool:
     """Return whether kingbus created this replication channel only temporarily, either to let a
     server catch up before its promotion or to test a login at the relay.
     """
@@ -62,7 +62,7 @@ class EventSchedulerState:
     """
 
     is_scheduler_on: bool
-    events: tuple[Table, ...]
+    events: tuple[QualifiedTableName, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,10 +79,10 @@ class PromotionRecord:
     is_cut_off: bool = False
     had_semi_sync: bool = False
     fenced: tuple[SettingsBeforeFence, ...] = ()
-    schedule: EventSchedulerState | None = None
+    event_scheduler_state: EventSchedulerState | None = None
 
 
-class Reachability(Enum):
+class OldSourceReachability(Enum):
     ANSWERS = auto()
     LOST = auto()
     HIDDEN = auto()
@@ -103,13 +103,13 @@ class OldSourceState:
     means that this command holds a lock that blocks writers.
     """
 
-    reach: Reachability
+    reach: OldSourceReachability
     address: str = ""
     unreachable_reason: str = ""
     state: DatabaseServerFacts | None = None
     holds_global_read_lock: bool = False
     has_writers: bool = False
-    lacks_account: bool = False
+    is_login_denied: bool = False
     """Whether the old source rejected the operator's login with "access denied", as a wiped or
     replaced server would.
     """
@@ -119,9 +119,10 @@ class OldSourceState:
 class RelayState:
     """A snapshot of the relay's replication from its source, used while promoting a replica.
 
-    `old_source_address` is the source that the promoted replica replaces, and `former_semi_sync`
-    holds that source's last known semi-sync settings. `own` holds the addresses and UUIDs of the
-    relay, and `upstream` those of its current and former sources.
+    `old_source_address` is the source that the promoted replica replaces, and
+    `former_source_semi_sync_settings` holds that source's last known semi-sync settings. `own`
+    holds the addresses and UUIDs of the relay, and `upstream` those of its current and former
+    sources.
     """
 
     is_changed: bool
@@ -133,8 +134,8 @@ class RelayState:
     asks_for_semi_sync: bool = False
     is_semi_sync_active: bool = False
     old_source_address: str = ""
-    former_uuid: str = ""
-    former_semi_sync: Mapping[str, str] | None = None
+    former_source_uuid: str = ""
+    former_source_semi_sync_settings: Mapping[str, str] | None = None
     own: frozenset[str] = frozenset()
     upstream: frozenset[str] = frozenset()
     retired: frozenset[str] = frozenset()
@@ -147,7 +148,7 @@ class RelayState:
     """Why the source may have confirmed commits to clients that the relay never received, for
     example because semi-sync was off. Empty if no such reason is known.
     """
-    is_rolled_back: bool = False
+    has_source_lost_transactions: bool = False
     """Whether the former source has lost transactions that the relay has, or has different
     transactions under the same GTIDs.
     """

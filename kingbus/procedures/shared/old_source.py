@@ -13,16 +13,16 @@ from typing import Final, TypeVar
 from kingbus.errors import KingbusError
 from kingbus.procedures.shared import rights, statements
 from kingbus.procedures.shared.observations import (
+    OldSourceReachability,
     OldSourceState,
     PromotionError,
-    Reachability,
     SettingsBeforeFence,
 )
-from kingbus.servers.client import Row
-from kingbus.servers.errors import ServerLostError, ServerRefusedError
+from kingbus.servers.client import RowByColumnName
+from kingbus.servers.errors import ServerConnectionLostError, ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
-from kingbus.servers.server import Server
+from kingbus.servers.server import AdminServerConnection
 from kingbus.texts import escape_and_truncate
 
 LOGIN_TIMEOUT_SECONDS: Final = 1.0
@@ -42,7 +42,7 @@ Each attempt blocks all writes.
 """
 
 _READ_ONLY_ATTEMPTS: Final = 2
-_LOCK_WAIT_TIMEOUT: Final = 1205
+_LOCK_WAIT_TIMEOUT_ERROR_CODE: Final = 1205
 _ACCESS_DENIED_ERROR_CODES: Final = frozenset((1045, 1130, 1698))
 _ER_NO_SUCH_THREAD: Final = 1094
 _READING_THREAD_STATES: Final = frozenset(
@@ -56,7 +56,7 @@ _GLOBAL_LOCK_WAIT_STATES: Final = frozenset(
 _T = TypeVar("_T")
 
 
-class OldSource:
+class OldSourceController:
     """Queries the source server that a failover is replacing, and makes it read-only.
 
     The callback `is_heard` tells, within about a second, whether the relay can still reach that
@@ -65,7 +65,7 @@ class OldSource:
 
     def __init__(
         self,
-        server: Server,
+        server: AdminServerConnection,
         *,
         uuid: str = "",
         is_heard: Callable[[], bool] = lambda: False,
@@ -79,45 +79,46 @@ class OldSource:
         self._is_locked = False
         self._silent: OldSourceState | None = None
         self._asked: Future[OldSourceState] | None = None
-        self._holders: dict[int, Row] = {}
+        self._holders: dict[int, RowByColumnName] = {}
         """The sessions that may have blocked the last attempt to make the server read-only, by
         session id.
         """
         self._retry_at = 0.0
 
     @property
-    def server(self) -> Server:
+    def server(self) -> AdminServerConnection:
         """The connection to the source that is being replaced. Do not use the connection between
-        `begin_observing` and the next `observe`, because a background thread is using it then.
+        `start_background_state_query` and the next `fetch_server_state`, because a background
+        thread is using it then.
         """
         return self._server
 
-    def begin_observing(self) -> Future[OldSourceState]:
-        """Start querying the server in the background. The next call of `observe` returns the
-        result.
+    def start_background_state_query(self) -> Future[OldSourceState]:
+        """Start querying the server in the background. The next call of `fetch_server_state`
+        returns the result.
         """
         if self._asked is None:
             self._asked = run_in_daemon_thread(self._probe_server)
         return self._asked
 
-    def observe(self, *, candidate: str) -> OldSourceState:
+    def fetch_server_state(self, *, candidate: str) -> OldSourceState:
         """Return the state of the source that is being replaced. After the server has once failed
         to answer, later calls return at once instead of waiting for another timeout.
 
         `candidate` is the UUID of the replica being promoted, to detect that the old source's
         address now leads there.
         """
-        asked = self.begin_observing()
+        asked = self.start_background_state_query()
         if self._silent is not None and not asked.done():
             return self._silent
         found, self._asked = asked.result(), None
-        self._silent = found if found.reach is Reachability.LOST else None
+        self._silent = found if found.reach is OldSourceReachability.LOST else None
         if found.state is not None:
             uuid = found.state.uuid
             if uuid == candidate or uuid != (self._uuid or uuid):
                 why = f"{self.address} leads to another server now"
                 return OldSourceState(
-                    reach=Reachability.GONE, address=self.address, unreachable_reason=why
+                    reach=OldSourceReachability.GONE, address=self.address, unreachable_reason=why
                 )
         return found
 
@@ -130,7 +131,9 @@ class OldSource:
             self._server.close()
 
     def _probe_server(self) -> OldSourceState:
-        answer = run_in_daemon_thread(lambda: self._read_server_state(otherwise=Reachability.LOST))
+        answer = run_in_daemon_thread(
+            lambda: self._read_server_state(otherwise=OldSourceReachability.LOST)
+        )
         # If the server is slow, ask the relay in parallel whether it reaches the server, so that a
         # frozen server costs one timeout instead of two.
         is_heard = (
@@ -140,28 +143,34 @@ class OldSource:
         )
         found = answer.result()
         if (
-            found.reach is Reachability.LOST
+            found.reach is OldSourceReachability.LOST
             and (is_heard or run_in_daemon_thread(self._is_heard)).result()
         ):
             # This command's query failed, but the relay still reaches the server, so the server is
             # alive. Try once more on a new connection with a longer timeout.
             self._server = self._server.create_second_connection()
-            return self._read_server_state(otherwise=Reachability.HIDDEN)
+            return self._read_server_state(otherwise=OldSourceReachability.HIDDEN)
         return found
 
-    def _read_server_state(self, *, otherwise: Reachability) -> OldSourceState:
+    def _read_server_state(self, *, otherwise: OldSourceReachability) -> OldSourceState:
         self._is_locked &= self._server.is_connected
         found = OldSourceState(
-            reach=Reachability.ANSWERS, address=self.address, holds_global_read_lock=self._is_locked
+            reach=OldSourceReachability.ANSWERS,
+            address=self.address,
+            holds_global_read_lock=self._is_locked,
         )
         try:
             return replace(
-                found, state=look(self._server), has_writers=bool(self._sessions_waiting_for_lock())
+                found, state=look(self._server), has_writers=bool(self._list_global_lock_waiters())
             )
         except KingbusError as error:
-            reach = otherwise if isinstance(error, ServerLostError) else Reachability.HIDDEN
+            reach = (
+                otherwise
+                if isinstance(error, ServerConnectionLostError)
+                else OldSourceReachability.HIDDEN
+            )
             if isinstance(error, ServerRefusedError) and error.is_full:
-                reach = Reachability.FULL
+                reach = OldSourceReachability.FULL
             lacks = (
                 isinstance(error, ServerRefusedError) and error.code in _ACCESS_DENIED_ERROR_CODES
             )
@@ -169,18 +178,18 @@ class OldSource:
                 reach=reach,
                 address=self.address,
                 unreachable_reason=str(error),
-                lacks_account=lacks,
+                is_login_denied=lacks,
             )
 
     # The following methods stop writes on the source that is being replaced.
 
-    def fence(self, state: DatabaseServerFacts, *, kills: bool) -> str:
+    def try_make_read_only(self, state: DatabaseServerFacts, *, kills: bool) -> str:
         """Make the server read-only. Return "" on success, or a description of what blocks the
         change.
 
         Blocking sessions are killed only if `kills` is set. MariaDB lets administrators write
-        despite `read_only`, so there a global read lock blocks them until `unlock`, and the event
-        scheduler is stopped.
+        despite `read_only`, so there a global read lock blocks them until
+        `release_global_read_lock`, and the event scheduler is stopped.
         """
         if not kills and self._has_same_blockers():
             return self._describe_blockers()
@@ -192,17 +201,17 @@ class OldSource:
             fencing.append("FLUSH TABLES WITH READ LOCK")
         try:
             if kills:
-                self._fence_with_kills(fencing, state)
+                self._set_read_only_killing_blockers(fencing, state)
             else:
                 self._server.execute_statements(fencing, seconds=FENCE_SECONDS_MAX)
         except ServerRefusedError as error:
-            if error.code != _LOCK_WAIT_TIMEOUT:
+            if error.code != _LOCK_WAIT_TIMEOUT_ERROR_CODE:
                 raise
             # Making the server read-only timed out part way. Restore the previous settings, so that
             # applications can keep writing until the next attempt.
             if not kills:
                 self._server.execute_statements(
-                    statements.unfence_statements(
+                    statements.restore_read_only_settings_sql(
                         look(self._server), SettingsBeforeFence.from_server_facts(state)
                     )
                 )
@@ -223,8 +232,8 @@ class OldSource:
             if "super_read_only" in state.guards:
                 return state
             rights.check(state, rights.SET_READ_ONLY_PRIVILEGES)
-            if not (why := self.fence(state, kills=True)):
-                if self._sessions_waiting_for_lock():
+            if not (why := self.try_make_read_only(state, kills=True)):
+                if self._list_global_lock_waiters():
                     self.kill_blocked_writers()
                 if "read_only" not in state.guards:
                     self._report(f"{self.address} is read-only")
@@ -235,8 +244,8 @@ class OldSource:
             hint="run SHOW PROCESSLIST on that server to find the sessions that block read_only",
         )
 
-    def unlock(self) -> None:
-        """Release the global read lock that `fence` took on a MariaDB server, so that
+    def release_global_read_lock(self) -> None:
+        """Release the global read lock that `try_make_read_only` took on a MariaDB server, so that
         administrators and the replication applier can write again.
         """
         if self._is_locked:
@@ -264,7 +273,9 @@ class OldSource:
             f"blocked by {who}"
         )
 
-    def _fence_with_kills(self, fencing: list[str], state: DatabaseServerFacts) -> None:
+    def _set_read_only_killing_blockers(
+        self, fencing: list[str], state: DatabaseServerFacts
+    ) -> None:
         server = self._server
         own = int(server.ask("SELECT CONNECTION_ID() AS id")[0]["id"])
         with contextlib.closing(self._open_second_connection()) as other:
@@ -281,7 +292,7 @@ class OldSource:
                 if not fenced.done():
                     self._server = server.create_second_connection()
 
-    def _open_second_connection(self) -> Server:
+    def _open_second_connection(self) -> AdminServerConnection:
         """Open a second connection, raising `max_connections` for a moment if necessary.
 
         A full server reserves only one connection for administrators, and the first connection has
@@ -289,14 +300,14 @@ class OldSource:
         """
         other = self._server.create_second_connection()
         try:
-            other.dialect()
+            other.get_sql_dialect()
         except ServerRefusedError as error:
             if not error.is_full:
                 raise
             limit = int(self._server.rows("SELECT @@GLOBAL.max_connections")[0][0])
             self._server.ask(f"SET GLOBAL max_connections = {limit + 1}")
             try:
-                other.dialect()
+                other.get_sql_dialect()
             finally:
                 self._server.ask(f"SET GLOBAL max_connections = {limit}")
         return other
@@ -308,7 +319,7 @@ class OldSource:
         that new sessions can only read. It is not set otherwise, because it also stops the
         replication SQL thread.
         """
-        blocked = self._sessions_waiting_for_lock()
+        blocked = self._list_global_lock_waiters()
         # read_only already rejects ordinary users' writes, so only their COMMIT can be waiting for
         # the global read lock. Any other waiting statement comes from an administrator.
         if any(not str(row["Info"]).upper().startswith("COMMIT") for row in blocked):
@@ -324,7 +335,11 @@ class OldSource:
         )
 
     def _kill_blocking_sessions(
-        self, other: Server, state: DatabaseServerFacts, fenced: Future[None], own: int
+        self,
+        other: AdminServerConnection,
+        state: DatabaseServerFacts,
+        fenced: Future[None],
+        own: int,
     ) -> None:
         """Kill the sessions that block SET read_only, which is running in the background as
         `fenced`, using the second connection `other`. No new write can begin while that statement
@@ -333,7 +348,7 @@ class OldSource:
         pending_until = time.monotonic() + FENCE_SECONDS_MAX / 2
         ended: set[int] = set()
 
-        def sessions() -> list[Row]:
+        def sessions() -> list[RowByColumnName]:
             return [
                 row
                 for row in _list_client_sessions(other)
@@ -363,7 +378,7 @@ class OldSource:
         rows = sessions()
         waiting = [row for row in rows if _is_waiting_for_semi_sync_ack(row)]
         is_hidden = not rights.sees_all_sessions(state)
-        if is_hidden or any(_may_be_committing(row) for row in rows if row not in waiting):
+        if is_hidden or any(_may_session_be_committing(row) for row in rows if row not in waiting):
             # Do not kill the sessions that wait for semi-sync, because that could confirm the
             # commit of another session in their group commit, which this user cannot see or kill.
             return
@@ -382,9 +397,11 @@ class OldSource:
                 wait([fenced], timeout=READ_ONLY_LOCK_WAIT_SECONDS)
             finally:
                 other.ask(statements.set_semi_sync_statement(state.semi_sync, "ON"))
-                other.execute_statements(statements.persist_config_marker_statements(state))
+                other.execute_statements(statements.persist_semi_sync_marker_sql(state))
 
-    def _kill_and_report_sessions(self, other: Server, rows: Iterable[Row]) -> set[int]:
+    def _kill_and_report_sessions(
+        self, other: AdminServerConnection, rows: Iterable[RowByColumnName]
+    ) -> set[int]:
         if ended := _kill_sessions(other, [int(row["Id"]) for row in rows]):
             self._report(
                 f"other sessions block switching on read_only at {self.address}; sessions ended "
@@ -392,17 +409,17 @@ class OldSource:
             )
         return ended
 
-    def _sessions_waiting_for_lock(self) -> list[Row]:
+    def _list_global_lock_waiters(self) -> list[RowByColumnName]:
         rows = _list_client_sessions(self._server) if self._is_locked else []
         return [row for row in rows if row["State"] in _GLOBAL_LOCK_WAIT_STATES]
 
 
-def kill_committing_sessions(server: Server) -> None:
+def kill_committing_sessions(server: AdminServerConnection) -> None:
     """Disconnect the clients whose commits may be waiting for semi-sync.
 
     Idle sessions and readers stay connected. This function needs no second connection.
     """
-    rows = [row for row in _list_client_sessions(server) if _may_be_writing(row)]
+    rows = [row for row in _list_client_sessions(server) if _may_session_be_writing(row)]
     # Kill last the session that waits for the semi-sync acknowledgement on behalf of a group
     # commit. Otherwise the group's other clients would be told that their commits succeeded.
     for row in sorted(rows, key=_is_waiting_for_semi_sync_ack):
@@ -413,7 +430,7 @@ def kill_committing_sessions(server: Server) -> None:
                 raise
 
 
-def _may_be_writing(row: Row) -> bool:
+def _may_session_be_writing(row: RowByColumnName) -> bool:
     if row["Command"] == "Sleep" or row["User"] == "unauthenticated user":
         return False
     # Treat a SELECT as harmless only if its process list state shows that it is reading, because a
@@ -422,7 +439,7 @@ def _may_be_writing(row: Row) -> bool:
     return not (is_query and row["State"] in _READING_THREAD_STATES)
 
 
-def _list_client_sessions(server: Server) -> list[Row]:
+def _list_client_sessions(server: AdminServerConnection) -> list[RowByColumnName]:
     """List the other client sessions, leaving out binlog dumps and the server's own threads.
 
     A session shown as `Killed` is included: on MariaDB it may only have received KILL QUERY, and
@@ -438,7 +455,7 @@ def _list_client_sessions(server: Server) -> list[Row]:
     ]
 
 
-def _list_long_running_sessions(server: Server) -> list[Row]:
+def _list_long_running_sessions(server: AdminServerConnection) -> list[RowByColumnName]:
     """List the sessions whose statement has run for a second or more, the oldest first."""
     rows = [
         row for row in _list_client_sessions(server) if row["Command"] != "Sleep" and row["Time"]
@@ -449,15 +466,15 @@ def _list_long_running_sessions(server: Server) -> list[Row]:
     )
 
 
-def _is_waiting_for_semi_sync_ack(row: Row) -> bool:
+def _is_waiting_for_semi_sync_ack(row: RowByColumnName) -> bool:
     return "semi-sync ACK" in str(row["State"])
 
 
-def _may_be_committing(row: Row) -> bool:
+def _may_session_be_committing(row: RowByColumnName) -> bool:
     return row["Command"] != "Sleep" and row["State"] not in _GLOBAL_LOCK_WAIT_STATES
 
 
-def _kill_sessions(server: Server, ids: Iterable[int]) -> set[int]:
+def _kill_sessions(server: AdminServerConnection, ids: Iterable[int]) -> set[int]:
     """Run KILL CONNECTION for each session ID, and return the IDs for which it succeeded."""
     ended = set()
     for session in ids:

@@ -4,12 +4,12 @@ from typing import Final
 
 from kingbus.procedures.shared import statements
 from kingbus.servers.facts import DatabaseServerFacts
-from kingbus.servers.server import Server
+from kingbus.servers.server import AdminServerConnection
 
 READ_ONLY_WAIT_SECONDS_MAX: Final = 2
 
 
-def install_semi_sync(server: Server, state: DatabaseServerFacts) -> None:
+def install_semi_sync_plugin(server: AdminServerConnection, state: DatabaseServerFacts) -> None:
     """Install the semi-sync plugin without enabling it, lifting `super_read_only` for a moment if
     necessary.
     """

@@ -17,7 +17,7 @@ def is_read_only_by_operator(entry: DatabaseInstance, facts: DatabaseServerFacts
     """
     if facts.is_writable or entry.awaits_opening:
         return False
-    shows_origins = facts.dialect.is_mariadb or facts.dialect.can_persist
+    shows_origins = facts.dialect.is_mariadb or facts.dialect.supports_set_persist
     has_restarted = facts.started != entry.started and bool(entry.started or shows_origins)
     return not has_restarted or bool(facts.guards & facts.set_by_hand)
 
@@ -36,7 +36,9 @@ def would_write_without_semi_sync(
     That happens if the source restarted during the promotion and came back with semi-sync off,
     while the cluster still assumes that semi-sync is on and that no commit can be lost.
     """
-    was_on = (relay.former_semi_sync or {}).get("enabled") == "ON" or not relay.known_loss
+    was_on = (relay.former_source_semi_sync_settings or {}).get(
+        "enabled"
+    ) == "ON" or not relay.known_loss
     is_relied_on = relay.asks_for_semi_sync and relay.keeps_promotions and was_on
     is_on = facts.semi_sync is not None and facts.semi_sync.is_enabled
     would_open = not facts.is_writable and "read_only" not in before.were_on

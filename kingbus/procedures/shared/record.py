@@ -18,7 +18,7 @@ from kingbus.procedures.shared.observations import (
     SettingsBeforeFence,
 )
 from kingbus.state.promotion import PROMOTION_BEGUN
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 
 
 class PromotionRecordStore:
@@ -33,7 +33,7 @@ class PromotionRecordStore:
         self._member = member
         self._channel = channel
 
-    def begin(
+    def begin_or_resume_promotion(
         self,
         relay: RelayState,
         candidate: str,
@@ -100,7 +100,11 @@ class PromotionRecordStore:
             return record
         if not record.id:
             fenced = (*record.fenced, before)
-            return replace(record, fenced=fenced, schedule=schedule or record.schedule)
+            return replace(
+                record,
+                fenced=fenced,
+                event_scheduler_state=schedule or record.event_scheduler_state,
+            )
         server = {
             "address": before.address,
             "were_on": sorted(before.were_on),
@@ -136,14 +140,14 @@ def parse_promotion_record(data: api_types.PromotionData) -> PromotionRecord:
             )
             for each in data["fenced"]
         ),
-        schedule=parse_event_schedule(data["schedule"]),
+        event_scheduler_state=parse_event_schedule(data["schedule"]),
     )
 
 
 def parse_event_schedule(data: api_types.ScheduleData | None) -> EventSchedulerState | None:
     if data is None:
         return None
-    events = tuple(Table(each["database"], each["name"]) for each in data["events"])
+    events = tuple(QualifiedTableName(each["database"], each["name"]) for each in data["events"])
     return EventSchedulerState(is_scheduler_on=data["is_on"], events=events)
 
 

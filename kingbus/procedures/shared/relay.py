@@ -29,7 +29,7 @@ from kingbus.procedures.shared.observations import PromotionError, RelayState
 from kingbus.procedures.shared.read_only import is_read_only_by_operator
 from kingbus.procedures.shared.record import parse_promotion_record
 from kingbus.servers.facts import DatabaseServerFacts
-from kingbus.servers.server import Server
+from kingbus.servers.server import AdminServerConnection
 from kingbus.source.choice.fitness import PromotionAssessment
 from kingbus.state.identity import derive_server_identity
 from kingbus.state.instances import DatabaseInstance
@@ -87,7 +87,7 @@ class PromotionRelayClient:
             verdict="unfit" if is_unfit else found["verdict"],
         )
 
-    def can_reach(self, address: str) -> bool:
+    def can_relay_reach_server(self, address: str) -> bool:
         """Return whether the server at `address` answers the relay promptly. Any thread may call
         this method.
         """
@@ -110,7 +110,9 @@ class PromotionRelayClient:
         rows = self._member.api.get_instances(compare=False, channel=self._channel)
         return {row["address"]: row for row in rows}
 
-    def report_start_and_check_row_loss(self, server: Server, facts: DatabaseServerFacts) -> str:
+    def report_start_and_check_row_loss(
+        self, server: AdminServerConnection, facts: DatabaseServerFacts
+    ) -> str:
         """Report a source's start time and durability settings to the relay. Return why the server
         may have lost rows in a crash, or "" if there is no such reason.
         """
@@ -176,7 +178,7 @@ class PromotionRelayClient:
         nodes = sorted(self.sources["nodes"], key=lambda node: (not node["up"], not node["leader"]))
         return [Address(host=node["host"], port=node["port"]) for node in nodes]
 
-    def user_name(self, prefix: str, server_id: int, *, otherwise: str) -> str:
+    def choose_replication_user_name(self, prefix: str, server_id: int, *, otherwise: str) -> str:
         """Choose the name of the user with which the server `server_id` replicates from the relay,
         such as `replica_2`, without clashing with existing users.
 
@@ -223,7 +225,7 @@ class PromotionRelayClient:
         If the user exists from an earlier run, it gets a new password. `otherwise` is the error
         hint to show if the API account may not manage users.
         """
-        name = self.user_name(prefix, server_id, otherwise=otherwise)
+        name = self.choose_replication_user_name(prefix, server_id, otherwise=otherwise)
         # Generate 32 characters, the longest replication password that MySQL accepts.
         password = secrets.token_hex(16)
         body: CreateUser = {"name": name, "role": "replication", "password": password}
@@ -235,7 +237,7 @@ class PromotionRelayClient:
             self._member.api.put_users({"name": name, "password": password}, channel=self._channel)
         return name, password
 
-    def drop_user(self, prefix: str, server_id: int) -> str:
+    def drop_replication_user(self, prefix: str, server_id: int) -> str:
         """Remove the replication user that `create_user` created at the relay for the server
         `server_id`. Return the user's name, or "" if no such user exists.
         """
@@ -333,8 +335,8 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
         asks_for_semi_sync=status["semi_sync"],
         is_semi_sync_active=status["semi_sync_active"],
         old_source_address=former["mysql_addr"] or "",
-        former_uuid=(former.get("server_uuid") or "").lower(),
-        former_semi_sync=(
+        former_source_uuid=(former.get("server_uuid") or "").lower(),
+        former_source_semi_sync_settings=(
             {name: str(value) for name, value in semi_sync.items() if value is not None}
             if semi_sync
             else None
@@ -350,7 +352,7 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
         source_uuid=own["server_uuid"].lower(),
         user=status.get("mysql_user", ""),
         known_loss=status.get("known_loss", ""),
-        is_rolled_back=former.get("server_uuid") in status.get("differing", ()),
+        has_source_lost_transactions=former.get("server_uuid") in status.get("differing", ()),
         keeps_instances=status.get("keeps_instances", False),
         keeps_promotions=status.get("keeps_promotions", False),
         promotion=parse_promotion_record(last) if (last := status.get("promotion")) else None,

@@ -51,7 +51,7 @@ def choose_replication_user_name(
     names = [name for name in (usual, hashed) if len(name) <= _USER_NAME_CHARS_MAX]
     for name in (*names, short):
         accounts = [user for user in users if user["name"] == name]
-        if accounts and all(_is_reusable(user, channel) for user in accounts):
+        if accounts and all(_is_reusable_as_replica_user(user, channel) for user in accounts):
             return name
     taken = {user["name"] for user in users}
     if free := [name for name in names if name not in taken]:
@@ -63,7 +63,7 @@ def choose_replication_user_name(
     )
 
 
-def _is_reusable(user: UserData, channel: str) -> bool:
+def _is_reusable_as_replica_user(user: UserData, channel: str) -> bool:
     """Return whether an existing relay user can be taken over as a replica's user. It must look
     like a user that kingbus creates: the role `replication` on this channel, any host, and no table
     filter or other option.

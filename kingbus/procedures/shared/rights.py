@@ -13,45 +13,47 @@ from kingbus.servers.privileges import (
     SEE_REPLICATION,
     SET_VARIABLES_PRIVILEGE,
     WORKER_STATUS_PRIVILEGES,
-    PrivilegeNeed,
-    PrivilegeNeeds,
+    PrivilegeRequirement,
+    PrivilegeRequirements,
 )
 
-_GLOBAL_READ_LOCK_PRIVILEGE: Final = PrivilegeNeed(
-    purpose="block the writes of administrators, which read_only allows on MariaDB",
+_GLOBAL_READ_LOCK_PRIVILEGE: Final = PrivilegeRequirement(
+    task_description="block the writes of administrators, which read_only allows on MariaDB",
     mariadb=("RELOAD", "PROCESS", "CONNECTION ADMIN"),
 )
 
-SEMI_SYNC_SWITCH_PRIVILEGES: Final[PrivilegeNeeds] = (SET_VARIABLES_PRIVILEGE,)
+SEMI_SYNC_SWITCH_PRIVILEGES: Final[PrivilegeRequirements] = (SET_VARIABLES_PRIVILEGE,)
 """The privileges needed to switch semi-sync on or off at a source."""
-SET_READ_ONLY_PRIVILEGES: Final[PrivilegeNeeds] = (
+SET_READ_ONLY_PRIVILEGES: Final[PrivilegeRequirements] = (
     *SEE_REPLICATION,
     SET_VARIABLES_PRIVILEGE,
     _GLOBAL_READ_LOCK_PRIVILEGE,
 )
 """The privileges needed to make a server read-only."""
 INSTALL_PLUGIN_PRIVILEGES: Final = INSTALL_PLUGIN
-KILL_SESSIONS_PRIVILEGES: Final[PrivilegeNeeds] = (
-    PrivilegeNeed(
-        purpose="kill sessions that block switching on read_only",
+KILL_SESSIONS_PRIVILEGES: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(
+        task_description="kill sessions that block switching on read_only",
         mysql=("PROCESS", "CONNECTION_ADMIN"),
     ),
-    PrivilegeNeed(purpose="end the sessions of administrators", mysql=("SYSTEM_USER",)),
+    PrivilegeRequirement(
+        task_description="end the sessions of administrators", mysql=("SYSTEM_USER",)
+    ),
 )
 """The MySQL privileges needed to kill sessions that block SET read_only on the old source. They are
 not checked in advance; without them, a promotion waits for those sessions to end.
 """
-KILL_COMMITS_PRIVILEGES: Final[PrivilegeNeeds] = (
-    PrivilegeNeed(
-        purpose="kill the sessions of the commits that wait for semi-sync",
+KILL_COMMITS_PRIVILEGES: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(
+        task_description="kill the sessions of the commits that wait for semi-sync",
         both=("PROCESS",),
         mysql=("CONNECTION_ADMIN",),
         mariadb=("CONNECTION ADMIN",),
     ),
 )
-MOVE_EVENTS_PRIVILEGES: Final[PrivilegeNeeds] = (
-    PrivilegeNeed(
-        purpose="move scheduled events",
+MOVE_EVENTS_PRIVILEGES: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(
+        task_description="move scheduled events",
         both=("EVENT",),
         mysql=("SET_ANY_DEFINER", "SYSTEM_USER"),
         mariadb=("SET USER", "BINLOG ADMIN"),
@@ -73,7 +75,7 @@ OPTIONAL_PROMOTION_PRIVILEGES: Final = (
 )
 
 
-def check(server: DatabaseServerFacts, needs: PrivilegeNeeds) -> None:
+def check(server: DatabaseServerFacts, needs: PrivilegeRequirements) -> None:
     """Raise PromotionError if the user lacks one of the privileges in `needs` at this server."""
     server.require_privileges(needs, error=PromotionError)
 

@@ -12,7 +12,9 @@ from kingbus.texts import escape_and_truncate
 _GTID_TEXT_CHARS_MAX: Final = 500
 
 
-def subtract_known_gtids(server: DatabaseServerFacts, gtids: GtidSet, had: GtidSet) -> GtidSet:
+def subtract_gtids_for_server_flavor(
+    server: DatabaseServerFacts, gtids: GtidSet, had: GtidSet
+) -> GtidSet:
     """Return the part of `gtids` that is not in `had`. On MariaDB, only the last GTID of each
     domain is compared.
     """

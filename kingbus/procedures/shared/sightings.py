@@ -17,10 +17,10 @@ from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.api_types import ServerSighting, SightingData
 from kingbus.procedures.member import ClusterConnection
 from kingbus.servers.facts import DatabaseServerFacts
-from kingbus.servers.server import Server
-from kingbus.servers.sighting import RowLossSigns, add_binlog_evidence
+from kingbus.servers.server import AdminServerConnection
+from kingbus.servers.sighting import RowLossRiskFactors, add_crash_evidence_from_binlogs
 from kingbus.source.choice.fitness import channel_connects_to
-from kingbus.state.suspects import ServerObservation
+from kingbus.state.suspects import ServerDurabilityReport
 
 API_REQUEST_SECONDS_MAX: Final = 5.0
 _UNKNOWN_ROUTE_HTTP_STATUSES: Final = frozenset(
@@ -33,21 +33,23 @@ _NOT_STORED_RESPONSE: Final[SightingData] = {
     "wants_binlog": False,
     "shutdown_since": None,
 }
-_RESEND_INTERVAL_SECONDS: Final = 10.0
+_OBSERVATION_RESEND_SECONDS: Final = 10.0
 """How long to wait before reporting a server's unchanged start time and settings to the cluster
 again, if the cluster did not store the last report or could not yet tell whether the server had
 crashed.
 """
 
 
-def build_server_observation(facts: DatabaseServerFacts, ours: frozenset[str]) -> ServerObservation:
+def build_server_observation(
+    facts: DatabaseServerFacts, ours: frozenset[str]
+) -> ServerDurabilityReport:
     """Build the report from which the cluster decides whether a server may have lost rows: its
     start time, flush settings and replication filters.
 
     Only the replication channels that connect to an address or UUID in `ours` (the relay and its
     sources) are included.
     """
-    return RowLossSigns(
+    return RowLossRiskFactors(
         address=facts.address,
         uuid=facts.uuid,
         started=facts.started,
@@ -59,7 +61,10 @@ def build_server_observation(facts: DatabaseServerFacts, ours: frozenset[str]) -
 
 
 def report_server_start(
-    member: ClusterConnection, channel: str, server: Server, facts: DatabaseServerFacts
+    member: ClusterConnection,
+    channel: str,
+    server: AdminServerConnection,
+    facts: DatabaseServerFacts,
 ) -> str:
     """Report a server's start time and flush settings, but not its replication filters, to the
     cluster, which decides whether a crash may have cost the server rows.
@@ -72,7 +77,10 @@ def report_server_start(
 
 
 def send_server_observation(
-    member: ClusterConnection, channel: str, server: Server, sighting: ServerObservation
+    member: ClusterConnection,
+    channel: str,
+    server: AdminServerConnection,
+    sighting: ServerDurabilityReport,
 ) -> SightingData:
     """Send a server's start time, flush settings and replication filters to the cluster, and return
     the cluster's verdict on whether the server may have lost rows.
@@ -81,7 +89,7 @@ def send_server_observation(
     the report again. Raises AdminApiError and ServerError.
     """
 
-    def send(each: ServerObservation) -> SightingData:
+    def send(each: ServerDurabilityReport) -> SightingData:
         body = cast("ServerSighting", asdict(each))
         return member.api.put_instances_sighting(
             body, channel=channel, seconds=API_REQUEST_SECONDS_MAX
@@ -90,7 +98,9 @@ def send_server_observation(
     try:
         answer = send(sighting)
         if answer["wants_binlog"]:
-            sighting = add_binlog_evidence(server, sighting, since=answer["shutdown_since"])
+            sighting = add_crash_evidence_from_binlogs(
+                server, sighting, since=answer["shutdown_since"]
+            )
             answer = send(sighting)
     except AdminApiError as error:
         if error.status not in _UNKNOWN_ROUTE_HTTP_STATUSES and error.code != NO_SUCH_OPERATION:
@@ -110,12 +120,16 @@ class ServerObservationReporter:
     def __init__(self, member: ClusterConnection, channel: str) -> None:
         self._member = member
         self._channel = channel
-        self._last: ServerObservation | None = None
+        self._last: ServerDurabilityReport | None = None
         self._suspect = ""
         self._repeat_at = math.inf
 
     def report_and_get_suspect_reason(
-        self, server: Server, sighting: ServerObservation, *, recorded: str | None = None
+        self,
+        server: AdminServerConnection,
+        sighting: ServerDurabilityReport,
+        *,
+        recorded: str | None = None,
     ) -> str:
         """Report a server's start time and settings to the cluster, and return why the server may
         have lost rows, or "".
@@ -128,7 +142,7 @@ class ServerObservationReporter:
             answer = send_server_observation(self._member, self._channel, server, sighting)
             is_settled = answer["is_stored"] and answer["shutdown_since"] is None
             self._repeat_at = (
-                math.inf if is_settled else time.monotonic() + _RESEND_INTERVAL_SECONDS
+                math.inf if is_settled else time.monotonic() + _OBSERVATION_RESEND_SECONDS
             )
             self._last, self._suspect = sighting, answer["suspect"]
         return self._suspect

@@ -9,10 +9,14 @@ from kingbus.api_types import ReplicaSourcesData
 from kingbus.inputs.addresses import Address
 from kingbus.procedures import attachment
 from kingbus.procedures.shared.observations import SettingsBeforeFence
-from kingbus.servers.dialect import Dialect, quoted
+from kingbus.servers.dialect import ReplicationSqlDialect, quoted
 from kingbus.servers.facts import READ_ONLY_VARIABLES, DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.semi_sync import DEFAULT_TRACE_LEVEL, SemiSync, semi_sync_plugin_for_version
+from kingbus.servers.semi_sync import (
+    DEFAULT_TRACE_LEVEL,
+    SemiSyncState,
+    build_uninstalled_semi_sync_state,
+)
 
 PROMOTION_CHANNEL_NAME: Final = "kingbus_promotion"
 """The name of the temporary replication channel through which a replica catches up from the relay
@@ -26,7 +30,7 @@ StatementsWithUndo: TypeAlias = dict[str, list[str]]
 # The following functions build the SQL that makes a server read-only or writable.
 
 
-def fence(dialect: Dialect) -> str:
+def fence(dialect: ReplicationSqlDialect) -> str:
     """Build the statement that makes the old source read-only, persistently if the server supports
     that.
     """
@@ -35,7 +39,9 @@ def fence(dialect: Dialect) -> str:
     return f"SET {dialect.most_persistent_set_scope} super_read_only = ON"
 
 
-def unfence_statements(server: DatabaseServerFacts, before: SettingsBeforeFence) -> list[str]:
+def restore_read_only_settings_sql(
+    server: DatabaseServerFacts, before: SettingsBeforeFence
+) -> list[str]:
     """Build the SQL that reverts making a server read-only after a cancelled promotion, restoring
     both the running and the persisted settings from `before`.
     """
@@ -77,7 +83,7 @@ def install_semi_sync_statements(server: DatabaseServerFacts) -> list[str]:
     """Build the statements that install the semi-sync plugin without enabling it. They lift
     `super_read_only`, but leave `read_only` on.
     """
-    install = semi_sync_plugin_for_version(server.dialect).install_plugin_statement
+    install = build_uninstalled_semi_sync_state(server.dialect).install_plugin_statement
     return (
         ["SET GLOBAL super_read_only = OFF", install] if is_super_read_only(server) else [install]
     )
@@ -87,11 +93,11 @@ def is_super_read_only(server: DatabaseServerFacts) -> bool:
     return "super_read_only" in server.guards
 
 
-def set_semi_sync_statement(semi_sync: SemiSync, value: str, scope: str = "GLOBAL") -> str:
+def set_semi_sync_statement(semi_sync: SemiSyncState, value: str, scope: str = "GLOBAL") -> str:
     return f"SET {scope} {semi_sync.variable_name_for('enabled')} = {value}"
 
 
-def persist_config_marker_statements(server: DatabaseServerFacts) -> list[str]:
+def persist_semi_sync_marker_sql(server: DatabaseServerFacts) -> list[str]:
     """If the server's configuration file enables semi-sync, return a SET PERSIST statement that
     records this fact in a harmless variable (the semi-sync trace level). Otherwise return no
     statement.
@@ -118,8 +124,8 @@ def disable_semi_sync_statements(server: DatabaseServerFacts) -> list[str]:
     ]
 
 
-def candidate_settings(
-    required: Mapping[str, str], own: SemiSync, *, is_pulled_from: bool
+def choose_new_source_semi_sync_settings(
+    required: Mapping[str, str], own: SemiSyncState, *, is_pulled_from: bool
 ) -> dict[str, str]:
     """Return the semi-sync settings for a server that is about to become the source. They are the
     `required` settings, except that the number of acknowledgements to wait for is capped at the
@@ -149,7 +155,7 @@ def enable_semi_sync_statements(
         for name, value in settings.items()
     ]
     return [
-        *persist_config_marker_statements(server),
+        *persist_semi_sync_marker_sql(server),
         *statements,
         set_semi_sync_statement(own, "ON", scope),
     ]
@@ -159,22 +165,25 @@ def enable_semi_sync_statements(
 # channels.
 
 
-def start_channel_statement(dialect: Dialect, name: str) -> str:
+def start_channel_statement(dialect: ReplicationSqlDialect, name: str) -> str:
     return dialect.statement_for_channel(dialect.start, name)
 
 
-def _allow_applier_statements(server: DatabaseServerFacts) -> StatementsWithUndo:
+def _disable_tx_read_only_statements(server: DatabaseServerFacts) -> StatementsWithUndo:
     """Build the statement that switches off `tx_read_only` at a former MariaDB source, where the
     setting would stop the applier.
     """
     return {"SET GLOBAL tx_read_only = OFF": []} if "tx_read_only" in server.guards else {}
 
 
-def start_statements(server: DatabaseServerFacts, link: ReplicaStatus) -> list[str]:
-    return [*_allow_applier_statements(server), start_channel_statement(server.dialect, link.name)]
+def start_replication_statements(server: DatabaseServerFacts, link: ReplicaStatus) -> list[str]:
+    return [
+        *_disable_tx_read_only_statements(server),
+        start_channel_statement(server.dialect, link.name),
+    ]
 
 
-def discards_relay_log(server: DatabaseServerFacts, link: ReplicaStatus) -> bool:
+def would_start_discard_relay_log(server: DatabaseServerFacts, link: ReplicaStatus) -> bool:
     """Return whether starting this channel would discard its relay log.
 
     MariaDB discards the relay log when a channel that uses GTIDs starts after both its threads
@@ -189,8 +198,8 @@ def apply_relay_log_statements(
     """Build the statements that make a channel apply its relay log without receiving anything
     new.
     """
-    dialect, statements = server.dialect, _allow_applier_statements(server)
-    if discards_relay_log(server, link):
+    dialect, statements = server.dialect, _disable_tx_read_only_statements(server)
+    if would_start_discard_relay_log(server, link):
         file, position = link.applied_until
         place = f"TO MASTER_USE_GTID=no, RELAY_LOG_FILE={quoted(file)}, RELAY_LOG_POS={position}"
         statements[dialect.statement_for_channel("CHANGE MASTER", link.name, place)] = [
@@ -202,13 +211,17 @@ def apply_relay_log_statements(
     return statements | {dialect.statement_for_channel(dialect.start, link.name, "SQL_THREAD"): []}
 
 
-def stop_statements(dialect: Dialect, links: Iterable[ReplicaStatus]) -> list[str]:
+def stop_replication_statements(
+    dialect: ReplicationSqlDialect, links: Iterable[ReplicaStatus]
+) -> list[str]:
     return [
         dialect.statement_for_channel(dialect.stop_replica_statement, link.name) for link in links
     ]
 
 
-def stop_receiving_statements(dialect: Dialect, links: Iterable[ReplicaStatus]) -> list[str]:
+def stop_io_thread_statements(
+    dialect: ReplicationSqlDialect, links: Iterable[ReplicaStatus]
+) -> list[str]:
     """Build the statements that stop the channels' I/O threads and leave their appliers running."""
     return [
         dialect.statement_for_channel(dialect.stop_replica_statement, link.name, "IO_THREAD")
@@ -216,7 +229,7 @@ def stop_receiving_statements(dialect: Dialect, links: Iterable[ReplicaStatus]) 
     ]
 
 
-def can_attach(server: DatabaseServerFacts, node: Address) -> bool:
+def can_add_channel_to_node(server: DatabaseServerFacts, node: Address) -> bool:
     """Return whether the server can add a replication channel to the kingbus node at `node`.
     MariaDB refuses a second channel to the same address, even if the first is stopped.
     """
@@ -256,7 +269,7 @@ def attach_to_relay_statements(
         # Use current_pos, because a former source has more transactions in its binary log than it
         # has applied as a replica.
         attach = attach.replace("MASTER_USE_GTID=slave_pos", "MASTER_USE_GTID=current_pos")
-    statements = _allow_applier_statements(server)
+    statements = _disable_tx_read_only_statements(server)
     for link in links:
         if not link.is_stopped:
             undo = [] if link.name == name else [start_channel_statement(dialect, link.name)]
@@ -265,11 +278,11 @@ def attach_to_relay_statements(
             )
         if link.name == name:
             statements[dialect.statement_for_channel(dialect.reset_replica_statement, name)] = []
-    statements[attach] = detach_statements(dialect, [name])
+    statements[attach] = remove_channels_statements(dialect, [name])
     return statements | {starts: []}
 
 
-def detach_statements(dialect: Dialect, names: Iterable[str]) -> list[str]:
+def remove_channels_statements(dialect: ReplicationSqlDialect, names: Iterable[str]) -> list[str]:
     return [
         statement
         for name in names

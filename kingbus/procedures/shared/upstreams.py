@@ -12,23 +12,23 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import make_domain_server_key
 from kingbus.errors import KingbusError
-from kingbus.procedures.contents import list_user_tables
+from kingbus.procedures.contents import read_user_table_engines
 from kingbus.procedures.shared.channels import (
-    Channel,
-    Origin,
+    ChannelOrigin,
+    ClassifiedReplicationChannel,
     SourceLineage,
-    Upstream,
+    UpstreamServer,
+    determine_channel_origin,
     identify_connected_server,
     must_sole_channel_be_from_source,
-    origin_of,
 )
-from kingbus.procedures.shared.observations import RelayState, is_temporary
+from kingbus.procedures.shared.observations import RelayState, is_temporary_kingbus_channel
 from kingbus.servers.dialect import quoted
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.server import OperatorAccount, Server
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.servers.server_info import parse_gtid_owned
 from kingbus.state.choice import select_gtids_written_by
 
@@ -38,26 +38,26 @@ _REPLICATION_CHAIN_DEPTH_MAX: Final = 5
 that server's source, and so on) when tracing where a channel's transactions come from.
 """
 _RELAY_LOG_EVENTS_READ_MAX: Final = 200
-_MARIADB_GTID: Final = re.compile(r"(\d+)-(\d+)-(\d+)")
+_MARIADB_GTID_PATTERN: Final = re.compile(r"(\d+)-(\d+)-(\d+)")
 
 
-def executed_at(server: Server) -> GtidSet:
+def executed_at(server: AdminServerConnection) -> GtidSet:
     """Read a server's executed GTIDs, including commits that wait for semi-sync."""
-    if not server.dialect().is_mariadb:
+    if not server.get_sql_dialect().is_mariadb:
         owned = parse_gtid_owned(server.rows("SELECT @@GLOBAL.gtid_owned")[0][0])
         return owned.union(GtidSet.parse(server.rows("SELECT @@GLOBAL.gtid_executed")[0][0]))
     both = "SELECT @@GLOBAL.gtid_binlog_state, @@GLOBAL.gtid_slave_pos"
     return GtidSet.parse(",".join(filter(None, server.rows(both)[0])))
 
 
-def read_reported_host_and_port(server: Server) -> str:
+def read_reported_host_and_port(server: AdminServerConnection) -> str:
     """Read the host name and port that a server reports, which distinguish it from another server
     with the same server id.
     """
     return "{}:{}".format(*server.rows("SELECT @@GLOBAL.hostname, @@GLOBAL.port")[0])
 
 
-def build_source_history(
+def build_source_lineage(
     relay: RelayState, gtids: GtidSet, source_place: str = ""
 ) -> SourceLineage:
     """Collect the addresses, UUIDs and GTIDs of the relay and its current and former sources, by
@@ -75,8 +75,11 @@ def build_source_history(
 
 
 def classify_replication_channels(
-    server: Server, facts: DatabaseServerFacts, account: OperatorAccount, history: SourceLineage
-) -> list[Channel]:
+    server: AdminServerConnection,
+    facts: DatabaseServerFacts,
+    account: OperatorAccount,
+    history: SourceLineage,
+) -> list[ClassifiedReplicationChannel]:
     """Determine for each of a server's replication channels whether it leads to the relay, the
     source, an intermediate server or an unrelated server. The temporary channels of kingbus are
     ignored.
@@ -84,13 +87,19 @@ def classify_replication_channels(
     The operator's `account` is used to log in to a channel's upstream server only when necessary.
     """
 
-    def classify_channel_origin(channel: Channel) -> Channel:
-        origin = origin_of(channel, history, is_mariadb=facts.dialect.is_mariadb)
+    def classify_channel_origin(
+        channel: ClassifiedReplicationChannel,
+    ) -> ClassifiedReplicationChannel:
+        origin = determine_channel_origin(channel, history, is_mariadb=facts.dialect.is_mariadb)
         return replace(channel, origin=origin)
 
-    links = [link for link in facts.links if not is_temporary(link)]
+    links = [link for link in facts.links if not is_temporary_kingbus_channel(link)]
     found = [
-        classify_channel_origin(Channel(link=link, received_gtids=_received_gtids(server, link)))
+        classify_channel_origin(
+            ClassifiedReplicationChannel(
+                replica_status=link, received_gtids=_read_channel_received_gtids(server, link)
+            )
+        )
         for link in links
     ]
     has_source = any(each.delivers_source_transactions for each in found)
@@ -98,26 +107,26 @@ def classify_replication_channels(
         # A replication channel whose recent GTIDs look unrelated may still come from an
         # intermediate primary that has lately sent only its own transactions. So query its upstream
         # server, unless another channel already delivers the source's transactions.
-        is_settled = channel.origin is Origin.OTHER and has_source
-        is_direct = channel.origin is Origin.SOURCE and not facts.dialect.is_mariadb
-        if not (is_settled or is_direct or channel.origin is Origin.RELAY):
-            upstreams = tuple(_walk_upstream_servers(channel.link, account, history))
+        is_settled = channel.origin is ChannelOrigin.OTHER and has_source
+        is_direct = channel.origin is ChannelOrigin.SOURCE and not facts.dialect.is_mariadb
+        if not (is_settled or is_direct or channel.origin is ChannelOrigin.RELAY):
+            upstreams = tuple(_walk_upstream_servers(channel.replica_status, account, history))
             found[number] = classify_channel_origin(replace(channel, upstreams=upstreams))
     foreign = facts.executed.subtract(history.source_gtids)
     if must_sole_channel_be_from_source(
         found, foreign.subtract(select_gtids_written_by(facts.uuid, foreign))
     ):
-        return [replace(found[0], origin=Origin.INDIRECT)]
+        return [replace(found[0], origin=ChannelOrigin.INDIRECT)]
     return found
 
 
-def _received_gtids(server: Server, link: ReplicaStatus) -> GtidSet:
+def _read_channel_received_gtids(server: AdminServerConnection, link: ReplicaStatus) -> GtidSet:
     """Read GTIDs that a replication channel has received.
 
     MariaDB shows one position for all channels, so on MariaDB the GTIDs are read from the channel's
     relay log.
     """
-    if not server.dialect().is_mariadb:
+    if not server.get_sql_dialect().is_mariadb:
         return link.received or GtidSet()
     seen, file = GtidSet(), link.applied_until[0]
     query = (
@@ -129,7 +138,7 @@ def _received_gtids(server: Server, link: ReplicaStatus) -> GtidSet:
     with suppress(ServerRefusedError):
         for event in server.ask(query) if file else ():
             if event["Event_type"] in {"Gtid", "Gtid_list"}:
-                for gtid in _MARIADB_GTID.findall(str(event["Info"])):
+                for gtid in _MARIADB_GTID_PATTERN.findall(str(event["Info"])):
                     domain, writer, number = map(int, gtid)
                     seen.add(make_domain_server_key(domain, writer), "", number, number)
     return seen
@@ -137,7 +146,7 @@ def _received_gtids(server: Server, link: ReplicaStatus) -> GtidSet:
 
 def _walk_upstream_servers(
     link: ReplicaStatus, account: OperatorAccount, history: SourceLineage
-) -> Iterator[Upstream]:
+) -> Iterator[UpstreamServer]:
     """Follow a replication chain upwards from the channel `link` towards the relay's source, and
     yield each server that can be queried.
     """
@@ -188,7 +197,7 @@ def _leads_to_source_or_relay(
 
 def _query_upstream_server(
     link: ReplicaStatus, account: OperatorAccount, history: SourceLineage
-) -> Upstream | None:
+) -> UpstreamServer | None:
     """Query the server from which a channel replicates. Return None if that server cannot be
     queried.
     """
@@ -210,8 +219,8 @@ def _query_upstream_server(
         is_between = facts.uuid not in history.source_identifiers and gtids.overlaps(
             history.source_gtids
         )
-        tables = frozenset(list_user_tables(other)) if is_between else frozenset()
-        return Upstream(
+        tables = frozenset(read_user_table_engines(other)) if is_between else frozenset()
+        return UpstreamServer(
             facts=facts,
             gtids=gtids,
             host_and_port=read_reported_host_and_port(other),

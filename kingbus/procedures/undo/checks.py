@@ -8,14 +8,14 @@ from itertools import chain
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.errors import UndoRefusedError
-from kingbus.procedures.mistakes.log.found import FoundTransaction, is_in_gtid_set
+from kingbus.procedures.mistakes.log.found import BinlogSearchResult, is_in_gtid_set
 from kingbus.procedures.undo import hazards, rights
 from kingbus.procedures.undo.plans import UndoOptions, UndoPlan
 from kingbus.procedures.undo.reports import UndoReport, format_row_count
 from kingbus.procedures.undo.session import Session
 from kingbus.procedures.undo.table_work import TableUndo
 from kingbus.servers.errors import ServerError
-from kingbus.statements.statement import INSERT, UPDATE
+from kingbus.statements.statement import CHANGE_KIND_UPDATE, INSERT
 from kingbus.texts import escape_and_truncate
 
 
@@ -32,7 +32,7 @@ class UndoSafetyChecks:
         self._report = report
         self._plan = plan
 
-    def check_server(self, found: Sequence[FoundTransaction], executed: GtidSet) -> None:
+    def check_target_server(self, found: Sequence[BinlogSearchResult], executed: GtidSet) -> None:
         session = self._session
         hint = "--target is the server that applications write to"
         for transaction in found:
@@ -59,33 +59,37 @@ class UndoSafetyChecks:
                 session.run("SET SESSION binlog_format = ROW")
             except ServerError as error:
                 if error.is_access_denied:
-                    session.require(rights.SET_BINLOG_FORMAT_PRIVILEGES)
+                    session.require_privileges(rights.SET_BINLOG_FORMAT_PRIVILEGES)
                 error.hint = (
                     f"binlog_format is {format_}, and an undo must set it to ROW for itself"
                 )
                 raise
 
-    def collect_hazards(self) -> Iterable[hazards.Hazard]:
+    def collect_hazards(self) -> Iterable[hazards.UndoHazard]:
         yield from self._plan.ddl_hazards
-        yield from hazards.migration_hazards(self._plan.migrations)
+        yield from hazards.find_data_migration_hazards(self._plan.suspected_migrations)
         unread = (work.logged.unreadable_table_reasons.items() for work in self._plan.tables)
-        yield from hazards.unread_table_hazards(dict(chain.from_iterable(unread)))
+        yield from hazards.find_unreadable_table_hazards(dict(chain.from_iterable(unread)))
         tables = [work.shape.table for work in self._plan.tables]
         for work in self._plan.tables:
             logged = work.logged
-            yield from hazards.cascade_hazards(
+            yield from hazards.find_cascade_hazards(
                 work.shape, logged.use.cascading_kinds, logged.updated, tables
             )
-            yield from hazards.trigger_hazards(work.shape, work.fired, self._plan.shadow_tables)
+            yield from hazards.find_trigger_hazards(
+                work.shape, work.fired, self._plan.shadow_tables
+            )
 
-    def warnings(self) -> Iterable[str]:
+    def collect_warnings(self) -> Iterable[str]:
         report = self._report
         yield from (
             hazard.text
             for hazard in self.collect_hazards()
-            if hazard.option in self._options.accepted_risk_options
+            if hazard.override_option in self._options.accepted_risk_options
         )
-        yield from (it.warning for it in self._plan.migrations if not it.needs_restored_rows)
+        yield from (
+            it.warning for it in self._plan.suspected_migrations if not it.needs_restored_rows
+        )
         yield from self._skipped_check_warnings()
         for work, found in zip(self._plan.tables, report.tables, strict=True):
             if found.insert and (key := work.logged.rows.reused):
@@ -123,9 +127,9 @@ class UndoSafetyChecks:
                 "row that has the same key and values; a dry run without --values-only lists "
                 "such rows"
             )
-        assert self._plan.catalogue is not None
-        if not self._plan.catalogue.grants.has_privilege("SELECT") and any(
-            work.logged.use.kinds != {UPDATE}
+        assert self._plan.schema_reader is not None
+        if not self._plan.schema_reader.grants.has_privilege("SELECT") and any(
+            work.logged.use.row_change_kinds != {CHANGE_KIND_UPDATE}
             or any(
                 work.stage.restores_any_column(work.logged.places.keys() & key)
                 for key in work.shape.unique_keys
@@ -147,11 +151,13 @@ class UndoSafetyChecks:
         )
         changed = {found.table for found in report.tables if found.changed}
         for work in self._plan.tables:
-            work.check(is_proven_undone=is_undone)
-            work.check_parents(changed=changed)
-        report.warnings += self.warnings()
+            work.check_table_is_restorable(is_proven_undone=is_undone)
+            work.check_parent_keys_not_reassigned(changed=changed)
+        report.warnings += self.collect_warnings()
         against = [
-            h for h in self.collect_hazards() if h.option not in options.accepted_risk_options
+            h
+            for h in self.collect_hazards()
+            if h.override_option not in options.accepted_risk_options
         ]
         if report.rows_changed_since_count and not options.skips_changed_rows:
             text = f"{format_row_count(report.rows_changed_since_count)} changed since the mistake"
@@ -160,11 +166,11 @@ class UndoSafetyChecks:
             ):
                 text += f", counting those that {' or '.join(ties)}"
             against.append(
-                hazards.Hazard(
+                hazards.UndoHazard(
                     text, "--skip-changed", "skips the changed rows and undoes the other rows"
                 )
             )
-            if any(work.has_hidden_changes for work in self._plan.tables):
+            if any(work.has_rows_rewritten_later for work in self._plan.tables):
                 against.append(hazards.REWRITTEN_ROWS_HAZARD)
         _refuse_if_hazardous(against)
         self.check_hazards_accepted()
@@ -191,7 +197,11 @@ class UndoSafetyChecks:
         options, warnings = self._options, self._report.warnings
         found = list(self.collect_hazards())
         _refuse_if_hazardous(
-            [hazard for hazard in found if hazard.option not in options.accepted_risk_options]
+            [
+                hazard
+                for hazard in found
+                if hazard.override_option not in options.accepted_risk_options
+            ]
         )
         texts = [hazard.text for hazard in found]
         if doubt := self.describe_rollback_risk():
@@ -202,11 +212,11 @@ class UndoSafetyChecks:
         warnings += [text for text in texts if text not in warnings]
 
     def describe_rollback_risk(self) -> str:
-        assert self._plan.catalogue is not None
+        assert self._plan.schema_reader is not None
         doubts = (
-            self._plan.catalogue.describe_rollback_risk(work.shape.table, work.fired)
+            self._plan.schema_reader.describe_trigger_rollback_risk(work.shape.table, work.fired)
             for work in self._plan.tables
-            if work.triggers_may_write_others
+            if work.triggers_may_write_other_rows
         )
         return next(filter(None, doubts), "")
 
@@ -228,9 +238,11 @@ class UndoSafetyChecks:
                 )
 
 
-def _refuse_if_hazardous(against: Sequence[hazards.Hazard]) -> None:
+def _refuse_if_hazardous(against: Sequence[hazards.UndoHazard]) -> None:
     if against:
         raise UndoRefusedError(
             "; ".join(h.text for h in against),
-            hint="; ".join(dict.fromkeys(f"{h.option} {h.option_effect}" for h in against)),
+            hint="; ".join(
+                dict.fromkeys(f"{h.override_option} {h.option_effect}" for h in against)
+            ),
         )

@@ -9,7 +9,7 @@ but reordering them does.
 from itertools import chain
 
 from kingbus.errors import KingbusError
-from kingbus.procedures.mistakes.columns.ambiguous_values import is_value_ambiguous
+from kingbus.procedures.mistakes.columns.ambiguous_values import value_depends_on_unknown_type
 from kingbus.procedures.mistakes.errors import UndoRefusedError
 from kingbus.procedures.mistakes.log.changes import row_changes_of_event
 from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
@@ -20,10 +20,10 @@ from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.procedures.undo.session import Session
 from kingbus.statements.course import trace_column_changes
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 
 
-def check_former_definitions(
+def check_altered_columns_decodable(
     session: Session,
     shape: TableStructure,
     mistake: UnwantedTransactions,
@@ -40,7 +40,9 @@ def check_former_definitions(
         if mistake.schema_history(table).changes_columns
         else ()
     ):
-        decoder = decoders.decoder_for_table_map(table, runs[0].table_map, runs[0].ddl_position)
+        decoder = decoders.decoder_for_table_map(
+            table, runs[0].table_map_event, runs[0].ddl_position
+        )
         for unknown in decoder.unknown_definitions:
             if (point := unknown.first_altering_step.history_position) not in in_place:
                 in_place[point] = _alter_kept_stored_values(session, shape, mistake, later, point)
@@ -52,7 +54,7 @@ def check_former_definitions(
             ]
         ):
             continue
-        events = decoder.decode_all([event for run in runs for event in run.events])
+        events = decoder.decode_row_events([event for run in runs for event in run.events])
         for before, after in chain.from_iterable(map(row_changes_of_event, events)):
             for unknown in doubts:
                 former, left = (
@@ -63,9 +65,9 @@ def check_former_definitions(
                     not shape.key or unknown.assumed_old_definition.name.lower() in shape.key
                 )
                 needed = (former, left) if finds_row else (former,) if former != left else ()
-                if any(is_value_ambiguous(unknown, value) for value in needed):
+                if any(value_depends_on_unknown_type(unknown, value) for value in needed):
                     hint = "binlog_row_metadata=FULL prevents this for future changes"
-                    if not session.grants().has_privilege("PROCESS"):
+                    if not session.read_grants().has_privilege("PROCESS"):
                         hint += (
                             "; with the PROCESS privilege, InnoDB may show that no value changed"
                         )
@@ -95,7 +97,7 @@ def _alter_kept_stored_values(
         later.is_whole
         and table not in later.unread
         and not course.shadow_table_names
-        and not any(key.may_change_rows for key in shape.foreign_keys_to_parents)
+        and not any(key.may_change_child_rows for key in shape.foreign_keys_to_parents)
         and all(each.old_name and not each.moved_or_dropped_by for each in columns)
         and all(
             run.ddl_position <= point
@@ -110,7 +112,7 @@ def _alter_kept_stored_values(
 
 
 def _table_id_predates_ddl(
-    session: Session, table: Table, timeline: DdlTimeline, point: int
+    session: Session, table: QualifiedTableName, timeline: DdlTimeline, point: int
 ) -> bool:
     """Tell whether InnoDB's table IDs prove that the ALTER TABLE at index `point` of `timeline` did
     not rebuild `table`.
@@ -132,7 +134,7 @@ def _table_id_predates_ddl(
         return False
     if timeline.unseen or (own := ids.get(f"{table.schema}/{table.name}")) is None:
         return False
-    start = timeline.ddl[point].header.timestamp
+    start = timeline.ddl[point].query_event_header.timestamp
     older = session.query_rows(
         "SELECT table_name FROM information_schema.tables"
         " WHERE table_schema = %s AND UNIX_TIMESTAMP(create_time) <= %s",
@@ -142,19 +144,24 @@ def _table_id_predates_ddl(
     # table a new ID. Its creation time cannot show this, because the time has only whole seconds
     # and TRUNCATE does not change it. So collect the recent DDL statements.
     since = [
-        it.statement
+        it.parsed_statement
         for at, it in enumerate(timeline.ddl)
         if at >= point or it.end_timestamp > start
     ]
     return any(
-        not any(each.may_change_table(Table(table.schema, name)) for each in since)
+        not any(each.may_change_table(QualifiedTableName(table.schema, name)) for each in since)
         for (name,) in older
         if ids.get(f"{table.schema}/{name}", 0) > own
     )
 
 
 def _update_time_predates_ddl(
-    session: Session, table: Table, timeline: DdlTimeline, point: int, *, is_untouched: bool
+    session: Session,
+    table: QualifiedTableName,
+    timeline: DdlTimeline,
+    point: int,
+    *,
+    is_untouched: bool,
 ) -> bool:
     """Tell whether the table's UPDATE_TIME is older than the ALTER TABLE at index `point` of
     `timeline`. That proves that the statement did not rebuild the table, because a rebuild resets
@@ -163,7 +170,7 @@ def _update_time_predates_ddl(
     If nothing has written to the table since (`is_untouched`), a time in the same second counts
     too, except on MySQL 5.7, where the rebuild itself sets UPDATE_TIME.
     """
-    header = timeline.ddl[point].header
+    header = timeline.ddl[point].query_event_header
     if session.is_mysql_8:
         session.run("SET information_schema_stats_expiry = 0")
     end = header.timestamp + (

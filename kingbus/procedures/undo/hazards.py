@@ -7,13 +7,19 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.procedures.mistakes.data_migrations import (
-    ACCEPT_DEPENDENT_OPTION,
+    ACCEPT_DEPENDENT_CLI_FLAG,
     SuspectedDataMigration,
 )
 from kingbus.procedures.mistakes.shapes import TableStructure, quote_table_name
 from kingbus.servers.foreign_keys import ForeignKey
-from kingbus.statements.programs import tables_used
-from kingbus.statements.statement import ALL_TABLES, DELETE, UPDATE, Statement, Table
+from kingbus.statements.programs import find_tables_in_program_writes
+from kingbus.statements.statement import (
+    ALL_TABLES,
+    CHANGE_KIND_DELETE,
+    CHANGE_KIND_UPDATE,
+    ParsedBinlogStatement,
+    QualifiedTableName,
+)
 
 RUN_TRIGGERS_OPTION: Final = "--run-triggers"
 ACCEPT_CASCADES_OPTION: Final = "--accept-cascades"
@@ -22,18 +28,19 @@ VALUES_ONLY_OPTION: Final = "--values-only"
 
 
 @dataclass(frozen=True, slots=True)
-class Hazard:
-    """A reason to refuse an undo, unless the operator accepts the risk by passing `option`.
+class UndoHazard:
+    """A reason to refuse an undo, unless the operator accepts the risk by passing
+    `override_option`.
 
     `text` describes the risk, and `option_effect` describes the effect of the option.
     """
 
     text: str
-    option: str
+    override_option: str
     option_effect: str
 
 
-REWRITTEN_ROWS_HAZARD: Final = Hazard(
+REWRITTEN_ROWS_HAZARD: Final = UndoHazard(
     "some of the changed rows look unchanged, and only the log shows that later transactions "
     "wrote them",
     VALUES_ONLY_OPTION,
@@ -41,34 +48,36 @@ REWRITTEN_ROWS_HAZARD: Final = Hazard(
 )
 
 
-def unread_table_hazards(unread: Mapping[Table, str]) -> Iterator[Hazard]:
+def find_unreadable_table_hazards(unread: Mapping[QualifiedTableName, str]) -> Iterator[UndoHazard]:
     """Yield a reason to refuse the undo for each table whose later changes could not be read from
     the binlog. `unread` maps each such table to the cause.
     """
     for table, why in unread.items():
         text = f"later changes of {table} cannot be followed: {why}"
-        yield Hazard(
+        yield UndoHazard(
             text,
             VALUES_ONLY_OPTION,
             "checks only the rows' current values, without looking for later changes in the binlog",
         )
 
 
-def migration_hazards(migrations: Iterable[SuspectedDataMigration]) -> Iterator[Hazard]:
+def find_data_migration_hazards(
+    migrations: Iterable[SuspectedDataMigration],
+) -> Iterator[UndoHazard]:
     """Yield a reason to refuse the undo for each later data migration, such as an UPDATE that
     filled a new column, that ran while the rows to restore were deleted or had wrong values.
     """
     does = "goes on, and saves the keys of the rows that need the backfill again"
     yield from (
-        Hazard(it.description, ACCEPT_DEPENDENT_OPTION, does)
+        UndoHazard(it.description, ACCEPT_DEPENDENT_CLI_FLAG, does)
         for it in migrations
         if it.needs_restored_rows
     )
 
 
-def trigger_hazards(
-    shape: TableStructure, kinds: Collection[str], shadows: Collection[Table] = ()
-) -> Iterator[Hazard]:
+def find_trigger_hazards(
+    shape: TableStructure, kinds: Collection[str], shadows: Collection[QualifiedTableName] = ()
+) -> Iterator[UndoHazard]:
     """Yield a reason to refuse the undo for each trigger that the undo's statements (`kinds`:
     insert, update or delete) would fire and that may change other rows.
 
@@ -79,16 +88,24 @@ def trigger_hazards(
     if kinds and not shape.are_triggers_visible:
         grant = f"GRANT TRIGGER ON {quote_table_name(shape.table)}"
         text = f"this user cannot see whether {shape.table} has triggers, which takes {grant}"
-        yield Hazard(text, RUN_TRIGGERS_OPTION, does)
+        yield UndoHazard(text, RUN_TRIGGERS_OPTION, does)
     for trigger in shape.triggers:
-        used = None if trigger.is_opaque else tables_used(trigger.body, shape.table.schema)
-        if trigger.kind in kinds and trigger.may_write and not (used and used <= set(shadows)):
+        used = (
+            None
+            if trigger.uses_oracle_sql_mode
+            else find_tables_in_program_writes(trigger.body, shape.table.schema)
+        )
+        if (
+            trigger.kind in kinds
+            and trigger.may_write_other_rows
+            and not (used and used <= set(shadows))
+        ):
             text = f"trigger {trigger.name} on {shape.table} would run, and may change other rows"
             text += f" in {', '.join(sorted(map(str, used)))}" if used else ""
-            yield Hazard(text, RUN_TRIGGERS_OPTION, does)
+            yield UndoHazard(text, RUN_TRIGGERS_OPTION, does)
 
 
-def keys_cascading_update(
+def find_on_update_cascade_keys(
     shape: TableStructure, kinds: Collection[str], updated: Collection[str]
 ) -> list[ForeignKey]:
     """Return the foreign keys whose ON UPDATE action was triggered by updating the columns
@@ -97,16 +114,18 @@ def keys_cascading_update(
     return [
         key
         for key in shape.foreign_keys_from_children
-        if UPDATE in kinds and key.on_update and set(key.referenced_columns) & set(updated)
+        if CHANGE_KIND_UPDATE in kinds
+        and key.on_update_rule
+        and set(key.referenced_columns) & set(updated)
     ]
 
 
-def cascade_hazards(
+def find_cascade_hazards(
     shape: TableStructure,
     kinds: Collection[str],
     updated: Mapping[str, bool],
-    tables: Collection[Table],
-) -> Iterator[Hazard]:
+    tables: Collection[QualifiedTableName],
+) -> Iterator[UndoHazard]:
     """Yield a reason to refuse the undo for each foreign key through which the transactions to undo
     may have cascaded. Cascaded changes are not in the binlog, so the undo cannot restore them.
 
@@ -114,28 +133,38 @@ def cascade_hazards(
     tables that the transactions changed. A cascaded update is harmless if each child row still has
     exactly one parent and is not itself restored, because the undo then cascades too.
     """
-    lossy = [key for key in shape.foreign_keys_from_children if DELETE in kinds and key.on_delete]
-    for key in keys_cascading_update(shape, kinds, updated):
+    lossy = [
+        key
+        for key in shape.foreign_keys_from_children
+        if CHANGE_KIND_DELETE in kinds and key.on_delete_rule
+    ]
+    for key in find_on_update_cascade_keys(shape, kinds, updated):
         is_unique = any(set(unique) <= set(key.referenced_columns) for unique in shape.unique_keys)
         if not is_unique or any(map(updated.get, key.referenced_columns)):
             lossy.append(key)
         reached = _find_cascading_foreign_keys(key, shape.descendant_foreign_keys)
-        lossy += [link for link in reached if link.on_update != "CASCADE" or link.child in tables]
+        lossy += [
+            link
+            for link in reached
+            if link.on_update_rule != "CASCADE" or link.child_table in tables
+        ]
     for key in dict.fromkeys(lossy):
         yield _make_cascade_hazard(
-            f"{key} may have changed rows of {key.child} that are not in the log"
+            f"{key} may have changed rows of {key.child_table} that are not in the log"
         )
 
 
-def dropped_key_hazards(
-    gtid: str, statement: Statement, schemas: Collection[str]
-) -> Iterator[Hazard]:
+def find_dropped_foreign_key_hazards(
+    gtid: str, statement: ParsedBinlogStatement, schemas: Collection[str]
+) -> Iterator[UndoHazard]:
     """Yield a reason to refuse the undo if a later DDL statement may have dropped a foreign key in
     one of `schemas`, the schemas in which the transactions to undo deleted rows.
 
     The dropped key may have cascaded that DELETE to rows that are not in the binlog.
     """
-    is_near = any(statement.may_change_table(Table(schema, ALL_TABLES)) for schema in schemas)
+    is_near = any(
+        statement.may_change_table(QualifiedTableName(schema, ALL_TABLES)) for schema in schemas
+    )
     if is_near and statement.may_drop_constraint:
         tables = ", ".join(map(str, statement.tables)) or "a table"
         yield _make_cascade_hazard(
@@ -144,15 +173,15 @@ def dropped_key_hazards(
         )
 
 
-def replaced_table_hazard(table: Table) -> Hazard:
+def make_replaced_table_hazard(table: QualifiedTableName) -> UndoHazard:
     return _make_cascade_hazard(
         f"{table} was replaced since the transactions to undo, and its former foreign keys may "
         "have cascaded them to rows that are not in the log"
     )
 
 
-def _make_cascade_hazard(text: str) -> Hazard:
-    return Hazard(
+def _make_cascade_hazard(text: str) -> UndoHazard:
+    return UndoHazard(
         text,
         ACCEPT_CASCADES_OPTION,
         "undoes only the row changes that are in the binlog, without those of cascades",
@@ -168,8 +197,8 @@ def _find_cascading_foreign_keys(
     reached: list[ForeignKey] = []
     ahead = [first]
     while ahead:
-        if (key := ahead.pop()).on_update and key not in reached:
+        if (key := ahead.pop()).on_update_rule and key not in reached:
             reached.append(key)
-            below = (link for link in keys if link.parent == key.child)
+            below = (link for link in keys if link.parent_table == key.child_table)
             ahead += [link for link in below if set(link.referenced_columns) & set(key.columns)]
     return reached

@@ -10,7 +10,7 @@ from kingbus.procedures.mistakes.selection import TransactionSelection
 from kingbus.procedures.mistakes.shapes import SchemaReader, TableStructure
 from kingbus.procedures.undo import hazards
 from kingbus.procedures.undo.table_work import TableUndo
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,7 +22,7 @@ class UndoOptions:
     each table.
     """
 
-    selection: TransactionSelection
+    transaction_selection: TransactionSelection
     applies_changes: bool
     skips_changed_rows: bool
     accepted_risk_options: frozenset[str]
@@ -47,20 +47,20 @@ class UndoPlan:
     """Whether the binlog proves that no earlier undo has reverted the selected transactions."""
     undoes_latest_transactions: bool = False
     """Whether the transactions to undo are the last that the server has executed."""
-    ddl_hazards: list[hazards.Hazard] = field(default_factory=list)
-    migrations: list[SuspectedDataMigration] = field(default_factory=list)
-    shadow_tables: set[Table] = field(default_factory=set)
+    ddl_hazards: list[hazards.UndoHazard] = field(default_factory=list)
+    suspected_migrations: list[SuspectedDataMigration] = field(default_factory=list)
+    shadow_tables: set[QualifiedTableName] = field(default_factory=set)
     """The temporary copies that running online schema changes, such as gh-ost, are making of the
     tables affected by the undo.
     """
-    originals: dict[Table, list[TableStructure]] = field(default_factory=dict)
+    originals: dict[QualifiedTableName, list[TableStructure]] = field(default_factory=dict)
     """Maps each table that the transactions to undo may have been filling as a copy of another
     table to the definitions of the possible original tables.
     """
-    catalogue: SchemaReader | None = None
-    is_written_since: Callable[[Table], bool] = lambda _: False
+    schema_reader: SchemaReader | None = None
+    is_table_written_later: Callable[[QualifiedTableName], bool] = lambda _: False
 
     @property
     def triggers_may_write_rows(self) -> bool:
         """Whether triggers may change other rows during the undo."""
-        return any(work.triggers_may_write_others for work in self.tables)
+        return any(work.triggers_may_write_other_rows for work in self.tables)

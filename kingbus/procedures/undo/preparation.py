@@ -10,41 +10,41 @@ from kingbus.binlog.header import EventHeader
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.data_migrations import DataMigrationFinder
 from kingbus.procedures.mistakes.errors import UndoRefusedError
-from kingbus.procedures.mistakes.history import RelayLogClient, format_table_patterns
+from kingbus.procedures.mistakes.history import StoredBinlogApiClient, format_table_search_parameter
 from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
 from kingbus.procedures.mistakes.log.former_keys import (
-    drops_no_cascading_key,
-    find_replaced_tables,
-    foreign_keys_added_after,
-    had_no_cascading_key,
+    ddl_drops_no_cascading_foreign_key,
+    find_tables_replaced_by_rename,
+    had_no_cascading_foreign_key,
     may_have_had_foreign_key,
+    were_foreign_keys_added_after,
 )
 from kingbus.procedures.mistakes.log.found import (
-    FoundTransaction,
+    BinlogSearchResult,
     gtid_set_of_transactions,
     transaction_time,
 )
 from kingbus.procedures.mistakes.log.later_log import LaterChangeCollector
 from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
-from kingbus.procedures.mistakes.log.needed_columns import skip_uncertain_columns
+from kingbus.procedures.mistakes.log.needed_columns import skip_undecodable_altered_columns
 from kingbus.procedures.mistakes.migrations import read_ddl_timeline
 from kingbus.procedures.mistakes.shapes import SchemaReader, TableStructure, quote_table_name
-from kingbus.procedures.progress import ProgressBarUpdate, begin_phase
+from kingbus.procedures.progress import ProgressBarUpdate, begin_progress_bar_phase
 from kingbus.procedures.undo import hazards, rights, triggers
 from kingbus.procedures.undo.checks import UndoSafetyChecks
-from kingbus.procedures.undo.former_definitions import check_former_definitions
+from kingbus.procedures.undo.former_definitions import check_altered_columns_decodable
 from kingbus.procedures.undo.plans import UndoOptions, UndoPlan
 from kingbus.procedures.undo.reports import UndoReport
-from kingbus.procedures.undo.rotations import check_table_rotation
+from kingbus.procedures.undo.rotations import check_renamed_table_not_copied
 from kingbus.procedures.undo.session import Session
-from kingbus.procedures.undo.shadow_tables import ShadowTables
-from kingbus.procedures.undo.swaps import check_swapped_table_copies
+from kingbus.procedures.undo.shadow_tables import ShadowTableDetector
+from kingbus.procedures.undo.swaps import check_online_schema_change_copies
 from kingbus.procedures.undo.table_work import TableUndo
-from kingbus.procedures.undo.unknown_copies import find_original_tables
+from kingbus.procedures.undo.unknown_copies import find_originals_of_table_copies
 from kingbus.rows.definitions import ColumnDefinition
 from kingbus.rows.errors import NotReproducibleInSqlError
-from kingbus.statements.statement import DELETE, INSERT, Table
+from kingbus.statements.statement import CHANGE_KIND_DELETE, INSERT, QualifiedTableName
 from kingbus.texts import escape_and_truncate
 
 
@@ -62,7 +62,9 @@ class UndoPlanner:
         self._plan = plan
         self._checks = UndoSafetyChecks(session, options, report, plan)
 
-    def prepare(self, history: RelayLogClient, file: IO[bytes], bar: ProgressBarUpdate) -> None:
+    def build_plan_from_relay(
+        self, history: StoredBinlogApiClient, file: IO[bytes], bar: ProgressBarUpdate
+    ) -> None:
         """Download the transactions to undo, and the later changes to their tables, from the relay
         into the temporary `file`. Then read the tables' definitions from the server, and fill in
         the undo's plan.
@@ -71,11 +73,11 @@ class UndoPlanner:
         executed = session.read_executed_gtids()
         lacking = history.wait_and_get_missing_gtids(executed, is_mariadb=session.is_mariadb)
         selected = history.find_selected_transactions(
-            self._options.selection, report.selection, lacking
+            self._options.transaction_selection, report.selection, lacking
         )
         found = {transaction["gtid"]: transaction for transaction in selected}
         report.gtids = list(reversed(found))
-        self._checks.check_server(list(found.values()), executed)
+        self._checks.check_target_server(list(found.values()), executed)
         ignores_case = bool(session.query_rows("SELECT @@lower_case_table_names")[0][0])
         timeline = read_ddl_timeline(
             history, selected, report.selection.tables, executed, ignores_case=ignores_case
@@ -83,21 +85,21 @@ class UndoPlanner:
         mistake = UnwantedTransactions(file, timeline)
         size = sum(transaction["size"] for transaction in found.values())
         history.stream_transactions(
-            list(found.values()), mistake, begin_phase(bar, "reading the log", size)
+            list(found.values()), mistake, begin_progress_bar_phase(bar, "reading the log", size)
         )
         self._plan.undo_event_bytes = mistake.spool.size
         self._check_transactions_have_rows(found, mistake)
         catalogue = SchemaReader(
-            session.query_rows, session.grants(), is_mariadb=session.is_mariadb
+            session.query_rows, session.read_grants(), is_mariadb=session.is_mariadb
         )
-        shadow_tables = ShadowTables(mistake, catalogue, session.query_rows)
+        shadow_tables = ShadowTableDetector(mistake, catalogue, session.query_rows)
         report.notes += shadow_tables.exclude_shadow_tables()
         self._plan.shadow_tables = shadow_tables.shadows
-        self._check_later_ddl(mistake)
+        self._check_later_ddl_kept_rows(mistake)
         # Read the table definitions now, before the final binlog search for DDL. They are read
         # again once the tables are locked, so that no concurrent ALTER TABLE goes unnoticed.
-        shapes = self._read_definitions(catalogue, list(mistake.uses))
-        journals = triggers.find_ledger_tables(shapes, mistake.uses)
+        shapes = self._read_undoable_table_definitions(catalogue, list(mistake.uses))
+        journals = triggers.find_trigger_audit_tables(shapes, mistake.uses)
         report.warnings += [
             f"the rows that the mistake added to {table} stay, since triggers add the opposite "
             "ones: check that its sums are as before the mistake"
@@ -105,8 +107,8 @@ class UndoPlanner:
         ]
         shapes = [shape for shape in shapes if shape.table not in journals]
         mistake.uses = {table: use for table, use in mistake.uses.items() if table not in journals}
-        if "connection" not in self._options.selection.conditions:
-            self._plan.originals = find_original_tables(
+        if "connection" not in self._options.transaction_selection.search_conditions:
+            self._plan.originals = find_originals_of_table_copies(
                 mistake, shapes, catalogue, session.query_rows
             )
         searched, executed = executed, session.read_executed_gtids()
@@ -114,7 +116,7 @@ class UndoPlanner:
             executed, is_mariadb=session.is_mariadb
         )
         _check_no_recent_ddl(history, executed.subtract(searched), shapes)
-        self._check_former_foreign_keys(mistake, shapes, catalogue)
+        self._record_dropped_key_hazards(mistake, shapes, catalogue)
         unseen = timeline.unseen
         if lacking or unseen:
             unseen = unseen or f"the relay lacks {escape_and_truncate(str(lacking), 200)}"
@@ -127,16 +129,16 @@ class UndoPlanner:
         others = executed.subtract(gtid_set_of_transactions(selected))
         if hazards.VALUES_ONLY_OPTION not in self._options.accepted_risk_options:
             history.stream_later_transactions(found[report.gtids[-1]], later, bar)
-            self._plan.is_written_since = lambda table: any(
+            self._plan.is_table_written_later = lambda table: any(
                 history.iter_transactions_after(
-                    selected[0], others, page=1, table=format_table_patterns([table])
+                    selected[0], others, page=1, table=format_table_search_parameter([table])
                 )
             )
-            later.check_indirect_writes(catalogue)
+            later.mark_indirectly_written_tables(catalogue)
             later.is_whole = not unseen
             later.unread |= dict(_find_altered_parent_tables(shapes, mistake))
         self._plan.total_event_bytes = mistake.spool.size
-        self._plan.was_never_undone = later.proves_no_earlier_undo
+        self._plan.was_never_undone = later.is_certain_no_undo_ran_before
         for table, use in mistake.uses.items():
             first, steps = (
                 found[use.gtids[0]],
@@ -155,17 +157,17 @@ class UndoPlanner:
                 self._report_unlogged_ddl(table, first, stamp, history, is_log_whole=not unseen)
         decoders = self._add_tables_to_plan(catalogue, shapes, mistake, later)
         for shape in shapes:
-            report.warnings += check_table_rotation(
+            report.warnings += check_renamed_table_not_copied(
                 session, catalogue, shape, mistake.schema_history(shape.table)
             )
-            check_former_definitions(session, shape, mistake, later, decoders)
-        self._find_migrations(history, decoders, found, others)
+            check_altered_columns_decodable(session, shape, mistake, later, decoders)
+        self._find_later_data_migrations(history, decoders, found, others)
 
-    def _find_migrations(
+    def _find_later_data_migrations(
         self,
-        history: RelayLogClient,
+        history: StoredBinlogApiClient,
         decoders: RowDecoderCache,
-        found: Mapping[str, FoundTransaction],
+        found: Mapping[str, BinlogSearchResult],
         others: GtidSet,
     ) -> None:
         """Find the data migrations and online schema changes that processed the affected tables
@@ -175,8 +177,10 @@ class UndoPlanner:
         timeline, session = decoders.timeline, self._session
         columns = {work.shape.table: work.shape.columns for work in self._plan.tables}
 
-        def columns_of(hit: FoundTransaction, logged: Table, table_map: bytes) -> Sequence[str]:
-            point = timeline.ddl_position_of(hit)
+        def columns_of(
+            hit: BinlogSearchResult, logged: QualifiedTableName, table_map: bytes
+        ) -> Sequence[str]:
+            point = timeline.count_ddl_before_transaction(hit)
             table = timeline.current_table_name(logged, point) or logged
             names = [each.name.lower() for each in columns[table]]
             try:
@@ -198,21 +202,23 @@ class UndoPlanner:
         for logged in (work.logged for work in self._plan.tables):
             # Search for later data migrations only if the undo restores rows. If it merely deletes
             # inserted rows, no migration can have missed them.
-            if logged.use.kinds != {INSERT}:
-                self._plan.migrations += finder.find(logged.course, found[logged.use.gtids[0]])
-                self._plan.migrations += check_swapped_table_copies(
+            if logged.use.row_change_kinds != {INSERT}:
+                self._plan.suspected_migrations += finder.find_later_migrations_of_table(
+                    logged.course, found[logged.use.gtids[0]]
+                )
+                self._plan.suspected_migrations += check_online_schema_change_copies(
                     history, session, logged, decoders, others
                 )
 
-    def prepare_last_transactions(self, mistake: UnwantedTransactions) -> None:
+    def plan_unreplicated_undo(self, mistake: UnwantedTransactions) -> None:
         """Prepare to undo a former source's last transactions (`mistake`), which never reached the
         relay and were read from that server's own binlog.
         """
         session = self._session
         catalogue = SchemaReader(
-            session.query_rows, session.grants(), is_mariadb=session.is_mariadb
+            session.query_rows, session.read_grants(), is_mariadb=session.is_mariadb
         )
-        shapes = self._read_definitions(catalogue, list(mistake.uses))
+        shapes = self._read_undoable_table_definitions(catalogue, list(mistake.uses))
         later = LaterChangeCollector(
             mistake, (key for shape in shapes for key in shape.foreign_keys_to_parents)
         )
@@ -228,14 +234,14 @@ class UndoPlanner:
         later: LaterChangeCollector,
     ) -> RowDecoderCache:
         session, report = self._session, self._report
-        self._plan.catalogue = catalogue
+        self._plan.schema_reader = catalogue
         decoders = RowDecoderCache(
             _read_columns_by_table(catalogue, shapes, later),
             mistake.timeline,
             is_mariadb=session.is_mariadb,
         )
         for shape in shapes:
-            skip_uncertain_columns(mistake, shape, decoders)
+            skip_undecodable_altered_columns(mistake, shape, decoders)
         for number, shape in enumerate(reversed(shapes)):
             logged = TableChangeDecoder(
                 mistake, later, shape, decoders, session.query_rows, self._options.limit
@@ -252,10 +258,10 @@ class UndoPlanner:
             for shape in shapes
             for key in (*shape.foreign_keys_from_children, *shape.foreign_keys_to_parents)
         )
-        report.cascades = sorted({str(key) for key in keys if key.may_change_rows})
+        report.cascades = sorted({str(key) for key in keys if key.may_change_child_rows})
         return decoders
 
-    def _check_later_ddl(self, mistake: UnwantedTransactions) -> None:
+    def _check_later_ddl_kept_rows(self, mistake: UnwantedTransactions) -> None:
         """Raise UndoRefusedError if a later DDL statement, such as TRUNCATE, may have changed the
         rows of a table that the undo must restore.
         """
@@ -264,7 +270,7 @@ class UndoPlanner:
                 if doubts := mistake.timeline.schema_history(name, point).row_change_reasons:
                     raise UndoRefusedError(f"{name} {doubts[0]}")
 
-    def _check_former_foreign_keys(
+    def _record_dropped_key_hazards(
         self,
         mistake: UnwantedTransactions,
         shapes: Sequence[TableStructure],
@@ -277,7 +283,11 @@ class UndoPlanner:
         such a cascade.
         """
         timeline = mistake.timeline
-        uses = {table: use for table, use in mistake.uses.items() if DELETE in use.cascading_kinds}
+        uses = {
+            table: use
+            for table, use in mistake.uses.items()
+            if CHANGE_KIND_DELETE in use.cascading_kinds
+        }
         names = {
             name
             for table, use in uses.items()
@@ -285,7 +295,7 @@ class UndoPlanner:
         }
         schemas = {name.schema for name in names}
 
-        def may_be_child(table: Table | None) -> bool:
+        def may_be_child(table: QualifiedTableName | None) -> bool:
             return table is None or any(
                 may_have_had_foreign_key(timeline, catalogue, table, shape)
                 for shape in shapes
@@ -293,34 +303,40 @@ class UndoPlanner:
             )
 
         for point, ddl in enumerate(timeline.ddl[timeline.start :], timeline.start):
-            found = list(hazards.dropped_key_hazards(ddl.gtid, ddl.statement, schemas))
-            if found and not drops_no_cascading_key(timeline, point, names):
-                tables = () if ddl.statement.has_unknown_tables else ddl.statement.tables
+            found = list(
+                hazards.find_dropped_foreign_key_hazards(ddl.gtid, ddl.parsed_statement, schemas)
+            )
+            if found and not ddl_drops_no_cascading_foreign_key(timeline, point, names):
+                tables = (
+                    ()
+                    if ddl.parsed_statement.may_change_unlisted_tables
+                    else ddl.parsed_statement.tables
+                )
                 if not tables or any(
                     may_be_child(timeline.current_table_name(it, point)) for it in tables
                 ):
                     self._plan.ddl_hazards += found
         self._plan.ddl_hazards += [
-            hazards.replaced_table_hazard(table)
-            for table in find_replaced_tables(timeline)
+            hazards.make_replaced_table_hazard(table)
+            for table in find_tables_replaced_by_rename(timeline)
             if table.schema in schemas
-            and not had_no_cascading_key(timeline, table, timeline.start, names)
+            and not had_no_cascading_foreign_key(timeline, table, timeline.start, names)
             and may_be_child(table)
         ]
         for shape in shapes:
             keys, use = (
-                [key for key in shape.foreign_keys_from_children if key.on_delete],
+                [key for key in shape.foreign_keys_from_children if key.on_delete_rule],
                 uses.get(shape.table),
             )
             if (
                 keys
                 and use
-                and foreign_keys_added_after(timeline, max(use.names_by_ddl_position), keys)
+                and were_foreign_keys_added_after(timeline, max(use.names_by_ddl_position), keys)
             ):
-                use.cascading_kinds.remove(DELETE)
+                use.cascading_kinds.remove(CHANGE_KIND_DELETE)
 
-    def _read_definitions(
-        self, catalogue: SchemaReader, tables: Sequence[Table]
+    def _read_undoable_table_definitions(
+        self, catalogue: SchemaReader, tables: Sequence[QualifiedTableName]
     ) -> list[TableStructure]:
         """Read the definitions of the `tables` to undo, omitting MariaDB sequences, and check that
         the MySQL user has the privileges to change those tables.
@@ -330,13 +346,15 @@ class UndoPlanner:
         except KingbusError:
             # Check the privileges before passing the error on, because a table that seems to be
             # missing may only be hidden from this user.
-            self._session.require(rights.REQUIRED_UNDO_PRIVILEGES, tables)
+            self._session.require_privileges(rights.REQUIRED_UNDO_PRIVILEGES, tables)
             raise
-        self._session.require(rights.REQUIRED_UNDO_PRIVILEGES, [shape.table for shape in shapes])
+        self._session.require_privileges(
+            rights.REQUIRED_UNDO_PRIVILEGES, [shape.table for shape in shapes]
+        )
         return shapes
 
     def _check_transactions_have_rows(
-        self, found: Mapping[str, FoundTransaction], mistake: UnwantedTransactions
+        self, found: Mapping[str, BinlogSearchResult], mistake: UnwantedTransactions
     ) -> None:
         with_rows = {gtid for use in mistake.uses.values() for gtid in use.gtids}
         if empty := [gtid for gtid in found if gtid not in with_rows]:
@@ -346,7 +364,7 @@ class UndoPlanner:
                 raise KingbusError(text, hint=hint)
             self._report.warnings.append(f"{text} ({hint})")
 
-    def _is_table_created_after(self, table: Table, moment: float) -> bool:
+    def _is_table_created_after(self, table: QualifiedTableName, moment: float) -> bool:
         """Tell whether information_schema shows that the table was created or rebuilt after the
         Unix time `moment`.
 
@@ -362,10 +380,10 @@ class UndoPlanner:
 
     def _report_unlogged_ddl(
         self,
-        table: Table,
-        first: FoundTransaction,
+        table: QualifiedTableName,
+        first: BinlogSearchResult,
         stamp: int,
-        history: RelayLogClient,
+        history: StoredBinlogApiClient,
         *,
         is_log_whole: bool,
     ) -> None:
@@ -390,12 +408,12 @@ class UndoPlanner:
         else:
             does = "goes on, if you know that its columns and their order are the same"
             self._plan.ddl_hazards.append(
-                hazards.Hazard(text, hazards.ASSUME_UNALTERED_OPTION, does)
+                hazards.UndoHazard(text, hazards.ASSUME_UNALTERED_OPTION, does)
             )
 
 
 def _check_no_recent_ddl(
-    history: RelayLogClient, newest: GtidSet, shapes: Sequence[TableStructure]
+    history: StoredBinlogApiClient, newest: GtidSet, shapes: Sequence[TableStructure]
 ) -> None:
     """Raise KingbusError if the transactions `newest`, which committed while the undo was being
     prepared, have altered a table to undo or one of its parent tables.
@@ -404,12 +422,12 @@ def _check_no_recent_ddl(
     earlier.
     """
     tables = {shape.table for shape in shapes}
-    tables.update(key.parent for shape in shapes for key in shape.foreign_keys_to_parents)
+    tables.update(key.parent_table for shape in shapes for key in shape.foreign_keys_to_parents)
     for ddl in history.read_ddl_statements(
         history.find_ddl_in_gtid_set(newest), {each.schema for each in tables}
     ):
-        statement = ddl.statement
-        if statement.may_drop_constraint or any(map(statement.may_alter, tables)):
+        statement = ddl.parsed_statement
+        if statement.may_drop_constraint or any(map(statement.may_run_ddl_on_table, tables)):
             raise KingbusError(
                 f"a table was altered a moment ago: {escape_and_truncate(statement.text, 120)}",
                 hint="repeat the command",
@@ -418,24 +436,24 @@ def _check_no_recent_ddl(
 
 def _find_altered_parent_tables(
     shapes: Iterable[TableStructure], mistake: UnwantedTransactions
-) -> Iterator[tuple[Table, str]]:
+) -> Iterator[tuple[QualifiedTableName, str]]:
     """Yield the foreign key parent tables of the tables to undo that later DDL has created or may
     have changed without row events, each with the reason. The undo cannot track the keys of such
     parents.
     """
     timeline = mistake.timeline
     for key in (key for shape in shapes for key in shape.foreign_keys_to_parents):
-        point = mistake.uses[key.child].first_ddl_position
-        name = timeline.former_table_name(key.parent, point)
+        point = mistake.uses[key.child_table].first_ddl_position
+        name = timeline.former_table_name(key.parent_table, point)
         if name is None:
-            yield key.parent, "the table was created after the transactions to undo"
+            yield key.parent_table, "the table was created after the transactions to undo"
         elif doubts := timeline.schema_history(name, point).row_change_reasons:
-            yield key.parent, f"it {doubts[0]}"
+            yield key.parent_table, f"it {doubts[0]}"
 
 
 def _read_columns_by_table(
     catalogue: SchemaReader, shapes: Iterable[TableStructure], later: LaterChangeCollector
-) -> dict[Table, Sequence[ColumnDefinition]]:
+) -> dict[QualifiedTableName, Sequence[ColumnDefinition]]:
     """Return the column definitions of the tables to undo, and of their parent tables whose rows
     later transactions have changed.
     """

@@ -14,19 +14,24 @@ from typing import Any, Final
 
 from kingbus.procedures.mistakes.errors import UndoRefusedError
 from kingbus.procedures.mistakes.shapes import quote_qualified_name, quote_table_name
-from kingbus.procedures.undo.hazards import keys_cascading_update
+from kingbus.procedures.undo.hazards import find_on_update_cascade_keys
 from kingbus.procedures.undo.reports import format_row_count
 from kingbus.procedures.undo.session import Session
 from kingbus.procedures.undo.stages import (
     SET_SERVER_TIME_ZONE_SQL,
     SET_UTC_TIME_ZONE_SQL,
-    SkipReason,
+    RowSkipReason,
     columns_equal_values_sql,
 )
 from kingbus.procedures.undo.table_work import TableUndo
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.foreign_keys import ForeignKey
-from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
+from kingbus.statements.statement import (
+    CHANGE_KIND_DELETE,
+    CHANGE_KIND_UPDATE,
+    INSERT,
+    QualifiedTableName,
+)
 
 _CHECK_VIOLATED_ERROR_CODE: Final = 3819
 _CHECK_CONSTRAINT_PATTERN: Final = re.compile(r"(?m)^  CONSTRAINT `(.*?)` CHECK (.*?),?$")
@@ -43,13 +48,14 @@ class DryRunConstraintChecker:
     def __init__(self, session: Session, tables: Sequence[TableUndo], generation: int) -> None:
         self.unchecked: list[str] = []
         """Descriptions of the constraints and triggers that a dry run cannot check, and that only
-        the real undo will test. `check` fills this list for the dry run's report.
+        the real undo will test. `check_no_constraint_violated` fills this list for the dry run's
+        report.
         """
         self._session = session
         self._generation = generation
         self._works = {work.shape.table: work for work in tables if work.planned}
         self._fired = [t for work in tables for t in work.shape.triggers if t.kind in work.fired]
-        self._balances: dict[tuple[Table, Sequence[str], bool], str] = {}
+        self._balances: dict[tuple[QualifiedTableName, Sequence[str], bool], str] = {}
         self._broken = ""
 
     def skip_foreign_key_conflicts(self) -> bool:
@@ -62,8 +68,8 @@ class DryRunConstraintChecker:
         # to them. Keeping those parents may mean that restored child rows are not orphaned after
         # all.
         for mark, find in (
-            (SkipReason.NEEDED, self._rows_with_children),
-            (SkipReason.ORPHANED, self._rows_without_parent),
+            (RowSkipReason.NEEDED, self._find_rows_with_children),
+            (RowSkipReason.ORPHANED, self._find_rows_without_parent),
         ):
             tied = {work: set(find(work)) for work in self._works.values()}
             if any(tied.values()):
@@ -72,7 +78,7 @@ class DryRunConstraintChecker:
                 return True
         return False
 
-    def check(self) -> None:
+    def check_no_constraint_violated(self) -> None:
         """Raise UndoRefusedError if the undo would violate a constraint.
 
         Call this method once `skip_foreign_key_conflicts` has returned False.
@@ -90,7 +96,7 @@ class DryRunConstraintChecker:
                     f"what the triggers of {table} do, if it has any; this database user cannot "
                     "see triggers"
                 )
-            if work.planned.keys() & {INSERT, UPDATE}:
+            if work.planned.keys() & {INSERT, CHANGE_KIND_UPDATE}:
                 self._validate_restored_rows(work)
                 self.unchecked += [
                     f"whether other rows of {table} have the same values in unique key {name}"
@@ -124,7 +130,7 @@ class DryRunConstraintChecker:
         # After a constraint error, retry without the rows that applications wrote during the dry
         # run. Each statement reads its own snapshot, so the conflicting values may never have
         # existed at the same time.
-        if error and (count := work.drop_rows_written_meanwhile()):
+        if error and (count := work.skip_concurrently_written_rows()):
             self.unchecked.append(
                 f"the constraints of {table} for {format_row_count(count)} that other sessions "
                 "wrote during the dry run"
@@ -160,23 +166,24 @@ class DryRunConstraintChecker:
             condition: name for name, condition in _CHECK_CONSTRAINT_PATTERN.findall(definition)
         }
 
-    def _rows_with_children(self, work: TableUndo) -> Iterator[int]:
-        cascading = keys_cascading_update(
+    def _find_rows_with_children(self, work: TableUndo) -> Iterator[int]:
+        cascading = find_on_update_cascade_keys(
             work.shape, work.logged.use.cascading_kinds, work.logged.updated
         )
         for key in work.shape.foreign_keys_from_children:
             if not (
-                DELETE in work.planned or work.stage.restores_any_column(key.referenced_columns)
+                CHANGE_KIND_DELETE in work.planned
+                or work.stage.restores_any_column(key.referenced_columns)
             ):
                 continue
             # Find out whether a trigger may satisfy the foreign key, by deleting the child rows or
             # by assigning them to another parent row.
             is_mended = any(
-                t.deletes_from_table(key.child)
-                or (t.may_write_to(key.child) and not t.inserts_into_table(key.child))
+                t.deletes_from_table(key.child_table)
+                or (t.may_write_to(key.child_table) and not t.inserts_into_table(key.child_table))
                 for t in self._fired
             )
-            if not self._can_check_key(key, is_mended=is_mended):
+            if not self._can_predict_key_violations(key, is_mended=is_mended):
                 continue
             values = work.stage.qualify_column_names("h", key.referenced_columns)
             condition = (
@@ -184,30 +191,30 @@ class DryRunConstraintChecker:
                 f"{self._count_child_rows_sql(key, values)} > 0"
             )
             if key in cascading:
-                condition += f" AND p.kind = '{DELETE}'"
+                condition += f" AND p.kind = '{CHANGE_KIND_DELETE}'"
             for number, kind, row in self._query_child_rows_with_timeout(
                 work, key, work.stage.select_current_keys_sql(condition)
             ):
-                if work.shape.key and kind.decode() == DELETE:
+                if work.shape.key and kind.decode() == CHANGE_KIND_DELETE:
                     yield number
                 else:
                     self._record_violation(
-                        key.parent,
+                        key.parent_table,
                         row,
                         "is referred to by rows that stay after the undo, which would "
                         f"violate the foreign key: {key}",
                     )
 
-    def _rows_without_parent(self, work: TableUndo) -> Iterator[int]:
+    def _find_rows_without_parent(self, work: TableUndo) -> Iterator[int]:
         for key in work.shape.foreign_keys_to_parents:
-            is_mended = any(t.inserts_into_table(key.parent) for t in self._fired) or any(
-                key.parent == link.child
+            is_mended = any(t.inserts_into_table(key.parent_table) for t in self._fired) or any(
+                key.parent_table == link.child_table
                 for other in self._works.values()
-                for link in keys_cascading_update(
+                for link in find_on_update_cascade_keys(
                     other.shape, other.logged.use.cascading_kinds, other.logged.updated
                 )
             )
-            if not self._can_check_key(key, is_mended=is_mended):
+            if not self._can_predict_key_violations(key, is_mended=is_mended):
                 continue
             parents = self._count_parent_rows_sql(
                 key, work.stage.qualify_column_names("w", key.columns)
@@ -219,7 +226,7 @@ class DryRunConstraintChecker:
                     yield number
                 else:
                     self._record_violation(
-                        key.child,
+                        key.child_table,
                         row,
                         f"would refer to a row that is gone, if the undo restored it: {key}",
                     )
@@ -241,17 +248,17 @@ class DryRunConstraintChecker:
                 return
             yield from rows
 
-    def _record_violation(self, table: Table, row: str, what: str) -> None:
+    def _record_violation(self, table: QualifiedTableName, row: str, what: str) -> None:
         self._broken = self._broken or f"a row of {table} ({row}) {what}"
 
-    def _can_check_key(self, key: ForeignKey, *, is_mended: bool) -> bool:
+    def _can_predict_key_violations(self, key: ForeignKey, *, is_mended: bool) -> bool:
         """Tell whether a dry run can predict violations of the foreign key `key`. If not, add the
         key to the list `unchecked`.
 
         Prediction is impossible if a trigger or cascade may fix the violation (`is_mended`), or if
         the key has generated columns.
         """
-        child = self._works.get(key.child)
+        child = self._works.get(key.child_table)
         if not is_mended and (child is None or child.logged.places.keys() >= set(key.columns)):
             return True
         if str(key) not in self.unchecked:
@@ -260,14 +267,21 @@ class DryRunConstraintChecker:
 
     def _count_parent_rows_sql(self, key: ForeignKey, values: Sequence[str]) -> str:
         return self._count_rows_after_undo_sql(
-            key.parent, key.referenced_columns, values, is_parent=True
+            key.parent_table, key.referenced_columns, values, is_parent=True
         )
 
     def _count_child_rows_sql(self, key: ForeignKey, values: Sequence[str]) -> str:
-        return self._count_rows_after_undo_sql(key.child, key.columns, values, is_parent=False)
+        return self._count_rows_after_undo_sql(
+            key.child_table, key.columns, values, is_parent=False
+        )
 
     def _count_rows_after_undo_sql(
-        self, table: Table, names: Sequence[str], values: Sequence[str], *, is_parent: bool
+        self,
+        table: QualifiedTableName,
+        names: Sequence[str],
+        values: Sequence[str],
+        *,
+        is_parent: bool,
     ) -> str:
         """Build an SQL expression that counts the rows that would have these values after the
         undo.
@@ -290,7 +304,7 @@ class DryRunConstraintChecker:
             )
             own = f"n BIGINT AUTO_INCREMENT PRIMARY KEY, sign INT, KEY k ({', '.join(columns)})"
             self._session.run(
-                work.stage.tables.create(name, own, places),
+                work.stage.tables.create_temporary_table_sql(name, own, places),
                 *work.stage.fill_row_delta_table_sql(name, places),
             )
             self._balances[side] = name

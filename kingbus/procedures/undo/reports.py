@@ -10,7 +10,7 @@ from kingbus.texts import format_count_with_noun
 
 
 @dataclass(slots=True, kw_only=True)
-class TableReport:
+class TableUndoReport:
     """The number of rows that an undo inserts, deletes, updates or skips in one table.
 
     `rows` lists the first few of the skipped rows.
@@ -44,7 +44,7 @@ class UndoReport:
     selection: SelectionSummary = field(default_factory=SelectionSummary)
     applied: bool | None = False
     """Whether the undo was committed, or None if the server's answer to COMMIT has not arrived."""
-    tables: list[TableReport] = field(default_factory=list)
+    tables: list[TableUndoReport] = field(default_factory=list)
     triggers: list[str] = field(default_factory=list)
     cascades: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)

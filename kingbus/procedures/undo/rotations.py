@@ -16,14 +16,14 @@ from kingbus.procedures.mistakes.shapes import (
     quote_table_name,
 )
 from kingbus.procedures.undo.session import Session
-from kingbus.statements.course import SchemaHistory
-from kingbus.statements.statement import Table
+from kingbus.statements.course import TableDdlHistory
+from kingbus.statements.statement import QualifiedTableName
 
-_SAMPLE_ROWS: Final = 1000
+_COPY_DETECTION_SAMPLE_ROWS: Final = 1000
 
 
-def check_table_rotation(
-    session: Session, catalogue: SchemaReader, shape: TableStructure, course: SchemaHistory
+def check_renamed_table_not_copied(
+    session: Session, catalogue: SchemaReader, shape: TableStructure, course: TableDdlHistory
 ) -> Iterator[str]:
     """Check a table to undo that has since been renamed, and whose former name now belongs to a new
     table. Raise UndoRefusedError if the rows seem to have been copied to the new table, where the
@@ -37,7 +37,7 @@ def check_table_rotation(
             reason = f"{table} may have got its rows, and would stay as the mistake left them"
             raise UndoRefusedError(f"{shape.table} {step.describe_table_change(reason)}")
         query = f"SELECT * FROM {quote_table_name(table)} LIMIT 10"
-        if catalogue.is_readable(table) and session.query_rows(query):
+        if catalogue.is_readable_base_table(table) and session.query_rows(query):
             yield (
                 f"the undo's rows are put back in the renamed table {shape.table}, whose former "
                 f"name {step} gave to {table}; check that the rows were not copied to that new "
@@ -46,7 +46,7 @@ def check_table_rotation(
 
 
 def _tables_may_share_rows(
-    session: Session, catalogue: SchemaReader, old: TableStructure, new: Table
+    session: Session, catalogue: SchemaReader, old: TableStructure, new: QualifiedTableName
 ) -> bool:
     """Tell whether the rows of the table `old` may have been copied into the table `new`, by
     looking up a sample of the new table's rows in the old table.
@@ -69,7 +69,8 @@ def _tables_may_share_rows(
     condition = " AND ".join([*(f"o.{it} = n.{it}" for it in key), *alike])
     for order in [f"ORDER BY {it} {way}" for it in key[:1] for way in ("", "DESC")] or [""]:
         sample = (
-            f"SELECT {', '.join(names)} FROM {quote_table_name(new)} {order} LIMIT {_SAMPLE_ROWS}"
+            f"SELECT {', '.join(names)} FROM {quote_table_name(new)} "
+            f"{order} LIMIT {_COPY_DETECTION_SAMPLE_ROWS}"
         )
         found = session.query_with_time_limit(
             f"SELECT 1 FROM ({sample}) n JOIN {quote_table_name(old.table)} "

@@ -12,16 +12,16 @@ from typing import IO, Final
 
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.errors import NoRowImagesError, UndoRefusedError
-from kingbus.procedures.mistakes.history import RelayLogClient
-from kingbus.procedures.mistakes.log.later_log import UNDO_SAVEPOINT_NAME
+from kingbus.procedures.mistakes.history import StoredBinlogApiClient
+from kingbus.procedures.mistakes.log.later_log import UNDO_MARKER_SAVEPOINT_NAME
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
-from kingbus.procedures.mistakes.log.parent_keys import ParentKeyTracker
+from kingbus.procedures.mistakes.log.parent_keys import ParentKeyReuseDetector
 from kingbus.procedures.mistakes.row_files import (
     list_rows_needing_backfill,
     write_rows_to_json_file,
 )
 from kingbus.procedures.mistakes.shapes import SchemaReader, Trigger, quote_table_name
-from kingbus.procedures.progress import ProgressBarUpdate, begin_phase
+from kingbus.procedures.progress import ProgressBarUpdate, begin_progress_bar_phase
 from kingbus.procedures.undo import triggers
 from kingbus.procedures.undo.checks import UndoSafetyChecks
 from kingbus.procedures.undo.plans import UndoOptions, UndoPlan
@@ -37,21 +37,21 @@ from kingbus.procedures.undo.session import (
 from kingbus.procedures.undo.stages import (
     SET_SERVER_TIME_ZONE_SQL,
     SET_UTC_TIME_ZONE_SQL,
-    SkipReason,
-    count_orphans,
+    RowSkipReason,
+    count_orphan_rows_sql,
 )
 from kingbus.procedures.undo.table_work import TableUndo
 from kingbus.procedures.undo.unknown_copies import check_no_table_copy_undone
 from kingbus.rows.sessions import SET_NON_STRICT_MODE_SQL
 from kingbus.servers.errors import ServerError, ServerRefusedError
-from kingbus.statements.programs import tables_used
-from kingbus.statements.statement import DELETE, INSERT
+from kingbus.statements.programs import find_tables_in_program_writes
+from kingbus.statements.statement import CHANGE_KIND_DELETE, INSERT
 
 _DEADLOCK_ATTEMPTS_MAX: Final = 10
 _FOREIGN_KEY_PASSES_MAX: Final = 20
 
 
-class Undo:
+class TransactionUndoRunner:
     """Reverts the row changes of selected transactions on a database server, and records the
     results in `report`.
 
@@ -77,37 +77,41 @@ class Undo:
         self._preparation = UndoPlanner(session, options, report, self._plan)
         self._is_changed = False
 
-    def prepare(self, history: RelayLogClient, file: IO[bytes], bar: ProgressBarUpdate) -> None:
+    def build_plan_from_relay(
+        self, history: StoredBinlogApiClient, file: IO[bytes], bar: ProgressBarUpdate
+    ) -> None:
         try:
-            self._preparation.prepare(history, file, bar)
+            self._preparation.build_plan_from_relay(history, file, bar)
         except NoRowImagesError as error:
             # The transactions have no row events. If a table is system-versioned, report that
             # instead, because MariaDB logs changes to transaction-versioned tables as statements
             # whatever the binlog_format.
-            catalogue = self._read_catalogue()
+            catalogue = self._create_schema_reader()
             for table in error.tables:
                 catalogue.check_not_system_versioned(table)
             raise
 
-    def prepare_last_transactions(self, mistake: UnwantedTransactions) -> None:
-        self._preparation.prepare_last_transactions(mistake)
+    def plan_unreplicated_undo(self, mistake: UnwantedTransactions) -> None:
+        self._preparation.plan_unreplicated_undo(mistake)
 
     def run(self, bar: ProgressBarUpdate) -> None:
         """Revert the selected transactions, or only report the expected effects if this is a dry
         run.
         """
-        report, migrations = self._report, self._plan.migrations
+        report, migrations = self._report, self._plan.suspected_migrations
         # Write the file of restored rows that a later data migration missed before the undo begins,
         # so that no row locks are held while the file is written.
         if migrations:
             rows = (
-                list_rows_needing_backfill(work.shape, migrations, work.logged.former_rows())
+                list_rows_needing_backfill(
+                    work.shape, migrations, work.logged.iter_rows_before_unwanted_changes()
+                )
                 for work in self._plan.tables
             )
             report.backfill_file = write_rows_to_json_file("backfill", chain.from_iterable(rows))
         is_needed = False
         try:
-            self._run(bar)
+            self._apply_or_preview_undo(bar)
             is_needed = bool(report.planned_row_count)
         finally:
             if report.backfill_file and not is_needed and report.applied is False:
@@ -115,20 +119,22 @@ class Undo:
                 report.backfill_file = None
         report.exact = not (report.warnings or report.rows_changed_since_count)
 
-    def _run(self, bar: ProgressBarUpdate) -> None:
+    def _apply_or_preview_undo(self, bar: ProgressBarUpdate) -> None:
         session, report, options = self._session, self._report, self._options
         # A dry run uses READ COMMITTED, because INSERT ... SELECT then reads a snapshot and does
         # not lock the rows that it reads.
         level = "REPEATABLE READ" if options.applies_changes else "READ COMMITTED"
         session.run(f"SET SESSION TRANSACTION ISOLATION LEVEL {level}")
-        if options.applies_changes and self._insert_directly(bar):
+        if options.applies_changes and self._try_reinserting_deleted_rows(bar):
             self._commit_undo()
             return
-        advance = begin_phase(bar, "sending rows", self._plan.total_event_bytes)
+        advance = begin_progress_bar_phase(bar, "sending rows", self._plan.total_event_bytes)
         for work in self._plan.tables:
-            work.load(advance)
+            work.load_row_images(advance)
             keys = work.shape.foreign_keys_from_children if work.has_replaced_rows else ()
-            work.written_children = [key for key in keys if self._plan.is_written_since(key.child)]
+            work.written_children = [
+                key for key in keys if self._plan.is_table_written_later(key.child_table)
+            ]
         check_no_table_copy_undone(self._plan)
         # Turn strict SQL mode off if the rows have values that strict mode rejects, because those
         # values must be restored too. The result is verified later.
@@ -162,7 +168,7 @@ class Undo:
         for parent in self._list_parent_key_trackers():
             parent.close()
 
-    def _list_parent_key_trackers(self) -> list[ParentKeyTracker]:
+    def _list_parent_key_trackers(self) -> list[ParentKeyReuseDetector]:
         return [parent for work in self._plan.tables for parent in work.logged.parents]
 
     def _perform_dry_run(self, bar: ProgressBarUpdate) -> None:
@@ -184,12 +190,12 @@ class Undo:
                 "cannot decide which rows to undo: a long chain of foreign keys leads to rows "
                 "that have changed since the selected transactions"
             )
-        preview.check()
+        preview.check_no_constraint_violated()
         report.unchecked += preview.unchecked
         report.rows_to_lock = sum(
             found.insert + found.delete + found.update + found.changed + found.undone
             if work.shape.key
-            else found.insert + work.estimate_rows()
+            else found.insert + work.estimate_row_count()
             for work, found in zip(tables, report.tables, strict=True)
         )
 
@@ -210,7 +216,7 @@ class Undo:
         # Save the rows that the undo skips, with their former values, to a JSON file before COMMIT.
         # If the file cannot be written, nothing is committed.
         if any(found.changed for found in report.tables):
-            rows = chain.from_iterable(work.skipped_rows() for work in self._plan.tables)
+            rows = chain.from_iterable(work.iter_skipped_rows() for work in self._plan.tables)
             report.skipped_file = write_rows_to_json_file("skipped", rows)
         if report.planned_row_count:
             self._commit_undo()
@@ -231,7 +237,7 @@ class Undo:
         # First exclude from the undo the parent rows that it would delete although child rows refer
         # to them. Keeping those parents may mean that restored child rows are not orphaned after
         # all.
-        for mark in (SkipReason.NEEDED, SkipReason.ORPHANED):
+        for mark in (RowSkipReason.NEEDED, RowSkipReason.ORPHANED):
             tied = {work: work.find_foreign_key_conflicts(mark) for work in self._plan.tables}
             if any(tied.values()):
                 self._session.run("ROLLBACK")
@@ -243,7 +249,9 @@ class Undo:
     def _compare_all_tables(self, bar: ProgressBarUpdate, *, locks: bool) -> None:
         bar(total=len(self._plan.tables) * (3 if locks else 1), completed=0)
         for work in _iterate_with_progress(bar, "comparing", self._plan.tables):
-            self._report.tables.append(work.compare(locks=locks, limit=self._options.limit))
+            self._report.tables.append(
+                work.compare_rows_with_binlog(locks=locks, limit=self._options.limit)
+            )
         self._report.unchecked = [
             f"whether rows of {work.shape.table} have changed since or are undone already: it has "
             "no key, and a scan takes too long"
@@ -261,23 +269,30 @@ class Undo:
         works = {work.shape.table: work for work in reversed(self._plan.tables)}
         shapes = triggers.sort_tables_by_trigger_writes([work.shape for work in works.values()])
         ordered = [works[shape.table] for shape in shapes]
-        fired = [t for w in ordered for t in w.shape.triggers if t.kind in w.fired and t.may_write]
+        fired = [
+            t
+            for w in ordered
+            for t in w.shape.triggers
+            if t.kind in w.fired and t.may_write_other_rows
+        ]
         rows_max = {
-            work: work.count_rows() + work.planned.get(INSERT, 0) - work.planned.get(DELETE, 0)
+            work: work.count_rows()
+            + work.planned.get(INSERT, 0)
+            - work.planned.get(CHANGE_KIND_DELETE, 0)
             for work in ordered
             if self._triggers_may_add_rows(work, fired)
         }
-        assert self._plan.catalogue is not None
-        keys = triggers.keys_triggers_may_break(self._plan.catalogue.foreign_keys, fired)
-        orphans = {key: self._session.query_rows(count_orphans(key))[0][0] for key in keys}
+        assert self._plan.schema_reader is not None
+        keys = triggers.find_keys_triggers_may_violate(self._plan.schema_reader.foreign_keys, fired)
+        orphans = {key: self._session.query_rows(count_orphan_rows_sql(key))[0][0] for key in keys}
         self._apply_row_changes(ordered, bar)
         self._is_changed = True
         for work in _iterate_with_progress(bar, "verifying", ordered):
-            work.verify(is_disturbed=self._plan.triggers_may_write_rows)
+            work.verify_restored_rows(is_disturbed=self._plan.triggers_may_write_rows)
             if work in rows_max and (more := work.count_rows() - rows_max[work]) > 0:
                 self._checks.check_rows_added_by_triggers(work, more)
         for key, count in orphans.items():
-            if self._session.query_rows(count_orphans(key))[0][0] > count:
+            if self._session.query_rows(count_orphan_rows_sql(key))[0][0] > count:
                 raise UndoRefusedError(
                     "the triggers that the undo fires would leave child rows without their "
                     f"parent: {key}"
@@ -286,11 +301,13 @@ class Undo:
     def _apply_row_changes(self, ordered: Sequence[TableUndo], bar: ProgressBarUpdate) -> None:
         # Switch from UTC to the server's time zone while restoring rows, because triggers and
         # generated columns may depend on the local date.
-        if self._plan.triggers_may_write_rows or any(work.computes_local_times for work in ordered):
+        if self._plan.triggers_may_write_rows or any(
+            work.has_time_zone_dependent_column for work in ordered
+        ):
             self._session.run(SET_SERVER_TIME_ZONE_SQL)
         try:
             for work in _iterate_with_progress(bar, "undoing", ordered):
-                work.apply(is_disturbed=self._plan.triggers_may_write_rows)
+                work.revert_row_changes(is_disturbed=self._plan.triggers_may_write_rows)
                 if work.shape.triggers or self._plan.triggers_may_write_rows:
                     work.correct_trigger_changes()
             # Repair the restored rows of all tables once more, because a trigger of a table that
@@ -305,12 +322,18 @@ class Undo:
         """Tell whether triggers may insert extra rows into a table in which the undo inserts or
         deletes.
         """
-        if not (self._plan.triggers_may_write_rows and work.planned.keys() & {INSERT, DELETE}):
+        if not (
+            self._plan.triggers_may_write_rows
+            and work.planned.keys() & {INSERT, CHANGE_KIND_DELETE}
+        ):
             return False
         table = work.shape.table
-        return (not work.shape.key and {INSERT, DELETE} <= work.planned.keys()) or any(
+        return (not work.shape.key and {INSERT, CHANGE_KIND_DELETE} <= work.planned.keys()) or any(
             each not in work.shape.triggers
-            and (each.may_write_to(table) or tables_used(each.body, table.schema) is None)
+            and (
+                each.may_write_to(table)
+                or find_tables_in_program_writes(each.body, table.schema) is None
+            )
             for each in fired
         )
 
@@ -324,40 +347,42 @@ class Undo:
             )
         self._check_definitions_unchanged()
 
-    def _read_catalogue(self) -> SchemaReader:
+    def _create_schema_reader(self) -> SchemaReader:
         session = self._session
-        return SchemaReader(session.query_rows, session.grants(), is_mariadb=session.is_mariadb)
+        return SchemaReader(
+            session.query_rows, session.read_grants(), is_mariadb=session.is_mariadb
+        )
 
     def _check_definitions_unchanged(self) -> None:
-        catalogue = self._read_catalogue()
+        catalogue = self._create_schema_reader()
         for work in self._plan.tables:
             if catalogue.read_undoable_table(work.shape.table) != work.shape:
                 raise KingbusError(
                     f"{work.shape.table} was altered a moment ago", hint="repeat the command"
                 )
 
-    def _insert_directly(self, bar: ProgressBarUpdate) -> bool:
+    def _try_reinserting_deleted_rows(self, bar: ProgressBarUpdate) -> bool:
         """Try the fast path, which undoes a plain DELETE by inserting the deleted rows without
         comparing them first, and return whether that worked.
 
         If it did not, the caller runs the full comparison, which reports the obstacle.
         """
-        if not all(work.is_plain_delete for work in self._plan.tables):
+        if not all(work.can_reinsert_without_comparing for work in self._plan.tables):
             return False
-        advance = begin_phase(bar, "following rows", self._plan.total_event_bytes)
-        if any(work.was_deleted_again(advance) for work in self._plan.tables):
+        advance = begin_progress_bar_phase(bar, "following rows", self._plan.total_event_bytes)
+        if any(work.may_rows_be_deleted_again(advance) for work in self._plan.tables):
             return False
         if not all(
-            hazard.option in self._options.accepted_risk_options
+            hazard.override_option in self._options.accepted_risk_options
             for hazard in self._checks.collect_hazards()
         ):
             return False
         for work in self._plan.tables:
             work.format_newly_inserted_keys()
         self._begin_and_lock_tables()
-        advance = begin_phase(bar, "undoing", self._plan.undo_event_bytes)
+        advance = begin_progress_bar_phase(bar, "undoing", self._plan.undo_event_bytes)
         try:
-            tables = [work.insert_directly(advance) for work in self._plan.tables]
+            tables = [work.reinsert_deleted_rows(advance) for work in self._plan.tables]
         except ServerError as error:
             if error.code not in {
                 *DUPLICATE_KEY_ERROR_CODES,
@@ -371,13 +396,15 @@ class Undo:
                 or any(p.is_in_doubt or p.unread for p in self._list_parent_key_trackers())
             ):
                 self._report.tables = tables
-                self._report.warnings += self._checks.warnings()
+                self._report.warnings += self._checks.collect_warnings()
                 return True
         self._session.run("ROLLBACK")
         return False
 
     def _commit_undo(self) -> None:
-        self._session.run(*self._options.extra_statements, f"SAVEPOINT `{UNDO_SAVEPOINT_NAME}`")
+        self._session.run(
+            *self._options.extra_statements, f"SAVEPOINT `{UNDO_MARKER_SAVEPOINT_NAME}`"
+        )
         self._before_commit()
         self._report.applied = None
         self._session.run("COMMIT")

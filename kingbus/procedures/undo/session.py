@@ -21,11 +21,11 @@ from kingbus.rows.sessions import (
     needs_non_strict_mode,
 )
 from kingbus.security.secrets import Secret
-from kingbus.servers.client import Client
+from kingbus.servers.client import BlockingDatabaseClient
 from kingbus.servers.errors import ServerError
 from kingbus.servers.login_policy import PERMISSIVE_LOGIN_POLICY, LoginPolicy
-from kingbus.servers.privileges import Grants, PrivilegeNeeds
-from kingbus.statements.statement import Table
+from kingbus.servers.privileges import Grants, PrivilegeRequirements
+from kingbus.statements.statement import QualifiedTableName
 
 DUPLICATE_KEY_ERROR_CODES: Final = frozenset((1022, 1062, 1586))
 MISSING_PARENT_ERROR_CODES: Final = frozenset((1216, 1452))
@@ -41,7 +41,7 @@ _ACCESS_DENIED_HINT: Final = (
     "grant the privilege; an undo also reads the tables that foreign keys lead to"
 )
 _LOGIN_SECONDS_MAX: Final = 30.0
-_ANSWER_SECONDS_MAX: Final = 6 * 3600
+_QUERY_RESPONSE_SECONDS_MAX: Final = 6 * 3600
 _DRY_RUN_QUERY_SECONDS_MAX: Final = 1
 _QUERY_TIMEOUT_ERROR_CODES: Final = frozenset((1028, 1969, 3024))
 """The error codes of a query that timed out. MySQL 5.7 reports an aborted sort (1028)."""
@@ -73,17 +73,17 @@ class Session:
         """The number of MySQL warnings, such as for a truncated value, that the server has returned
         for this connection's bulk INSERT statements (`insert_rows_in_batches`).
         """
-        self._client = Client(
+        self._client = BlockingDatabaseClient(
             str(address),
             user=user,
             password=password,
             policy=policy,
             login_seconds=_LOGIN_SECONDS_MAX,
-            seconds=_ANSWER_SECONDS_MAX,
+            seconds=_QUERY_RESPONSE_SECONDS_MAX,
             reconnects=False,
         )
         with self._exclusive_client() as client:
-            self._dialect = client.dialect()
+            self._dialect = client.get_sql_dialect()
         self.is_mariadb = self._dialect.is_mariadb
         self._packet_bytes = int(self.query_rows("SELECT @@max_allowed_packet")[0][0])
         self._statement_bytes = min(_INSERT_STATEMENT_BYTES, self._packet_bytes // 4)
@@ -92,7 +92,7 @@ class Session:
         read_only = "transaction_read_only" if self.is_mysql_8 else "tx_read_only"
         self.run(
             *SESSION_SETUP_STATEMENTS,
-            f"SET lock_wait_timeout = 60, wait_timeout = {_ANSWER_SECONDS_MAX}",
+            f"SET lock_wait_timeout = 60, wait_timeout = {_QUERY_RESPONSE_SECONDS_MAX}",
             # Make this session inherit the server's global read-only transaction mode, so that
             # making the server read-only stops an undo just as it stops applications.
             f"SET SESSION {read_only} = @@GLOBAL.{read_only}",
@@ -158,11 +158,13 @@ class Session:
         finally:
             self.run("SET timestamp = DEFAULT")
 
-    def grants(self) -> Grants:
+    def read_grants(self) -> Grants:
         with self._exclusive_client() as client:
-            return client.grants()
+            return client.read_current_user_grants()
 
-    def require(self, needs: PrivilegeNeeds, tables: Collection[Table] = ()) -> None:
+    def require_privileges(
+        self, needs: PrivilegeRequirements, tables: Collection[QualifiedTableName] = ()
+    ) -> None:
         """Raise KingbusError if the MySQL user lacks any of the privileges `needs`. Table
         privileges are checked on `tables`.
         """
@@ -179,7 +181,7 @@ class Session:
 
     def list_replication_sources(self) -> list[str]:
         """List the addresses of the servers from which the target server replicates."""
-        self.require(rights.REPLICA_STATUS_PRIVILEGES)
+        self.require_privileges(rights.REPLICA_STATUS_PRIVILEGES)
         with self._exclusive_client() as client:
             return [channel.address for channel in client.replica_status()]
 
@@ -204,14 +206,14 @@ class Session:
             except KeyboardInterrupt:
                 # Interrupt the running statement, because the inserting thread may be waiting for a
                 # row lock.
-                self._client.interrupt()
+                self._client.interrupt_running_statement()
                 raise
 
     def _run_insert_statement(self, head: str, values: str) -> int:
         is_lax = needs_non_strict_mode(values)
         if len(head.encode()) + len(values) + 16 > self._packet_bytes:
             self._variables = 0
-            values = _STRING_LITERAL_PATTERN.sub(self._send_as_variable, values)
+            values = _STRING_LITERAL_PATTERN.sub(self._store_literal_in_user_variable, values)
         if is_lax:
             self.has_lax_values = True
             self.run(SET_NON_STRICT_MODE_SQL)
@@ -224,7 +226,7 @@ class Session:
             if is_lax:
                 self.run(SET_STRICT_MODE_SQL)
 
-    def _send_as_variable(self, literal: re.Match[str]) -> str:
+    def _store_literal_in_user_variable(self, literal: re.Match[str]) -> str:
         """Store a long string literal in a MySQL user variable, sending it in several chunks, and
         return the SQL expression to use in its place.
 
@@ -250,7 +252,7 @@ class Session:
         return f"CONVERT({name} USING {charset})" if charset else name
 
     @contextmanager
-    def _exclusive_client(self) -> Iterator[Client]:
+    def _exclusive_client(self) -> Iterator[BlockingDatabaseClient]:
         """Give one thread exclusive use of the connection, and add a hint to any ServerError."""
         try:
             with self._lock:

@@ -13,9 +13,14 @@ from kingbus.procedures.mistakes.errors import UndoRefusedError
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.procedures.mistakes.shapes import QueryFunction, SchemaReader, quote_table_name
 from kingbus.procedures.undo import triggers
-from kingbus.rows.layout import ROW_EVENTS
-from kingbus.statements.history import is_shadow_name
-from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
+from kingbus.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
+from kingbus.statements.history import is_shadow_table_name
+from kingbus.statements.statement import (
+    CHANGE_KIND_DELETE,
+    CHANGE_KIND_UPDATE,
+    INSERT,
+    QualifiedTableName,
+)
 
 _GH_OST_PROGRESS_SUFFIX: Final = "_ghc"
 """The name suffix of the table in which gh-ost records its progress."""
@@ -25,7 +30,7 @@ at least this many characters.
 """
 
 
-class ShadowTables:
+class ShadowTableDetector:
     """Finds the temporary table copies (shadow tables) made by online schema change tools such as
     gh-ost, which an undo must not change directly.
 
@@ -37,7 +42,7 @@ class ShadowTables:
     def __init__(
         self, mistake: UnwantedTransactions, catalogue: SchemaReader, ask: QueryFunction
     ) -> None:
-        self.shadows: set[Table] = set()
+        self.shadows: set[QualifiedTableName] = set()
         """The temporary copies that online schema change tools have made of the tables affected by
         the undo. `exclude_shadow_tables` fills this set.
         """
@@ -47,8 +52,8 @@ class ShadowTables:
         self._catalogue = catalogue
         schemas = tuple({table.schema for table in self._uses})
 
-        def listed(query: str) -> set[Table]:
-            return {Table(schema, name) for schema, name in ask(query, (schemas,))}
+        def listed(query: str) -> set[QualifiedTableName]:
+            return {QualifiedTableName(schema, name) for schema, name in ask(query, (schemas,))}
 
         self._present = listed(
             "SELECT table_schema, table_name FROM information_schema.tables"
@@ -63,12 +68,16 @@ class ShadowTables:
         """Exclude the shadow tables of online schema changes from the tables to undo, and return a
         note for the report about each excluded table.
         """
-        self._check_swaps_ended()
+        self._check_no_table_swap_in_progress()
         shadows = dict(
-            (*self._shadows_by_triggers(), *self._shadows_by_name(), *self._shadows_by_history())
+            (
+                *self._find_shadow_tables_by_triggers(),
+                *self._find_shadow_tables_by_name(),
+                *self._find_shadow_tables_by_later_ddl(),
+            )
         )
         for shadow, table in shadows.items():
-            self._check_unique_keys(shadow, table)
+            self._check_no_extra_unique_keys(shadow, table)
         self.shadows = set(shadows)
         left = {shadow: shadows[shadow] for shadow in self._uses if shadow in shadows}
         if len(left) == len(self._uses):
@@ -81,15 +90,17 @@ class ShadowTables:
             )
         for shadow in left:
             del self._uses[shadow]
-        self._check_hidden_triggers()
-        self._check_replacement_tables()
+        self._check_copy_triggers_visible()
+        self._check_not_replaced_by_trigger_copy()
         return [
             f"{shadow} is left out of the undo, since it only follows the changes of {table} as "
             "an online schema change's copy"
             for shadow, table in left.items()
         ]
 
-    def _shadows_by_history(self) -> Iterator[tuple[Table, Table]]:
+    def _find_shadow_tables_by_later_ddl(
+        self,
+    ) -> Iterator[tuple[QualifiedTableName, QualifiedTableName]]:
         """Yield (copy, original) for each table to undo that was the temporary copy of an online
         schema change, as shown by later DDL that renamed the copy to the original's name or dropped
         it.
@@ -111,7 +122,9 @@ class ShadowTables:
                 if former and name in history.get_active_shadow_tables(former, point):
                     yield shadow, table
 
-    def _shadows_by_name(self) -> Iterator[tuple[Table, Table]]:
+    def _find_shadow_tables_by_name(
+        self,
+    ) -> Iterator[tuple[QualifiedTableName, QualifiedTableName]]:
         for own in self._uses:
             for other in self._present | self._uses.keys():
                 for shadow, table in (own, other), (other, own):
@@ -120,7 +133,9 @@ class ShadowTables:
                     ) and not self._is_only_named_like_shadow(shadow, table):
                         yield shadow, table
 
-    def _is_only_named_like_shadow(self, shadow: Table, table: Table) -> bool:
+    def _is_only_named_like_shadow(
+        self, shadow: QualifiedTableName, table: QualifiedTableName
+    ) -> bool:
         """Tell whether `shadow` is an ordinary table that is merely named like an online schema
         change's copy of `table`.
 
@@ -131,10 +146,12 @@ class ShadowTables:
             {shadow, table} <= self._present
             and table not in self._with_triggers
             and self._catalogue.grants.has_privilege("TRIGGER", table)
-            and self._are_changed_together(shadow, table)
+            and self._are_changed_in_same_transaction(shadow, table)
         )
 
-    def _shadows_by_triggers(self) -> Iterator[tuple[Table, Table]]:
+    def _find_shadow_tables_by_triggers(
+        self,
+    ) -> Iterator[tuple[QualifiedTableName, QualifiedTableName]]:
         """Yield (copy, original) for each table that the triggers of another table fill, as in
         pt-online-schema-change.
 
@@ -144,11 +161,13 @@ class ShadowTables:
         for table in self._with_triggers:
             own = self._catalogue.read_triggers(table)
             for copy in triggers.find_trigger_filled_copies(table, own, self._uses):
-                if overwrites := any(t.kind == UPDATE and t.inserts_into_table(copy) for t in own):
-                    self._check_unique_keys(copy, table)
+                if overwrites := any(
+                    t.kind == CHANGE_KIND_UPDATE and t.inserts_into_table(copy) for t in own
+                ):
+                    self._check_no_extra_unique_keys(copy, table)
                 apart = self._change_kinds_only_in_copy(copy, table)
                 if apart == {INSERT} or (
-                    overwrites and UPDATE in self._change_kinds_of_table(table)
+                    overwrites and CHANGE_KIND_UPDATE in self._change_kinds_of_table(table)
                 ):
                     if apart - {INSERT}:
                         raise UndoRefusedError(
@@ -157,18 +176,22 @@ class ShadowTables:
                         )
                     yield copy, table
 
-    def _change_kinds_of_table(self, table: Table) -> set[str]:
-        return self._uses[table].kinds if table in self._uses else set()
+    def _change_kinds_of_table(self, table: QualifiedTableName) -> set[str]:
+        return self._uses[table].row_change_kinds if table in self._uses else set()
 
-    def _gtids_that_changed_table(self, table: Table) -> set[str]:
+    def _gtids_that_changed_table(self, table: QualifiedTableName) -> set[str]:
         return set(self._uses[table].gtids) if table in self._uses else set()
 
-    def _are_changed_together(self, one: Table, other: Table) -> bool:
+    def _are_changed_in_same_transaction(
+        self, one: QualifiedTableName, other: QualifiedTableName
+    ) -> bool:
         return not self._gtids_that_changed_table(one).isdisjoint(
             self._gtids_that_changed_table(other)
         )
 
-    def _change_kinds_only_in_copy(self, copy: Table, table: Table) -> set[str]:
+    def _change_kinds_only_in_copy(
+        self, copy: QualifiedTableName, table: QualifiedTableName
+    ) -> set[str]:
         """Return the kinds of changes (insert, update, delete) that were made to the table `copy`
         by transactions that did not also change `table`.
         """
@@ -180,9 +203,13 @@ class ShadowTables:
             else set()
         )
         apart = (run for run in self._mistake.iter_row_event_groups(copy) if run.turn not in turns)
-        return {ROW_EVENTS[event[EVENT_TYPE_OFFSET]] for run in apart for event in run.events}
+        return {
+            CHANGE_KIND_BY_ROW_EVENT_TYPE[event[EVENT_TYPE_OFFSET]]
+            for run in apart
+            for event in run.events
+        }
 
-    def _check_swaps_ended(self) -> None:
+    def _check_no_table_swap_in_progress(self) -> None:
         """Raise UndoRefusedError if an online schema change is in the middle of replacing an
         affected table with its copy.
 
@@ -193,26 +220,31 @@ class ShadowTables:
         for name in {
             name for use in self._uses.values() for name in use.names_by_ddl_position.values()
         }:
-            if name not in self._present and any(is_shadow_name(t, name) for t in self._present):
+            if name not in self._present and any(
+                is_shadow_table_name(t, name) for t in self._present
+            ):
                 raise UndoRefusedError(
                     f"an online schema change is replacing {name}",
                     hint="repeat the command when the online schema change has renamed or "
                     "dropped its copy of the table",
                 )
         for key in self._catalogue.foreign_keys if timeline.ddl else ():
-            former = timeline.former_table_name(key.parent, timeline.start)
+            former = timeline.former_table_name(key.parent_table, timeline.start)
             table = former and timeline.current_table_name(former, timeline.start)
-            if not table or key.parent in {table, key.child}:
+            if not table or key.parent_table in {table, key.child_table}:
                 continue
-            if key.child in self._uses or self._change_kinds_of_table(table) - {DELETE}:
+            if key.child_table in self._uses or self._change_kinds_of_table(table) - {
+                CHANGE_KIND_DELETE
+            }:
                 raise UndoRefusedError(
-                    f"an online schema change has replaced {table}, but {key.child} still refers "
-                    f"to {key.parent}",
-                    hint=f"repeat the command when the foreign key of {key.child} refers to "
+                    f"an online schema change has replaced {table}, "
+                    f"but {key.child_table} still refers "
+                    f"to {key.parent_table}",
+                    hint=f"repeat the command when the foreign key of {key.child_table} refers to "
                     f"{table} again",
                 )
 
-    def _check_replacement_tables(self) -> None:
+    def _check_not_replaced_by_trigger_copy(self) -> None:
         """Raise UndoRefusedError if an affected table has since been renamed and replaced by a
         table that an online schema change may have filled through triggers.
         """
@@ -224,25 +256,28 @@ class ShadowTables:
                         "online schema change may have filled as its copy"
                     )
 
-    def _may_be_trigger_copy(self, copy: Table, table: Table) -> bool:
+    def _may_be_trigger_copy(self, copy: QualifiedTableName, table: QualifiedTableName) -> bool:
         """Tell whether triggers may have turned updates of `table` into inserts into `copy`."""
         return (
             copy != table
-            and UPDATE in self._change_kinds_of_table(table)
+            and CHANGE_KIND_UPDATE in self._change_kinds_of_table(table)
             and INSERT in self._change_kinds_of_table(copy)
-            and self._are_changed_together(copy, table)
+            and self._are_changed_in_same_transaction(copy, table)
         )
 
-    def _check_unique_keys(self, shadow: Table, table: Table) -> None:
+    def _check_no_extra_unique_keys(
+        self, shadow: QualifiedTableName, table: QualifiedTableName
+    ) -> None:
         """Raise UndoRefusedError if `shadow`, an online schema change's copy of `table`, has a
         unique key that `table` lacks.
 
         Such tools write with REPLACE and INSERT IGNORE, so restored rows that violate the new key
         would be dropped silently.
         """
-        if not self._change_kinds_of_table(table) & {DELETE, UPDATE} or shadow.name.endswith(
-            _GH_OST_PROGRESS_SUFFIX
-        ):
+        if not self._change_kinds_of_table(table) & {
+            CHANGE_KIND_DELETE,
+            CHANGE_KIND_UPDATE,
+        } or shadow.name.endswith(_GH_OST_PROGRESS_SUFFIX):
             return
         if not {shadow, table} <= self._present:
             return
@@ -256,7 +291,7 @@ class ShadowTables:
                     f"have stopped it and removed its triggers and {shadow}",
                 )
 
-    def _check_hidden_triggers(self) -> None:
+    def _check_copy_triggers_visible(self) -> None:
         """Raise UndoRefusedError if two tables to undo look like an original and its
         trigger-maintained copy, but the MySQL user lacks the TRIGGER privilege to check.
         """
@@ -279,11 +314,11 @@ class ShadowTables:
                     )
 
 
-def _has_shadow_name_of_table(shadow: Table, table: Table) -> bool:
+def _has_shadow_name_of_table(shadow: QualifiedTableName, table: QualifiedTableName) -> bool:
     # Reject most names with a cheap substring test first, which saves time in a schema with many
     # tables.
     if table.name[:_TABLE_NAME_PREFIX_CHARS_MIN] not in shadow.name:
         return False
-    return is_shadow_name(shadow, table) or shadow == Table(
+    return is_shadow_table_name(shadow, table) or shadow == QualifiedTableName(
         table.schema, f"_{table.name}{_GH_OST_PROGRESS_SUFFIX}"
     )

@@ -69,12 +69,12 @@ class TemporaryTableDdlBuilder:
                 f"CREATE TEMPORARY TABLE {self._bare} (`#n` INT DEFAULT 0 PRIMARY KEY)"
                 f" SELECT {columns} FROM {self._real} LIMIT 0"
             )
-            for each in filter(_members_may_be_misreported, self._defined.values()):
+            for each in filter(_may_enum_members_be_misreported, self._defined.values()):
                 yield (
                     f"ALTER TABLE {self._bare} ALTER {quote_qualified_name(each.name)} DROP DEFAULT"
                 )
 
-    def create(self, name: str, own: str, places: Iterable[int]) -> str:
+    def create_temporary_table_sql(self, name: str, own: str, places: Iterable[int]) -> str:
         """Build the CREATE TEMPORARY TABLE statement for the table `name`. For each index N in
         `places`, it gets a column `cN` with the type of the real table's column N.
 
@@ -84,7 +84,7 @@ class TemporaryTableDdlBuilder:
         for at in places:
             column = self._defined[logged.columns[at].name]
             type_ = column.declared_type
-            if _members_may_be_misreported(column):
+            if _may_enum_members_be_misreported(column):
                 copied.append(f"t.{quote_qualified_name(column.name)} AS c{at}")
                 continue
             if (
@@ -107,7 +107,7 @@ class TemporaryTableDdlBuilder:
         return f"{create} SELECT 0 AS n, {', '.join(copied)} FROM {rows} ON FALSE LIMIT 0"
 
 
-def _members_may_be_misreported(column: ColumnDefinition) -> bool:
+def _may_enum_members_be_misreported(column: ColumnDefinition) -> bool:
     """Tell whether information_schema may show the members of this ENUM or SET column incorrectly.
     It prints `?` for emoji and for binary bytes.
     """

@@ -23,7 +23,7 @@ from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.procedures.mistakes.shapes import quote_qualified_name, quote_table_name
 from kingbus.procedures.undo.stage_tables import TemporaryTableDdlBuilder
 from kingbus.servers.foreign_keys import ForeignKey
-from kingbus.statements.statement import DELETE, INSERT, UPDATE
+from kingbus.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE, INSERT
 
 _KEPT, _PUT_BACK, _CLOCK = "012"
 """The codes in the per-row column mask of an undo, one character for each column of an updated row:
@@ -33,7 +33,7 @@ _KEPT, _PUT_BACK, _CLOCK = "012"
 transactions to undo.
 """
 _TEMPORARY_TABLE_ALIASES: Final = (*"plfwhmd", "l2", "f2", "w2")
-_LOCK_FIRST_ROW: Final = "LIMIT 1 LOCK IN SHARE MODE"
+_LOCK_FIRST_ROW_SQL_SUFFIX: Final = "LIMIT 1 LOCK IN SHARE MODE"
 """A query suffix that takes the first row and locks the parent rows, as a foreign key check
 would.
 """
@@ -61,7 +61,7 @@ _BINARY_TYPE_KEYWORDS: Final = (
 )
 
 
-class SkipReason(IntEnum):
+class RowSkipReason(IntEnum):
     """The reason why `kingbus recover undo` leaves a row as it is instead of restoring it, for
     example because the row has changed again since.
     """
@@ -118,7 +118,7 @@ class UndoSqlBuilder:
     def create_temporary_tables_sql(self) -> Iterator[str]:
         def table(alias: str, more: str = "", places: Iterable[int] = ()) -> str:
             own = f"n BIGINT NOT NULL PRIMARY KEY{more}"
-            return self.tables.create(self._names[alias], own, places)
+            return self.tables.create_temporary_table_sql(self._names[alias], own, places)
 
         mask = f"mask VARBINARY({len(self._all)})"
         facts = "copies BIGINT, model BIGINT, fate TINYINT, tied BOOL, written BOOL"
@@ -164,9 +164,9 @@ class UndoSqlBuilder:
         alias with the SQL values to insert.
         """
         former, left = change.before_image, change.after_image
-        kind, mask = INSERT if former else DELETE, ""
+        kind, mask = INSERT if former else CHANGE_KIND_DELETE, ""
         if former and left:
-            kind = UPDATE
+            kind = CHANGE_KIND_UPDATE
             changed = {
                 at
                 for at in self._all
@@ -199,9 +199,9 @@ class UndoSqlBuilder:
             elif image:
                 yield alias, f"{number},{','.join(image)}"
         if change.has_interleaved_change:
-            yield "m", f"{number},{SkipReason.BETWEEN}"
+            yield "m", f"{number},{RowSkipReason.BETWEEN}"
         elif change.fate == LaterRowOutcome.MOVED:
-            yield "m", f"{number},{SkipReason.MOVED}"
+            yield "m", f"{number},{RowSkipReason.MOVED}"
 
     # The following methods compare the rows to undo with the real table, and decide which rows to
     # skip.
@@ -213,9 +213,9 @@ class UndoSqlBuilder:
         For a table without a key, the SQL only stores the row checksums that `keyless_scan_queries`
         needs.
         """
-        yield self.unplan_skipped_rows_sql()
+        yield self.remove_skipped_from_plan_sql()
         if self._key:
-            yield from self._compare_by_key(lock)
+            yield from self._compare_rows_by_key_sql(lock)
             return
         for alias in "lw":
             # In a table without a key, store only one checksum for each set of identical rows,
@@ -232,9 +232,9 @@ class UndoSqlBuilder:
         """
         for alias, expected, undone in (("l", "p.copies", "0"), ("w", "0", "p.copies")):
             yield (
-                f"SELECT p.n, IF(IFNULL(x.copies, 0) = {undone}, {SkipReason.UNDONE}, "
-                f"{SkipReason.AMBIGUOUS})"
-                f" {self._equal_count_clauses(alias, lock)} <> {expected}"
+                f"SELECT p.n, IF(IFNULL(x.copies, 0) = {undone}, {RowSkipReason.UNDONE}, "
+                f"{RowSkipReason.AMBIGUOUS})"
+                f" {self._count_identical_rows_clauses(alias, lock)} <> {expected}"
             )
 
     def compute_restored_rows_sql(self, written: Iterable[ForeignKey]) -> Iterator[str]:
@@ -245,10 +245,10 @@ class UndoSqlBuilder:
         `written` lists the foreign keys of the child tables that were written after the
         transactions to undo.
         """
-        yield self.unplan_skipped_rows_sql()
+        yield self.remove_skipped_from_plan_sql()
         for fate, mark in (
-            (LaterRowOutcome.REWRITTEN, SkipReason.REWRITTEN),
-            (LaterRowOutcome.ADOPTED, SkipReason.ADOPTED),
+            (LaterRowOutcome.REWRITTEN, RowSkipReason.REWRITTEN),
+            (LaterRowOutcome.ADOPTED, RowSkipReason.ADOPTED),
         ):
             yield (
                 f"{self.insert_prefix_sql('m')} SELECT n, {mark} FROM "
@@ -257,13 +257,15 @@ class UndoSqlBuilder:
         for key in written:
             own = self.qualify_column_names("l", key.referenced_columns)
             yield (
-                f"INSERT IGNORE INTO {self._names['m']} SELECT DISTINCT p.n, {SkipReason.INHERITED}"
-                f" FROM {self._from_tables_sql('pl')} STRAIGHT_JOIN {quote_table_name(key.child)} c"
+                f"INSERT IGNORE INTO {self._names['m']} SELECT "
+                f"DISTINCT p.n, {RowSkipReason.INHERITED}"
+                f" FROM {self._from_tables_sql('pl')} STRAIGHT_JOIN "
+                f"{quote_table_name(key.child_table)} c"
                 f" ON {columns_equal_values_sql('c', key.columns, own)} "
-                f"WHERE p.tied AND p.kind = '{UPDATE}'"
+                f"WHERE p.tied AND p.kind = '{CHANGE_KIND_UPDATE}'"
                 f" AND {_ROW_RANGE_PLACEHOLDER}"
             )
-        yield self.unplan_skipped_rows_sql()
+        yield self.remove_skipped_from_plan_sql()
         if self._held:
             held = self._column_list_sql("t" if self._key else "l", self._held)
             found = self._join_real_table_sql("l") if self._key else ""
@@ -276,7 +278,7 @@ class UndoSqlBuilder:
                 f"{self.insert_prefix_sql(piece)} SELECT p.n, "
                 f"{self._column_list_sql('t', self._column_indexes_of_table(piece))}"
                 f" FROM {self._from_tables_sql('pl')} {self._join_real_table_sql('l')} "
-                f"WHERE p.kind = '{UPDATE}' AND {_ROW_RANGE_PLACEHOLDER}"
+                f"WHERE p.kind = '{CHANGE_KIND_UPDATE}' AND {_ROW_RANGE_PLACEHOLDER}"
             )
         for at in sorted(self._masked):
             yield (
@@ -288,10 +290,10 @@ class UndoSqlBuilder:
                 f"{self._columns_identical_sql('w', 'l', [at])}"
             )
 
-    def _compare_by_key(self, lock: str) -> Iterator[str]:
+    def _compare_rows_by_key_sql(self, lock: str) -> Iterator[str]:
         mark, absent = f"REPLACE INTO {self._names['m']} SELECT p.n,", self._row_is_absent_sql("t")
         yield (
-            f"{mark} {SkipReason.UNDONE} FROM {self._from_tables_sql('pw')} "
+            f"{mark} {RowSkipReason.UNDONE} FROM {self._from_tables_sql('pw')} "
             f"{self._join_real_table_sql('w')}"
             f" WHERE {_ROW_RANGE_PLACEHOLDER} AND "
             f"{self._columns_identical_sql('t', 'w', self._known)}{lock}"
@@ -299,20 +301,20 @@ class UndoSqlBuilder:
         # If a row that the undo should delete is missing, treat it as already deleted only if the
         # binlog shows a later change of it or was not read. Otherwise a cascade or trigger may have
         # changed the row's key.
-        unexplained = SkipReason.GONE if self._logged.is_followed else SkipReason.UNDONE
+        unexplained = RowSkipReason.GONE if self._logged.is_followed else RowSkipReason.UNDONE
         yield (
-            f"{mark} IF({absent}, IF(p.fate, {SkipReason.UNDONE}, {unexplained}), "
-            f"{SkipReason.CHANGED})"
+            f"{mark} IF({absent}, IF(p.fate, {RowSkipReason.UNDONE}, {unexplained}), "
+            f"{RowSkipReason.CHANGED})"
             f" FROM {self._from_tables_sql('pl')} {self._join_real_table_sql('l', 'LEFT JOIN')}"
-            f" WHERE {_ROW_RANGE_PLACEHOLDER} AND p.kind = '{DELETE}' AND ({absent}"
+            f" WHERE {_ROW_RANGE_PLACEHOLDER} AND p.kind = '{CHANGE_KIND_DELETE}' AND ({absent}"
             f" OR NOT {self._columns_identical_sql('t', 'l', self._known)}){lock}"
         )
         if self._masked:
             yield (
                 f"{mark} CASE WHEN NOT {self._row_is_absent_sql('u')} AND "
                 f"{self._restored_columns_match_sql('u', 'f')}"
-                f" THEN {SkipReason.UNDONE} WHEN {absent} THEN {SkipReason.GONE} ELSE "
-                f"{SkipReason.CHANGED} END"
+                f" THEN {RowSkipReason.UNDONE} WHEN {absent} THEN {RowSkipReason.GONE} ELSE "
+                f"{RowSkipReason.CHANGED} END"
                 f" FROM {self._from_tables_sql('pfl')} "
                 f"{self._join_real_table_sql('l', 'LEFT JOIN')}"
                 f" {self._join_real_table_sql('f', 'LEFT JOIN', 'u')}"
@@ -320,7 +322,7 @@ class UndoSqlBuilder:
                 f"{self._restored_columns_match_sql('t', 'l')}){lock}"
             )
 
-    def store_key_digests(self) -> tuple[str, ...]:
+    def store_key_checksums_sql(self) -> tuple[str, ...]:
         """Return SQL that stores a checksum of the current key of each row to undo.
 
         The search for unique key conflicts (`mark_unique_conflicts_sql`) uses the checksums to
@@ -344,7 +346,7 @@ class UndoSqlBuilder:
             places = [self._logged.places.get(name, -1) for name in names]
             if -1 not in places and (inserts or self._masked.intersection(places)):
                 yield (
-                    f"REPLACE INTO {self._names['m']} SELECT p.n, {SkipReason.TAKEN}"
+                    f"REPLACE INTO {self._names['m']} SELECT p.n, {RowSkipReason.TAKEN}"
                     f" FROM {self._from_tables_sql('pw')} "
                     f"STRAIGHT_JOIN {self._from_tables_sql('t')}"
                     f" ON {self._columns_equal_sql('t', 'w', places)} "
@@ -352,7 +354,7 @@ class UndoSqlBuilder:
                     f" {self._join_by_row_number_sql('h', 'd', 'LEFT JOIN')}"
                     f" AND {self._columns_identical_sql('t', 'h', self._key)}"
                     f" WHERE {_ROW_RANGE_PLACEHOLDER} AND "
-                    f"{_writes_any_column(places)} GROUP BY p.n HAVING "
+                    f"{_writes_any_column_sql(places)} GROUP BY p.n HAVING "
                     f"COUNT(h.n) = 0{lock}"
                 )
                 # If several rows to restore have the same value in a unique key, skip the oldest.
@@ -363,13 +365,13 @@ class UndoSqlBuilder:
                         f"NOT {self._qualified_column_sql('w', at)} <=> NULL" for at in places
                     )
                     yield (
-                        f"REPLACE INTO {self._names['m']} SELECT MIN(p.n), {SkipReason.TAKEN}"
+                        f"REPLACE INTO {self._names['m']} SELECT MIN(p.n), {RowSkipReason.TAKEN}"
                         f" FROM {self._from_tables_sql('pw')} WHERE {given}"
                         f" GROUP BY {self._column_list_sql('w', places)}"
-                        f" HAVING COUNT(*) > 1 AND MAX({_writes_any_column(places)})"
+                        f" HAVING COUNT(*) > 1 AND MAX({_writes_any_column_sql(places)})"
                     )
 
-    def unplan_skipped_rows_sql(self) -> str:
+    def remove_skipped_from_plan_sql(self) -> str:
         plan = self._names["p"]
         return (
             f"DELETE {plan} FROM {self._from_tables_sql('m')} "
@@ -379,7 +381,7 @@ class UndoSqlBuilder:
     def count_planned_rows_sql(self) -> str:
         return f"SELECT kind, COUNT(*) FROM {self._from_tables_sql('p')} GROUP BY kind"
 
-    def splits_tied_rows_query(self) -> str:
+    def detect_partial_key_swap_sql(self) -> str:
         """Build a query that tells whether the undo would restore only some of a set of rows whose
         primary key values were swapped or passed between them. That would lose or duplicate rows.
         """
@@ -390,14 +392,14 @@ class UndoSqlBuilder:
     def count_skipped_rows_sql(self) -> str:
         return f"SELECT mark, COUNT(*) FROM {self._from_tables_sql('m')} GROUP BY mark"
 
-    def label_skipped_rows_sql(self, limit: int) -> str:
+    def select_skipped_row_labels_sql(self, limit: int) -> str:
         return (
             f"SELECT m.mark, IF(l.n IS NULL, {self._row_label_sql('w')}, "
             f"{self._row_label_sql('l')})"
             f" FROM {self._from_tables_sql('m')} "
             f"{self._join_by_row_number_sql('l', 'm', 'LEFT JOIN')}"
             f" {self._join_by_row_number_sql('w', 'm', 'LEFT JOIN')}"
-            f" ORDER BY m.mark = {SkipReason.UNDONE}, m.n LIMIT {limit}"
+            f" ORDER BY m.mark = {RowSkipReason.UNDONE}, m.n LIMIT {limit}"
         )
 
     def select_skipped_rows_sql(self) -> str:
@@ -406,20 +408,20 @@ class UndoSqlBuilder:
         """
         return (
             f"SELECT m.n, m.mark FROM {self._from_tables_sql('m')} "
-            f"WHERE m.mark <> {SkipReason.UNDONE}"
+            f"WHERE m.mark <> {RowSkipReason.UNDONE}"
         )
 
     def count_rewritten_rows_sql(self) -> str:
         return f"SELECT COUNT(*) FROM {self._from_tables_sql('p')} WHERE written"
 
-    def label_rewritten_rows_sql(self, limit: int) -> str:
+    def select_rewritten_row_labels_sql(self, limit: int) -> str:
         rows = self._from_tables_sql("pl")
         return (
             f"SELECT {self._row_label_sql('l')} FROM {rows} WHERE "
             f"p.written ORDER BY p.n LIMIT {limit}"
         )
 
-    def label_row_values_sql(self, literals: Sequence[str]) -> str:
+    def format_row_key_sql(self, literals: Sequence[str]) -> str:
         """Build a query that formats a row's key as `name=value` text for the undo's report, from
         the SQL `literals` of its identifying columns. It is meant for rows that are not in the
         undo's temporary tables.
@@ -433,13 +435,14 @@ class UndoSqlBuilder:
         row = ", ".join(map(value, literals, self._logged.named))
         return f"SELECT {self._row_label_sql('x')} FROM (SELECT {row}) x"
 
-    def count_deleted_rows_in_sql(self, table: str, condition: str) -> str:
+    def count_deleted_rows_matching_sql(self, table: str, condition: str) -> str:
         """Build a query that returns how many rows the undo will delete, and how many of those have
         a matching row in `table`. In the SQL `condition`, that table has the alias `r`.
         """
         matches = f"EXISTS (SELECT 1 FROM {table} r WHERE {condition})"
         rows = (
-            f"{self._from_tables_sql('pl')} WHERE {_ROW_RANGE_PLACEHOLDER} AND p.kind = '{DELETE}'"
+            f"{self._from_tables_sql('pl')} WHERE {_ROW_RANGE_PLACEHOLDER} "
+            f"AND p.kind = '{CHANGE_KIND_DELETE}'"
         )
         return f"SELECT COUNT(*), IFNULL(SUM({matches}), 0) FROM {rows}"
 
@@ -480,17 +483,17 @@ class UndoSqlBuilder:
     def copy_restored_rows_sql(self, table: str) -> str:
         return self._insert_restored_rows_sql().replace(self._names["t"], table, 1)
 
-    def mark_written_meanwhile(self) -> Iterator[str]:
+    def skip_concurrently_written_rows_sql(self) -> Iterator[str]:
         """Yield SQL for a dry run that excludes from the undo the rows which other sessions have
         written since the dry run compared them.
         """
         if self._masked:
             kept = " AND ".join(
-                f"({_writes_any_column([at])} OR {self._columns_identical_sql('t', 'w', [at])})"
+                f"({_writes_any_column_sql([at])} OR {self._columns_identical_sql('t', 'w', [at])})"
                 for at in self._written
             )
             yield (
-                f"{self.insert_prefix_sql('m')} SELECT p.n, {SkipReason.CHANGED} "
+                f"{self.insert_prefix_sql('m')} SELECT p.n, {RowSkipReason.CHANGED} "
                 f"FROM {self._from_tables_sql('plw')}"
                 f" {self._join_real_table_sql('l', 'LEFT JOIN')}"
                 f" WHERE {_ROW_RANGE_PLACEHOLDER} AND NOT ({kept} AND "
@@ -509,13 +512,13 @@ class UndoSqlBuilder:
         given = " AND ".join(f"{self._qualified_column_sql('w', at)} IS NOT NULL" for at in places)
         return (
             f"SELECT p.n, {self._row_label_sql('w')} FROM {self._from_tables_sql('pw')}"
-            f" WHERE {_ROW_RANGE_PLACEHOLDER} AND {_writes_any_column(places)} "
+            f" WHERE {_ROW_RANGE_PLACEHOLDER} AND {_writes_any_column_sql(places)} "
             f"AND {given} AND {condition}"
         )
 
     # The following methods build the statements that change the real table.
 
-    def delete_rows(self, kind: str) -> str:
+    def delete_planned_rows_sql(self, kind: str) -> str:
         """Build a DELETE that removes from the real table the rows whose planned undo action is
         `kind`: "delete", or "update" if the rows are to be deleted and reinserted.
 
@@ -528,7 +531,7 @@ class UndoSqlBuilder:
             f"{self._join_real_table_sql('l')} WHERE p.kind = '{kind}'"
         )
 
-    def update_rows(self) -> str:
+    def update_planned_rows_sql(self) -> str:
         places = sorted(
             (self._masked | self._auto_updated_column_indexes()).intersection(self._written)
         )
@@ -540,10 +543,10 @@ class UndoSqlBuilder:
             f"UPDATE {self._from_tables_sql('plw')} {self._join_real_table_sql('l')} SET {assigned}"
         )
 
-    def insert_rows(self, kind: str, among: Sequence[int] = ()) -> str:
+    def insert_planned_rows_sql(self, kind: str, among: Sequence[int] = ()) -> str:
         return (
             f"{self._insert_restored_rows_sql()} WHERE p.kind = "
-            f"'{kind}' AND {_row_number_filter(among)}"
+            f"'{kind}' AND {_row_number_filter_sql(among)}"
         )
 
     def select_insert_times_sql(self, at: int) -> str:
@@ -561,21 +564,21 @@ class UndoSqlBuilder:
     def insert_missing_rows_sql(self, among: Sequence[int] = ()) -> str:
         return (
             f"{self._insert_restored_rows_sql()} {self._join_real_table_sql('w', 'LEFT JOIN')}"
-            f" WHERE {self._row_is_absent_sql('t')} AND {_row_number_filter(among)}"
+            f" WHERE {self._row_is_absent_sql('t')} AND {_row_number_filter_sql(among)}"
         )
 
-    def correct_rows(self, among: Sequence[int] = ()) -> str:
+    def correct_overwritten_rows_sql(self, among: Sequence[int] = ()) -> str:
         assigned = ", ".join(
             f"{self._qualified_column_sql('t', at)} = {self._qualified_column_sql('w', at)}"
             for at in self._written
         )
         rows = f"{self._from_tables_sql('pw')} {self._join_real_table_sql('w')}"
-        return f"UPDATE {rows} SET {assigned} WHERE {self._row_is_wrong_sql(among)}"
+        return f"UPDATE {rows} SET {assigned} WHERE {self._row_is_misrestored_sql(among)}"
 
     def delete_wrong_rows_sql(self, among: Sequence[int] = ()) -> str:
         return (
             f"DELETE t FROM {self._from_tables_sql('pw')} {self._join_real_table_sql('w')} "
-            f"WHERE {self._row_is_wrong_sql(among)}"
+            f"WHERE {self._row_is_misrestored_sql(among)}"
         )
 
     def delete_trigger_duplicates_sql(self) -> str:
@@ -595,7 +598,7 @@ class UndoSqlBuilder:
         rows = f"{self._from_tables_sql('pw')} {self._join_real_table_sql('w', 'LEFT JOIN')}"
         return f"SELECT p.n FROM {rows} WHERE {self._row_is_absent_sql('t')}"
 
-    def select_wrong_times_sql(self) -> str:
+    def select_trigger_overwritten_rows_sql(self) -> str:
         """Build a query for the restored rows whose values a trigger has overwritten. It returns
         each row's number, and the Unix time that an overwritten time column should have, or 0.
 
@@ -609,7 +612,9 @@ class UndoSqlBuilder:
             if self._columns[at].type in DATE_TIME_COLUMN_TYPES
         )
         rows = f"{self._from_tables_sql('pw')} {self._join_real_table_sql('w')}"
-        return f"SELECT p.n, COALESCE({times}0) FROM {rows} WHERE {self._row_is_wrong_sql(())}"
+        return (
+            f"SELECT p.n, COALESCE({times}0) FROM {rows} WHERE {self._row_is_misrestored_sql(())}"
+        )
 
     def count_rows(self) -> str:
         """Build a query that counts the table's rows in the undo transaction's snapshot.
@@ -621,10 +626,10 @@ class UndoSqlBuilder:
     # The following queries verify the result of the undo. Each returns a row only if that row is
     # wrong.
 
-    def select_wrong_row_sql(self) -> str:
+    def select_first_misrestored_row_sql(self) -> str:
         if not self._key:
             return (
-                f"SELECT 'without a key' {self._equal_count_clauses('w', ' FOR UPDATE')} "
+                f"SELECT 'without a key' {self._count_identical_rows_clauses('w', ' FOR UPDATE')} "
                 "<> p.copies LIMIT 1"
             )
         return (
@@ -636,13 +641,13 @@ class UndoSqlBuilder:
     def select_row_not_deleted_by_undo_sql(self) -> str:
         if not self._key:
             return (
-                f"SELECT 'without a key' {self._equal_count_clauses('l', ' FOR UPDATE')} "
+                f"SELECT 'without a key' {self._count_identical_rows_clauses('l', ' FOR UPDATE')} "
                 "> 0 LIMIT 1"
             )
         return (
             f"SELECT {self._row_label_sql('l')} FROM {self._from_tables_sql('pl')} "
             f"{self._join_real_table_sql('l')}"
-            f" WHERE p.kind = '{DELETE}' AND "
+            f" WHERE p.kind = '{CHANGE_KIND_DELETE}' AND "
             f"{self._columns_identical_sql('t', 'l', self._key)} LIMIT 1 FOR UPDATE"
         )
 
@@ -660,7 +665,8 @@ class UndoSqlBuilder:
 
     def select_first_orphan_sql(self, key: ForeignKey) -> str:
         return (
-            f"SELECT {self._row_label_sql('w')} {self._from_orphan_rows_sql(key)} {_LOCK_FIRST_ROW}"
+            f"SELECT {self._row_label_sql('w')} {self._from_orphan_rows_sql(key)} "
+            f"{_LOCK_FIRST_ROW_SQL_SUFFIX}"
         )
 
     def select_all_orphans_sql(self, key: ForeignKey) -> str:
@@ -676,13 +682,13 @@ class UndoSqlBuilder:
         if self._key:
             rows = f"{self._from_tables_sql('pw')} {self._join_real_table_sql('w')}"
             if -1 not in places:
-                written = _writes_any_column(places)
-        return f"FROM {rows} {_orphan_clauses(key, own, written)}"
+                written = _writes_any_column_sql(places)
+        return f"FROM {rows} {_orphan_join_and_where_sql(key, own, written)}"
 
     def first_referenced_row_sql(self, key: ForeignKey) -> str:
         return (
             f"SELECT {self._row_label_sql('l')} "
-            f"{self._from_referenced_rows_sql(key)} {_LOCK_FIRST_ROW}"
+            f"{self._from_referenced_rows_sql(key)} {_LOCK_FIRST_ROW_SQL_SUFFIX}"
         )
 
     def all_referenced_rows_sql(self, key: ForeignKey) -> str:
@@ -690,15 +696,15 @@ class UndoSqlBuilder:
         rows still refer to them.
         """
         rows = self._from_referenced_rows_sql(key)
-        return f"SELECT DISTINCT p.n {rows} AND p.kind = '{DELETE}' LOCK IN SHARE MODE"
+        return f"SELECT DISTINCT p.n {rows} AND p.kind = '{CHANGE_KIND_DELETE}' LOCK IN SHARE MODE"
 
     def _from_referenced_rows_sql(self, key: ForeignKey) -> str:
         own = [f"h.c{self._logged.places[name]}" for name in key.referenced_columns]
         return (
             f"FROM {self._from_tables_sql('phl')}"
-            f" STRAIGHT_JOIN {quote_table_name(key.child)} c ON "
+            f" STRAIGHT_JOIN {quote_table_name(key.child_table)} c ON "
             f"{columns_equal_values_sql('c', key.columns, own)}"
-            f" {_orphan_clauses(key, own, 'TRUE')}"
+            f" {_orphan_join_and_where_sql(key, own, 'TRUE')}"
         )
 
     def restores_any_column(self, names: Iterable[str]) -> bool:
@@ -713,10 +719,10 @@ class UndoSqlBuilder:
             f"FROM {self._from_tables_sql('pw')}"
         )
 
-    def _row_is_wrong_sql(self, among: Sequence[int]) -> str:
+    def _row_is_misrestored_sql(self, among: Sequence[int]) -> str:
         return (
             f"NOT {self._columns_identical_sql('t', 'w', self._written)} "
-            f"AND {_row_number_filter(among)}"
+            f"AND {_row_number_filter_sql(among)}"
         )
 
     def _auto_updated_column_indexes(self) -> set[int]:
@@ -777,7 +783,7 @@ class UndoSqlBuilder:
             f" AND {self._columns_identical_sql('t', alias, self._written)}"
         )
 
-    def _equal_count_clauses(self, alias: str, lock: str) -> str:
+    def _count_identical_rows_clauses(self, alias: str, lock: str) -> str:
         """For a table without a key, build FROM and WHERE clauses that count, for each row to undo,
         the identical rows in the real table.
 
@@ -786,7 +792,8 @@ class UndoSqlBuilder:
         return (
             f"FROM {self._from_tables_sql('p')} LEFT JOIN (SELECT d.n, COUNT(*) AS copies"
             f" FROM {self._join_by_all_values_sql(alias)} GROUP BY d.n{lock}) x ON x.n = p.model"
-            f" WHERE p.kind = '{INSERT if alias == 'w' else DELETE}' AND IFNULL(x.copies, 0)"
+            f" WHERE p.kind = '{INSERT if alias == 'w' else CHANGE_KIND_DELETE}' "
+            "AND IFNULL(x.copies, 0)"
         )
 
     def _qualified_column_sql(self, alias: str, at: int) -> str:
@@ -864,7 +871,7 @@ class UndoSqlBuilder:
         return f"CONCAT_WS(', ', {', '.join(parts)})"
 
 
-def count_orphans(key: ForeignKey) -> str:
+def count_orphan_rows_sql(key: ForeignKey) -> str:
     """Build a query that counts the child rows without a parent row for this foreign key.
 
     The undo runs the query before and after its changes, in one snapshot, to detect orphans that
@@ -872,7 +879,8 @@ def count_orphans(key: ForeignKey) -> str:
     """
     own = [f"c.{quote_qualified_name(name)}" for name in key.columns]
     return (
-        f"SELECT COUNT(*) FROM {quote_table_name(key.child)} c {_orphan_clauses(key, own, 'TRUE')}"
+        f"SELECT COUNT(*) FROM {quote_table_name(key.child_table)} "
+        f"c {_orphan_join_and_where_sql(key, own, 'TRUE')}"
     )
 
 
@@ -880,7 +888,7 @@ def _column_mask_code_sql(at: int) -> str:
     return f"SUBSTRING(p.mask, {at + 1}, 1)"
 
 
-def _writes_any_column(places: Iterable[int]) -> str:
+def _writes_any_column_sql(places: Iterable[int]) -> str:
     """Build an SQL condition that is true for a row in which the undo writes any of the columns
     with the indexes `places`.
 
@@ -890,7 +898,7 @@ def _writes_any_column(places: Iterable[int]) -> str:
     return f"({' OR '.join(each)})"
 
 
-def _row_number_filter(numbers: Sequence[int]) -> str:
+def _row_number_filter_sql(numbers: Sequence[int]) -> str:
     return f"p.n IN ({', '.join(map(str, numbers))})" if numbers else "TRUE"
 
 
@@ -899,10 +907,10 @@ def columns_equal_values_sql(alias: str, names: Sequence[str], values: Sequence[
     return " AND ".join(f"{alias}.{quote_qualified_name(name)} = {value}" for name, value in both)
 
 
-def _orphan_clauses(key: ForeignKey, values: Sequence[str], condition: str) -> str:
+def _orphan_join_and_where_sql(key: ForeignKey, values: Sequence[str], condition: str) -> str:
     given = " AND ".join(f"{value} IS NOT NULL" for value in values)
     return (
-        f"LEFT JOIN {quote_table_name(key.parent)} r ON "
+        f"LEFT JOIN {quote_table_name(key.parent_table)} r ON "
         f"{columns_equal_values_sql('r', key.referenced_columns, values)}"
         f" WHERE ({condition}) AND {given} AND "
         f"r.{quote_qualified_name(key.referenced_columns[0])} <=> NULL"

@@ -12,25 +12,25 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.mistakes.data_migrations import SuspectedDataMigration
-from kingbus.procedures.mistakes.history import RelayLogClient, format_table_patterns
+from kingbus.procedures.mistakes.history import StoredBinlogApiClient, format_table_search_parameter
 from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
-from kingbus.procedures.mistakes.log.found import FoundTransaction, is_logged_after
+from kingbus.procedures.mistakes.log.found import BinlogSearchResult, is_logged_after
 from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.procedures.mistakes.shapes import quote_table_name
 from kingbus.procedures.undo.session import Session
 from kingbus.rows.sessions import NULL
 from kingbus.servers.errors import ServerRefusedError
-from kingbus.statements.course import ColumnHistory, ShadowCopy, trace_column_changes
-from kingbus.statements.statement import INSERT, Table
+from kingbus.statements.course import ColumnHistory, OnlineSchemaChangeCopy, trace_column_changes
+from kingbus.statements.statement import INSERT, QualifiedTableName
 
 _COPY_TRANSACTIONS_MAX: Final = 50_000
 _SAMPLED_TRANSACTIONS_MAX: Final = 50
 _SAMPLE_BYTES_MAX: Final = 64 << 20
 
 
-def check_swapped_table_copies(
-    history: RelayLogClient,
+def check_online_schema_change_copies(
+    history: StoredBinlogApiClient,
     session: Session,
     logged: TableChangeDecoder,
     decoders: RowDecoderCache,
@@ -49,14 +49,14 @@ def check_swapped_table_copies(
             timeline.ddl[point].transaction
             for point in (copy.create_table_position, copy.swap_statement.history_position)
         )
-        shadow = format_table_patterns([copy.shadow])
+        shadow = format_table_search_parameter([copy.shadow_table])
         # If a known online schema change tool made the copy, look only at multi-row inserts, which
         # are its copying. Its single-row inserts merely mirror the application's inserts.
         min_rows = 2 if copy.is_made_by_known_tool else None
         hits = history.iter_transactions_after(
             created, others, table=shadow, kind=INSERT, min_rows=min_rows
         )
-        chunks: list[FoundTransaction] = [
+        chunks: list[BinlogSearchResult] = [
             {key: hit[key] for key in ("gtid", "file", "position", "size", "time")}
             for hit in islice(
                 takewhile(partial(is_logged_after, swap), hits), _COPY_TRANSACTIONS_MAX
@@ -64,8 +64,8 @@ def check_swapped_table_copies(
         ]
         if not chunks:
             continue
-        text = f"{table} was replaced since by its copy {copy.shadow}"
-        values = _CopiedValues(
+        text = f"{table} was replaced since by its copy {copy.shadow_table}"
+        values = _CopiedColumnSampler(
             table, copy, decoders, chunks[:: len(chunks) // _SAMPLED_TRANSACTIONS_MAX + 1]
         )
         history.stream_transactions(list(values.chunks.values()), values)
@@ -104,7 +104,7 @@ def check_swapped_table_copies(
         )
 
 
-class _CopiedValues(TransactionReader):
+class _CopiedColumnSampler(TransactionReader):
     """Reads the row events with which an online schema change filled its copy of a table, and
     collects sample values of each column, to tell whether the column got one constant or varying
     values.
@@ -112,30 +112,32 @@ class _CopiedValues(TransactionReader):
 
     def __init__(
         self,
-        table: Table,
-        copy: ShadowCopy,
+        table: QualifiedTableName,
+        copy: OnlineSchemaChangeCopy,
         decoders: RowDecoderCache,
-        chunks: list[FoundTransaction],
+        chunks: list[BinlogSearchResult],
     ) -> None:
         super().__init__()
         self.chunks = {hit["gtid"]: hit for hit in chunks}
         self.values: dict[str, set[str]] = defaultdict(set)
-        self._table, self._shadow, self._decoders = table, copy.shadow, decoders
+        self._table, self._shadow, self._decoders = table, copy.shadow_table, decoders
         self._room = _SAMPLE_BYTES_MAX
 
-    def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
+    def _sample_row_event_values(
+        self, table: QualifiedTableName, table_map: bytes, event: bytes
+    ) -> None:
         self._room -= len(event)
         if table.may_be_same_table(self._shadow) and self._room > 0:
-            point = self._decoders.timeline.ddl_position_of(self.chunks[self.gtid])
+            point = self._decoders.timeline.count_ddl_before_transaction(self.chunks[self.gtid])
             decoder = self._decoders.decoder_for_table_map(self._table, table_map, point)
-            (rows,) = decoder.decode_all([event])
+            (rows,) = decoder.decode_row_events([event])
             for column, values in zip(decoder.columns, zip(*rows.after, strict=True), strict=False):
                 if len(self.values[column.name]) < 2:
                     self.values[column.name].update(values)
 
 
 def _find_uncopied_columns(
-    session: Session, logged: TableChangeDecoder, copied: _CopiedValues
+    session: Session, logged: TableChangeDecoder, copied: _CopiedColumnSampler
 ) -> Iterator[str]:
     """Yield the columns that an online schema change seems to have omitted when it copied the
     table: all sampled rows of the copy have the column's default, although the undo restores other

@@ -10,34 +10,34 @@ from kingbus.procedures.mistakes.errors import UndoRefusedError
 from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.procedures.mistakes.shapes import quote_qualified_name
 from kingbus.procedures.undo import triggers
-from kingbus.procedures.undo.hazards import keys_cascading_update
-from kingbus.procedures.undo.reports import TableReport
+from kingbus.procedures.undo.hazards import find_on_update_cascade_keys
+from kingbus.procedures.undo.reports import TableUndoReport
 from kingbus.procedures.undo.session import DUPLICATE_KEY_ERROR_CODES, Session
-from kingbus.procedures.undo.stages import DATE_TIME_COLUMN_TYPES, SkipReason, UndoSqlBuilder
+from kingbus.procedures.undo.stages import DATE_TIME_COLUMN_TYPES, RowSkipReason, UndoSqlBuilder
 from kingbus.rows.sessions import SET_NON_STRICT_MODE_SQL, SET_STRICT_MODE_SQL
 from kingbus.servers.errors import ServerError
 from kingbus.servers.foreign_keys import ForeignKey
-from kingbus.statements.statement import DELETE, INSERT, UPDATE
+from kingbus.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE, INSERT
 
 _UNIQUE_KEY_PASSES_MAX: Final = 50
 _SET_TIMESTAMP_MAX: Final = 2**31 - 1
 _SKIP_REASON_TEXTS: Final = {
-    SkipReason.UNDONE: "is as before the mistake already",
-    SkipReason.CHANGED: "has changed since",
-    SkipReason.GONE: "was deleted since, or has another key",
-    SkipReason.TAKEN: "another row now has its key or one of its unique values",
-    SkipReason.BETWEEN: "was changed by others between the transactions",
-    SkipReason.AMBIGUOUS: "cannot be distinguished from equal rows",
-    SkipReason.REWRITTEN: "was changed since, and then changed back to what the mistake left",
-    SkipReason.MOVED: "has another key now",
-    SkipReason.ADOPTED: "the key of its former parent has passed between rows",
-    SkipReason.NEEDED: "is referred to by rows that stay",
-    SkipReason.ORPHANED: "would refer to a row that is gone",
-    SkipReason.INHERITED: "has another row's key, and may have got children of its own since",
+    RowSkipReason.UNDONE: "is as before the mistake already",
+    RowSkipReason.CHANGED: "has changed since",
+    RowSkipReason.GONE: "was deleted since, or has another key",
+    RowSkipReason.TAKEN: "another row now has its key or one of its unique values",
+    RowSkipReason.BETWEEN: "was changed by others between the transactions",
+    RowSkipReason.AMBIGUOUS: "cannot be distinguished from equal rows",
+    RowSkipReason.REWRITTEN: "was changed since, and then changed back to what the mistake left",
+    RowSkipReason.MOVED: "has another key now",
+    RowSkipReason.ADOPTED: "the key of its former parent has passed between rows",
+    RowSkipReason.NEEDED: "is referred to by rows that stay",
+    RowSkipReason.ORPHANED: "would refer to a row that is gone",
+    RowSkipReason.INHERITED: "has another row's key, and may have got children of its own since",
 }
-_FOREIGN_KEY_REASONS: Final = {
-    SkipReason.NEEDED: "are referred to by rows that stay",
-    SkipReason.ORPHANED: "would refer to a row that is gone",
+_FOREIGN_KEY_SKIP_TEXTS: Final = {
+    RowSkipReason.NEEDED: "are referred to by rows that stay",
+    RowSkipReason.ORPHANED: "would refer to a row that is gone",
 }
 
 
@@ -67,7 +67,7 @@ class TableUndo:
         """
         self.has_replaced_rows = False
         """Whether the transactions to undo gave the key of one row to a different row, for example
-        by deleting a row and inserting another with the same ID. `load` sets this flag.
+        by deleting a row and inserting another with the same ID. `load_row_images` sets this flag.
         """
         self.written_children: list[ForeignKey] = []
         """The foreign keys that refer to this table from child tables which have been written since
@@ -86,7 +86,7 @@ class TableUndo:
         self.stage = UndoSqlBuilder(logged, number)
 
     @property
-    def is_plain_delete(self) -> bool:
+    def can_reinsert_without_comparing(self) -> bool:
         """Whether the transactions to undo only deleted rows from this table, and plain INSERT
         statements can restore them without comparing first.
 
@@ -94,33 +94,34 @@ class TableUndo:
         exists.
         """
         return (
-            self.logged.use.kinds == {DELETE}
+            self.logged.use.row_change_kinds == {CHANGE_KIND_DELETE}
             and bool(self.shape.key)
             and self.shape.are_triggers_visible
             and not self.logged.is_migrated
-            and not self.computes_local_times
+            and not self.has_time_zone_dependent_column
             and not any(trigger.kind == INSERT for trigger in self.shape.triggers)
             and not any(column.is_generated for column in self.logged.columns)
         )
 
     @property
-    def computes_local_times(self) -> bool:
+    def has_time_zone_dependent_column(self) -> bool:
         """Whether a generated column may depend on the session's time zone."""
         columns = self.shape.columns
         return any(c.is_generated for c in columns) and any(c.type == "timestamp" for c in columns)
 
     @property
-    def triggers_may_write_others(self) -> bool:
+    def triggers_may_write_other_rows(self) -> bool:
         """Whether the table's triggers may change other rows during the undo."""
         return any(self._trigger_may_write_rows(kind) for kind in self.fired)
 
     @property
-    def has_hidden_changes(self) -> bool:
+    def has_rows_rewritten_later(self) -> bool:
         """Whether the undo skips some rows that look unchanged, because the binlog shows that later
         transactions rewrote them or changed their parent or child rows.
         """
         return bool(
-            self._marked.keys() & {SkipReason.REWRITTEN, SkipReason.ADOPTED, SkipReason.INHERITED}
+            self._marked.keys()
+            & {RowSkipReason.REWRITTEN, RowSkipReason.ADOPTED, RowSkipReason.INHERITED}
         )
 
     @property
@@ -128,9 +129,9 @@ class TableUndo:
         """Phrases for an error message that say why foreign keys made the undo skip rows: a row to
         delete still has children, or a row to restore has lost its parent.
         """
-        return [text for mark, text in _FOREIGN_KEY_REASONS.items() if mark in self._marked]
+        return [text for mark, text in _FOREIGN_KEY_SKIP_TEXTS.items() if mark in self._marked]
 
-    def was_deleted_again(self, advance: Callable[[int], None]) -> bool:
+    def may_rows_be_deleted_again(self, advance: Callable[[int], None]) -> bool:
         """Return whether a row that the undo would restore may have been inserted and deleted again
         by later transactions.
 
@@ -149,23 +150,23 @@ class TableUndo:
         Call this method after the later transactions have been read from the binlog, and before any
         row is locked.
         """
-        queries = map(self.stage.label_row_values_sql, self.logged.new_rows.first)
+        queries = map(self.stage.format_row_key_sql, self.logged.new_rows.first)
         self._new_keys = [self._session.query_rows(query)[0][0] for query in queries]
 
-    def _make_table_report(self, **found: Any) -> TableReport:
-        return TableReport(
+    def _make_table_report(self, **found: Any) -> TableUndoReport:
+        return TableUndoReport(
             table=str(self.shape.table),
             inserted_since=self.logged.new_rows.count,
             inserted_keys=self._new_keys,
             **found,
         )
 
-    def insert_directly(self, advance: Callable[[int], None]) -> TableReport:
+    def reinsert_deleted_rows(self, advance: Callable[[int], None]) -> TableUndoReport:
         rows = (("t", ",".join(before)) for before, _ in self.logged.iter_row_changes(advance))
         count = self._session.insert_rows_in_batches({"t": self.stage.insert_prefix_sql("t")}, rows)
         return self._make_table_report(insert=count)
 
-    def load(self, advance: Callable[[int], None]) -> None:
+    def load_row_images(self, advance: Callable[[int], None]) -> None:
         """Load the row images to undo from the binlog into temporary tables on the server, without
         locking any row of the real table.
         """
@@ -193,7 +194,7 @@ class TableUndo:
             self._session.run(self.stage.drop_temporary_tables_sql())
             self._create_temporary_tables()
 
-    def compare(self, *, locks: bool, limit: int) -> TableReport:
+    def compare_rows_with_binlog(self, *, locks: bool, limit: int) -> TableUndoReport:
         """Compare the table's current rows with the values that the transactions to undo wrote,
         decide which rows to restore or skip, and return the counts for the report.
 
@@ -213,7 +214,7 @@ class TableUndo:
                 self._scan_keyless_table(lock)
             run(stage.compute_restored_rows_sql(self.written_children))
         else:
-            session.run(stage.unplan_skipped_rows_sql())
+            session.run(stage.remove_skipped_from_plan_sql())
         self._is_compared = True
         # A skipped row keeps its unique key, which can block another row's undo. Repeat until no
         # more rows are skipped.
@@ -224,8 +225,8 @@ class TableUndo:
             marking = list(stage.mark_unique_conflicts_sql(lock, inserts=INSERT in self.planned))
             if not marking:
                 break
-            run([*stage.store_key_digests(), *marking])
-            if not session.run(stage.unplan_skipped_rows_sql()):
+            run([*stage.store_key_checksums_sql(), *marking])
+            if not session.run(stage.remove_skipped_from_plan_sql()):
                 break
         else:
             raise UndoRefusedError(
@@ -237,22 +238,29 @@ class TableUndo:
         self._marked = {
             mark: count for mark, count, *_ in session.query_rows(stage.count_skipped_rows_sql())
         }
-        named = session.query_rows(stage.label_skipped_rows_sql(limit)) if self._marked else []
+        named = (
+            session.query_rows(stage.select_skipped_row_labels_sql(limit)) if self._marked else []
+        )
         reasons = (
             _SKIP_REASON_TEXTS
             if self.shape.key
-            else _SKIP_REASON_TEXTS | {SkipReason.MOVED: _SKIP_REASON_TEXTS[SkipReason.CHANGED]}
+            else _SKIP_REASON_TEXTS
+            | {RowSkipReason.MOVED: _SKIP_REASON_TEXTS[RowSkipReason.CHANGED]}
         )
         ((written,),) = session.query_rows(stage.count_rewritten_rows_sql())
-        written_keys = session.query_rows(stage.label_rewritten_rows_sql(limit)) if written else []
+        written_keys = (
+            session.query_rows(stage.select_rewritten_row_labels_sql(limit)) if written else []
+        )
         return self._make_table_report(
             written_since=written,
             written_keys=[key for (key,) in written_keys],
             insert=self.planned.get(INSERT, 0),
-            delete=self.planned.get(DELETE, 0),
-            update=self.planned.get(UPDATE, 0),
-            changed=sum(count for mark, count in self._marked.items() if mark != SkipReason.UNDONE),
-            undone=self._marked.get(SkipReason.UNDONE, 0),
+            delete=self.planned.get(CHANGE_KIND_DELETE, 0),
+            update=self.planned.get(CHANGE_KIND_UPDATE, 0),
+            changed=sum(
+                count for mark, count in self._marked.items() if mark != RowSkipReason.UNDONE
+            ),
+            undone=self._marked.get(RowSkipReason.UNDONE, 0),
             rows=[{"key": key, "reason": reasons[mark]} for mark, key in named],
         )
 
@@ -271,7 +279,7 @@ class TableUndo:
                 return
         self._session.run(*(f"{self.stage.insert_prefix_sql('m')} {query}" for query in queries))
 
-    def check(self, *, is_proven_undone: bool) -> None:
+    def check_table_is_restorable(self, *, is_proven_undone: bool) -> None:
         """Raise UndoRefusedError if this table cannot be restored correctly whatever options the
         operator gives, for example because identical rows without a key cannot be told apart.
 
@@ -280,12 +288,12 @@ class TableUndo:
         """
         table = self.shape.table
         if not self.shape.key and self._marked:
-            if self.planned or self._marked.keys() != {SkipReason.UNDONE}:
+            if self.planned or self._marked.keys() != {RowSkipReason.UNDONE}:
                 raise UndoRefusedError(
                     f"{table} has no usable key, so the rows to undo cannot be identified: some "
                     "have changed since, or equal others in the table"
                 )
-            if UPDATE not in self.logged.use.kinds and not is_proven_undone:
+            if CHANGE_KIND_UPDATE not in self.logged.use.row_change_kinds and not is_proven_undone:
                 raise UndoRefusedError(
                     f"{table} has no usable key, so it is unclear whether its rows need an undo: "
                     "they look undone already, but equal rows or later changes would look the "
@@ -293,7 +301,7 @@ class TableUndo:
                 )
         if (
             self.logged.rows.is_entangled
-            and self._session.query_rows(self.stage.splits_tied_rows_query())[0][0]
+            and self._session.query_rows(self.stage.detect_partial_key_swap_sql())[0][0]
         ):
             raise UndoRefusedError(
                 f"the undo cannot be exact: rows of {table} have taken each other's keys, and "
@@ -304,15 +312,15 @@ class TableUndo:
                 f"the undo cannot be exact: rows of {table} have taken each other's keys, and "
                 "columns were added since the selected transactions"
             )
-        if self.logged.rows.is_entangled and self._update_triggers_cascade():
+        if self.logged.rows.is_entangled and self._does_update_cascade():
             raise UndoRefusedError(
                 f"the undo cannot be exact: rows of {table} have taken each other's keys, and a "
                 "foreign key has cascaded those changes to child rows"
             )
-        if UPDATE in self.planned and self.stage.restores_any_column(self.shape.key):
-            self._check_copying_triggers()
+        if CHANGE_KIND_UPDATE in self.planned and self.stage.restores_any_column(self.shape.key):
+            self._check_triggers_mirror_key_changes()
 
-    def _check_copying_triggers(self) -> None:
+    def _check_triggers_mirror_key_changes(self) -> None:
         """Raise UndoRefusedError if triggers maintain a copy of this table, but would not mirror
         the undo's changes to primary key values.
 
@@ -321,38 +329,48 @@ class TableUndo:
         """
         table, own = self.shape.table, self.shape.triggers
         for copy in triggers.find_trigger_filled_copies(table, own, ()):
-            if not any(t.kind == UPDATE and t.may_write_to(copy) and t.reads_old_row for t in own):
+            if not any(
+                t.kind == CHANGE_KIND_UPDATE and t.may_write_to(copy) and t.reads_old_row
+                for t in own
+            ):
                 raise UndoRefusedError(
                     f"the triggers that copy {table} to {copy} do not follow changed keys",
                     hint=f"stop that schema change, drop its triggers and {copy}, and repeat the "
                     "command",
                 )
 
-    def check_parents(self, *, changed: Collection[str]) -> None:
+    def check_parent_keys_not_reassigned(self, *, changed: Collection[str]) -> None:
         """Raise UndoRefusedError if restored rows could refer to the wrong foreign key parent,
         because the parent table's keys were reassigned and the undo cannot revert all of that.
 
         `changed` names the tables in which the undo skips some rows.
         """
         for parent in self.logged.parents:
-            if self.planned and parent.needs_parents_undone and str(parent.key.parent) in changed:
+            if (
+                self.planned
+                and parent.needs_parents_undone
+                and str(parent.key.parent_table) in changed
+            ):
                 raise UndoRefusedError(
                     f"restored rows of {self.shape.table} could get the wrong parent: keys of "
-                    f"{parent.key.parent} have passed to other rows, and the undo would skip some "
+                    f"{parent.key.parent_table} have passed to other "
+                    "rows, and the undo would skip some "
                     "of those because they have changed since"
                 )
 
-    def find_foreign_key_conflicts(self, mark: SkipReason) -> set[int]:
-        """After `apply` has changed the table, return the undo's row numbers of the rows that
-        violate a foreign key.
+    def find_foreign_key_conflicts(self, mark: RowSkipReason) -> set[int]:
+        """After `revert_row_changes` has changed the table, return the undo's row numbers of the
+        rows that violate a foreign key.
 
         If `mark` is NEEDED, find deleted rows that still have children. Otherwise find restored
         rows that have no parent.
         """
         if not (self.shape.key and self.planned):
             return set()
-        if mark == SkipReason.NEEDED:
-            keys = self.shape.foreign_keys_from_children if DELETE in self.planned else ()
+        if mark == RowSkipReason.NEEDED:
+            keys = (
+                self.shape.foreign_keys_from_children if CHANGE_KIND_DELETE in self.planned else ()
+            )
             queries = map(self.stage.all_referenced_rows_sql, keys)
         else:
             queries = map(self.stage.select_all_orphans_sql, self.shape.foreign_keys_to_parents)
@@ -365,7 +383,7 @@ class TableUndo:
         for part in self.stage.split_by_row_ranges(query):
             yield from self._session.query_rows(part)
 
-    def mark_rows_as_skipped(self, numbers: Collection[int], mark: SkipReason) -> None:
+    def mark_rows_as_skipped(self, numbers: Collection[int], mark: RowSkipReason) -> None:
         """Record in a temporary table that the undo must skip the rows with these row numbers, for
         the reason `mark`.
 
@@ -374,7 +392,7 @@ class TableUndo:
         rows = (("m", f"{number},{mark}") for number in numbers)
         self._session.insert_rows_in_batches({"m": self.stage.insert_prefix_sql("m")}, rows)
 
-    def skipped_rows(self) -> Iterator[dict[str, object]]:
+    def iter_skipped_rows(self) -> Iterator[dict[str, object]]:
         """Yield each row that the undo does not restore, with the reason and its values before and
         after the selected transactions.
 
@@ -400,7 +418,7 @@ class TableUndo:
     def count_rows(self) -> int:
         return int(self._session.query_rows(self.stage.count_rows())[0][0])
 
-    def estimate_rows(self) -> int:
+    def estimate_row_count(self) -> int:
         """Count the table's rows, or use the server's statistics if that takes too long."""
         session, table = self._session, self.shape.table
         found = session.query_with_time_limit(self.stage.count_rows()) or session.query_rows(
@@ -410,29 +428,29 @@ class TableUndo:
         )
         return int(found[0][0])
 
-    def drop_rows_written_meanwhile(self) -> int:
+    def skip_concurrently_written_rows(self) -> int:
         """During a dry run, stop considering the rows that other sessions have written since the
         dry run compared them, and return the number of those rows.
         """
-        for statement in self.stage.mark_written_meanwhile():
+        for statement in self.stage.skip_concurrently_written_rows_sql():
             self._session.run(*self.stage.split_by_row_ranges(statement))
-        return self._session.run(self.stage.unplan_skipped_rows_sql())
+        return self._session.run(self.stage.remove_skipped_from_plan_sql())
 
-    def apply(self, *, is_disturbed: bool) -> None:
+    def revert_row_changes(self, *, is_disturbed: bool) -> None:
         """Revert the changes in the real table: first delete, then update, then insert rows, so
         that unique values are freed before they are needed.
 
         `is_disturbed` means that triggers fired by the undo may already have made some of these
         changes.
         """
-        if DELETE in self.planned:
-            count = self._session.run(self.stage.delete_rows(DELETE))
-            if count > self.planned[DELETE]:
+        if CHANGE_KIND_DELETE in self.planned:
+            count = self._session.run(self.stage.delete_planned_rows_sql(CHANGE_KIND_DELETE))
+            if count > self.planned[CHANGE_KIND_DELETE]:
                 raise UndoRefusedError(
                     f"the undo would delete more rows of {self.shape.table} than were added by "
                     "the selected transactions"
                 )
-        if UPDATE in self.planned:
+        if CHANGE_KIND_UPDATE in self.planned:
             self._update_restored_rows()
         if INSERT in self.planned:
             self._insert_restored_rows(is_disturbed=is_disturbed)
@@ -447,7 +465,7 @@ class TableUndo:
             return
 
         def update(among: Sequence[int]) -> Sequence[str]:
-            return [stage.correct_rows(among)]
+            return [stage.correct_overwritten_rows_sql(among)]
 
         def replace(among: Sequence[int]) -> Sequence[str]:
             return stage.delete_wrong_rows_sql(among), stage.insert_missing_rows_sql(among)
@@ -455,22 +473,24 @@ class TableUndo:
         # Delete and reinsert a row only if no DELETE or INSERT trigger writes other rows, because
         # such a trigger would treat the row as deleted and remove its related rows.
         may_replace = not (
-            self._trigger_may_write_rows(DELETE) or self._trigger_may_write_rows(INSERT)
+            self._trigger_may_write_rows(CHANGE_KIND_DELETE) or self._trigger_may_write_rows(INSERT)
         )
         for way in (update, replace) if may_replace else (update,):
             # Stop if all restored rows are correct. Also stop if a restored row is missing: a
             # trigger may have given it another key, and inserting it again would duplicate it.
-            if not session.query_rows(stage.select_wrong_row_sql()) or session.query_rows(
-                f"{stage.select_missing_rows_sql()} LIMIT 1"
-            ):
+            if not session.query_rows(
+                stage.select_first_misrestored_row_sql()
+            ) or session.query_rows(f"{stage.select_missing_rows_sql()} LIMIT 1"):
                 return
-            self._check_triggers_accepted(UPDATE)
+            self._check_triggers_accepted(CHANGE_KIND_UPDATE)
             session.run(*way(()))
-            for moment, numbers in self._group_by_time(stage.select_wrong_times_sql()):
+            for moment, numbers in self._group_rows_by_timestamp(
+                stage.select_trigger_overwritten_rows_sql()
+            ):
                 if moment:
                     session.run_at_timestamp(moment, *way(numbers))
 
-    def _group_by_time(self, query: str) -> Iterator[tuple[Decimal, list[int]]]:
+    def _group_rows_by_timestamp(self, query: str) -> Iterator[tuple[Decimal, list[int]]]:
         """Run a query that returns (row number, Unix time) pairs, and yield each time with its row
         numbers, so that those rows can be written under one SET timestamp.
 
@@ -483,7 +503,7 @@ class TableUndo:
                 groups.setdefault(timestamp, []).append(number)
             yield from groups.items()
 
-    def _trigger_set_time_column(self) -> int | None:
+    def _find_trigger_set_time_column(self) -> int | None:
         """Return the index of a date or time column that is used to find rows and that an INSERT
         trigger may overwrite, or None.
 
@@ -501,7 +521,7 @@ class TableUndo:
 
     def _trigger_may_write_rows(self, kind: str) -> bool:
         return not self.shape.are_triggers_visible or any(
-            trigger.kind == kind and trigger.may_write for trigger in self.shape.triggers
+            trigger.kind == kind and trigger.may_write_other_rows for trigger in self.shape.triggers
         )
 
     def _check_triggers_accepted(self, kind: str) -> None:
@@ -512,16 +532,18 @@ class TableUndo:
     def _insert_restored_rows(self, *, is_disturbed: bool) -> None:
         session, stage = self._session, self.stage
         has_key = bool(self.shape.key)
-        if is_disturbed and not has_key and not self._trigger_may_write_rows(DELETE):
+        if is_disturbed and not has_key and not self._trigger_may_write_rows(CHANGE_KIND_DELETE):
             session.run(stage.delete_trigger_duplicates_sql())
 
         def insert(among: Sequence[int]) -> str:
             if is_disturbed and has_key:
                 return stage.insert_missing_rows_sql(among)
-            return stage.insert_rows(INSERT, among)
+            return stage.insert_planned_rows_sql(INSERT, among)
 
-        if (stamped := self._trigger_set_time_column()) is not None:
-            for moment, numbers in self._group_by_time(stage.select_insert_times_sql(stamped)):
+        if (stamped := self._find_trigger_set_time_column()) is not None:
+            for moment, numbers in self._group_rows_by_timestamp(
+                stage.select_insert_times_sql(stamped)
+            ):
                 session.run_at_timestamp(moment, insert(numbers))
             return
         try:
@@ -532,34 +554,41 @@ class TableUndo:
                 raise
             # The duplicate key error may come from an INSERT trigger that gives every row the same
             # unique value. So insert the rows one by one, and correct each before the next.
-            self._check_triggers_accepted(UPDATE)
+            self._check_triggers_accepted(CHANGE_KIND_UPDATE)
             for page in session.query_in_pages(stage.select_missing_rows_sql()):
                 for row in page:
-                    session.run(stage.insert_missing_rows_sql(row), stage.correct_rows(row))
+                    session.run(
+                        stage.insert_missing_rows_sql(row), stage.correct_overwritten_rows_sql(row)
+                    )
 
-    def _update_triggers_cascade(self) -> bool:
+    def _does_update_cascade(self) -> bool:
         return bool(
-            keys_cascading_update(self.shape, self.logged.use.cascading_kinds, self.logged.updated)
+            find_on_update_cascade_keys(
+                self.shape, self.logged.use.cascading_kinds, self.logged.updated
+            )
         )
 
     def _update_restored_rows(self) -> None:
         session, stage = self._session, self.stage
-        if self._update_triggers_cascade():
+        if self._does_update_cascade():
             checks = "SET foreign_key_checks = "
-            session.run(f"{checks}1", stage.update_rows(), f"{checks}0")
+            session.run(f"{checks}1", stage.update_planned_rows_sql(), f"{checks}0")
             return
         try:
-            session.run(stage.update_rows())
+            session.run(stage.update_planned_rows_sql())
         except ServerError as error:
             if error.code not in DUPLICATE_KEY_ERROR_CODES or any(
-                trigger.may_write for trigger in self.shape.triggers
+                trigger.may_write_other_rows for trigger in self.shape.triggers
             ):
                 raise
             # The server checks uniqueness row by row, so an UPDATE cannot swap two unique values.
             # Delete and insert the rows instead.
-            session.run(stage.delete_rows(UPDATE), stage.insert_rows(UPDATE))
+            session.run(
+                stage.delete_planned_rows_sql(CHANGE_KIND_UPDATE),
+                stage.insert_planned_rows_sql(CHANGE_KIND_UPDATE),
+            )
 
-    def verify(self, *, is_disturbed: bool) -> None:
+    def verify_restored_rows(self, *, is_disturbed: bool) -> None:
         """Check that the table's rows now have their former values, and that its foreign keys hold,
         since key checks were off during the undo. Raises UndoRefusedError otherwise.
         """
@@ -568,15 +597,17 @@ class TableUndo:
         stage, shape = self.stage, self.shape
         names = ", ".join(trigger.name for trigger in shape.triggers)
         cause = f"; see trigger {names}" if names else ""
-        checks = [(stage.select_wrong_row_sql(), f"would not have its former values{cause}")]
-        if is_disturbed and DELETE in self.planned:
+        checks = [
+            (stage.select_first_misrestored_row_sql(), f"would not have its former values{cause}")
+        ]
+        if is_disturbed and CHANGE_KIND_DELETE in self.planned:
             checks.append(
                 (
                     stage.select_row_not_deleted_by_undo_sql(),
                     "would be deleted by the undo, but put there again by a trigger",
                 )
             )
-        elif self.computes_local_times and DELETE in self.planned:
+        elif self.has_time_zone_dependent_column and CHANGE_KIND_DELETE in self.planned:
             checks.append(
                 (
                     stage.select_row_not_deleted_by_undo_sql(),
@@ -594,7 +625,8 @@ class TableUndo:
         checks += [
             (stage.first_referenced_row_sql(key), f"is referred to by rows that stay: {key}")
             for key in shape.foreign_keys_from_children
-            if DELETE in self.planned or stage.restores_any_column(key.referenced_columns)
+            if CHANGE_KIND_DELETE in self.planned
+            or stage.restores_any_column(key.referenced_columns)
         ]
         self._refuse_if_any_row_found(checks)
 

@@ -15,13 +15,22 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from kingbus.procedures.mistakes.log.mistakes import TableChanges
+from kingbus.procedures.mistakes.log.mistakes import UnwantedTableChanges
 from kingbus.procedures.mistakes.shapes import TableStructure, Trigger
 from kingbus.servers.foreign_keys import ForeignKey
-from kingbus.statements.programs import tables_used
-from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
+from kingbus.statements.programs import find_tables_in_program_writes
+from kingbus.statements.statement import (
+    CHANGE_KIND_DELETE,
+    CHANGE_KIND_UPDATE,
+    INSERT,
+    QualifiedTableName,
+)
 
-_OPPOSITE_CHANGE_KINDS: Final = {INSERT: DELETE, UPDATE: UPDATE, DELETE: INSERT}
+_OPPOSITE_CHANGE_KINDS: Final = {
+    INSERT: CHANGE_KIND_DELETE,
+    CHANGE_KIND_UPDATE: CHANGE_KIND_UPDATE,
+    CHANGE_KIND_DELETE: INSERT,
+}
 _UPSERT_STATEMENT_PATTERN: Final = re.compile(r"(?i)\bON\s+DUPLICATE\b|\bREPLACE\b(?!\s*\()")
 
 
@@ -41,12 +50,14 @@ def sort_tables_by_trigger_writes(shapes: Sequence[TableStructure]) -> list[Tabl
             found |= more
         return len(found)
 
-    return sorted(shapes, key=lambda s: (not any(t.may_write for t in s.triggers), writers(s)))
+    return sorted(
+        shapes, key=lambda s: (not any(t.may_write_other_rows for t in s.triggers), writers(s))
+    )
 
 
-def find_ledger_tables(
-    shapes: Sequence[TableStructure], uses: Mapping[Table, TableChanges]
-) -> set[Table]:
+def find_trigger_audit_tables(
+    shapes: Sequence[TableStructure], uses: Mapping[QualifiedTableName, UnwantedTableChanges]
+) -> set[QualifiedTableName]:
     """Return the tables to which triggers append one row for each change of another table, such as
     a ledger or an audit log. The undo leaves such tables alone.
 
@@ -55,7 +66,7 @@ def find_ledger_tables(
     a repeated undo also keeps these rows.
     """
 
-    def is_journal(table: Table) -> bool:
+    def is_journal(table: QualifiedTableName) -> bool:
         adding = {
             (shape.table, each.kind)
             for shape in shapes
@@ -63,26 +74,28 @@ def find_ledger_tables(
             if each.inserts_into_table(table) and not _UPSERT_STATEMENT_PATTERN.search(each.body)
         }
         opposites = {
-            (at, _OPPOSITE_CHANGE_KINDS[kind]) for at, kind in adding if kind in uses[at].kinds
+            (at, _OPPOSITE_CHANGE_KINDS[kind])
+            for at, kind in adding
+            if kind in uses[at].row_change_kinds
         }
-        return uses[table].kinds == {INSERT} and bool(opposites) and opposites <= adding
+        return uses[table].row_change_kinds == {INSERT} and bool(opposites) and opposites <= adding
 
     return set(filter(is_journal, (shape.table for shape in shapes)))
 
 
 def find_trigger_filled_copies(
-    table: Table, own: Sequence[Trigger], known: Iterable[Table]
-) -> set[Table]:
+    table: QualifiedTableName, own: Sequence[Trigger], known: Iterable[QualifiedTableName]
+) -> set[QualifiedTableName]:
     """Return the tables that the triggers `own` of `table` keep as row-by-row copies of it, as in
     pt-online-schema-change.
 
     If a trigger's body cannot be fully parsed, it is searched for the names of the `known` tables.
     """
 
-    def is_copy(other: Table) -> bool:
+    def is_copy(other: QualifiedTableName) -> bool:
         inserting, updating, deleting = (
             [each for each in own if each.kind == kind and each.may_write_to(other)]
-            for kind in (INSERT, UPDATE, DELETE)
+            for kind in (INSERT, CHANGE_KIND_UPDATE, CHANGE_KIND_DELETE)
         )
         appends = any(
             each.inserts_into_table(other)
@@ -101,13 +114,13 @@ def find_trigger_filled_copies(
     return {
         other
         for each in own
-        if each.kind == DELETE
-        for other in tables_used(each.body, table.schema) or known
+        if each.kind == CHANGE_KIND_DELETE
+        for other in find_tables_in_program_writes(each.body, table.schema) or known
         if other != table and each.deletes_from_table(other) and is_copy(other)
     }
 
 
-def keys_triggers_may_break(
+def find_keys_triggers_may_violate(
     keys: Iterable[ForeignKey], fired: Sequence[Trigger]
 ) -> list[ForeignKey]:
     """Return the foreign keys that these triggers may violate while the undo has key checks
@@ -117,11 +130,11 @@ def keys_triggers_may_break(
         key
         for key in keys
         if any(
-            each.deletes_from_table(key.parent) or each.inserts_into_table(key.child)
+            each.deletes_from_table(key.parent_table) or each.inserts_into_table(key.child_table)
             for each in fired
         )
     ]
 
 
-def _triggers_may_write_to(shape: TableStructure, tables: set[Table]) -> bool:
+def _triggers_may_write_to(shape: TableStructure, tables: set[QualifiedTableName]) -> bool:
     return any(trigger.may_write_to(table) for trigger in shape.triggers for table in tables)

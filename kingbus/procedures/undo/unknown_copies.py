@@ -22,8 +22,8 @@ from kingbus.procedures.mistakes.shapes import (
 )
 from kingbus.procedures.undo.plans import UndoPlan
 from kingbus.procedures.undo.table_work import TableUndo
-from kingbus.statements.history import is_shadow_name
-from kingbus.statements.statement import INSERT, Table
+from kingbus.statements.history import is_shadow_table_name
+from kingbus.statements.statement import INSERT, QualifiedTableName
 
 _SHARED_COLUMN_RATIO_MIN: Final = 0.8
 """The fraction of the narrower table's columns that two tables must have in common before one is
@@ -31,18 +31,18 @@ suspected to be a copy of the other.
 """
 
 
-def find_original_tables(
+def find_originals_of_table_copies(
     mistake: UnwantedTransactions,
     shapes: Sequence[TableStructure],
     catalogue: SchemaReader,
     ask: QueryFunction,
-) -> dict[Table, list[TableStructure]]:
+) -> dict[QualifiedTableName, list[TableStructure]]:
     """Find the tables that some of the selected transactions may have been filling as a copy, and
     map each to the tables with similar columns that could be its original.
 
     Raise KingbusError if such a copy has since been renamed to replace another table.
     """
-    filled = set(_separately_filled_tables(mistake))
+    filled = set(_find_possible_table_copies(mistake))
     if not filled:
         return {}
     timeline = mistake.timeline
@@ -54,23 +54,23 @@ def find_original_tables(
                 # Refuse the undo, because the copy has since been renamed to replace the original
                 # table.
                 raise _make_table_copy_error(name, table)
-    columns: dict[Table, set[str]] = defaultdict(set)
+    columns: dict[QualifiedTableName, set[str]] = defaultdict(set)
     for schema, each, column in ask(
         "SELECT table_schema, table_name, column_name FROM information_schema.columns"
         " WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')",
         (),
     ):
-        columns[Table(schema, each)].add(column.lower())
+        columns[QualifiedTableName(schema, each)].add(column.lower())
 
-    def may_be_original(other: Table, copy: TableStructure) -> bool:
+    def may_be_original(other: QualifiedTableName, copy: TableStructure) -> bool:
         own, theirs = columns.get(copy.table, set()), columns[other]
         return (
             len(own & theirs) >= max(2, _SHARED_COLUMN_RATIO_MIN * min(len(own), len(theirs)))
             and other != copy.table
             and timeline.former_table_name(other, timeline.start) == other
-            and not is_shadow_name(other, copy.table)
+            and not is_shadow_table_name(other, copy.table)
             and not any(trigger.may_write_to(other) for trigger in copy.triggers)
-            and catalogue.is_readable(other)
+            and catalogue.is_readable_base_table(other)
         )
 
     return {
@@ -103,7 +103,7 @@ def check_no_table_copy_undone(plan: UndoPlan) -> None:
                 raise _make_table_copy_error(table, shape.table)
 
 
-def _separately_filled_tables(mistake: UnwantedTransactions) -> Iterator[Table]:
+def _find_possible_table_copies(mistake: UnwantedTransactions) -> Iterator[QualifiedTableName]:
     """Yield the tables that the selected transactions may have been filling as a copy of another
     table.
 
@@ -112,13 +112,13 @@ def _separately_filled_tables(mistake: UnwantedTransactions) -> Iterator[Table]:
     """
     if len(mistake.uses) < 2:
         return
-    only: dict[str, Table | None] = {}
+    only: dict[str, QualifiedTableName | None] = {}
     for table, use in mistake.uses.items():
         for gtid in use.gtids:
             only[gtid] = None if gtid in only else table
     alone = set(only.values())
     for table, use in mistake.uses.items():
-        if INSERT in use.kinds and table in alone and len(use.gtids) < len(only):
+        if INSERT in use.row_change_kinds and table in alone and len(use.gtids) < len(only):
             yield table
 
 
@@ -156,7 +156,7 @@ def _count_rows_in_both_tables(
                 values_identical_sql(work.logged.columns[places[name]], theirs, value)
             )
     query, count = (
-        work.stage.count_deleted_rows_in_sql(
+        work.stage.count_deleted_rows_matching_sql(
             quote_table_name(shape.table), " AND ".join(conditions)
         ),
         0,
@@ -168,7 +168,7 @@ def _count_rows_in_both_tables(
     return count
 
 
-def _make_table_copy_error(copy: Table, table: Table) -> KingbusError:
+def _make_table_copy_error(copy: QualifiedTableName, table: QualifiedTableName) -> KingbusError:
     return KingbusError(
         f"some of these transactions seem to copy {table} to {copy}, as an online schema change "
         "does, and the copy would lose those rows",

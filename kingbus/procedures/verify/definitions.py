@@ -9,8 +9,8 @@ from itertools import groupby, takewhile, zip_longest
 from typing import Any, Final
 
 from kingbus.servers.dialect import quoted
-from kingbus.servers.server import Server
-from kingbus.statements.statement import Table
+from kingbus.servers.server import AdminServerConnection
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import quote_sql_identifier
 
 _LIST_TABLES_SQL: Final = (
@@ -69,13 +69,13 @@ class Column:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Index:
-    """A B-tree index of a table, from SHOW INDEX. `sorted_by` lists its leading columns that are
+    """A B-tree index of a table, from SHOW INDEX. `sort_columns` lists its leading columns that are
     indexed in full and in the same direction, so that the table can be read in their order.
     """
 
     name: str
     columns: tuple[str, ...]
-    sorted_by: tuple[str, ...]
+    sort_columns: tuple[str, ...]
     is_unique: bool
 
 
@@ -85,7 +85,7 @@ class ComparedTableDefinition:
     verify` compares.
     """
 
-    table: Table
+    table: QualifiedTableName
     engine: str
     kind: str
     """The table_type from information_schema: `BASE TABLE`, or on MariaDB also `SYSTEM VERSIONED`
@@ -93,11 +93,11 @@ class ComparedTableDefinition:
     """
     columns: tuple[Column, ...]
     indexes: tuple[Index, ...] = ()
-    has_implicit_period: bool = False
+    has_hidden_versioning_columns: bool = False
     """Whether the table is system-versioned, and hides its columns `row_start` and `row_end`."""
     is_versioned_by_transaction: bool = False
 
-    def common_indexes(self, other: "ComparedTableDefinition") -> list[Index]:
+    def list_common_indexes(self, other: "ComparedTableDefinition") -> list[Index]:
         """List the indexes that this table has on both compared servers, each with only the sort
         columns that both servers can use.
 
@@ -105,13 +105,13 @@ class ComparedTableDefinition:
         5.7 ignores DESC.
         """
         return [
-            replace(own, sorted_by=min(own.sorted_by, twin.sorted_by, key=len))
+            replace(own, sort_columns=min(own.sort_columns, twin.sort_columns, key=len))
             for own in self.indexes
             for twin in other.indexes
-            if replace(own, sorted_by=twin.sorted_by) == twin
+            if replace(own, sort_columns=twin.sort_columns) == twin
         ]
 
-    def difference_from(self, other: "ComparedTableDefinition") -> str:
+    def describe_column_differences(self, other: "ComparedTableDefinition") -> str:
         """Describe how this table's columns differ from the other table's, or return "" if they
         match.
         """
@@ -142,7 +142,7 @@ class ListedTable:
     """
 
 
-def list_tables(server: Server) -> dict[Table, ListedTable]:
+def list_tables(server: AdminServerConnection) -> dict[QualifiedTableName, ListedTable]:
     """List the server's tables, without views and system schemas."""
     # Identify each table by both its creation time and its InnoDB table ID, because the time has
     # only whole seconds, and reading the ID requires the PROCESS privilege.
@@ -157,14 +157,16 @@ def list_tables(server: Server) -> dict[Table, ListedTable]:
     for schema, name, rows, created in server.rows(
         _LIST_TABLES_SQL, seconds=_LIST_TABLES_SECONDS_MAX
     ):
-        table = Table(_decode_if_bytes(schema), _decode_if_bytes(name))
+        table = QualifiedTableName(_decode_if_bytes(schema), _decode_if_bytes(name))
         found[table] = ListedTable(
             int(rows or 0), (created, ids.get(f"{table.schema}/{table.name}"))
         )
     return found
 
 
-def read_definition(server: Server, table: Table) -> ComparedTableDefinition | None:
+def read_table_definition(
+    server: AdminServerConnection, table: QualifiedTableName
+) -> ComparedTableDefinition | None:
     """Read a table's definition; None if there is no such table, or it is a view."""
 
     def ask(view: str, columns: str = "*") -> list[dict[str, Any]]:
@@ -196,7 +198,7 @@ def read_definition(server: Server, table: Table) -> ComparedTableDefinition | N
         kind=found[0]["TABLE_TYPE"],
         columns=tuple(map(Column.from_information_schema_row, rows)),
         indexes=tuple(filter(None, indexes)),
-        has_implicit_period=found[0]["TABLE_TYPE"] == "SYSTEM VERSIONED" and not period,
+        has_hidden_versioning_columns=found[0]["TABLE_TYPE"] == "SYSTEM VERSIONED" and not period,
         is_versioned_by_transaction=any(row["DATA_TYPE"] == "bigint" for row in period),
     )
 
@@ -213,7 +215,7 @@ def _parse_show_index_rows(parts: list[dict[str, Any]]) -> Index | None:
     return Index(
         name=first["Key_name"],
         columns=tuple(part["Column_name"] for part in parts),
-        sorted_by=tuple(part["Column_name"] for part in whole),
+        sort_columns=tuple(part["Column_name"] for part in whole),
         is_unique=not int(first["Non_unique"]),
     )
 

@@ -15,7 +15,7 @@ SAMPLES_TO_PROVE_DIFFERENCE: Final = 24
 different. A value that merely goes back and forth is unlikely to differ this often at random
 moments.
 """
-_WEIGHT_OF_QUIET_SAMPLE: Final = 8
+_IDLE_SOURCE_SAMPLE_WEIGHT: Final = 8
 _REMEMBERED_VALUES_MAX: Final = 500
 
 _K = TypeVar("_K", bound=Hashable)
@@ -30,7 +30,7 @@ def sample_weight(*, is_quiet: bool) -> int:
     differ. A read during which the source committed nothing (`is_quiet`) is worth more, because
     replication lag cannot have affected it.
     """
-    return _WEIGHT_OF_QUIET_SAMPLE if is_quiet else 1
+    return _IDLE_SOURCE_SAMPLE_WEIGHT if is_quiet else 1
 
 
 @dataclass(slots=True)
@@ -48,7 +48,7 @@ class _ColumnValueHistory:
     read during which the source committed nothing counts several times.
     """
 
-    def remember(self, values: tuple[Hashable, Hashable]) -> None:
+    def record_value_pair(self, values: tuple[Hashable, Hashable]) -> None:
         for seen, value in zip(self.values_seen_per_server, values, strict=True):
             if len(seen) >= _REMEMBERED_VALUES_MAX:
                 seen.pop()
@@ -123,7 +123,7 @@ class RowDifferenceEvidence(Generic[_K]):
         """
         for key, cells in self.undecided.items():
             for at, cell in list(cells.items()):
-                cell.remember(_values_at_both_servers(rows, key, at))
+                cell.record_value_pair(_values_at_both_servers(rows, key, at))
                 if self._logs_rows and cell.has_shown_equal_values:
                     del cells[at]
 

@@ -16,7 +16,7 @@ from kingbus.errors import KingbusError
 from kingbus.procedures.progress import ProgressBarUpdate
 from kingbus.servers.errors import ServerError
 from kingbus.servers.locks import is_applier_waiting_for_lock
-from kingbus.servers.server import Server
+from kingbus.servers.server import AdminServerConnection
 
 REPLICA_STALL_SECONDS_MAX: Final = 60.0
 """`kingbus instance verify` gives up if a lagging replica applies no transaction for this many
@@ -32,7 +32,7 @@ _CATCH_UP_INTERVAL_SECONDS: Final = 1.0
 """The number of seconds for which table rows are compared without a pause before a lagging replica
 is given time to catch up.
 """
-_BLOCKING_CHECK_SECONDS: Final = 0.2
+_BLOCKED_SESSION_POLL_SECONDS: Final = 0.2
 _UNMONITORED_QUERY_SECONDS_MAX: Final = 0.7
 """The number of seconds that a checksum query may run if the user lacks the PROCESS privilege, and
 so cannot see whether the query blocks another session.
@@ -60,13 +60,13 @@ _T = TypeVar("_T")
 QueryResultRows: TypeAlias = list[tuple[Any, ...]]
 
 
-class LagError(KingbusError):
+class ReplicaLagError(KingbusError):
     """Raised when one of the compared servers does not catch up with the source, so that `kingbus
     instance verify` cannot continue.
     """
 
 
-class ServerPair:
+class ComparedServerPair:
     """Runs queries on the two servers that `kingbus instance verify` compares: `servers` holds the
     server being verified, followed by the reference server. All methods block.
 
@@ -75,7 +75,10 @@ class ServerPair:
     """
 
     def __init__(
-        self, servers: Sequence[Server], source: Server | None, bar: ProgressBarUpdate
+        self,
+        servers: Sequence[AdminServerConnection],
+        source: AdminServerConnection | None,
+        bar: ProgressBarUpdate,
     ) -> None:
         self._bar = bar
         self._caught_up_at = 0.0
@@ -83,14 +86,16 @@ class ServerPair:
         """The number of seconds that the last pair of queries (`run`) took."""
         self.servers = servers
         self.source = source
-        self.is_mariadb = servers[0].dialect().is_mariadb
+        self.is_mariadb = servers[0].get_sql_dialect().is_mariadb
         self.logs_rows = (
             source is not None and _read_global_variable(source, "binlog_format") == "ROW"
         )
         self.packet_bytes = min(
             int(_read_global_variable(each, "max_allowed_packet")) for each in servers
         )
-        self.sees_sessions = all(each.grants().has_privilege("PROCESS") for each in servers)
+        self.sees_sessions = all(
+            each.read_current_user_grants().has_privilege("PROCESS") for each in servers
+        )
         self.lag_seconds = 0.0
         """The number of seconds that the two servers last needed to catch up with the source."""
         self._ids = [int(each.rows("SELECT CONNECTION_ID()")[0][0]) for each in servers]
@@ -111,15 +116,15 @@ class ServerPair:
         neither an ALTER TABLE nor the writes behind it. The cancellation raises ServerRefusedError.
         """
 
-        def read(server: Server, query: str) -> QueryResultRows:
+        def read(server: AdminServerConnection, query: str) -> QueryResultRows:
             return server.rows(query, seconds=STATEMENT_SECONDS_MAX) if query else []
 
         begun = time.monotonic()
         reads = [self._threads.submit(read, *it) for it in zip(self.servers, queries, strict=True)]
         try:
-            pause, waiting = _BLOCKING_CHECK_SECONDS, [set[int]() for _ in reads]
+            pause, waiting = _BLOCKED_SESSION_POLL_SECONDS, [set[int]() for _ in reads]
             while running := wait(reads, pause).not_done:
-                pause, seconds = _BLOCKING_CHECK_SECONDS / 2, time.monotonic() - begun
+                pause, seconds = _BLOCKED_SESSION_POLL_SECONDS / 2, time.monotonic() - begun
                 for at in map(reads.index, running):
                     before, waiting[at] = waiting[at], self._find_blocked_sessions(at, seconds)
                     is_unwatched = (
@@ -131,7 +136,7 @@ class ServerPair:
             for at, server in enumerate(self.servers):
                 with suppress(ServerError):
                     self._watchers[at].ask(f"KILL QUERY {self._ids[at]}")
-                server.interrupt()
+                server.interrupt_running_statement()
             wait(reads)
             raise
         self.run_seconds = time.monotonic() - begun
@@ -184,7 +189,7 @@ class ServerPair:
         self.lag_seconds = self._caught_up_at - begun
         return position
 
-    def read_locked(
+    def query_with_source_rows_locked(
         self, locking: Sequence[str], queries: Sequence[str]
     ) -> list[QueryResultRows] | None:
         """Compare frequently written rows by locking them on the source, waiting for both compared
@@ -197,7 +202,7 @@ class ServerPair:
         if self.source is None or self.lag_seconds > ROW_LOCK_SECONDS_MAX / 2:
             return None
         holder, begun = self.source.create_second_connection(), time.monotonic()
-        timer = threading.Timer(ROW_LOCK_SECONDS_MAX, holder.interrupt)
+        timer = threading.Timer(ROW_LOCK_SECONDS_MAX, holder.interrupt_running_statement)
         try:
             try:
                 holder.execute_statements([_LOCKING_SESSION_SQL, *locking[:-1]])
@@ -229,7 +234,7 @@ class ServerPair:
             # much time as they were blocked.
             time.sleep(min(time.monotonic() - begun, ROW_LOCK_SECONDS_MAX))
 
-    def has_unconfirmed_commit(self) -> bool:
+    def has_commit_awaiting_semi_sync(self) -> bool:
         """Return whether a commit is waiting for semi-sync on a MariaDB source. Replicas may
         already show that commit's rows while the source does not, which would look like a
         difference.
@@ -259,7 +264,7 @@ class ServerPair:
         owned = GtidSet.parse(re.sub(r"#\d+", "", _read_global_variable(self.source, "gtid_owned")))
         return owned.union(self._read_applied_gtids(self.source))
 
-    def _read_applied_gtids(self, server: Server) -> GtidSet:
+    def _read_applied_gtids(self, server: AdminServerConnection) -> GtidSet:
         of_mariadb = "gtid_binlog_pos" if server is self.source else "gtid_slave_pos"
         return GtidSet.parse(
             _read_global_variable(server, of_mariadb if self.is_mariadb else "gtid_executed")
@@ -267,20 +272,22 @@ class ServerPair:
 
     def _contains_gtid_position(self, applied: GtidSet, position: GtidSet) -> bool:
         if self.is_mariadb:
-            return MariadbGtidPosition.from_gtid_set(applied).covers(
+            return MariadbGtidPosition.from_gtid_set(applied).is_at_or_past(
                 MariadbGtidPosition.from_gtid_set(position)
             )
         return applied.contains(position)
 
 
-def _read_global_variable(server: Server, name: str) -> str:
+def _read_global_variable(server: AdminServerConnection, name: str) -> str:
     return str(server.rows(f"SELECT @@GLOBAL.{name}")[0][0] or "")
 
 
-def _check_replica_progress(server: Server, *, stalled: float, waited: float) -> None:
-    """Raise LagError if a replica is not going to catch up with the source: its replication is
-    stopped or delayed, it has applied nothing for too long (`stalled` seconds), or the total wait
-    (`waited`) is too long.
+def _check_replica_progress(
+    server: AdminServerConnection, *, stalled: float, waited: float
+) -> None:
+    """Raise ReplicaLagError if a replica is not going to catch up with the source: its replication
+    is stopped or delayed, it has applied nothing for too long (`stalled` seconds), or the total
+    wait (`waited`) is too long.
     """
     channels = server.replica_status()
     running = [each for each in channels if each.applies and each.receives != "No"]
@@ -304,4 +311,4 @@ def _check_replica_progress(server: Server, *, stalled: float, waited: float) ->
         why = f"it has not caught up in {CATCH_UP_SECONDS_MAX:.0f} s"
     else:
         return
-    raise LagError(f"{server.address} lacks transactions of the source, and {why}")
+    raise ReplicaLagError(f"{server.address} lacks transactions of the source, and {why}")

@@ -11,10 +11,10 @@ from dataclasses import replace
 from typing import Final, TypeAlias
 
 from kingbus.procedures.verify.definitions import Column, ComparedTableDefinition, Index
-from kingbus.servers.dialect import Dialect, quoted
+from kingbus.servers.dialect import ReplicationSqlDialect, quoted
 from kingbus.texts import escape_and_truncate, quote_sql_identifier
 
-Key: TypeAlias = tuple[str | None, ...]
+IndexKeyValues: TypeAlias = tuple[str | None, ...]
 """One row's values in the columns of an index, as text. String values are in hexadecimal, and NULL
 is None.
 """
@@ -66,7 +66,7 @@ class ChecksumQueryBuilder:
         self,
         own: ComparedTableDefinition,
         other: ComparedTableDefinition,
-        dialects: Sequence[Dialect],
+        dialects: Sequence[ReplicationSqlDialect],
     ) -> None:
         named = {column.name: column for column in own.columns}
         is_mariadb, (older, newer) = dialects[0].is_mariadb, sorted(it.version for it in dialects)
@@ -77,7 +77,7 @@ class ChecksumQueryBuilder:
             replace(column, kind=json) if column.kind == "json" else column
             for column, twin in zip(own.columns, other.columns, strict=True)
             if not (is_mariadb and "" != column.virtual_expression == twin.virtual_expression)
-        ] + list(_SYSTEM_VERSIONING_COLUMNS if own.has_implicit_period else ())
+        ] + list(_SYSTEM_VERSIONING_COLUMNS if own.has_hidden_versioning_columns else ())
         usable = {column.name for column in self.columns if column.kind in _USABLE_KEY_COLUMN_TYPES}
         is_versioned = own.kind == "SYSTEM VERSIONED"
 
@@ -86,11 +86,11 @@ class ChecksumQueryBuilder:
             return index.is_unique and is_whole and not is_versioned
 
         def order_of(index: Index) -> list[Column]:
-            names = (*index.sorted_by, "")
+            names = (*index.sort_columns, "")
             count = next(at for at, name in enumerate(names) if name not in usable)
             return [named[name] for name in names[:count]]
 
-        common = own.common_indexes(other)
+        common = own.list_common_indexes(other)
         common.sort(key=lambda index: (index.name != "PRIMARY", not identifies(index)))
         unique, ordered = (
             next(filter(identifies, common), None),
@@ -99,7 +99,7 @@ class ChecksumQueryBuilder:
         self.key = [named[name] for name in unique.columns] if unique else []
         self.order = order_of(ordered) if ordered else []
         self.is_key_primary = bool(
-            unique and unique.name == "PRIMARY" and unique.sorted_by == unique.columns
+            unique and unique.name == "PRIMARY" and unique.sort_columns == unique.columns
         )
         table = self.TABLE + (" FOR SYSTEM_TIME ALL" if is_versioned else "")
         self._by_order, self._by_key = (
@@ -112,7 +112,7 @@ class ChecksumQueryBuilder:
             f"CRC32({_serialize_columns_sql(self.key or self.columns)}) % {HASH_BUCKET_COUNT}"
         )
 
-    def chunk_end(self, after: Key | None, rows: int) -> str:
+    def chunk_end_key_query(self, after: IndexKeyValues | None, rows: int) -> str:
         """Build a query for the key at which the next chunk of the table ends, `rows` rows after
         the key `after`.
 
@@ -126,7 +126,7 @@ class ChecksumQueryBuilder:
             f"BY {names} LIMIT {rows - 1}, 1) AS last_row"
         )
 
-    def key_range_where_sql(self, after: Key | None, last: Key | None) -> str:
+    def key_range_where_sql(self, after: IndexKeyValues | None, last: IndexKeyValues | None) -> str:
         """Build the WHERE condition for the rows whose key is greater than `after` and at most
         `last`. A limit of None is left out.
 
@@ -163,7 +163,7 @@ class ChecksumQueryBuilder:
             f" WHERE {chunk} GROUP BY 1"
         )
 
-    def restrict_to_buckets_sql(self, chunk: str, buckets: Iterable[Key]) -> str:
+    def restrict_to_buckets_sql(self, chunk: str, buckets: Iterable[IndexKeyValues]) -> str:
         """Narrow the WHERE condition `chunk` to the rows whose hash, modulo the bucket count, is
         one of `buckets`. These are the groups of rows whose checksums differed between the servers.
         """
@@ -178,7 +178,7 @@ class ChecksumQueryBuilder:
             f" WHERE {chunk} LIMIT {limit}"
         )
 
-    def column_hashes_query(self, keys: Iterable[Key]) -> str:
+    def column_hashes_query(self, keys: Iterable[IndexKeyValues]) -> str:
         """Build a query for the key and a hash of each column, for the rows with these keys."""
         hashes = ", ".join(_hash_columns_sql([column]) for column in self.columns)
         rows = " OR ".join(" AND ".join(map(_column_equals_sql, self.key, key)) for key in keys)
@@ -186,7 +186,7 @@ class ChecksumQueryBuilder:
             f"SELECT {_select_key_values_sql(self.key)}, {hashes} FROM {self._by_key} WHERE {rows}"  # noqa: S608
         )
 
-    def format_key_as_condition(self, key: Key) -> str:
+    def format_key_as_condition(self, key: IndexKeyValues) -> str:
         """Format a row's key as an SQL condition, such as `id = 7`, which the operator can paste
         into a query.
         """
@@ -282,7 +282,7 @@ def _column_equals_sql(column: Column, value: str | None) -> str:
     return f"{name} IS NULL" if value is None else f"{name} = {_key_value_literal(column, value)}"
 
 
-def _key_range_condition(columns: Sequence[Column], key: Key, sign: str) -> str:
+def _key_range_condition(columns: Sequence[Column], key: IndexKeyValues, sign: str) -> str:
     """Build an SQL condition for the rows that come after `key` in index order if `sign` is `>`, or
     up to and including `key` if `sign` is `<`.
     """

@@ -16,7 +16,7 @@ from kingbus.procedures.semi_sync import get_source_address
 from kingbus.procedures.shared.relay import relay_state
 from kingbus.procedures.shared.sightings import build_server_observation, send_server_observation
 from kingbus.procedures.verify.definitions import ListedTable, list_tables
-from kingbus.procedures.verify.pair import LagError, ServerPair
+from kingbus.procedures.verify.pair import ComparedServerPair, ReplicaLagError
 from kingbus.procedures.verify.tables import (
     DIFFERENT,
     EQUAL,
@@ -26,17 +26,17 @@ from kingbus.procedures.verify.tables import (
     TableComparison,
     TableComparisonResult,
 )
-from kingbus.servers.errors import ServerError, ServerLostError
+from kingbus.servers.errors import ServerConnectionLostError, ServerError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
-from kingbus.servers.privileges import SEE_REPLICATION, PrivilegeNeed, PrivilegeNeeds
-from kingbus.servers.server import OperatorAccount, Server
-from kingbus.state.suspects import COMPARISON_REASON_PREFIX
-from kingbus.statements.statement import Table
+from kingbus.servers.privileges import SEE_REPLICATION, PrivilegeRequirement, PrivilegeRequirements
+from kingbus.servers.server import AdminServerConnection, OperatorAccount
+from kingbus.state.suspects import ROW_MISMATCH_REASON_PREFIX
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import escape_and_truncate
 
-REQUIRED_VERIFY_PRIVILEGES: Final[PrivilegeNeeds] = (
-    PrivilegeNeed(purpose="read all tables", both=("SELECT",)),
+REQUIRED_VERIFY_PRIVILEGES: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(task_description="read all tables", both=("SELECT",)),
     *SEE_REPLICATION,
 )
 """The MySQL privileges that `kingbus instance verify` needs on both compared servers. Without
@@ -47,9 +47,9 @@ _TABLE_LISTING_PASSES_MAX: Final = 5
 is repeated to find tables that were created or renamed during the comparison.
 """
 _FINDING_TEXTS_BY_VERDICT: Final = {
-    DIFFERENT: COMPARISON_REASON_PREFIX + " that {} differs",
-    MISSING: COMPARISON_REASON_PREFIX + " that {} is missing",
-    EXTRA: COMPARISON_REASON_PREFIX + " the extra table {}",
+    DIFFERENT: ROW_MISMATCH_REASON_PREFIX + " that {} differs",
+    MISSING: ROW_MISMATCH_REASON_PREFIX + " that {} is missing",
+    EXTRA: ROW_MISMATCH_REASON_PREFIX + " the extra table {}",
 }
 
 
@@ -87,7 +87,7 @@ class VerifyReport:
         return not self.error and all(each.verdict == EQUAL for each in self.tables)
 
 
-class Verification:
+class ServerDataComparison:
     """One run of `kingbus instance verify`, which compares the tables of two database servers. The
     run blocks, and raises KingbusError only if the comparison cannot begin; later errors go into
     the report.
@@ -99,7 +99,7 @@ class Verification:
         self._member = member
         self._options = options
         self._bar = bar
-        self._verdicts: dict[Table, TableComparisonResult] = {}
+        self._verdicts: dict[QualifiedTableName, TableComparisonResult] = {}
         self._source_address = self._fetch_source_address()
         self._report = VerifyReport(
             options.address, options.reference_address or self._source_address
@@ -115,9 +115,9 @@ class Verification:
             ]
             facts = [look(server, is_brief=True) for server in servers]
             self._check_servers_comparable(servers, facts)
-            suspect_number = self._report_observations(servers)
+            suspect_number = self._report_start_times_and_filters(servers)
             source = self._connect_to_source(stack, servers, facts)
-            pair = stack.enter_context(closing(ServerPair(servers, source, self._bar)))
+            pair = stack.enter_context(closing(ComparedServerPair(servers, source, self._bar)))
             try:
                 self._compare_all_tables(pair)
                 # Wait once more until replication has caught up, to notice a replica whose SQL
@@ -125,10 +125,10 @@ class Verification:
                 pair.catch_up()
                 if [it.query_start_time() for it in servers] != [it.started for it in facts]:
                     self._report.error = "a server was restarted during the comparison"
-            except (ServerError, LagError) as error:
+            except (ServerError, ReplicaLagError) as error:
                 self._report.error = str(error)
         self._report.tables = list(self._verdicts.values())
-        self._check_source_is_unchanged()
+        self._discard_differences_after_failover()
         self._report.recorded = self._record_result_in_cluster(facts, suspect_number)
         return self._report
 
@@ -138,7 +138,7 @@ class Verification:
         )
 
     def _check_servers_comparable(
-        self, servers: list[Server], facts: list[DatabaseServerFacts]
+        self, servers: list[AdminServerConnection], facts: list[DatabaseServerFacts]
     ) -> None:
         own, other = facts
         if own.uuid == other.uuid:
@@ -163,8 +163,11 @@ class Verification:
                 raise KingbusError(f"{server.address} has no GTIDs", hint=hint)
 
     def _connect_to_source(
-        self, stack: ExitStack, servers: list[Server], facts: list[DatabaseServerFacts]
-    ) -> Server | None:
+        self,
+        stack: ExitStack,
+        servers: list[AdminServerConnection],
+        facts: list[DatabaseServerFacts],
+    ) -> AdminServerConnection | None:
         """Return a connection to the replication source, reusing one of `servers` if it is the
         source. Return None if the source is down, because two replicas can be compared without the
         source.
@@ -176,13 +179,13 @@ class Verification:
         )
         try:
             identity = look(source, is_brief=True).uuid
-        except ServerLostError:
+        except ServerConnectionLostError:
             return None
         return next(
             (it for it, own in zip(servers, facts, strict=True) if own.uuid == identity), source
         )
 
-    def _report_observations(self, servers: list[Server]) -> int:
+    def _report_start_times_and_filters(self, servers: list[AdminServerConnection]) -> int:
         """Report the start times and replication filters of both compared servers to the relay
         cluster, which may then mark a server as possibly having different data from the source.
 
@@ -208,12 +211,12 @@ class Verification:
             return 0
         return own["suspect_number"]
 
-    def _compare_all_tables(self, pair: ServerPair) -> None:
+    def _compare_all_tables(self, pair: ComparedServerPair) -> None:
         """Compare every selected table between the two servers. Then list the tables again, and
         compare any table that was created or replaced during the comparison.
         """
         verdicts, total = self._verdicts, 0
-        compared: dict[Table, ListedTable] = {}
+        compared: dict[QualifiedTableName, ListedTable] = {}
         for _ in range(_TABLE_LISTING_PASSES_MAX):
             due = {
                 table: (names, listing)
@@ -240,8 +243,8 @@ class Verification:
                     verdicts[table], compared[table] = verdict, listing
 
     def _list_tables_to_compare(
-        self, pair: ServerPair
-    ) -> dict[Table, tuple[list[Table], ListedTable]]:
+        self, pair: ComparedServerPair
+    ) -> dict[QualifiedTableName, tuple[list[QualifiedTableName], ListedTable]]:
         """List the tables of both servers that match `--tables`. Each table maps to its name on
         each server, which may differ in letter case, and to the reference server's metadata for it.
         """
@@ -266,7 +269,7 @@ class Verification:
             }
         return dict(sorted(found.items(), key=lambda item: str(item[0])))
 
-    def _check_source_is_unchanged(self) -> None:
+    def _discard_differences_after_failover(self) -> None:
         """If a failover replaced the source during the comparison, set the report's error and mark
         all unequal tables as not compared. Replicas may then be ahead of the old source, so the
         differences prove nothing.
@@ -317,5 +320,5 @@ class Verification:
             return f"the cluster could not record the result: {error}"
 
 
-def _lowercase_table_name(table: Table) -> Table:
-    return Table(table.schema.lower(), table.name.lower())
+def _lowercase_table_name(table: QualifiedTableName) -> QualifiedTableName:
+    return QualifiedTableName(table.schema.lower(), table.name.lower())

@@ -12,21 +12,21 @@ from typing import Any, Final, TypeVar
 
 from kingbus.errors import KingbusError
 from kingbus.procedures.progress import ProgressBarUpdate
-from kingbus.procedures.verify.definitions import ComparedTableDefinition, read_definition
+from kingbus.procedures.verify.definitions import ComparedTableDefinition, read_table_definition
 from kingbus.procedures.verify.evidence import (
     SAMPLES_TO_PROVE_DIFFERENCE,
     RowDifferenceEvidence,
     sample_weight,
 )
-from kingbus.procedures.verify.pair import QueryResultRows, ServerPair
+from kingbus.procedures.verify.pair import ComparedServerPair, QueryResultRows
 from kingbus.procedures.verify.queries import (
     ENCODED_COLUMN_BYTES_MAX,
     HASH_BUCKET_COUNT,
     ChecksumQueryBuilder,
-    Key,
+    IndexKeyValues,
 )
 from kingbus.servers.errors import ServerRefusedError
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import quote_sql_identifier
 
 EQUAL, DIFFERENT, MISSING, EXTRA, NOT_COMPARED = (
@@ -36,12 +36,12 @@ EQUAL, DIFFERENT, MISSING, EXTRA, NOT_COMPARED = (
     "extra",
     "not-compared",
 )
-KEYS_SHOWN_MAX: Final = 5
+DIFFERING_KEYS_SHOWN_MAX: Final = 5
 _CHUNK_ATTEMPTS_MAX: Final = 8
 """`kingbus instance verify` gives up on a table after this many consecutive failures to compare a
 range of its rows. Such failures happen while the table is being altered.
 """
-_UNDECIDED_SECONDS_MAX: Final = 30.0
+_INCONCLUSIVE_RETRY_SECONDS_MAX: Final = 30.0
 _SAMPLES_WITHOUT_PROGRESS_MAX: Final = 3 * SAMPLES_TO_PROVE_DIFFERENCE
 """When rows look different on two servers, they are read repeatedly to rule out replication lag.
 The comparison may give up after more than this many consecutive reads that prove no row equal or
@@ -50,7 +50,7 @@ different, as happens if the rows are constantly written.
 _FIRST_CHUNK_ROWS: Final = 1000
 _CHUNK_ROWS_MAX: Final = 200_000
 _CHUNK_TARGET_SECONDS: Final = 0.15
-_BLOCKING_CHUNK_SECONDS: Final = 0.04
+_NON_INNODB_CHUNK_TARGET_SECONDS: Final = 0.04
 """The target duration in seconds of one checksum query on a table whose engine is not InnoDB. The
 duration is short because a read blocks writes in such engines, for example MyISAM.
 """
@@ -61,7 +61,7 @@ _QUERY_INTERRUPTED_ERROR_CODE: Final = 1317
 _REMOTE_ENGINES: Final = frozenset(("FEDERATED", "CONNECT", "SPIDER", "SPHINX"))
 
 _T = TypeVar("_T")
-_RowValuesByKey = dict[Key, tuple[Any, ...]]
+_RowValuesByKey = dict[IndexKeyValues, tuple[Any, ...]]
 
 
 @dataclass(slots=True)
@@ -77,7 +77,7 @@ class TableComparisonResult:
     keys: list[str] = field(default_factory=list)
 
 
-class _UndecidedError(KingbusError):
+class _InconclusiveComparisonError(KingbusError):
     """The error for a table whose comparison can prove neither that it is equal on both servers nor
     that it differs.
     """
@@ -88,12 +88,14 @@ class TableComparison:
     table's name on each server, because the letter case may differ.
     """
 
-    def __init__(self, pair: ServerPair, names: Sequence[Table], bar: ProgressBarUpdate) -> None:
+    def __init__(
+        self, pair: ComparedServerPair, names: Sequence[QualifiedTableName], bar: ProgressBarUpdate
+    ) -> None:
         self._pair = pair
         self._names = names
         self._bar = bar
         self._verdict = TableComparisonResult(str(names[1]), EQUAL)
-        self._after: Key | None = None
+        self._after: IndexKeyValues | None = None
         self._order: object = None
         self._chunk_rows = _FIRST_CHUNK_ROWS
         self._failures = 0
@@ -103,15 +105,15 @@ class TableComparison:
         """Compare the table on both servers, retrying refused queries, and return the result.
         Return None if the table no longer exists on either server.
 
-        Raises ServerLostError if a connection breaks, and LagError if replication does not catch
-        up.
+        Raises ServerConnectionLostError if a connection breaks, and ReplicaLagError if replication
+        does not catch up.
         """
         while True:
             try:
                 return self._attempt_comparison()
             except ServerRefusedError as error:
                 reason = self._describe_query_error(error)
-            except _UndecidedError as error:
+            except _InconclusiveComparisonError as error:
                 return TableComparisonResult(self._verdict.table, NOT_COMPARED, str(error))
             self._failures += 1
             if self._failures >= _CHUNK_ATTEMPTS_MAX:
@@ -133,32 +135,32 @@ class TableComparison:
         )
 
     def _attempt_comparison(self) -> TableComparisonResult | None:
-        verdict, (own, other) = self._verdict, self._read_stable_definitions()
+        verdict, (own, other) = self._verdict, self._read_definitions_ruling_out_lag()
         if own is None or other is None:
             return (
                 TableComparisonResult(verdict.table, EXTRA if own else MISSING)
                 if own or other
                 else None
             )
-        if difference := own.difference_from(other):
+        if difference := own.describe_column_differences(other):
             return TableComparisonResult(verdict.table, DIFFERENT, difference)
         self._engines = {own.engine, other.engine}
         if remote := self._engines & _REMOTE_ENGINES:
-            raise _UndecidedError(
+            raise _InconclusiveComparisonError(
                 f"the storage engine {min(remote)} keeps the table's rows on another server or in "
                 "external files"
             )
         if own.is_versioned_by_transaction:
-            raise _UndecidedError(
+            raise _InconclusiveComparisonError(
                 "the table is system-versioned by transaction ids, which differ between servers"
             )
         if len(own.columns) * ENCODED_COLUMN_BYTES_MAX > self._pair.packet_bytes:
-            raise _UndecidedError(
+            raise _InconclusiveComparisonError(
                 "max_allowed_packet is too small to compute a checksum over all columns of this "
                 "table"
             )
         queries = ChecksumQueryBuilder(
-            own, other, [server.dialect() for server in self._pair.servers]
+            own, other, [server.get_sql_dialect() for server in self._pair.servers]
         )
         # Restart the comparison at the table's first row only if DDL has changed the index by which
         # the rows are read. After other DDL, the key ranges that were already compared remain
@@ -166,9 +168,9 @@ class TableComparison:
         if queries.order != self._order:
             self._order, self._after, verdict.rows = queries.order, None, 0
         verdict.keys = []
-        if self._compare_chunks(queries):
+        if self._are_all_chunks_equal(queries):
             return verdict
-        if self._read_definitions() != [own, other]:
+        if self._read_both_table_definitions() != [own, other]:
             raise ServerRefusedError("the table's definition keeps changing during the comparison")
         reason = (
             "rows differ"
@@ -177,49 +179,57 @@ class TableComparison:
         )
         return TableComparisonResult(verdict.table, DIFFERENT, reason, verdict.rows, verdict.keys)
 
-    def _read_definitions(self) -> list[ComparedTableDefinition | None]:
-        return list(map(read_definition, self._pair.servers, self._names))
+    def _read_both_table_definitions(self) -> list[ComparedTableDefinition | None]:
+        return list(map(read_table_definition, self._pair.servers, self._names))
 
-    def _read_stable_definitions(self) -> list[ComparedTableDefinition | None]:
+    def _read_definitions_ruling_out_lag(self) -> list[ComparedTableDefinition | None]:
         """Read the table's definition from both servers and return both definitions. If they
         differ, read again until they agree, or until the difference has lasted too long to be
         replication lag.
         """
-        last, total, deadline = None, 0, time.monotonic() + _UNDECIDED_SECONDS_MAX
+        last, total, deadline = None, 0, time.monotonic() + _INCONCLUSIVE_RETRY_SECONDS_MAX
         while True:
             sample = (
                 self._pair.read_after_catch_up if last else self._pair.read_with_occasional_catch_up
             )
-            found, is_quiet = sample(self._read_definitions)
+            found, is_quiet = sample(self._read_both_table_definitions)
             own, other = found
             total = (total if found == last else 0) + sample_weight(is_quiet=is_quiet)
-            agree = not own.difference_from(other) if own and other else own is other
+            agree = not own.describe_column_differences(other) if own and other else own is other
             if agree or total >= SAMPLES_TO_PROVE_DIFFERENCE:
                 return found
             if found != last and time.monotonic() > deadline:
-                raise _UndecidedError("the table's definition keeps changing during the comparison")
+                raise _InconclusiveComparisonError(
+                    "the table's definition keeps changing during the comparison"
+                )
             last = found
-            _sleep_random_moment()
+            _sleep_random_interval()
 
-    def _compare_chunks(self, queries: ChecksumQueryBuilder) -> bool:
+    def _are_all_chunks_equal(self, queries: ChecksumQueryBuilder) -> bool:
         """Compare the table's rows on both servers by checksum, one key range at a time, resuming
         after the last compared range. Return False at the first range that really differs, and True
         if all ranges are equal.
         """
-        goal = _CHUNK_TARGET_SECONDS if self._engines == {"INNODB"} else _BLOCKING_CHUNK_SECONDS
+        goal = (
+            _CHUNK_TARGET_SECONDS
+            if self._engines == {"INNODB"}
+            else _NON_INNODB_CHUNK_TARGET_SECONDS
+        )
         while True:
             last = None
             if queries.order:
-                ends = self._query_for_each_server(queries.chunk_end(self._after, self._chunk_rows))
+                ends = self._substitute_table_names(
+                    queries.chunk_end_key_query(self._after, self._chunk_rows)
+                )
                 found = self._pair.run(["", ends[1]])[1]
                 last = found[0] if found and found[0] != self._after else None
             chunk = queries.key_range_where_sql(self._after, last)
             read = partial(
-                self._pair.run, self._query_for_each_server(queries.chunk_checksum_query(chunk))
+                self._pair.run, self._substitute_table_names(queries.chunk_checksum_query(chunk))
             )
             totals, is_quiet = self._pair.read_with_occasional_catch_up(read)
             if any(is_unreadable for ((_, _, is_unreadable),) in totals):
-                raise _UndecidedError(
+                raise _InconclusiveComparisonError(
                     "a JSON document in the table exceeds the server's max_allowed_packet; raise "
                     "that limit"
                 )
@@ -231,7 +241,7 @@ class TableComparison:
             is_equal = totals[0] == totals[1] and (
                 not needs_second or self._pair.read_after_catch_up(read)[0] == totals
             )
-            if not (is_equal or self._compare_buckets(queries, chunk)):
+            if not (is_equal or self._are_hash_buckets_equal(queries, chunk)):
                 return False
             self._verdict.rows += totals[1][0][0]
             self._bar(advance=totals[1][0][0], description=self._verdict.table)
@@ -240,13 +250,13 @@ class TableComparison:
             self._after, self._failures = last, 0
             self._chunk_rows = max(1, min(int(self._chunk_rows * goal / seconds), _CHUNK_ROWS_MAX))
 
-    def _compare_buckets(self, queries: ChecksumQueryBuilder, chunk: str) -> bool:
+    def _are_hash_buckets_equal(self, queries: ChecksumQueryBuilder, chunk: str) -> bool:
         """Examine the key range `chunk`, whose checksums differ between the two servers: find the
         differing rows by checksums of hash buckets, and read those rows again to rule out
         replication lag. Return True if all rows turn out to be equal.
         """
         if not queries.key:
-            return self._compare_without_key(queries, chunk)
+            return self._are_keyless_rows_equal(queries, chunk)
         buckets = _find_differing_rows(
             self._query_both_until_conclusive(queries.bucket_checksums_query(chunk)), 1
         )
@@ -260,7 +270,7 @@ class TableComparison:
             for some in _split_into_batches(
                 keys, max(1, min(200, _COLUMN_HASHES_PER_QUERY // len(queries.columns)))
             ):
-                if not self._compare_rows(queries, some):
+                if not self._are_rows_equal_on_reread(queries, some):
                     return False
             if max(map(len, listed)) >= _LISTED_ROWS_MAX:
                 raise ServerRefusedError(
@@ -275,7 +285,7 @@ class TableComparison:
         If the source is being written to and does not log rows, the query runs a second time,
         because a wrong value could match once by chance.
         """
-        read = partial(self._pair.run, self._query_for_each_server(query))
+        read = partial(self._pair.run, self._substitute_table_names(query))
         first, is_quiet = self._pair.read_after_catch_up(read)
         return (
             first
@@ -283,7 +293,9 @@ class TableComparison:
             else first + self._pair.read_after_catch_up(read)[0]
         )
 
-    def _compare_rows(self, queries: ChecksumQueryBuilder, keys: Sequence[Key]) -> bool:
+    def _are_rows_equal_on_reread(
+        self, queries: ChecksumQueryBuilder, keys: Sequence[IndexKeyValues]
+    ) -> bool:
         """Read the rows with these `keys` repeatedly on both servers, to tell real differences from
         replication lag. Return True if all rows are equal. Otherwise add the first differing rows
         to the table's result.
@@ -296,18 +308,20 @@ class TableComparison:
         def read() -> list[_RowValuesByKey]:
             return keyed(
                 self._pair.run(
-                    self._query_for_each_server(queries.column_hashes_query(evidence.undecided))
+                    self._substitute_table_names(queries.column_hashes_query(evidence.undecided))
                 )
             )
 
         def prove() -> None:
             for key in random.sample(list(evidence.undecided), min(5, len(evidence.undecided))):
                 query = queries.column_hashes_query([key])
-                if results := self._read_locked(query, waits=queries.is_key_primary):
+                if results := self._query_with_source_rows_locked(
+                    query, waits=queries.is_key_primary
+                ):
                     evidence.add_locked_read(keyed(results), key)
 
-        self._collect_evidence(evidence, read, prove, glimpses=self._pair.logs_rows)
-        for key in sorted(evidence.different, key=_natural_sort_key)[:KEYS_SHOWN_MAX]:
+        self._reread_rows_until_conclusive(evidence, read, prove, glimpses=self._pair.logs_rows)
+        for key in sorted(evidence.different, key=_natural_sort_key)[:DIFFERING_KEYS_SHOWN_MAX]:
             names = ", ".join(queries.columns[at].name for at in evidence.different[key])
             how = {0: "is missing", 1: "is extra"}.get(evidence.absent_at.get(key, -1))
             self._verdict.keys.append(
@@ -315,7 +329,7 @@ class TableComparison:
             )
         return not evidence.different
 
-    def _compare_without_key(self, queries: ChecksumQueryBuilder, chunk: str) -> bool:
+    def _are_keyless_rows_equal(self, queries: ChecksumQueryBuilder, chunk: str) -> bool:
         """Return whether the rows matching `chunk` are equal on both servers, in a table without a
         key. The rows are compared as checksums of hash buckets.
 
@@ -333,7 +347,7 @@ class TableComparison:
             )
             rows = [
                 _index_rows_by_key(result, 1)
-                for result in self._pair.run(self._query_for_each_server(query))
+                for result in self._pair.run(self._substitute_table_names(query))
             ]
             for bucket in evidence.undecided:
                 new = rows[1].get(bucket, (0, 0))
@@ -341,26 +355,26 @@ class TableComparison:
                 has_lost_rows |= new != old and new[0] <= old[0]
             return [{key: (totals,) for key, totals in each.items()} for each in rows]
 
-        deadline = time.monotonic() + _UNDECIDED_SECONDS_MAX
+        deadline = time.monotonic() + _INCONCLUSIVE_RETRY_SECONDS_MAX
         while time.monotonic() < deadline:
             latest, has_lost_rows = {}, False
             buckets: list[Any] = [(number,) for number in range(HASH_BUCKET_COUNT)]
             evidence = RowDifferenceEvidence(buckets, 1, logs_rows=self._pair.logs_rows)
-            self._collect_evidence(evidence, read, lambda: None, glimpses=False)
+            self._reread_rows_until_conclusive(evidence, read, lambda: None, glimpses=False)
             if evidence.different or self._pair.logs_rows or not has_lost_rows:
                 return not evidence.different
             is_small = sum(count for count, _ in latest.values()) <= _LOCKED_ROWS_MAX
             query = queries.bucket_checksums_query(chunk)
-            if is_small and (results := self._read_locked(query, waits=False)):
+            if is_small and (results := self._query_with_source_rows_locked(query, waits=False)):
                 return not _find_differing_rows(results, 1)
-        raise _UndecidedError(
+        raise _InconclusiveComparisonError(
             "the table has no unique key, and writes that are logged as statements keep changing "
             "its rows"
         )
 
-    def _collect_evidence(
+    def _reread_rows_until_conclusive(
         self,
-        evidence: RowDifferenceEvidence[Key],
+        evidence: RowDifferenceEvidence[IndexKeyValues],
         read: Callable[[], list[_RowValuesByKey]],
         prove: Callable[[], None],
         *,
@@ -381,7 +395,7 @@ class TableComparison:
             rows, is_quiet = self._pair.read_after_catch_up(
                 read, glimpse if glimpses and samples else None
             )
-            if not (is_quiet and self._pair.has_unconfirmed_commit()):
+            if not (is_quiet and self._pair.has_commit_awaiting_semi_sync()):
                 evidence.add_sample(rows, is_quiet=is_quiet)
             samples, fruitless = samples + 1, fruitless + 1
             if samples > 3 and not evidence.different:
@@ -390,16 +404,18 @@ class TableComparison:
                 fruitless, left, advanced_at = 0, len(evidence.undecided), time.monotonic()
             elif (
                 fruitless > _SAMPLES_WITHOUT_PROGRESS_MAX
-                and time.monotonic() > advanced_at + _UNDECIDED_SECONDS_MAX
+                and time.monotonic() > advanced_at + _INCONCLUSIVE_RETRY_SECONDS_MAX
             ):
-                raise _UndecidedError(
+                raise _InconclusiveComparisonError(
                     "some rows change faster than the replica catches up, so they cannot be "
                     "compared at a common GTID position"
                 )
             else:
-                _sleep_random_moment()
+                _sleep_random_interval()
 
-    def _read_locked(self, query: str, *, waits: bool) -> list[QueryResultRows] | None:
+    def _query_with_source_rows_locked(
+        self, query: str, *, waits: bool
+    ) -> list[QueryResultRows] | None:
         """Run `query` on both compared servers while its rows are locked against writes at the
         source, and return both results. Return None if the rows cannot be locked.
 
@@ -408,11 +424,11 @@ class TableComparison:
         """
         if self._pair.source is None:
             return None
-        dialect, queries = self._pair.source.dialect(), self._query_for_each_server(query)
+        dialect, queries = self._pair.source.get_sql_dialect(), self._substitute_table_names(query)
         has_nowait = dialect.version >= ((10, 3) if dialect.is_mariadb else (8,))
         if self._engines <= {"MYISAM", "ARIA", "MEMORY"}:
             locking = [
-                self._query_for_each_server(f"LOCK TABLES {ChecksumQueryBuilder.TABLE} READ")[1],
+                self._substitute_table_names(f"LOCK TABLES {ChecksumQueryBuilder.TABLE} READ")[1],
                 queries[1],
             ]
         elif self._engines == {"INNODB"} and (waits or has_nowait):
@@ -420,9 +436,9 @@ class TableComparison:
             locking = ["BEGIN", f"{queries[1]} {clause}{'' if waits else ' NOWAIT'}"]
         else:
             return None
-        return self._pair.read_locked(locking, queries)
+        return self._pair.query_with_source_rows_locked(locking, queries)
 
-    def _query_for_each_server(self, query: str) -> list[str]:
+    def _substitute_table_names(self, query: str) -> list[str]:
         names = (
             f"{quote_sql_identifier(table.schema)}.{quote_sql_identifier(table.name)}"
             for table in self._names
@@ -447,7 +463,7 @@ def _find_differing_rows(results: Sequence[QueryResultRows], key_width: int) -> 
     }
 
 
-def _natural_sort_key(key: Key) -> list[tuple[int, str]]:
+def _natural_sort_key(key: IndexKeyValues) -> list[tuple[int, str]]:
     return [(len(value or ""), value or "") for value in key]
 
 
@@ -457,7 +473,7 @@ def _split_into_batches(items: Sequence[_T], size: int) -> Iterator[list[_T]]:
         yield batch
 
 
-def _sleep_random_moment() -> None:
+def _sleep_random_interval() -> None:
     """Sleep for a random 5 to 50 ms between repeated reads of a row, so that the reads do not
     always coincide with an application's periodic writes.
     """

@@ -18,7 +18,7 @@ from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import Command, EventBatch
 from kingbus.pb.record_pb2 import SpanLayout
 from kingbus.raft.types import Entry
-from kingbus.relay.served_batch import ServedBatch, TransactionReceiveTimes
+from kingbus.relay.served_batch import DecodedEventBatch, TransactionReceiveTimes
 from kingbus.state.command import LENGTH_PREFIX_BYTES
 
 LAYOUT_BYTES_MAX: Final = 16 << 20
@@ -35,12 +35,12 @@ class SpanPacketLayout:
     """Records where on disk the MySQL packets of a group of small Raft log entries lie, so that a
     binlog reader can fetch them all at once.
 
-    `meta` describes the merged batch of events, and `crc` is the CRC32 of its packets. `entries` is
-    a two-dimensional array with one column per log entry, and one row for each property in
-    `_COLUMNS`, such as index and length.
+    `merged_batch_metadata` describes the merged batch of events, and `crc` is the CRC32 of its
+    packets. `entries` is a two-dimensional array with one column per log entry, and one row for
+    each property in `_COLUMNS`, such as index and length.
     """
 
-    meta: EventBatch
+    merged_batch_metadata: EventBatch
     entries: Int64Array
     crc: int
 
@@ -70,7 +70,9 @@ class SpanPacketLayout:
         )
         packets = b"".join(tails)
         meta = _merge_batch_metadata(metas, lengths)
-        return cls(meta=meta, entries=np.array(columns, np.int64), crc=crc32(packets)), packets
+        return cls(
+            merged_batch_metadata=meta, entries=np.array(columns, np.int64), crc=crc32(packets)
+        ), packets
 
     def concatenate_layout(self, other: Self, packets: bytes) -> "SpanPacketLayout":
         """Return a record of disk locations that covers this group of Raft log entries followed by
@@ -78,8 +80,9 @@ class SpanPacketLayout:
         checksum.
         """
         return SpanPacketLayout(
-            meta=_merge_batch_metadata(
-                [self.meta, other.meta], [int(self.packet_bytes_per_entry.sum()), len(packets)]
+            merged_batch_metadata=_merge_batch_metadata(
+                [self.merged_batch_metadata, other.merged_batch_metadata],
+                [int(self.packet_bytes_per_entry.sum()), len(packets)],
             ),
             entries=np.concatenate((self.entries, other.entries), axis=1),
             crc=crc32(packets, self.crc),
@@ -101,13 +104,15 @@ class SpanPacketLayout:
     def _get_column(self, number: int) -> Int64Array:
         return np.asarray(self.entries[number])
 
-    def build_merged_batch(self, packets: bytes) -> ServedBatch:
+    def build_merged_batch(self, packets: bytes) -> DecodedEventBatch:
         """Build one batch of binlog events from the concatenated packets of the merged Raft log
         entries.
 
         Each transaction keeps the time at which its entry was received.
         """
-        return ServedBatch.from_merged_entries(self.meta, packets, self._build_receive_times)
+        return DecodedEventBatch.from_merged_entries(
+            self.merged_batch_metadata, packets, self._build_receive_times
+        )
 
     def _build_receive_times(self) -> TransactionReceiveTimes:
         counts = self._get_column(_TRANSACTIONS)
@@ -121,12 +126,12 @@ class SpanPacketLayout:
         Each number is stored as the difference from the previous number, which compresses to a
         tenth.
         """
-        stored = SpanLayout(meta=self.meta, crc=self.crc)
+        stored = SpanLayout(meta=self.merged_batch_metadata, crc=self.crc)
         stored.entries = _delta_encode(self.entries, "<i8")
         stored.meta.packet_offsets = _delta_encode(
-            _decode_uint32_array(self.meta.packet_offsets), "<u4"
+            _decode_uint32_array(self.merged_batch_metadata.packet_offsets), "<u4"
         )
-        starts = _decode_uint32_array(self.meta.transaction_packets)
+        starts = _decode_uint32_array(self.merged_batch_metadata.transaction_packets)
         stored.meta.transaction_packets = _delta_encode(starts, "<u4")
         compressor = zstandard.ZstdCompressor(level=1, write_checksum=True)
         return compressor.compress(stored.SerializeToString())
@@ -146,7 +151,7 @@ class SpanPacketLayout:
         meta = stored.meta
         meta.packet_offsets = _delta_decode(meta.packet_offsets)
         meta.transaction_packets = _delta_decode(meta.transaction_packets)
-        return cls(meta=meta, entries=entries.cumsum(axis=1), crc=stored.crc)
+        return cls(merged_batch_metadata=meta, entries=entries.cumsum(axis=1), crc=stored.crc)
 
 
 def _merge_batch_metadata(metas: Sequence[EventBatch], lengths: Sequence[int]) -> EventBatch:

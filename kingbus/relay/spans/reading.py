@@ -18,12 +18,12 @@ from kingbus.pb.record_pb2 import BatchRow, Span
 from kingbus.raft.errors import CompactedError
 from kingbus.raft.types import Entry
 from kingbus.relay.contents import BinlogContentSummary
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import IndexedBatchMetadata
 from kingbus.relay.spans.layout import SpanPacketLayout
-from kingbus.relay.spans.runs import SPAN_BYTES, IndexedRow
+from kingbus.relay.spans.runs import SPAN_BYTES, LogIndexAndBatchRow
 
-SPAN_SUMMARIES_PER_READ: Final = 128
+GROUP_SUMMARIES_PER_READ: Final = 128
 FOREIGN_ENTRIES_PER_GAP_MAX: Final = 8
 """When a replication channel's Raft log entries are interleaved with entries of other channels, one
 disk read passes over up to this many unwanted entries, because that costs less than starting a
@@ -36,12 +36,12 @@ class SpanMetadataStore(Protocol):
     merged groups of entries (spans).
     """
 
-    def batch_rows(
+    def read_batch_metadata_rows(
         self, channel: int, first_index: int, limit: int
     ) -> list[tuple[int, BatchRow]]: ...
     def spans(self, channel: int, first_index: int, limit: int) -> list[Span]: ...
-    def last_span(self, channel: int, index: int = ...) -> Span | None: ...
-    def span_layout(self, channel: int, last_index: int) -> bytes | None: ...
+    def find_last_entry_group_summary(self, channel: int, index: int = ...) -> Span | None: ...
+    def read_entry_group_layout(self, channel: int, last_index: int) -> bytes | None: ...
 
 
 class SpanEntryReader(Protocol):
@@ -49,16 +49,16 @@ class SpanEntryReader(Protocol):
     a single batch of binlog events.
     """
 
-    def read_with_offsets(
+    def read_entries_with_end_offsets(
         self, lo: int, hi: int, max_bytes: int
     ) -> tuple[list[Entry], list[int]]: ...
-    def read_tails(
+    def read_entry_payloads(
         self, indexes: Int64Array, lengths: Int64Array, places: Int64Array
     ) -> bytes | None: ...
     def decrypt_span_summary(self, stored: bytes) -> bytes | None: ...
 
 
-class SpanReader:
+class EntryGroupReader:
     """Reads groups of small Raft log entries (spans) as single batches of binlog events, which is
     faster than reading each entry. This class is thread-safe.
     """
@@ -69,7 +69,7 @@ class SpanReader:
 
     def rows(
         self, channel: int, after_index: int, limit: int, *, join_after: int, visible_index: int
-    ) -> tuple[list[IndexedRow], list[IndexedBatchMetadata]]:
+    ) -> tuple[list[LogIndexAndBatchRow], list[IndexedBatchMetadata]]:
         """Return the metadata of the binlog events after Raft log index `after_index`, as two
         consecutive lists.
 
@@ -78,21 +78,23 @@ class SpanReader:
         Only groups between the indexes `join_after` and `visible_index` are used.
         """
         first = max(after_index, join_after) + 1
-        notes = self._database.spans(channel, first, min(limit, SPAN_SUMMARIES_PER_READ))
+        notes = self._database.spans(channel, first, min(limit, GROUP_SUMMARIES_PER_READ))
         notes = [note for note in notes if note.last_index < visible_index]
         if not notes:
-            return self._database.batch_rows(channel, after_index + 1, limit), []
-        stored: list[IndexedRow] = []
+            return self._database.read_batch_metadata_rows(channel, after_index + 1, limit), []
+        stored: list[LogIndexAndBatchRow] = []
         if before := max(notes[0].after - after_index, 0):
-            stored = self._database.batch_rows(channel, after_index + 1, min(limit, before))
+            stored = self._database.read_batch_metadata_rows(
+                channel, after_index + 1, min(limit, before)
+            )
             if len(stored) == limit and stored[-1][0] < notes[0].after:
                 return stored, []
             stored = [each for each in stored if each[0] <= notes[0].after]
-        noted = [self._build_span_row(notes[0])]
+        noted = [self._build_group_batch_metadata(notes[0])]
         for note in notes[1:]:
             if note.after != noted[-1].index:
                 break
-            noted.append(self._build_span_row(note))
+            noted.append(self._build_group_batch_metadata(note))
         return stored, noted
 
     def find_span_containing(
@@ -103,10 +105,16 @@ class SpanReader:
 
         Returns None unless there is such a span and it ends before the index `before`.
         """
-        note = self._database.last_span(channel, index) if index < before else None
-        return self._build_span_row(note) if note and index <= note.last_index < before else None
+        note = (
+            self._database.find_last_entry_group_summary(channel, index) if index < before else None
+        )
+        return (
+            self._build_group_batch_metadata(note)
+            if note and index <= note.last_index < before
+            else None
+        )
 
-    def _build_span_row(self, note: Span) -> IndexedBatchMetadata:
+    def _build_group_batch_metadata(self, note: Span) -> IndexedBatchMetadata:
         return IndexedBatchMetadata(
             note.last_index,
             note.row,
@@ -119,7 +127,7 @@ class SpanReader:
         opened = self._log.decrypt_span_summary(stored) if stored else None
         return None if opened is None else BinlogContentSummary.decode(opened)
 
-    def read_span_batch(self, channel: int, row: IndexedBatchMetadata) -> ServedBatch:
+    def read_span_batch(self, channel: int, row: IndexedBatchMetadata) -> DecodedEventBatch:
         """Read the group of small Raft log entries whose metadata is `row`, and return them as one
         batch of binlog events.
 
@@ -127,10 +135,10 @@ class SpanReader:
         """
         indexes = row.entries
         if not indexes:
-            stored = self._database.span_layout(channel, row.index)
+            stored = self._database.read_entry_group_layout(channel, row.index)
             layout = None if stored is None else SpanPacketLayout.decode(stored)
             if layout is not None and layout.entry_indexes[0] == row.merged_from_index:
-                packets = self._log.read_tails(
+                packets = self._log.read_entry_payloads(
                     layout.entry_indexes, layout.packet_bytes_per_entry, layout.entry_end_offsets
                 )
                 if packets is not None and crc32(packets) == layout.crc:
@@ -152,7 +160,9 @@ class SpanReader:
         """
         found: list[int] = []
         first = row.merged_from_index
-        while first <= row.index and (rows := self._database.batch_rows(channel, first, 1024)):
+        while first <= row.index and (
+            rows := self._database.read_batch_metadata_rows(channel, first, 1024)
+        ):
             found += [index for index, _ in rows if index <= row.index]
             first = rows[-1][0] + 1
         if not found:
@@ -174,7 +184,7 @@ class SpanReader:
         while len(entries) < len(wanted):
             first = int(wanted[len(entries)])
             last = int(lasts[lasts.searchsorted(first)])
-            read, read_places = self._log.read_with_offsets(first, last + 1, SPAN_BYTES)
+            read, read_places = self._log.read_entries_with_end_offsets(first, last + 1, SPAN_BYTES)
             own = wanted[len(entries) : wanted.searchsorted(first + len(read))] - first
             entries += map(read.__getitem__, own.tolist())
             places += map(read_places.__getitem__, own.tolist())

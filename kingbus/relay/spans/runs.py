@@ -31,13 +31,13 @@ SMALL_BYTES: Final = 256 << 10
 They are efficient to read alone, and can be sent to a replica straight from disk.
 """
 
-_NO_GTIDS: Final = GtidSet().encode()
+_ENCODED_EMPTY_GTID_SET: Final = GtidSet().encode()
 
-IndexedRow = tuple[int, BatchRow]
+LogIndexAndBatchRow = tuple[int, BatchRow]
 """A Raft log entry's index, paired with the database row that describes its binlog events."""
 
 
-def is_mergeable_row(row: BatchRow) -> bool:
+def is_mergeable_entry(row: BatchRow) -> bool:
     """Return whether the Raft log entry with the metadata `row` may be merged with its neighbours
     for reading. It must be small, begin with a new transaction, and follow no missing binlog
     events.
@@ -53,7 +53,7 @@ def is_mergeable_row(row: BatchRow) -> bool:
     )
 
 
-def can_span_grow(size: int, first: int, last: int) -> bool:
+def can_entry_group_grow(size: int, first: int, last: int) -> bool:
     """Return whether a group of merged Raft log entries that has `size` bytes and begins at index
     `first` may grow up to index `last`.
     """
@@ -70,25 +70,27 @@ def can_merge_with_previous(before: BatchRow, row: BatchRow) -> bool:
         # Do not merge anonymous transactions with transactions that have GTIDs. A batch is skipped
         # for a replica that has the batch's whole GTID set, which would wrongly skip the anonymous
         # transactions too.
-        and (before.gtids == _NO_GTIDS) == (row.gtids == _NO_GTIDS)
+        and (before.gtids == _ENCODED_EMPTY_GTID_SET) == (row.gtids == _ENCODED_EMPTY_GTID_SET)
     )
 
 
-def group_mergeable_rows(rows: Sequence[IndexedRow]) -> Iterator[tuple[list[IndexedRow], bool]]:
+def group_mergeable_entries(
+    rows: Sequence[LogIndexAndBatchRow],
+) -> Iterator[tuple[list[LogIndexAndBatchRow], bool]]:
     """Divide the metadata of consecutive Raft log entries into groups that can be read at once.
     Yield (group, True) for small mergeable entries, and ([entry], False) for any other entry.
 
     The last item of `rows` is not yielded; it only shows whether the previous entry ends with a
     complete transaction.
     """
-    run: list[IndexedRow] = []
+    run: list[LogIndexAndBatchRow] = []
     size = 0
     for stored, (_, following) in pairwise(rows):
         row = stored[1]
-        joins = not following.begins_in_transaction and is_mergeable_row(row)
+        joins = not following.begins_in_transaction and is_mergeable_entry(row)
         if run and not (
             joins
-            and can_span_grow(size, run[0][0], stored[0])
+            and can_entry_group_grow(size, run[0][0], stored[0])
             and can_merge_with_previous(run[-1][1], row)
         ):
             yield run, True
@@ -102,14 +104,16 @@ def group_mergeable_rows(rows: Sequence[IndexedRow]) -> Iterator[tuple[list[Inde
         yield run, True
 
 
-def merge_rows_into_spans(rows: Sequence[IndexedRow], after: int) -> list[IndexedBatchMetadata]:
+def merge_small_entry_metadata(
+    rows: Sequence[LogIndexAndBatchRow], after: int
+) -> list[IndexedBatchMetadata]:
     """Convert database rows that describe Raft log entries into `IndexedBatchMetadata` objects.
     Consecutive small entries after the log index `after` become one object, so that their binlog
     events are read at once.
     """
     alone = sum(index <= after for index, _ in rows[:-1])
     found = [IndexedBatchMetadata(*each) for each in rows[:alone]]
-    for run, _ in group_mergeable_rows(rows[alone:]):
+    for run, _ in group_mergeable_entries(rows[alone:]):
         if len(run) == 1:
             found.append(IndexedBatchMetadata(*run[0]))
         else:

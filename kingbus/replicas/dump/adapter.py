@@ -4,9 +4,9 @@ according to the capability level that the client announced.
 
 import numpy as np
 
-from kingbus.binlog.mariadb_compat import build_replacement_event, unsupported_event_types
-from kingbus.relay.served_batch import ServedBatch
-from kingbus.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent, StoredPackets
+from kingbus.binlog.mariadb_compat import build_replacement_event, build_unsupported_event_lookup
+from kingbus.relay.served_batch import DecodedEventBatch
+from kingbus.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent, StoredPacketRange
 from kingbus.replicas.dump.request import DumpRequest
 
 
@@ -17,7 +17,7 @@ class MariadbEventAdapter:
 
     def __init__(self, request: DumpRequest) -> None:
         self._capability = request.mariadb_capability
-        self._to_change = unsupported_event_types(
+        self._to_change = build_unsupported_event_lookup(
             self._capability, annotate=request.wants_annotations
         )
         self._leaves_out = False
@@ -26,14 +26,14 @@ class MariadbEventAdapter:
         """
 
     @property
-    def is_needed(self) -> bool:
+    def client_needs_event_rewriting(self) -> bool:
         """Whether this replication client lacks support for any MariaDB binlog event type, so that
         its events must be checked before they are sent.
         """
         return bool(self._to_change.any())
 
     def adapt_unsupported_events(
-        self, pieces: list[DumpOutputPiece], batch: ServedBatch, *, crc: bool
+        self, pieces: list[DumpOutputPiece], batch: DecodedEventBatch, *, crc: bool
     ) -> list[DumpOutputPiece]:
         """Take the packets and events `pieces` that are about to be sent to a replication client,
         and return them with each unsupported MariaDB event replaced or omitted.
@@ -42,12 +42,12 @@ class MariadbEventAdapter:
         ANNOTATE_ROWS, a comment, can be so long, and these clients do not compute positions from
         event lengths.
         """
-        packets = np.flatnonzero(self._to_change[batch.event_types] & batch.begins_event)
+        packets = np.flatnonzero(self._to_change[batch.event_types] & batch.event_start_mask)
         # `held` counts the packets at the start of this batch that must be dropped, because they
         # continue a large unsupported event that was omitted from the previous batch.
         held = 0
         if self._leaves_out:
-            held = batch.next_event_packet(-1)
+            held = batch.find_next_event_packet(-1)
             self._leaves_out = batch.event_continues_after(held - 1)
         adapted: list[DumpOutputPiece] = []
         for piece in pieces:
@@ -58,9 +58,9 @@ class MariadbEventAdapter:
             begin, end = np.searchsorted(packets, (first, piece.last))
             for packet in packets[begin:end].tolist():
                 if first < packet:
-                    adapted.append(StoredPackets(first=first, last=packet))
+                    adapted.append(StoredPacketRange(first=first, last=packet))
                 if batch.event_continues_after(packet):
-                    first = batch.next_event_packet(packet)
+                    first = batch.find_next_event_packet(packet)
                     self._leaves_out = batch.event_continues_after(first - 1)
                     continue
                 event = build_replacement_event(batch.event(packet), self._capability, crc=crc)
@@ -68,5 +68,5 @@ class MariadbEventAdapter:
                     adapted.append(GeneratedEvent(event=event))
                 first = packet + 1
             if first < piece.last:
-                adapted.append(StoredPackets(first=first, last=piece.last))
+                adapted.append(StoredPacketRange(first=first, last=piece.last))
         return adapted

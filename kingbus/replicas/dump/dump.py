@@ -19,25 +19,25 @@ import trio
 
 from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.errors import KingbusError
-from kingbus.filtering.outbox import InvalidStartPositionError, UnfilterableError
+from kingbus.filtering.outbox import InvalidStartPositionError, UnfilterableTransactionError
 from kingbus.mysql import errors
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.ended_log import PointInTimeLog
-from kingbus.relay.log_end import LogEnd
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.log_end import BinlogStopPosition
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import (
     ChannelRemovedError,
     IndexedBatchMetadata,
-    PacketFile,
+    OnDiskPacketRange,
     PurgedWhileReadingError,
     ReadableBinlog,
     SnapshotInstallingError,
 )
-from kingbus.replicas.dump.filtered_output import FilteredOutput
+from kingbus.replicas.dump.filtered_output import TableFilteredDumpOutput
 from kingbus.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent
 from kingbus.replicas.dump.mariadb_start import last_sequence_by_server
 from kingbus.replicas.dump.next_packets import NewlyCommittedPackets
-from kingbus.replicas.dump.output import ACK_REQUEST_SECONDS, DumpOutput, DumpSink
+from kingbus.replicas.dump.output import ACK_REQUEST_INTERVAL_SECONDS, DumpOutput, DumpSink
 from kingbus.replicas.dump.request import (
     STATE_ALL_SENT,
     STATE_FINISHED_FILE,
@@ -48,14 +48,14 @@ from kingbus.replicas.dump.request import (
     refused,
 )
 from kingbus.replicas.dump.session import DumpSession
-from kingbus.replicas.dump.shared_sender import SharedSender
-from kingbus.replicas.dump.source_reports import SourceReports
-from kingbus.replicas.dump.start import DumpStart
+from kingbus.replicas.dump.shared_sender import CaughtUpReplicaSender
+from kingbus.replicas.dump.source_reports import SourceReportCache
+from kingbus.replicas.dump.start import DumpStartPosition
 from kingbus.replicas.dump.start_search import (
     CATCH_UP_SECONDS_MAX,
-    ClusterReads,
-    ServedIdentity,
-    StartSearch,
+    DumpStartFinder,
+    LinearizableReadNode,
+    ServerIdProvider,
 )
 from kingbus.replicas.dump.transaction_bounds import (
     build_unfilterable_error,
@@ -69,7 +69,7 @@ ROWS: Final = 256
 needs none of these batches, skipping them blocks the event loop for only a few milliseconds. The
 value must be at least 2, because each fetch repeats the batch that was sent last.
 """
-UNTHROTTLED_BYTES: Final = 4 << 20
+UNTHROTTLED_READ_BYTES: Final = 4 << 20
 """How many bytes a binlog dump may read at full speed before its reads are throttled to keep
 semi-sync commits fast. A replica that has only reconnected needs fewer bytes, so it is never
 throttled.
@@ -86,17 +86,17 @@ HEARTBEAT_SECONDS_MIN: Final = 0.001
 """The smallest heartbeat period that a replica can be configured with."""
 
 
-async def run_dump(
+async def run_binlog_dump(
     relay: ReadableBinlog,
     request: DumpRequest,
     *,
     sink: DumpSink,
-    identity: ServedIdentity,
+    identity: ServerIdProvider,
     progress: DumpProgress,
-    catch_up: ClusterReads | None = None,
+    catch_up: LinearizableReadNode | None = None,
     catch_up_seconds_max: float = CATCH_UP_SECONDS_MAX,
-    sender: SharedSender | None = None,
-    reports: SourceReports | None = None,
+    sender: CaughtUpReplicaSender | None = None,
+    reports: SourceReportCache | None = None,
 ) -> None:
     """Stream the requested binlog events to a replica. The call returns only for a request that
     stops by itself, such as a non-blocking dump.
@@ -110,19 +110,27 @@ async def run_dump(
         # For a point-in-time recovery, cut the binlog off at the recovery's target. There is no
         # need to wait for newer events from the Raft leader, because a node that knows the target
         # already has all events before it.
-        relay, catch_up, sender = _log_ending_at(request.end, relay, progress), None, None
-    start = StartSearch(
+        relay, catch_up, sender = (
+            _limit_binlog_to_recovery_target(request.end, relay, progress),
+            None,
+            None,
+        )
+    start = DumpStartFinder(
         relay, request, identity=identity, progress=progress, sink=sink, reports=reports
     )
     with _translate_log_errors(relay, start.session):
         begin = await start.wait_for_start_position(catch_up, catch_up_seconds_max)
         if begin is not None:
-            dump = _Dump(relay, request, start.session, sink=sink, progress=progress, sender=sender)
-            await dump.open(begin)
+            dump = _BinlogDumpSender(
+                relay, request, start.session, sink=sink, progress=progress, sender=sender
+            )
+            await dump.send_opening_events(begin)
             await dump.stream_events()
 
 
-def _log_ending_at(end: LogEnd, relay: ReadableBinlog, progress: DumpProgress) -> ReadableBinlog:
+def _limit_binlog_to_recovery_target(
+    end: BinlogStopPosition, relay: ReadableBinlog, progress: DumpProgress
+) -> ReadableBinlog:
     """Return a view of the binlog that stops at `end`, the target of a point-in-time recovery.
     Raises DumpRefusedError if the binlog file of `end` has been purged.
     """
@@ -148,14 +156,14 @@ def _translate_log_errors(relay: ReadableBinlog, session: DumpSession) -> Iterat
     except PurgedWhileReadingError:
         raise session.purged() from None
     except InvalidStartPositionError:
-        raise session.build_inside_event_error() from None
+        raise session.build_mid_event_position_error() from None
     except SnapshotInstallingError:
         raise refused(errors.installing_snapshot_error()) from None
     except ChannelRemovedError as error:
         raise refused(errors.channel_removed_error(str(error))) from None
 
 
-class _Dump:
+class _BinlogDumpSender:
     """Sends the binlog to one replica, once the starting file and position have been decided."""
 
     def __init__(
@@ -166,21 +174,21 @@ class _Dump:
         *,
         sink: DumpSink,
         progress: DumpProgress,
-        sender: SharedSender | None,
+        sender: CaughtUpReplicaSender | None,
     ) -> None:
         self.session = session
         self.place = relay.state.visible
         """The binlog position up to which events were sent to this replica. It is kept current only
-        while `SharedSender`, which serves all caught-up replicas together, is sending for this
-        stream.
+        while `CaughtUpReplicaSender`, which serves all caught-up replicas together, is sending for
+        this stream.
         """
         self._sender = sender
         self._relay = relay
         self._request = request
         self._out = DumpOutput(sink, progress, gather_bytes=GATHER_BYTES, marks=request.semi_sync)
-        self._filtered: FilteredOutput | None = None
+        self._filtered: TableFilteredDumpOutput | None = None
         if request.tables is not None:
-            self._out = self._filtered = FilteredOutput(
+            self._out = self._filtered = TableFilteredDumpOutput(
                 sink,
                 progress,
                 gather_bytes=GATHER_BYTES,
@@ -199,10 +207,10 @@ class _Dump:
         # Small Raft log entries are normally merged into larger reads. Entries up to this index are
         # read one by one instead, because the replica's stream may have to stop among them.
         self._alone_until = 0
-        self._pace = relay.pacing.create_reader_throttle(free_bytes=UNTHROTTLED_BYTES)
-        self._read: tuple[tuple[int, int], ServedBatch] | None = None
+        self._pace = relay.pacing.create_reader_throttle(free_bytes=UNTHROTTLED_READ_BYTES)
+        self._read: tuple[tuple[int, int], DecodedEventBatch] | None = None
 
-    async def open(self, begin: DumpStart) -> None:
+    async def send_opening_events(self, begin: DumpStartPosition) -> None:
         """Send the replica the events that open a binlog stream (ROTATE and FORMAT_DESCRIPTION),
         and seek to the start position `begin`. Raises DumpRefusedError if the replica must be
         refused.
@@ -221,23 +229,23 @@ class _Dump:
                 )
             )
             raise begin.refusal
-        events = self.session.open(begin, description)
-        refusal = self.session.checksum_refusal(file, len(description))
+        events = self.session.open_stream_at_position(begin, description)
+        refusal = self.session.error_for_no_checksum_support(file, len(description))
         if refusal is not None:
             await self._out.send(events[:1])
             raise refusal
         await self._out.send(events)
         if self._filtered is not None:
             self._filtered.switch_to_current_file()
-            self._filtered.start_at(begin.position)
+            self._filtered.skip_output_before_position(begin.position)
         self._index, self._packet = file.first_index, 0
         if begin.position > FIRST_EVENT_POSITION:
             await self._seek_start_position(begin)
-        elif self.session.needs_first_transaction:
-            await self._record_first_transaction(file)
+        elif self.session.needs_first_gtid_of_file:
+            await self._record_first_gtid_of_file(file)
         self._progress.file, self._progress.position = file.served_name, begin.position
 
-    async def _record_first_transaction(self, file: FileRow) -> None:
+    async def _record_first_gtid_of_file(self, file: FileRow) -> None:
         """Pass the GTID of the binlog file's first transaction to `DumpSession`, which infers from
         it whether the replica has read this file before. Only the file's first `ROWS` batches of
         events are searched.
@@ -247,15 +255,17 @@ class _Dump:
                 return
             if row.batch_row.first_transaction < row.batch_row.packets:
                 batch = await self._read_batch_cached(row)
-                first = batch.transaction_before(row.batch_row.first_transaction + 1)
+                first = batch.last_gtid_before_packet(row.batch_row.first_transaction + 1)
                 assert first is not None
-                self.session.record_first_transaction(first)
+                self.session.record_first_gtid_of_file(first)
                 return
 
-    async def _seek_start_position(self, begin: DumpStart) -> None:
-        row = await self._find_start_row(begin)
+    async def _seek_start_position(self, begin: DumpStartPosition) -> None:
+        row = await self._find_start_batch(begin)
         if row is None:
-            if begin.file.cut_position and self.session.is_unpurged_in(self._relay.state):
+            if begin.file.cut_position and self.session.are_unsent_events_still_stored(
+                self._relay.state
+            ):
                 # The relay has no events between the purged beginning of this binlog file and the
                 # replica's start position, so start at the file's first stored event.
                 return
@@ -277,9 +287,9 @@ class _Dump:
         if packet is not None:
             self._packet = packet
         elif begin.position < row.batch_row.end_position:
-            raise self.session.build_inside_event_error()
+            raise self.session.build_mid_event_position_error()
 
-    async def _find_start_row(self, begin: DumpStart) -> IndexedBatchMetadata | None:
+    async def _find_start_batch(self, begin: DumpStartPosition) -> IndexedBatchMetadata | None:
         """Return the metadata of the batch of binlog events that contains the replica's start
         position, or None. Heartbeats are sent during the lookup, so that the replica does not time
         out.
@@ -304,7 +314,7 @@ class _Dump:
                 if ended.is_set():
                     break
                 try:
-                    await self._out.send([self.session.heartbeat()])
+                    await self._out.send([self.session.build_heartbeat_event()])
                 except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
                     failure = error
                     nursery.cancel_scope.cancel()
@@ -322,7 +332,7 @@ class _Dump:
             visible = self._relay.state.visible
             join_after = max(self._index, self._alone_until)
             rows = await self._relay.read_rows(self._index - 1, ROWS, join_after=join_after)
-            self.session.skip_given_up_gtids(self._relay.state.accepted_lost_gtids)
+            self.session.skip_gtids_declared_lost(self._relay.state.accepted_lost_gtids)
             moved = False
             for row in rows:
                 if (
@@ -330,29 +340,29 @@ class _Dump:
                     and row.index > self._index
                     and not row.batch_row.begins_in_transaction
                 ):
-                    last = self.session.until_reached_event()
+                    last = self.session.build_stop_event_if_until_reached()
                     if last is not None:
                         await self._out.send([last])
                         return
-                if row.merged_from_index and self.session.may_end_in_row(
-                    row, is_new=self._was_added_during_dump(row)
+                if row.merged_from_index and self.session.may_dump_end_in_batch(
+                    row, is_new=self._was_batch_added_during_dump(row)
                 ):
                     # The replica's stream may have to stop within this batch, which is merged from
                     # several Raft log entries. Read those entries one by one, so that the replica
                     # gets every transaction before the stopping point.
                     self._alone_until, moved = row.index, True
                     break
-                moved |= await self._send_row(row)
+                moved |= await self._send_needed_events_of_batch(row)
             await self._out.flush()
             # After sending events, read on only if the replica cannot yet be handed to
-            # `SharedSender`, which serves all caught-up replicas together. Waiting for a round
-            # without new events would not work, because a busy source never pauses.
+            # `CaughtUpReplicaSender`, which serves all caught-up replicas together. Waiting for a
+            # round without new events would not work, because a busy source never pauses.
             if moved and not self._can_use_shared_sender(visible):
-                await self._keep_alive()
+                await self._send_heartbeat_if_due()
                 continue
             self._read = None
-            self._check_not_purged()
-            last = self.session.until_reached_event()
+            self._check_unsent_events_not_purged()
+            last = self.session.build_stop_event_if_until_reached()
             if last is not None:
                 await self._out.send([last])
                 return
@@ -366,20 +376,20 @@ class _Dump:
             await self._wait_for_new_events(visible)
             self._progress.state = STATE_SENDING
 
-    def _check_not_purged(self) -> None:
+    def _check_unsent_events_not_purged(self) -> None:
         """Raise DumpRefusedError if binlog events that the replica has not received yet have been
         purged.
         """
-        if not self.session.is_unpurged_in(self._relay.state):
+        if not self.session.are_unsent_events_still_stored(self._relay.state):
             raise self.session.purged()
 
-    def _was_added_during_dump(self, row: IndexedBatchMetadata) -> bool:
+    def _was_batch_added_during_dump(self, row: IndexedBatchMetadata) -> bool:
         """Return whether the batch of binlog events that `row` describes reached the relay after
         this replica started its stream.
         """
         return (row.batch_row.file, row.index) > self._newest
 
-    async def _send_row(self, row: IndexedBatchMetadata) -> bool:
+    async def _send_needed_events_of_batch(self, row: IndexedBatchMetadata) -> bool:
         """Send the replica the events that it needs from the batch that `row` describes, skipping
         transactions that it already has. Return False if the whole batch had been handled before.
         """
@@ -388,40 +398,45 @@ class _Dump:
             return False
         session, state = self.session, self._relay.state
         file = state.file(row.batch_row.file)
-        if file is None or not session.is_unpurged_in(state):
+        if file is None or not session.are_unsent_events_still_stored(state):
             raise session.purged()
         if file.ordinal != session.file:
             await self._enter_next_file(file, state.file(session.file), row)
         self._progress.state = STATE_SENDING
-        while (domain := session.unknown_domain_in(row)) is not None:
+        while (domain := session.find_new_gtid_domain_in_batch(row)) is not None:
             await self._out.flush()
-            session.check_domain(
+            session.check_replica_gtid_in_new_domain(
                 domain, last_sequence_by_server(domain, self._relay.state.executed)
             )
-        refusal = session.error_for_same_server_id(row, is_new=self._was_added_during_dump(row))
+        refusal = session.error_for_same_server_id(
+            row, is_new=self._was_batch_added_during_dump(row)
+        )
         if refusal is not None:
             await self._out.flush()
             raise refusal
-        if session.needs_transaction_order(row):
-            session.record_transaction_order(row, await self._read_batch_cached(row))
+        if session.batch_has_start_or_until_gtid(row):
+            session.locate_start_and_until_gtids(row, await self._read_batch_cached(row))
         if not session.skip_row_if_not_needed(row, first, file):
-            await self._pace.yield_to_commits(row.batch_row.bytes)
+            await self._pace.pause_for_semi_sync_commits(row.batch_row.bytes)
             if self._out.can_send_from_file and session.can_send_row_unchanged(row, first, file):
-                await self._send_whole_row(row, file)
+                await self._send_whole_batch(row, file)
             else:
                 batch = await self._read_batch_cached(row)
                 try:
-                    await self._send_batch_pieces(
+                    await self._send_selected_packets(
                         session.select_pieces_to_send(row, batch, first, file, state), batch, row
                     )
-                except UnfilterableError as error:
+                except UnfilterableTransactionError as error:
                     raise await self._build_unfilterable_error(error, row, batch) from None
         self._index, self._packet = row.index, row.batch_row.packets
         self._progress.file, self._progress.position = file.served_name, session.position
         return True
 
     async def _build_unfilterable_error(
-        self, error: UnfilterableError, row: IndexedBatchMetadata, batch: ServedBatch
+        self,
+        error: UnfilterableTransactionError,
+        row: IndexedBatchMetadata,
+        batch: DecodedEventBatch,
     ) -> DumpRefusedError:
         """Build the error that stops a replica whose user may see only some tables (`--tables`) at
         a transaction that cannot be filtered. The error names the transaction, and says how to get
@@ -432,7 +447,7 @@ class _Dump:
         packet = self._filtered.stream.packet
         return build_unfilterable_error(
             error,
-            batch.transaction_before(packet + 1) or self._progress.last_transaction,
+            batch.last_gtid_before_packet(packet + 1) or self._progress.last_transaction,
             self._filtered.file_name,
             await find_transaction_end(self._relay, row, packet),
             by_gtid=self._request.kind == "gtid",
@@ -448,7 +463,7 @@ class _Dump:
         session = self.session
         self._progress.state = STATE_FINISHED_FILE
         session.update_gtid_positions_for_file(file, self._relay.state)
-        refusal = session.gap_refusal(file, is_new=file.ordinal > self._newest[0])
+        refusal = session.error_for_gap_before_file(file, is_new=file.ordinal > self._newest[0])
         if refusal is not None:
             await self._out.flush()
             raise refusal
@@ -456,12 +471,12 @@ class _Dump:
         self._out.add(session.enter_next_file(file, left=left, format_description=description))
         if self._filtered is not None:
             self._filtered.switch_to_current_file()
-        refusal = session.checksum_refusal(file, len(description))
+        refusal = session.error_for_no_checksum_support(file, len(description))
         if refusal is not None:
             await self._out.flush()
             raise refusal
 
-    async def _send_whole_row(self, row: IndexedBatchMetadata, file: FileRow) -> None:
+    async def _send_whole_batch(self, row: IndexedBatchMetadata, file: FileRow) -> None:
         """Send the replica a whole batch of binlog events unchanged, straight from disk to the
         socket if possible.
 
@@ -472,11 +487,11 @@ class _Dump:
         self._progress.oldest_unsent_event_time = (
             row.batch_row.last_time or self._progress.oldest_unsent_event_time
         )
-        beats = session.heartbeats_to_align(row, file, out.next_sequence)
+        beats = session.count_sequence_alignment_heartbeats(row, file, out.next_sequence)
         if beats and not row.batch_row.begins_in_transaction:
             out.add(session.build_alignment_heartbeats(beats))
             beats = 0
-        packets: PacketFile | None = None
+        packets: OnDiskPacketRange | None = None
         if out.next_sequence == row.batch_row.first_sequence and not self._is_batch_cached(row):
             # Send straight from disk only if the binlog events have checksums. The relay does not
             # verify bytes that it does not read, so only the replica's checksum test would detect
@@ -486,17 +501,17 @@ class _Dump:
             packets, row.batch_row.packets, self._relay.in_thread
         ):
             batch = await self._read_batch_cached(row)
-            await self._send_batch_pieces(
-                session.parts_with_heartbeats(row, batch, beats), batch, row
+            await self._send_selected_packets(
+                session.insert_alignment_heartbeats(row, batch, beats), batch, row
             )
             return
-        session.advance_past_row(row)
+        session.advance_past_batch(row)
         if row.batch_row.HasField("last_gtid"):
             gtid = row.batch_row.last_gtid
             self._progress.last_transaction = gtid.uuid, gtid.tag, gtid.last
 
-    async def _send_batch_pieces(
-        self, pieces: Sequence[DumpOutputPiece], batch: ServedBatch, row: IndexedBatchMetadata
+    async def _send_selected_packets(
+        self, pieces: Sequence[DumpOutputPiece], batch: DecodedEventBatch, row: IndexedBatchMetadata
     ) -> None:
         """Send `pieces`, the stored packets and generated events that were chosen for the replica
         from one batch of binlog events. Also update the last GTID and the lag that the status shows
@@ -508,21 +523,23 @@ class _Dump:
         is_whole = row.index != self._index and not batch.batch_metadata.HasField("file_start")
         oldest = batch.batch_metadata.first_time if is_whole else batch.batch_metadata.last_time
         self._progress.oldest_unsent_event_time = oldest or self._progress.oldest_unsent_event_time
-        asked = self._ack_request_packet(batch, row) if self._out.marks else 0
+        asked = self._choose_ack_request_packet(batch, row) if self._out.marks else 0
         for piece in pieces:
             if isinstance(piece, GeneratedEvent):
                 self._out.add([piece])
             else:
                 first = piece.first
                 if first < asked <= piece.last:
-                    await self._out.send_stored(batch, first, asked, ask=True)
+                    await self._out.send_stored_packets(batch, first, asked, ask=True)
                     first = asked
-                await self._out.send_stored(batch, first, piece.last)
-        transaction = batch.transaction_before(row.batch_row.packets)
+                await self._out.send_stored_packets(batch, first, piece.last)
+        transaction = batch.last_gtid_before_packet(row.batch_row.packets)
         if transaction is not None:
             self._progress.last_transaction = transaction
 
-    def _ack_request_packet(self, batch: ServedBatch, row: IndexedBatchMetadata) -> int:
+    def _choose_ack_request_packet(
+        self, batch: DecodedEventBatch, row: IndexedBatchMetadata
+    ) -> int:
         """Return after how many MySQL packets of this batch the semi-sync replica is asked for an
         acknowledgement, or 0 for no request.
 
@@ -539,7 +556,7 @@ class _Dump:
     def _is_batch_cached(self, row: IndexedBatchMetadata) -> bool:
         return self._read is not None and self._read[0] == (row.first, row.index)
 
-    async def _read_batch_cached(self, row: IndexedBatchMetadata) -> ServedBatch:
+    async def _read_batch_cached(self, row: IndexedBatchMetadata) -> DecodedEventBatch:
         if self._read is None or not self._is_batch_cached(row):
             # Free the previous batch of binlog events before reading the next, to limit memory use.
             self._read = None
@@ -553,7 +570,7 @@ class _Dump:
         heartbeat carries that request.
         """
         period = max(self._request.heartbeat_period_s or math.inf, HEARTBEAT_SECONDS_MIN)
-        return min(period, ACK_REQUEST_SECONDS) if self._out.owes_request else period
+        return min(period, ACK_REQUEST_INTERVAL_SECONDS) if self._out.owes_request else period
 
     @property
     def next_heartbeat_time(self) -> float:
@@ -566,28 +583,28 @@ class _Dump:
             else math.inf
         )
 
-    async def _keep_alive(self) -> None:
+    async def _send_heartbeat_if_due(self) -> None:
         """Send a heartbeat if one is due while the relay is skipping transactions that the replica
         already has, so that the replica does not time out.
         """
-        if self.session.is_skipping and trio.current_time() >= self.next_heartbeat_time:
+        if self.session.was_last_event_skipped and trio.current_time() >= self.next_heartbeat_time:
             await self._send_heartbeat()
 
     async def _send_heartbeat(self) -> None:
-        self._out.add_heartbeat(self.session.heartbeat())
+        self._out.queue_heartbeat(self.session.build_heartbeat_event())
         await self._out.flush()
 
     async def _wait_for_new_events(self, visible: ReadableBinlogEnd) -> None:
         """Wait at the end of the binlog (`visible`) for new transactions, sending heartbeats
         meanwhile.
 
-        If possible, let `SharedSender`, which serves all caught-up replicas together, send the new
-        transactions, and return only when this dump must continue by itself.
+        If possible, let `CaughtUpReplicaSender`, which serves all caught-up replicas together, send
+        the new transactions, and return only when this dump must continue by itself.
         """
         if self._sender is not None and self._can_use_shared_sender(visible):
             self.place = visible
-            self.session.skip_given_up_gtids(self._relay.state.accepted_lost_gtids)
-            await self._sender.wait(self, asks=self._out.marks)
+            self.session.skip_gtids_declared_lost(self._relay.state.accepted_lost_gtids)
+            await self._sender.serve_dump_while_caught_up(self, asks=self._out.marks)
             await self._out.send_remaining_bytes()
             return
         while True:
@@ -599,8 +616,8 @@ class _Dump:
 
     def _can_use_shared_sender(self, visible: ReadableBinlogEnd) -> bool:
         """Return whether this replica has been sent all events up to the binlog position `visible`,
-        and can be handed to `SharedSender`, which serves all caught-up replicas together. Newer
-        events may have arrived since `visible`.
+        and can be handed to `CaughtUpReplicaSender`, which serves all caught-up replicas together.
+        Newer events may have arrived since `visible`.
         """
         if self._sender is None or self._request.non_blocking or not self._out.can_send_nowait:
             return False
@@ -609,14 +626,14 @@ class _Dump:
 
     def beat(self) -> bool:
         """Send a heartbeat to the replica without blocking. Return False if the socket is full, so
-        that the dump must continue in its own task. Implements `shared_sender.WaitingDump`.
+        that the dump must continue in its own task. Implements `shared_sender.CaughtUpDump`.
         """
-        return self._out.send_heartbeat_nowait(self.session.heartbeat())
+        return self._out.send_heartbeat_nowait(self.session.build_heartbeat_event())
 
     def take(self, packets: NewlyCommittedPackets) -> bool:
         """Send newly committed packets to a caught-up replica without blocking. Return False if the
         socket is full or the packets need individual handling, so that the dump must continue in
-        its own task. Implements `shared_sender.WaitingDump`.
+        its own task. Implements `shared_sender.CaughtUpDump`.
         """
         end, progress, out = packets.end, self._progress, self._out
         taken = self.session.take(packets)

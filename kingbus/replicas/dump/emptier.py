@@ -13,14 +13,14 @@ from kingbus.binlog.artificial import build_event
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import HEADER_BYTES, EventHeader
-from kingbus.binlog.mariadb import as_ordinary_gtid_event
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EventHeader
+from kingbus.binlog.mariadb import rewrite_gtid_as_plain_transaction
 from kingbus.filtering import kinds
 from kingbus.filtering.event_filter import COMMIT_QUERY_BODY, SUPPRESS_USE_FLAG_BYTES
-from kingbus.relay.served_batch import ServedBatch
-from kingbus.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent, StoredPackets
+from kingbus.relay.served_batch import DecodedEventBatch
+from kingbus.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent, StoredPacketRange
 
-_IS_OUTSIDE_TRANSACTION: Final = np.isin(
+_NON_TRANSACTION_EVENT_MASK: Final = np.isin(
     np.frombuffer(kinds.KIND_OF_EVENT_TYPE, np.uint8), (kinds.FILE, kinds.INCIDENT)
 )
 """For each binlog event type code, whether such an event (for example ROTATE or INCIDENT) belongs
@@ -41,7 +41,7 @@ class TransactionEmptier:
         self._is_inside = False
 
     def empty_omitted_transactions(
-        self, pieces: list[DumpOutputPiece], batch: ServedBatch, *, crc: bool
+        self, pieces: list[DumpOutputPiece], batch: DecodedEventBatch, *, crc: bool
     ) -> list[DumpOutputPiece]:
         """Take the packets and events `pieces` that are about to be sent to a restored MariaDB
         server, and return them with each transaction that the recovery skips reduced to its GTID
@@ -58,24 +58,26 @@ class TransactionEmptier:
             for first, last, is_sent in spans:
                 self._is_inside = not is_sent
                 if is_sent:
-                    found.append(StoredPackets(first=first, last=last))
+                    found.append(StoredPacketRange(first=first, last=last))
                     continue
                 begins = set(
                     starts[starts.searchsorted(first) : starts.searchsorted(last)].tolist()
                 )
                 stays = (
-                    _IS_OUTSIDE_TRANSACTION[batch.event_types[first:last]]
-                    & batch.begins_event[first:last]
+                    _NON_TRANSACTION_EVENT_MASK[batch.event_types[first:last]]
+                    & batch.event_start_mask[first:last]
                 )
                 for packet in sorted(begins.union((first + np.flatnonzero(stays)).tolist())):
                     if packet in begins:
-                        found += _empty_transaction(batch, packet, crc=crc)
+                        found += _build_empty_transaction_events(batch, packet, crc=crc)
                     else:
-                        found.append(StoredPackets(first=packet, last=packet + 1))
+                        found.append(StoredPacketRange(first=packet, last=packet + 1))
         return found
 
 
-def _empty_transaction(batch: ServedBatch, packet: int, *, crc: bool) -> list[GeneratedEvent]:
+def _build_empty_transaction_events(
+    batch: DecodedEventBatch, packet: int, *, crc: bool
+) -> list[GeneratedEvent]:
     """Build the two events of an empty MariaDB transaction (GTID and COMMIT) that replaces the
     transaction whose GTID event is in `packet`.
 
@@ -83,11 +85,13 @@ def _empty_transaction(batch: ServedBatch, packet: int, *, crc: bool) -> list[Ge
     ahead of the real position.
     """
     gtid, crc_bytes = batch.event(packet), CRC_BYTES * crc
-    header, end = EventHeader.decode(gtid), batch.position_of(packet)
-    begin = as_ordinary_gtid_event(bytes(gtid[: len(gtid) - crc_bytes]))[HEADER_BYTES:]
+    header, end = EventHeader.decode(gtid), batch.get_event_binlog_position(packet)
+    begin = rewrite_gtid_as_plain_transaction(bytes(gtid[: len(gtid) - crc_bytes]))[
+        EVENT_HEADER_BYTES:
+    ]
     made = []
     for type_, body in ((EventType.GTID_MARIADB, begin), (EventType.QUERY, COMMIT_QUERY_BODY)):
-        end += HEADER_BYTES + len(body) + crc_bytes
+        end += EVENT_HEADER_BYTES + len(body) + crc_bytes
         event = build_event(
             type_,
             body,

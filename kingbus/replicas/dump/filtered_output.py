@@ -16,19 +16,23 @@ import trio
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType
 from kingbus.binlog.header import EVENT_TYPE_OFFSET, FIRST_EVENT_POSITION, EventHeader
-from kingbus.filtering.outbox import FilteredPackets, PositionOverrun, build_filler_event
+from kingbus.filtering.outbox import (
+    FilteredPackets,
+    LengthenedTransactionMarker,
+    build_filler_event,
+)
 from kingbus.filtering.row_runs import PACKET_EVENT_OFFSET
 from kingbus.filtering.stream import (
-    FilteredStream,
     FilterYieldPoint,
-    TriggerLookupRequest,
-    XidLookupRequest,
+    TableFilteredBinlogStream,
+    ViewAndTriggerLookupRequest,
+    XaTransactionLookupRequest,
 )
 from kingbus.pb.command_pb2 import EventBatch
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import ReadableBinlog
 from kingbus.replicas.dump.adapter import MariadbEventAdapter
-from kingbus.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent, StoredPackets
+from kingbus.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent, StoredPacketRange
 from kingbus.replicas.dump.output import DumpOutput, DumpSink
 from kingbus.replicas.dump.prepared_search import XaPrepareSearch
 from kingbus.replicas.dump.request import DumpProgress, DumpRequest
@@ -47,7 +51,7 @@ none of it should have been sent.
 """
 
 
-class FilteredOutput(DumpOutput):
+class TableFilteredDumpOutput(DumpOutput):
     """Sends a replica only the binlog events of the tables that its user account may see
     (`--tables`). Call `switch_to_current_file` at the start of each binlog file.
     """
@@ -65,7 +69,7 @@ class FilteredOutput(DumpOutput):
         super().__init__(sink, progress, gather_bytes=gather_bytes, marks=request.semi_sync)
         assert request.tables is not None
         self._file_sink = self._direct_sink = None
-        self.stream = FilteredStream(request.tables)
+        self.stream = TableFilteredBinlogStream(request.tables)
         self._request = request
         self._session = session
         self._names = session.artificial_events
@@ -83,7 +87,7 @@ class FilteredOutput(DumpOutput):
         """The name under which the replica knows the binlog file that is being sent."""
         return self._names.file_name
 
-    def start_at(self, position: int) -> None:
+    def skip_output_before_position(self, position: int) -> None:
         """Send the replica nothing before `position` in the current binlog file. Earlier events may
         still be read, because the table filter needs the start of the transaction.
         """
@@ -108,7 +112,7 @@ class FilteredOutput(DumpOutput):
 
     def _reset_replica_position(self, position: int) -> None:
         if self._request.is_server:
-            super().add(self._names.build_position_reset(position))
+            super().add(self._names.build_position_reset_events(position))
 
     def switch_to_current_file(self) -> None:
         """Adopt the name, checksum setting and server version of the binlog file that the replica's
@@ -124,55 +128,62 @@ class FilteredOutput(DumpOutput):
         out.crc_bytes = CRC_BYTES if self._names.crc else 0
         out.is_for_mysql = request.is_server and not self._names.is_mariadb
         out.stamps = request.is_server and request.kind == "position"
-        out.pads = out.is_for_mysql and request.sums_event_lengths
-        self.start_at(FIRST_EVENT_POSITION)
+        out.pads = out.is_for_mysql and request.sums_event_lengths_for_position
+        self.skip_output_before_position(FIRST_EVENT_POSITION)
 
-    async def send_stored(
-        self, batch: ServedBatch, first: int, last: int, *, ask: bool = False
+    async def send_stored_packets(
+        self, batch: DecodedEventBatch, first: int, last: int, *, ask: bool = False
     ) -> None:
         """Apply the user's table filter to the batch's packets `first` to `last` - 1, and send the
         replica the events that remain.
 
-        Raises UnfilterableError for a transaction that cannot be filtered, and the other errors of
-        `FilteredStream.filter_packets`.
+        Raises UnfilterableTransactionError for a transaction that cannot be filtered, and the other
+        errors of `TableFilteredBinlogStream.filter_packets`.
         """
         mark = None
         if self._request.heartbeat_period_s and not self._request.is_server:
             mark = _find_heartbeat_packet(batch, first, last)
         if mark is not None:
-            await self._filter(batch, first, mark, ask=False)
+            await self._filter_and_send_packets(batch, first, mark, ask=False)
             first, is_sent = mark, self.stream.position > self.stream.out.start
             if (
                 is_sent
                 and self.stream.is_in_transaction
                 and self._names.can_send_heartbeat(self._position)
             ):
-                await self.send([self._names.heartbeat(self._position)])
-        await self._filter(batch, first, last, ask=ask)
+                await self.send([self._names.build_heartbeat_event(self._position)])
+        await self._filter_and_send_packets(batch, first, last, ask=ask)
 
-    async def _filter(self, batch: ServedBatch, first: int, last: int, *, ask: bool) -> None:
+    async def _filter_and_send_packets(
+        self, batch: DecodedEventBatch, first: int, last: int, *, ask: bool
+    ) -> None:
         if first == last:
             return
         stream = self.stream
-        if batch.begins_event[first] and (start := batch.position_of(first)) != stream.position:
+        if (
+            batch.event_start_mask[first]
+            and (start := batch.get_event_binlog_position(first)) != stream.position
+        ):
             stream.move_to(start)
             self._position = max(start, stream.out.start)
         asked = None
         if ask:
             asked = (
-                batch.position_of(last) if last < batch.count else batch.batch_metadata.end_position
+                batch.get_event_binlog_position(last)
+                if last < batch.count
+                else batch.batch_metadata.end_position
             )
-        steps = stream.filter_packets(batch.packets, batch.offsets, first, last)
+        steps = stream.filter_packets(batch.packets, batch.packet_offsets, first, last)
         advance = partial(next, steps, None)
         step = advance()
         while step is not None:
             if isinstance(step, FilteredPackets):
                 await self._send_packets(step, ask=step.end_position == asked)
-            elif isinstance(step, PositionOverrun):
+            elif isinstance(step, LengthenedTransactionMarker):
                 self._reset_replica_position(step.position)
-            elif isinstance(step, XidLookupRequest):
+            elif isinstance(step, XaTransactionLookupRequest):
                 await self._look_up_xa_prepare(step)
-            elif isinstance(step, TriggerLookupRequest):
+            elif isinstance(step, ViewAndTriggerLookupRequest):
                 await self._look_up_triggers(step)
             else:
                 await self._keep_alive_and_yield()
@@ -182,17 +193,17 @@ class FilteredOutput(DumpOutput):
         if batch.event_type(last - 1) == EventType.ROTATE:
             stream.out.has_grown = False
         else:
-            await self._keep_alive()
+            await self._send_keepalive_if_due()
 
     async def _keep_alive_and_yield(self) -> None:
-        await self._keep_alive()
+        await self._send_keepalive_if_due()
         await trio.lowlevel.checkpoint()
 
-    def _open_earlier_log(self) -> ReadableBinlog:
+    def _open_log_for_backward_search(self) -> ReadableBinlog:
         second = self._request.open_second_log_reader
         return self._relay if second is None else second()
 
-    async def _look_up_triggers(self, unknown: TriggerLookupRequest) -> None:
+    async def _look_up_triggers(self, unknown: ViewAndTriggerLookupRequest) -> None:
         held_until = trio.current_time() + _TRIGGER_SEARCH_HOLD_SECONDS
 
         async def pause() -> None:
@@ -208,37 +219,40 @@ class FilteredOutput(DumpOutput):
 
         end = self._file, unknown.position
         unknown.statement_filter.side_effects = await find_views_and_triggers(
-            self._open_earlier_log(), end, pause
+            self._open_log_for_backward_search(), end, pause
         )
 
-    async def _look_up_xa_prepare(self, unknown: XidLookupRequest) -> None:
+    async def _look_up_xa_prepare(self, unknown: XaTransactionLookupRequest) -> None:
         search = XaPrepareSearch(
-            self._open_earlier_log(), self._tables, unknown.xid, self._keep_alive_and_yield
+            self._open_log_for_backward_search(),
+            self._tables,
+            unknown.xid,
+            self._keep_alive_and_yield,
         )
-        emptied = await search.was_emptied(self._session.file, unknown.position)
+        emptied = await search.were_all_changes_filtered_out(self._session.file, unknown.position)
         self.stream.emptied_xa_transactions[unknown.xid] = emptied
 
     async def _send_packets(self, packets: FilteredPackets, *, ask: bool) -> None:
         meta = EventBatch(
-            packet_offsets=packets.offsets.astype("<u4").tobytes(),
+            packet_offsets=packets.packet_offsets.astype("<u4").tobytes(),
             begins_in_event=packets.continues_split_event,
         )
-        batch = ServedBatch.from_decoded_entry(b"", meta, packets.data)
-        pieces: list[DumpOutputPiece] = [StoredPackets(first=0, last=batch.count)]
-        if self._names.is_mariadb and self._adapter.is_needed:
+        batch = DecodedEventBatch.from_decoded_entry(b"", meta, packets.data)
+        pieces: list[DumpOutputPiece] = [StoredPacketRange(first=0, last=batch.count)]
+        if self._names.is_mariadb and self._adapter.client_needs_event_rewriting:
             pieces = self._adapter.adapt_unsupported_events(pieces, batch, crc=self._names.crc)
         for piece in pieces:
             if isinstance(piece, GeneratedEvent):
                 super().add([piece])
             else:
                 asks = ask and piece.last == batch.count
-                await super().send_stored(batch, piece.first, piece.last, ask=asks)
+                await super().send_stored_packets(batch, piece.first, piece.last, ask=asks)
         self._position, self._is_in_event = (
             packets.end_position,
             batch.event_continues_after(batch.count - 1),
         )
 
-    async def _keep_alive(self) -> None:
+    async def _send_keepalive_if_due(self) -> None:
         """Send the replica a heartbeat or a harmless filler event if its heartbeat period has
         passed, so that it does not time out while the table filter drops a long run of events.
         """
@@ -256,24 +270,24 @@ class FilteredOutput(DumpOutput):
                 super().add([GeneratedEvent(event=event)])
                 out.has_grown = True
             elif made.can_send_heartbeat(self._position) and not out.has_grown:
-                super().add([made.heartbeat(self._position)])
-        elif self.stream.is_before_transaction and made.can_send_heartbeat(self._position):
-            self.add([made.heartbeat(self._position)])
+                super().add([made.build_heartbeat_event(self._position)])
+        elif self.stream.is_at_transaction_start and made.can_send_heartbeat(self._position):
+            self.add([made.build_heartbeat_event(self._position)])
         await self.flush()
 
 
-def _find_heartbeat_packet(batch: ServedBatch, first: int, last: int) -> int | None:
+def _find_heartbeat_packet(batch: DecodedEventBatch, first: int, last: int) -> int | None:
     """Return the first packet of the event that crosses a multiple of HEARTBEAT_SPACING_BYTES in
     the binlog file, or None. CDC clients get a heartbeat before such an event, so that their
     heartbeats are at the same positions in every dump.
     """
-    packets = (first + np.flatnonzero(batch.begins_event[first:last])).data
+    packets = (first + np.flatnonzero(batch.event_start_mask[first:last])).data
     if not len(packets):
         return None
-    start = batch.position_of(packets[0])
+    start = batch.get_event_binlog_position(packets[0])
     mark = start + -start % HEARTBEAT_SPACING_BYTES
-    packet = packets[bisect_right(packets, mark, key=batch.position_of) - 1]
+    packet = packets[bisect_right(packets, mark, key=batch.get_event_binlog_position) - 1]
     size = EventHeader.decode(
-        batch.packets[int(batch.offsets[packet]) + PACKET_EVENT_OFFSET :]
+        batch.packets[int(batch.packet_offsets[packet]) + PACKET_EVENT_OFFSET :]
     ).size
-    return packet if batch.position_of(packet) + size > mark else None
+    return packet if batch.get_event_binlog_position(packet) + size > mark else None

@@ -12,7 +12,7 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet, ReplicaGtids, SkippedGtids
 from kingbus.mysql import errors
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_rows import ServedState
+from kingbus.relay.served_rows import ReadOnlyChannelState
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest, refused
 from kingbus.state.gaps import missing_before
 from kingbus.texts import escape_and_truncate
@@ -37,15 +37,17 @@ def error_for_gap_before_file(
     if not missing or (had is not None and had.contains(missing)):
         return None
     if may_be_stale:
-        return refused(errors.new_gap_reconnect_error())
+        return refused(errors.reconnect_after_accepted_loss_error())
     if isinstance(had, GtidSet):
         missing = missing.subtract(had)
     named = escape_and_truncate(str(missing), _QUOTED_GTID_SET_CHARS_MAX)
-    return refused(errors.gap_reached_error(named, file.served_name, by_position=had is None))
+    return refused(
+        errors.lost_transactions_reached_error(named, file.served_name, by_position=had is None)
+    )
 
 
 def error_for_start_at_gap(
-    request: DumpRequest, had: ReplicaGtids | None, file: FileRow, state: ServedState
+    request: DumpRequest, had: ReplicaGtids | None, file: FileRow, state: ReadOnlyChannelState
 ) -> DumpRefusedError | None:
     """Return an error if the replica has read all of `file`, and the next transactions that it
     needs are ones that the relay never received (a gap). Otherwise return None.
@@ -61,7 +63,9 @@ def error_for_start_at_gap(
     return error_for_gap_before_file(following, had) if is_there else None
 
 
-def error_for_file_in_gap(request: DumpRequest, state: ServedState) -> DumpRefusedError | None:
+def error_for_file_in_gap(
+    request: DumpRequest, state: ReadOnlyChannelState
+) -> DumpRefusedError | None:
     """Return an error if the replica asks for a binlog file that the relay never received (a gap in
     the log). Otherwise return None.
 

@@ -14,8 +14,8 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_rows import ServedState
-from kingbus.replicas.dump.source_reports import SourceReport
+from kingbus.relay.served_rows import ReadOnlyChannelState
+from kingbus.replicas.dump.source_reports import SourceStateReport
 
 CLOCK_TOLERANCE_SECONDS: Final = 2
 """An event counts as written after a replica connected only if its timestamp is more than this many
@@ -23,7 +23,7 @@ seconds later, because event times and the source's clock are both rounded down 
 """
 
 
-class ArrivalForecast(Enum):
+class GtidArrivalForecast(Enum):
     """The forecast for a replica that is ahead of the relay: whether the relay will still receive
     the replica's extra transactions from the source.
     """
@@ -50,7 +50,7 @@ def _has_unreceived_gtids(coming: GtidSet, executed: GtidSet) -> bool:
     """
     ends = MariadbGtidPosition.from_gtid_set(coming)
     return not (
-        MariadbGtidPosition.from_gtid_set(executed).covers(ends)
+        MariadbGtidPosition.from_gtid_set(executed).is_at_or_past(ends)
         if ends.last
         else executed.contains(coming)
     )
@@ -64,7 +64,7 @@ class AheadReplicaTracker:
     state at that time.
     """
 
-    def __init__(self, state: ServedState, arrived: float) -> None:
+    def __init__(self, state: ReadOnlyChannelState, arrived: float) -> None:
         self.arrived = arrived
         self.arrived_at_source: float | None = None
         """The time at which the replica connected, by the source's clock, once that clock is
@@ -78,17 +78,17 @@ class AheadReplicaTracker:
         self._epoch = None if is_restored else state.files[-1].epoch
         self._was_coming = False
 
-    def record_source_clock(self, report: SourceReport) -> None:
+    def record_source_clock(self, report: SourceStateReport) -> None:
         """Compute when the replica connected by the source's clock, so that this time can be
         compared with event timestamps. Only the first `report` that includes the source's time is
         used.
         """
         if self.arrived_at_source is None and report.clock is not None:
-            self.arrived_at_source = report.clock - (report.asked_at - self.arrived)
+            self.arrived_at_source = report.clock - (report.requested_at - self.arrived)
 
-    def forecast_arrival(
-        self, extra: GtidSet | None, report: SourceReport, state: ServedState
-    ) -> ArrivalForecast:
+    def forecast_extra_gtid_arrival(
+        self, extra: GtidSet | None, report: SourceStateReport, state: ReadOnlyChannelState
+    ) -> GtidArrivalForecast:
         """For a replica that is ahead of the relay, decide from `report`, the source's current
         state, whether the relay will still receive the replica's extra transactions.
 
@@ -97,39 +97,39 @@ class AheadReplicaTracker:
         """
         self.record_source_clock(report)
         found = self._forecast_from_report(extra, report, state)
-        self._was_coming |= found is ArrivalForecast.COMING
+        self._was_coming |= found is GtidArrivalForecast.COMING
         return (
-            ArrivalForecast.COMING
-            if found is ArrivalForecast.UNKNOWN and self._was_coming
+            GtidArrivalForecast.COMING
+            if found is GtidArrivalForecast.UNKNOWN and self._was_coming
             else found
         )
 
     def _forecast_from_report(
-        self, extra: GtidSet | None, report: SourceReport, state: ServedState
-    ) -> ArrivalForecast:
+        self, extra: GtidSet | None, report: SourceStateReport, state: ReadOnlyChannelState
+    ) -> GtidArrivalForecast:
         if not report.has_source:
-            return ArrivalForecast.NEVER
+            return GtidArrivalForecast.NEVER
         if extra is not None and report.gtids_still_to_receive is not None:
             return (
-                ArrivalForecast.COMING
+                GtidArrivalForecast.COMING
                 if report.gtids_still_to_receive.contains(extra)
-                else ArrivalForecast.NEVER
+                else GtidArrivalForecast.NEVER
             )
         if report.gtids_still_to_receive is not None and _has_unreceived_gtids(
             report.gtids_still_to_receive, state.executed
         ):
-            return ArrivalForecast.COMING
+            return GtidArrivalForecast.COMING
         # No GTID sets can be compared, so judge by time: once the relay has received everything
         # that the source wrote before the replica connected, the replica's extra transactions will
         # never arrive.
         if self.is_after_replica_connected(state.files[-1].last_time):
-            return ArrivalForecast.NEVER
+            return GtidArrivalForecast.NEVER
         quiet = report.quiet_seconds
-        if quiet is not None and report.asked_at - quiet > self.arrived:
-            return ArrivalForecast.NEVER
-        return ArrivalForecast.PENDING if report.is_receiving else ArrivalForecast.UNKNOWN
+        if quiet is not None and report.requested_at - quiet > self.arrived:
+            return GtidArrivalForecast.NEVER
+        return GtidArrivalForecast.PENDING if report.is_receiving else GtidArrivalForecast.UNKNOWN
 
-    def is_confirmed_by_source(self, state: ServedState) -> bool:
+    def has_source_confirmed_extra_gtids(self, state: ReadOnlyChannelState) -> bool:
         """Return whether the source reported having the transactions by which the replica is ahead,
         and the relay has stayed connected to the source since.
 

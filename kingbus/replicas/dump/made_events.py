@@ -13,11 +13,11 @@ from kingbus.binlog.artificial import (
     build_fake_rotate_event,
     build_heartbeat_v1_event,
     build_heartbeat_v2_event,
-    format_description_for_dump,
+    rewrite_format_description_for_dump,
 )
 from kingbus.binlog.checksum import CRC_BYTES
-from kingbus.binlog.event_types import MARIADB_EVENT_TYPES_MIN, EventType
-from kingbus.binlog.events import Rotate
+from kingbus.binlog.event_types import MARIADB_EVENT_TYPE_COUNT_MIN, EventType
+from kingbus.binlog.events import RotateEvent
 from kingbus.binlog.header import FIRST_EVENT_POSITION, BytesLike, EventHeader
 from kingbus.binlog.mariadb import build_artificial_gtid_list
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
@@ -46,7 +46,7 @@ class GeneratedEvent:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StoredPackets:
+class StoredPacketRange:
     """An instruction to send the replica the MySQL packets `first` to `last` - 1 of the current
     batch of binlog events unchanged.
     """
@@ -55,10 +55,10 @@ class StoredPackets:
     last: int
 
 
-DumpOutputPiece = GeneratedEvent | StoredPackets
+DumpOutputPiece = GeneratedEvent | StoredPacketRange
 
 
-class ArtificialEvents:
+class ArtificialEventBuilder:
     """Builds the binlog events that the relay inserts into one replica's stream, such as heartbeats
     and ROTATE, in the format of the binlog file being sent.
     """
@@ -88,7 +88,7 @@ class ArtificialEvents:
         names = self._rising_names
         self.file_name = file.served_name if names is None else names().get_renumbered_name(file)
         self.has_rotated = False
-        return self._build_rotate(position)
+        return self._build_rotate_event(position)
 
     def next_file_name_for_client(self, file: FileRow, served_name: str) -> str:
         """Return the name of the binlog file after `file` as this client must see it in the ROTATE
@@ -105,19 +105,19 @@ class ArtificialEvents:
         self._description = bytes(format_description)
         self.crc = bool(start.checksum_algorithm)
         self._event_types = start.event_types
-        self.is_mariadb = self._event_types >= MARIADB_EVENT_TYPES_MIN
+        self.is_mariadb = self._event_types >= MARIADB_EVENT_TYPE_COUNT_MIN
 
-    def build_position_reset(self, position: int) -> list[GeneratedEvent]:
+    def build_position_reset_events(self, position: int) -> list[GeneratedEvent]:
         """Build a ROTATE and a FORMAT_DESCRIPTION event that set the replica's binlog position to
         `position` in the current file.
 
         A replica that computes its position by adding up event lengths can be moved only by a
         ROTATE. It then starts a new relay log file, which needs a FORMAT_DESCRIPTION.
         """
-        described = format_description_for_dump(self._description, from_start=False)
-        return [self._build_rotate(position), GeneratedEvent(event=described)]
+        described = rewrite_format_description_for_dump(self._description, from_start=False)
+        return [self._build_rotate_event(position), GeneratedEvent(event=described)]
 
-    def _build_rotate(self, position: int) -> GeneratedEvent:
+    def _build_rotate_event(self, position: int) -> GeneratedEvent:
         event = build_fake_rotate_event(
             self.file_name, position, server_id=self._server_id, crc=self.crc
         )
@@ -149,28 +149,34 @@ class ArtificialEvents:
         Version 1 has only 32 bits. A truncated position beyond 4 GiB would make the replica stop
         with an error, whereas without heartbeats it merely reconnects.
         """
-        return self.uses_heartbeat_v2 or self._shown_position(position) <= HEARTBEAT_V1_POSITION_MAX
+        return (
+            self.uses_heartbeat_v2
+            or self._position_reported_to_replica(position) <= HEARTBEAT_V1_POSITION_MAX
+        )
 
-    def heartbeat(self, position: int) -> GeneratedEvent:
+    def build_heartbeat_event(self, position: int) -> GeneratedEvent:
         """Build a heartbeat event that reports `position` in the current binlog file to the
         replica. Call this only if `can_send_heartbeat` is true for that position.
         """
         make = build_heartbeat_v2_event if self.uses_heartbeat_v2 else build_heartbeat_v1_event
         event = make(
-            self.file_name, self._shown_position(position), server_id=self._server_id, crc=self.crc
+            self.file_name,
+            self._position_reported_to_replica(position),
+            server_id=self._server_id,
+            crc=self.crc,
         )
         return GeneratedEvent(event=event)
 
-    def _shown_position(self, position: int) -> int:
+    def _position_reported_to_replica(self, position: int) -> int:
         return FIRST_EVENT_POSITION if self.has_rotated else position
 
 
-def renamed_rotate(event: BytesLike, file_name: str, *, crc: bool) -> bytes:
+def rewrite_rotate_file_name(event: BytesLike, file_name: str, *, crc: bool) -> bytes:
     """Return a copy of a ROTATE event that names `file_name` as the next binlog file. The header's
     end position (log_pos) is adjusted for the changed event length.
     """
     header = EventHeader.decode(event)
-    rotate = Rotate.decode(event, crc_bytes=CRC_BYTES if crc else 0)
+    rotate = RotateEvent.decode(event, crc_bytes=CRC_BYTES if crc else 0)
     name, old_name = (
         each.encode("utf-8", "surrogateescape") for each in (file_name, rotate.file_name)
     )

@@ -13,9 +13,9 @@ from functools import partial
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import (
-    SEQUENCE_MAX,
+    GTID_SEQUENCE_NUMBER_MAX,
     MariadbGtidPosition,
-    is_mariadb_key,
+    is_mariadb_domain_server_key,
     make_domain_server_key,
     split_domain_server_key,
 )
@@ -27,13 +27,13 @@ from kingbus.binlog.mariadb_order import (
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_rows import ServedState, decode_cached_gtid_set
+from kingbus.relay.served_rows import ReadOnlyChannelState, decode_cached_gtid_set
 from kingbus.replicas.dump.request import DumpRequest, ReplicaAheadOfNodeError, refused
-from kingbus.state.gaps import purged_before_first_file
+from kingbus.state.gaps import gtids_purged_before_first_file
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ServablePosition:
+class MariadbDumpStart:
     """The result of accepting a connecting MariaDB replica's GTID position: the binlog file to
     start in, and the replication domains that cannot be checked yet.
     """
@@ -47,8 +47,8 @@ class ServablePosition:
 
 
 def check_gtid_start_position(
-    position: MariadbGtidPosition, request: DumpRequest, state: ServedState
-) -> ServablePosition:
+    position: MariadbGtidPosition, request: DumpRequest, state: ReadOnlyChannelState
+) -> MariadbDumpStart:
     """Check that the relay can serve a connecting MariaDB replica's GTID `position`, and find the
     binlog file to start sending from.
 
@@ -56,7 +56,7 @@ def check_gtid_start_position(
     ReplicaAheadOfNodeError if the replica has a GTID that this node may not have received yet.
     """
     executed, ends, files = state.executed, state.mariadb_position.last, state.files
-    target = MariadbGtidPosition({**_deleted_domains(state), **position.last})
+    target = MariadbGtidPosition({**_find_deleted_gtid_domains(state), **position.last})
     # Choose the start file without regard to transactions that an operator declared lost. Removing
     # their GTIDs could hide the order of the other transactions, whereas starting one file too
     # early is harmless. Lost transactions matter only in the check for purged files below.
@@ -69,9 +69,9 @@ def check_gtid_start_position(
         key, gtid = make_domain_server_key(domain, server), f"{domain}-{server}-{sequence}"
         if domain not in ends or executed.contains_gtid(key, "", sequence):
             continue
-        if _may_predate_log(key, sequence, file, state):
+        if _may_gtid_predate_log(key, sequence, file, state):
             raise refused(errors.mariadb_gtid_purged_error())
-        if executed.overlaps_range(key, "", sequence, SEQUENCE_MAX):
+        if executed.overlaps_range(key, "", sequence, GTID_SEQUENCE_NUMBER_MAX):
             # The log lacks the replica's GTID, but has higher sequence numbers from the same
             # server. Like MariaDB, refuse the replica only in `gtid_strict_mode`.
             if request.strict:
@@ -81,7 +81,7 @@ def check_gtid_start_position(
             # With `gtid_ignore_duplicates`, a replica may be ahead because it got this GTID from
             # another source. Accept the replica, since the relay will receive the GTID too.
             continue
-        if _is_past_until(request.until, domain, executed):
+        if _has_domain_reached_until_gtid(request.until, domain, executed):
             continue
         # Choose the error, but let the caller wait before refusing the replica: the missing GTID
         # may still arrive, even if its sequence number is below the domain's last number in the
@@ -95,14 +95,14 @@ def check_gtid_start_position(
         extra = GtidSet()
         extra.add(key, "", sequence, sequence)
         raise ReplicaAheadOfNodeError(error, extra)
-    return ServablePosition(
+    return MariadbDumpStart(
         file=file,
         unknown_domains=frozenset(domain for domain in position.last if domain not in ends),
     )
 
 
 def needs_events_before_file(
-    position: MariadbGtidPosition, file: FileRow, state: ServedState, given_up: GtidSet
+    position: MariadbGtidPosition, file: FileRow, state: ReadOnlyChannelState, given_up: GtidSet
 ) -> bool:
     """Return whether a MariaDB replica at the GTID `position` lacks transactions that precede the
     binlog `file`. Transactions in `given_up`, which an operator has declared lost, do not count.
@@ -125,7 +125,9 @@ def needs_events_before_file(
     return bool(passed)
 
 
-def _may_predate_log(key: bytes, sequence: int, file: FileRow, state: ServedState) -> bool:
+def _may_gtid_predate_log(
+    key: bytes, sequence: int, file: FileRow, state: ReadOnlyChannelState
+) -> bool:
     """Return whether a MariaDB GTID that is not in the relay's log may be older than the log, or
     among the transactions that the relay never received.
 
@@ -139,12 +141,12 @@ def _may_predate_log(key: bytes, sequence: int, file: FileRow, state: ServedStat
     if state.executed.overlaps_range(key, "", 1, sequence):
         return False
     at_start = MariadbGtidPosition.from_gtid_set(
-        purged_before_first_file(state)
+        gtids_purged_before_first_file(state)
     ).sequence_in_domain(key)
     return sequence < at_start or (purged > 0 and key in state.executed.uuids())
 
 
-def _deleted_domains(state: ServedState) -> dict[int, tuple[int, int]]:
+def _find_deleted_gtid_domains(state: ReadOnlyChannelState) -> dict[int, tuple[int, int]]:
     """Return the MariaDB replication domains that the source has removed from its binlog state
     (DELETE_DOMAIN_ID), each with its last server id and sequence number. Replicas need not have the
     purged transactions of these domains.
@@ -160,13 +162,15 @@ def _deleted_domains(state: ServedState) -> dict[int, tuple[int, int]]:
     return {
         domain: end
         for domain, end in mariadb_position_at_end(
-            purged_before_first_file(state), first.fallen
+            gtids_purged_before_first_file(state), first.fallen
         ).last.items()
         if domain not in known and ends[domain] == end
     }
 
 
-def _is_past_until(until: MariadbGtidPosition | None, domain: int, executed: GtidSet) -> bool:
+def _has_domain_reached_until_gtid(
+    until: MariadbGtidPosition | None, domain: int, executed: GtidSet
+) -> bool:
     """Return whether a MariaDB replica started with START SLAVE UNTIL needs no transactions of this
     domain. That is so if its stop position `until` omits the domain, or names a GTID that the log
     already has.
@@ -204,6 +208,6 @@ def last_sequence_by_server(domain: int, executed: GtidSet) -> dict[int, int]:
     """
     ends: dict[int, int] = {}
     for uuid, _, _, last in executed.runs():
-        if is_mariadb_key(uuid) and split_domain_server_key(uuid)[0] == domain:
+        if is_mariadb_domain_server_key(uuid) and split_domain_server_key(uuid)[0] == domain:
             ends[split_domain_server_key(uuid)[1]] = last
     return ends

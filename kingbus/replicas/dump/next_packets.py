@@ -19,16 +19,16 @@ from kingbus.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.binlog.mariadb_compat import (
     CAPABILITY_GTID,
     build_replacement_event,
-    unsupported_event_types,
+    build_unsupported_event_lookup,
 )
 from kingbus.binlog.semi_sync import SEMI_SYNC_HEADER_BYTES, SEMI_SYNC_MAGIC
-from kingbus.relay.served_batch import PACKET_HEADER_BYTES, ServedBatch, add_semi_sync_headers
+from kingbus.relay.served_batch import PACKET_HEADER_BYTES, DecodedEventBatch, add_semi_sync_headers
 from kingbus.relay.served_rows import IndexedBatchMetadata, decode_cached_gtid_set
 from kingbus.state.batch_rows import GtidRange
 from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.steady_batches import AppliedEventBatch
 
-SHARED_BYTES_MAX: Final = 512 << 10
+SHARED_PACKETS_BYTES_MAX: Final = 512 << 10
 """The maximum size of new packets that are prepared once for all caught-up replicas. If more has
 arrived, each replica's own task reads and sends the packets. The limit is large enough for the
 backlog after a short pause of a busy node, and small enough that a stalled replica holds no extra
@@ -66,7 +66,7 @@ class SharedPackets:
         self._numbered: dict[int, memoryview] = {}
 
     @property
-    def bounds(self) -> Int64Array:
+    def packet_boundary_offsets(self) -> Int64Array:
         """The offset at which each packet starts, followed by the total size, as a numpy array."""
         if self._bounds is None:
             self._bounds = np.array((*self.offsets, self.size), np.int64)
@@ -81,9 +81,9 @@ class SharedPackets:
         """
         found = self._adapted.get((capability, annotate))
         if found is None:
-            data, bounds = np.frombuffer(self.data, np.uint8), self.bounds
+            data, bounds = np.frombuffer(self.data, np.uint8), self.packet_boundary_offsets
             types = data[bounds[:-1] + (_EVENT_OFFSET_IN_PACKET + EVENT_TYPE_OFFSET)]
-            kept = ~unsupported_event_types(capability, annotate=annotate)[types]
+            kept = ~build_unsupported_event_lookup(capability, annotate=annotate)[types]
             # A MariaDB client without GTID support needs a substitute for each binlog event that it
             # does not understand. For newer clients, such events are simply omitted.
             if capability < CAPABILITY_GTID:
@@ -118,10 +118,12 @@ class SharedPackets:
                 found = SharedPackets(data, offsets)
             else:
                 offsets = (
-                    self.bounds[:-1] + SEMI_SYNC_HEADER_BYTES * np.arange(self.count)
+                    self.packet_boundary_offsets[:-1]
+                    + SEMI_SYNC_HEADER_BYTES * np.arange(self.count)
                 ).tolist()
                 found = SharedPackets(
-                    add_semi_sync_headers(self.data, self.bounds, 0, ask=ask).data, offsets
+                    add_semi_sync_headers(self.data, self.packet_boundary_offsets, 0, ask=ask).data,
+                    offsets,
                 )
             self._marked[ask] = found
         return found
@@ -140,7 +142,7 @@ class SharedPackets:
                     data[offset + 3] = number & 0xFF
             else:
                 numbers = np.arange(sequence, sequence + self.count).astype(np.uint8)
-                np.frombuffer(data, np.uint8, offset=3)[self.bounds[:-1]] = numbers
+                np.frombuffer(data, np.uint8, offset=3)[self.packet_boundary_offsets[:-1]] = numbers
             found = self._numbered[sequence] = memoryview(data)
         return found
 
@@ -189,7 +191,7 @@ def next_packets(
     place: ReadableBinlogEnd,
     end: ReadableBinlogEnd,
     rows: Iterable[IndexedBatchMetadata],
-    batch_of: Callable[[int], ServedBatch | None],
+    batch_of: Callable[[int], DecodedEventBatch | None],
 ) -> NewlyCommittedPackets | None:
     """Prepare the binlog packets between the log positions `place` and `end`, so that they can be
     sent unchanged to all replicas that are at `place`.
@@ -198,7 +200,7 @@ def next_packets(
     inspect the packets itself: after a gap, in another file, or with a ROTATE, which may need
     another file name. Also return None if the packets are too large or no longer in memory.
     """
-    parts: list[tuple[IndexedBatchMetadata, ServedBatch, int]] = []
+    parts: list[tuple[IndexedBatchMetadata, DecodedEventBatch, int]] = []
     position, size = place.position, 0
     for row in rows:
         first = place.packets if row.index == place.index else 0
@@ -212,8 +214,8 @@ def next_packets(
             return None
         if batch.event_type(last - 1) == EventType.ROTATE:
             return None
-        size += batch.offsets.item(last) - batch.offsets.item(first)
-        if size > SHARED_BYTES_MAX:
+        size += batch.packet_offsets.item(last) - batch.packet_offsets.item(first)
+        if size > SHARED_PACKETS_BYTES_MAX:
             return None
         parts.append((row, batch, first))
         position = row.batch_row.end_position
@@ -223,7 +225,7 @@ def next_packets(
 
 
 def _join_batches(
-    end: ReadableBinlogEnd, parts: Sequence[tuple[IndexedBatchMetadata, ServedBatch, int]]
+    end: ReadableBinlogEnd, parts: Sequence[tuple[IndexedBatchMetadata, DecodedEventBatch, int]]
 ) -> NewlyCommittedPackets:
     """Concatenate the MySQL packets of several batches of binlog events, for sending to all
     caught-up replicas at once.
@@ -236,12 +238,12 @@ def _join_batches(
     last_event_time, last_transaction = 0, None
     for row, batch, first in parts:
         last = row.batch_row.packets
-        start, stop = batch.offsets.item(first), batch.offsets.item(last)
-        offsets += (batch.offsets[first:last] + (len(packets) - start)).tolist()
+        start, stop = batch.packet_offsets.item(first), batch.packet_offsets.item(last)
+        offsets += (batch.packet_offsets[first:last] + (len(packets) - start)).tolist()
         packets += batch.packets[start:stop]
         gtids.update(decode_cached_gtid_set(row.batch_row.gtids))
         last_event_time = batch.batch_metadata.last_time or last_event_time
-        last_transaction = batch.transaction_before(last) or last_transaction
+        last_transaction = batch.last_gtid_before_packet(last) or last_transaction
     _, batch, first = parts[0]
     return NewlyCommittedPackets(
         end=end,

@@ -17,16 +17,16 @@ from kingbus.errors import KingbusError
 from kingbus.relay.served_batch import (
     PACKET_HEADER_BYTES,
     PACKET_PAYLOAD_MAX,
-    LargeSemiSyncEvent,
-    ServedBatch,
+    DecodedEventBatch,
+    LargeSemiSyncEventSplitter,
     add_semi_sync_headers,
     renumber_packets,
 )
-from kingbus.relay.served_rows import PacketFile
+from kingbus.relay.served_rows import OnDiskPacketRange
 from kingbus.replicas.dump.made_events import GeneratedEvent
 from kingbus.replicas.dump.next_packets import SharedPackets
 from kingbus.replicas.dump.request import DumpProgress
-from kingbus.replicas.wire.streams import FileNotSendableError, ThreadRunner
+from kingbus.replicas.wire.streams import SendfileUnsupportedError, ThreadRunner
 from kingbus.storage.errors import CorruptRecordError
 
 SEND_SLICE_BYTES: Final = 576 << 10
@@ -35,7 +35,7 @@ MiB batch then takes two sends, and a thousand stalled replicas hold only about 
 """
 NO_ACK_HEADER: Final = bytes((SEMI_SYNC_MAGIC, 0))
 """The semi-sync header of an event that needs no acknowledgement."""
-ACK_REQUEST_SECONDS: Final = 0.25
+ACK_REQUEST_INTERVAL_SECONDS: Final = 0.25
 """A caught-up semi-sync replica is asked for at most one acknowledgement in this many seconds. No
 commit waits for these acknowledgements, and reading one costs the relay more than sending the
 events.
@@ -55,24 +55,26 @@ class DumpSink(Protocol):
 @runtime_checkable
 class FileSink(DumpSink, Protocol):
     """A replica connection that can also send MySQL packets straight from a file on disk.
-    `streams.SendingSink` implements it.
+    `streams.ReplicaStreamWriter` implements it.
     """
 
     @property
     def can_send_from_file(self) -> bool:
-        """Whether `send_file` can send binlog events from disk straight to this connection's
-        socket. That is impossible if the packets must be processed in memory, as for TLS or
-        compression.
+        """Whether `send_packets_from_file` can send binlog events from disk straight to this
+        connection's socket. That is impossible if the packets must be processed in memory, as for
+        TLS or compression.
         """
         ...
 
-    async def send_file(self, packets: PacketFile, in_thread: ThreadRunner) -> None: ...
+    async def send_packets_from_file(
+        self, packets: OnDiskPacketRange, in_thread: ThreadRunner
+    ) -> None: ...
 
 
 @runtime_checkable
 class SinkAtOnce(DumpSink, Protocol):
     """A replica connection that also supports non-blocking writes of MySQL packets.
-    `streams.SendingSink` implements it.
+    `streams.ReplicaStreamWriter` implements it.
     """
 
     @property
@@ -108,7 +110,7 @@ class DumpOutput:
         acknowledgement, so that the next heartbeat must ask for one.
         """
         # This is the time of the last request for a semi-sync acknowledgement, in whole multiples
-        # of ACK_REQUEST_SECONDS. It limits the requests to one per such period.
+        # of ACK_REQUEST_INTERVAL_SECONDS. It limits the requests to one per such period.
         self._asked_in = -1.0
         self._sink = sink
         self._file_sink: FileSink | None = None
@@ -120,7 +122,7 @@ class DumpOutput:
         # The size of the last non-blocking write if the socket took only part of it, or 0.
         self._unfinished = 0
         self.marks = marks
-        self._large: LargeSemiSyncEvent | None = None
+        self._large: LargeSemiSyncEventSplitter | None = None
         self._progress = progress
         self._sequence = progress.next_sequence
         self._gathered = bytearray()
@@ -154,7 +156,7 @@ class DumpOutput:
             self._gathered += made.event
             self._sequence += 1
 
-    def add_heartbeat(self, heartbeat: GeneratedEvent) -> None:
+    def queue_heartbeat(self, heartbeat: GeneratedEvent) -> None:
         """Add a heartbeat event to the replica's output buffer. If a semi-sync replica has not yet
         been asked to acknowledge the last transactions, the heartbeat carries that request.
         """
@@ -182,18 +184,18 @@ class DumpOutput:
             gathered, self._gathered = self._gathered, bytearray()
             await self._send_to_sink(gathered)
 
-    async def send_stored(
-        self, batch: ServedBatch, first: int, last: int, *, ask: bool = False
+    async def send_stored_packets(
+        self, batch: DecodedEventBatch, first: int, last: int, *, ask: bool = False
     ) -> None:
         """Send the replica the MySQL packets `first` to `last` - 1 of a batch of binlog events.
         Small amounts stay buffered until the next `flush`.
 
         With `ask`, the last packet requests an acknowledgement from a semi-sync replica.
         """
-        offsets = batch.offsets
+        offsets = batch.packet_offsets
         if self.marks:
             self.unasked_bytes += int(offsets[last] - offsets[first])
-            await self._send_semi_sync(batch, first, last, ask=ask)
+            await self._send_with_semi_sync_headers(batch, first, last, ask=ask)
             return
         if len(self._gathered) + int(offsets[last] - offsets[first]) <= self._gather_bytes:
             # These packets fit into the output buffer, so renumber and append them. This is the
@@ -212,7 +214,10 @@ class DumpOutput:
             size = int(offsets[stop]) - start
             if len(self._gathered) + size > self._gather_bytes:
                 await self.flush()
-            if size > self._gather_bytes and batch.sequence_of(first) == self.next_sequence:
+            if (
+                size > self._gather_bytes
+                and batch.get_packet_sequence_id(first) == self.next_sequence
+            ):
                 self._sequence += stop - first
                 await self._send_to_sink(batch.packets[start : start + size])
                 first = stop
@@ -225,17 +230,17 @@ class DumpOutput:
                 self._gathered += packets.data
             first = stop
 
-    async def _send_semi_sync(
-        self, batch: ServedBatch, first: int, last: int, *, ask: bool
+    async def _send_with_semi_sync_headers(
+        self, batch: DecodedEventBatch, first: int, last: int, *, ask: bool
     ) -> None:
         """Send a semi-sync replica the MySQL packets `first` to `last` - 1 of a batch, adding the
         semi-sync header to each binlog event. With `ask`, the last event requests an
         acknowledgement.
         """
-        offsets = batch.offsets
+        offsets = batch.packet_offsets
         while first < last:
             if not batch.fits_semi_sync_header(first):
-                await self._send_large_semi_sync(batch, first)
+                await self._send_large_semi_sync_event_part(batch, first)
                 first += 1
                 continue
             start = int(offsets[first])
@@ -255,19 +260,19 @@ class DumpOutput:
         if len(self._gathered) > self._gather_bytes:
             await self.flush()
 
-    async def _send_large_semi_sync(self, batch: ServedBatch, packet: int) -> None:
+    async def _send_large_semi_sync_event_part(self, batch: DecodedEventBatch, packet: int) -> None:
         """Send a semi-sync replica one stored packet's share of a binlog event that is too large
         for a single 16 MiB MySQL packet.
         """
         await self.flush()
-        start, end = int(batch.offsets[packet]), int(batch.offsets[packet + 1])
+        start, end = int(batch.packet_offsets[packet]), int(batch.packet_offsets[packet + 1])
         payload = batch.packets[start + PACKET_HEADER_BYTES : end]
         if self._large is None:
-            if not batch.begins_event[packet]:
+            if not batch.event_start_mask[packet]:
                 # Skip the stored empty packet that terminates a large binlog event, because the
                 # replica has already received the whole event in repacked form.
                 return
-            self._large = LargeSemiSyncEvent(payload)
+            self._large = LargeSemiSyncEventSplitter(payload)
             payload = payload[1:]
         for part in self._large.repack_stored_payload(payload):
             part[3] = self._sequence & 0xFF
@@ -276,12 +281,12 @@ class DumpOutput:
         if self._large.is_done:
             self._large = None
 
-    async def _send_large_packet(self, batch: ServedBatch, packet: int) -> None:
+    async def _send_large_packet(self, batch: DecodedEventBatch, packet: int) -> None:
         """Send the replica one large MySQL packet of the batch. Only its header is copied, to set
         the sequence id, because the payload may have 16 MiB.
         """
         await self.flush()
-        start, end = int(batch.offsets[packet]), int(batch.offsets[packet + 1])
+        start, end = int(batch.packet_offsets[packet]), int(batch.packet_offsets[packet + 1])
         header = bytearray(batch.packets[start : start + PACKET_HEADER_BYTES])
         header[3] = self._sequence & 0xFF
         self._sequence += 1
@@ -291,7 +296,7 @@ class DumpOutput:
         await trio.lowlevel.checkpoint_if_cancelled()
 
     async def send_from_file(
-        self, packets: PacketFile, count: int, in_thread: ThreadRunner
+        self, packets: OnDiskPacketRange, count: int, in_thread: ThreadRunner
     ) -> bool:
         """Send `count` packets to the replica straight from a Raft log segment file. The packets'
         stored sequence numbers must be the ones that the replica expects.
@@ -305,13 +310,13 @@ class DumpOutput:
         self._sequence += count
         self._progress.next_sequence = self.next_sequence
         try:
-            await self._file_sink.send_file(packets, in_thread)
+            await self._file_sink.send_packets_from_file(packets, in_thread)
         except KingbusError as error:
             # Sending from the file failed before any packet went out, so reset the MySQL packet
             # sequence id to its earlier value.
             self._sequence = before
             self._progress.next_sequence = self.next_sequence
-            if isinstance(error, FileNotSendableError):
+            if isinstance(error, SendfileUnsupportedError):
                 self._file_sink = None
                 return False
             if isinstance(error, CorruptRecordError):
@@ -320,7 +325,7 @@ class DumpOutput:
                 return False
             raise
         self._record_bytes_sent(packets.length)
-        self._progress.file_bytes_sent += packets.length
+        self._progress.bytes_sent_from_disk += packets.length
         metrics.DUMP_FILE_BYTES.inc(packets.length)
         return True
 
@@ -343,7 +348,7 @@ class DumpOutput:
         first = self._sequence & 0xFF
         self._sequence += packets.count
         if self.marks:
-            period = trio.current_time() // ACK_REQUEST_SECONDS
+            period = trio.current_time() // ACK_REQUEST_INTERVAL_SECONDS
             self.owes_request = may_ask_later and period == self._asked_in
             packets = packets.with_semi_sync_headers(ask=not self.owes_request)
             if not self.owes_request:
@@ -355,7 +360,7 @@ class DumpOutput:
         """Send the replica a heartbeat event without blocking. Return False if the socket took only
         part of it; the caller must then call `send_remaining_bytes` next.
         """
-        self.add_heartbeat(heartbeat)
+        self.queue_heartbeat(heartbeat)
         gathered, self._gathered = self._gathered, bytearray()
         return self._write_without_waiting(gathered, len(gathered))
 
@@ -390,4 +395,4 @@ class DumpOutput:
     def _record_bytes_sent(self, size: int) -> None:
         self.sent_at = self._progress.last_send_time = trio.current_time()
         self._progress.bytes_sent += size
-        metrics.DUMP_BYTES.total += size
+        metrics.BINLOG_DUMP_SENT_BYTES_TOTAL.total += size

@@ -11,13 +11,13 @@ from functools import partial
 from typing import Final
 
 from kingbus.binlog.checksum import CRC_BYTES
-from kingbus.filtering.outbox import UnfilterableError
-from kingbus.filtering.stream import FilteredStream, FilterYieldPoint
+from kingbus.filtering.outbox import UnfilterableTransactionError
+from kingbus.filtering.stream import FilterYieldPoint, TableFilteredBinlogStream
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import ARCHIVED_ROW_INDEX_BASE, ReadableBinlog
-from kingbus.relay.walk import FileWalk
+from kingbus.relay.served_batch import DecodedEventBatch
+from kingbus.relay.served_rows import ARCHIVED_BATCH_INDEX_BASE, ReadableBinlog
+from kingbus.relay.walk import BinlogFileBatchIterator
 
 SEARCHED_ARCHIVE_FILES_MAX: Final = 8
 BACKWARD_SEARCH_STEP_BYTES: Final = 1 << 20
@@ -41,7 +41,7 @@ class XaPrepareSearch:
         self._xid = xid
         self._pause = pause
 
-    async def was_emptied(self, ordinal: int, position: int) -> bool:
+    async def were_all_changes_filtered_out(self, ordinal: int, position: int) -> bool:
         """Return whether the user's table filter removed all changes from the XA transaction that
         was last prepared under this XID before the given binlog file and position.
 
@@ -49,8 +49,8 @@ class XaPrepareSearch:
         """
         file, archived = self._relay.state.file(ordinal), 0
         while file is not None and archived < SEARCHED_ARCHIVE_FILES_MAX:
-            is_archived = file.first_index >= ARCHIVED_ROW_INDEX_BASE
-            found = await self._search_file(
+            is_archived = file.first_index >= ARCHIVED_BATCH_INDEX_BASE
+            found = await self._search_file_for_xa_prepare(
                 file, position, position if is_archived else BACKWARD_SEARCH_STEP_BYTES
             )
             if found is not None:
@@ -59,24 +59,30 @@ class XaPrepareSearch:
             position = 0 if file is None else file.end_position
         return False
 
-    async def _search_file(self, file: FileRow, position: int, stretch_bytes: int) -> bool | None:
+    async def _search_file_for_xa_prepare(
+        self, file: FileRow, position: int, stretch_bytes: int
+    ) -> bool | None:
         before = position
         while before > file.cut_position:
             start = max(before - stretch_bytes, file.cut_position)
-            walk = await FileWalk.starting_at_position(self._relay, file, start, end=position)
-            found = await self._search_range(walk, before)
+            walk = await BinlogFileBatchIterator.starting_at_position(
+                self._relay, file, start, end=position
+            )
+            found = await self._search_batches_for_xa_prepare(walk, before)
             if found is not None:
                 return found
             before = start
         return None
 
-    def _create_filtered_stream(self, file: FileRow) -> FilteredStream:
-        stream = FilteredStream(self._patterns)
+    def _create_filtered_stream(self, file: FileRow) -> TableFilteredBinlogStream:
+        stream = TableFilteredBinlogStream(self._patterns)
         stream.out.is_for_mysql = True
         stream.out.crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
         return stream
 
-    async def _search_range(self, walk: FileWalk, before: int) -> bool | None:
+    async def _search_batches_for_xa_prepare(
+        self, walk: BinlogFileBatchIterator, before: int
+    ) -> bool | None:
         """Run the table filter over the batches of events from `walk` that begin before the binlog
         position `before`.
 
@@ -84,7 +90,7 @@ class XaPrepareSearch:
         or None if that transaction is not in these batches.
         """
         stream, is_open = self._create_filtered_stream(walk.file), False
-        while (row := await walk.next_row()) is not None:
+        while (row := await walk.next_batch_metadata()) is not None:
             first, last = 0 if is_open else row.batch_row.first_transaction, row.batch_row.packets
             if row.batch_row.start_position >= before:
                 if not (is_open and row.batch_row.begins_in_transaction):
@@ -97,7 +103,7 @@ class XaPrepareSearch:
         return stream.emptied_xa_transactions.get(self._xid)
 
     async def _run_filter_on_packets(
-        self, stream: FilteredStream, batch: ServedBatch, first: int, last: int
+        self, stream: TableFilteredBinlogStream, batch: DecodedEventBatch, first: int, last: int
     ) -> bool:
         """Run the table filter over the batch's packets `first` to `last` - 1, and return False if
         the last transaction could not be filtered.
@@ -107,7 +113,7 @@ class XaPrepareSearch:
         """
         while first < last:
             advance = partial(
-                next, stream.filter_packets(batch.packets, batch.offsets, first, last), None
+                next, stream.filter_packets(batch.packets, batch.packet_offsets, first, last), None
             )
             try:
                 step = advance()
@@ -118,7 +124,7 @@ class XaPrepareSearch:
                         if step is FilterYieldPoint.LONG
                         else advance()
                     )
-            except UnfilterableError:
+            except UnfilterableTransactionError:
                 starts = batch.transaction_packets
                 first = int(starts[starts > stream.packet].min(initial=last))
                 stream.discard_refused_transaction()

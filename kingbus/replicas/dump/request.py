@@ -8,18 +8,18 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, ReplicaGtids, format_gtid
 from kingbus.binlog.header import FIRST_EVENT_POSITION, BytesLike
-from kingbus.binlog.mariadb_gtid import MalformedPositionError, MariadbGtidPosition
+from kingbus.binlog.mariadb_gtid import MalformedGtidPositionError, MariadbGtidPosition
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
-from kingbus.relay.log_end import LogEnd
+from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.relay.served_rows import ReadableBinlog
 from kingbus.state.rising_names import MonotonicFileNames
 
 STATE_STARTING: Final = "Waiting to start"
-WAITING_FOR_FIRST_FILE: Final = "Waiting for the first file of the source"
+STATE_WAITING_FOR_FIRST_FILE: Final = "Waiting for the first file of the source"
 STATE_CATCHING_UP: Final = "Waiting for this node to catch up"
-WAITING_FOR_SOURCE: Final = "Waiting for the relay to receive what the replica has"
+STATE_WAITING_FOR_SOURCE: Final = "Waiting for the relay to receive what the replica has"
 STATE_SENDING: Final = "Sending binlog event to replica"
 STATE_FINISHED_FILE: Final = "Finished reading one binlog; switching to next binlog"
 STATE_ALL_SENT: Final = "Source has sent all binlog to replica; waiting for more updates"
@@ -64,7 +64,7 @@ class DumpRequest:
     """Whether the replica uses semi-sync replication, so that each binlog event is sent with the
     header that can request an acknowledgement.
     """
-    end: LogEnd | None = None
+    end: BinlogStopPosition | None = None
     """For a point-in-time recovery, the binlog position after which the restored server is sent no
     more events. None for an ordinary replica.
     """
@@ -84,7 +84,7 @@ class DumpRequest:
     """
 
     @property
-    def sums_event_lengths(self) -> bool:
+    def sums_event_lengths_for_position(self) -> bool:
         """Whether the replica computes its binlog position by adding up event lengths, instead of
         reading it from each event's header.
 
@@ -114,7 +114,7 @@ class DumpProgress:
     """How far the binlog has been sent to one replica, for status pages. Only the sending code
     changes it.
 
-    `file_bytes_sent` is the part of `bytes_sent` that went straight from disk to the socket.
+    `bytes_sent_from_disk` is the part of `bytes_sent` that went straight from disk to the socket.
     `next_sequence` is the sequence id for the next MySQL packet, such as a final error.
     `last_send_time` is on trio's clock. `needs_no_local_log_file` is true if the replica reads
     archived files or has reached a recovery's target, so that it keeps no purged file open.
@@ -124,7 +124,7 @@ class DumpProgress:
     file: str = ""
     position: int = 0
     bytes_sent: int = 0
-    file_bytes_sent: int = 0
+    bytes_sent_from_disk: int = 0
     last_send_time: float | None = None
     oldest_unsent_event_time: int = 0
     """The timestamp of the oldest binlog event that the replica has not fully received, from which
@@ -164,14 +164,14 @@ def decode_gtid_set(encoded: BytesLike) -> GtidSet:
     try:
         return GtidSet.decode(encoded)
     except MalformedGtidSetError:
-        raise refused(errors.malformed_gtid_encoding()) from None
+        raise refused(errors.malformed_gtid_encoding_error()) from None
 
 
-def parse_position(text: str) -> MariadbGtidPosition:
+def parse_mariadb_gtid_position(text: str) -> MariadbGtidPosition:
     """Parse a MariaDB replica's GTID position. Raises DumpRefusedError if it is malformed."""
     try:
         return MariadbGtidPosition.parse(text)
-    except MalformedPositionError as error:
+    except MalformedGtidPositionError as error:
         raise refused(errors.fatal_dump_error(f"Failed to load replica state: {error}")) from None
 
 

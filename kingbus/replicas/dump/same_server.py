@@ -10,7 +10,7 @@ from uuid import UUID
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EventHeader
-from kingbus.binlog.mariadb_gtid import is_mariadb_key
+from kingbus.binlog.mariadb_gtid import is_mariadb_domain_server_key
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import BatchRow, FileRow
@@ -51,12 +51,12 @@ async def error_for_duplicate_identity(
             return None
         return errors.same_server_uuid_error(request.replica_uuid)
     newest = state.files[-1]
-    if await _writer_server_id(relay, newest) != request.server_id:
+    if await _read_file_writer_server_id(relay, newest) != request.server_id:
         return None
     return errors.same_server_id_error(request.server_id, newest.served_name)
 
 
-async def _writer_server_id(relay: ReadableBinlog, file: FileRow) -> int:
+async def _read_file_writer_server_id(relay: ReadableBinlog, file: FileRow) -> int:
     """Return the server id in the binlog file's FORMAT_DESCRIPTION event, which identifies the
     server that wrote the file. Return 0 if the file was just purged.
     """
@@ -69,7 +69,7 @@ async def _writer_server_id(relay: ReadableBinlog, file: FileRow) -> int:
     return EventHeader.decode(description).server_id
 
 
-def would_skip_as_own_events(row: BatchRow, request: DumpRequest, *, is_new: bool) -> bool:
+def would_skip_same_server_id_events(row: BatchRow, request: DumpRequest, *, is_new: bool) -> bool:
     """Return whether the replica would silently skip transactions in this batch of events that it
     does not have. A replica skips events that carry its own server id.
 
@@ -80,7 +80,7 @@ def would_skip_as_own_events(row: BatchRow, request: DumpRequest, *, is_new: boo
     if row.first_transaction >= row.packets:
         return False
     gtids, had = decode_cached_gtid_set(row.gtids), request.gtid_set
-    if any(map(is_mariadb_key, gtids.uuids())):
+    if any(map(is_mariadb_domain_server_key, gtids.uuids())):
         # MariaDB's GTIDs have no server uuid to tell two servers with one id apart. So refuse only
         # for newly arrived transactions, since older ones may be the replica's own, from its time
         # as the source.
@@ -90,11 +90,11 @@ def would_skip_as_own_events(row: BatchRow, request: DumpRequest, *, is_new: boo
     elif not gtids:
         return True  # The transactions have no GTIDs, so assume that the replica lacks them.
     if is_new or had is None:
-        return bool(gtids.uuids() - _replica_uuids(request))
+        return bool(gtids.uuids() - _parse_replica_uuid_as_set(request))
     return bool(gtids)
 
 
-def _replica_uuids(request: DumpRequest) -> set[bytes]:
+def _parse_replica_uuid_as_set(request: DumpRequest) -> set[bytes]:
     try:
         return {UUID(request.replica_uuid).bytes}
     except ValueError:

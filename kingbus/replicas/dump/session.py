@@ -17,41 +17,50 @@ generated events, which `dump` sends. Four rules need care:
 from collections.abc import Mapping
 from typing import Final
 
-from kingbus.binlog.artificial import format_description_for_dump
+from kingbus.binlog.artificial import rewrite_format_description_for_dump
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import Rotate
+from kingbus.binlog.events import RotateEvent
 from kingbus.binlog.gtid import GtidSet, SkippedGtids
 from kingbus.binlog.header import FIRST_EVENT_POSITION, BytesLike, EventHeader
 from kingbus.binlog.mariadb import FLAG_UNTIL_REACHED, decode_gtid_list
 from kingbus.binlog.mariadb_gtid import (
     MariadbGtidPosition,
     MariadbSkippedGtids,
-    is_mariadb_key,
+    is_mariadb_domain_server_key,
     split_domain_server_key,
 )
 from kingbus.binlog.mariadb_order import mariadb_position_at_end
 from kingbus.mysql import errors
 from kingbus.pb.command_pb2 import FileStart
 from kingbus.pb.record_pb2 import BatchRow, FileRow
-from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import IndexedBatchMetadata, ServedState, decode_cached_gtid_set
+from kingbus.relay.served_batch import DecodedEventBatch
+from kingbus.relay.served_rows import (
+    IndexedBatchMetadata,
+    ReadOnlyChannelState,
+    decode_cached_gtid_set,
+)
 from kingbus.replicas.dump.adapter import MariadbEventAdapter
 from kingbus.replicas.dump.emptier import TransactionEmptier
 from kingbus.replicas.dump.gap_stops import error_for_gap_before_file
 from kingbus.replicas.dump.made_events import (
     HEARTBEAT_V1_POSITION_MAX,
-    ArtificialEvents,
+    ArtificialEventBuilder,
     DumpOutputPiece,
     GeneratedEvent,
-    StoredPackets,
-    renamed_rotate,
+    StoredPacketRange,
+    rewrite_rotate_file_name,
 )
 from kingbus.replicas.dump.mariadb_start import error_for_new_domain
 from kingbus.replicas.dump.next_packets import NewlyCommittedPackets, SharedPackets
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest, refused
-from kingbus.replicas.dump.same_server import would_skip_as_own_events
-from kingbus.replicas.dump.start import DumpStart, ReplicaAhead, WaitForFirstFile, decide_dump_start
+from kingbus.replicas.dump.same_server import would_skip_same_server_id_events
+from kingbus.replicas.dump.start import (
+    DumpStartPosition,
+    ReplicaAheadOfRelay,
+    WaitForFirstFile,
+    decide_dump_start,
+)
 from kingbus.state.changes import ReadableBinlogEnd
 
 PHASE_BYTES_MIN: Final = 8 << 20
@@ -66,13 +75,13 @@ class DumpSession:
     """Tracks one replica's position in the binlog, and decides which events are sent to it and
     which are skipped.
 
-    Call `start` until it returns a `DumpStart`, then call `open`, and then pass in the batches of
-    events in binlog order.
+    Call `start` until it returns a `DumpStartPosition`, then call `open_stream_at_position`, and
+    then pass in the batches of events in binlog order.
     """
 
     def __init__(self, request: DumpRequest, *, server_id: int) -> None:
         self._request = request
-        self._made = ArtificialEvents(request, server_id=server_id)
+        self._made = ArtificialEventBuilder(request, server_id=server_id)
         self.server_id = server_id
         self._adapter = MariadbEventAdapter(request)
         self._emptier = (
@@ -114,21 +123,21 @@ class DumpSession:
         self._met = False
 
     @property
-    def artificial_events(self) -> ArtificialEvents:
+    def artificial_events(self) -> ArtificialEventBuilder:
         """The object that builds heartbeat, ROTATE and similar events for this replica, in the
         format of the current binlog file.
         """
         return self._made
 
     def start(
-        self, state: ServedState, *, caught_up: bool = False
-    ) -> DumpStart | ReplicaAhead | WaitForFirstFile:
+        self, state: ReadOnlyChannelState, *, caught_up: bool = False
+    ) -> DumpStartPosition | ReplicaAheadOfRelay | WaitForFirstFile:
         """Decide at which binlog file and position the replica's stream starts, or that the replica
         must wait. Raises DumpRefusedError if it must be refused. See `start.decide_dump_start`.
         """
         return decide_dump_start(self._request, state, caught_up=caught_up)
 
-    def skip_given_up_gtids(self, given_up: GtidSet) -> None:
+    def skip_gtids_declared_lost(self, given_up: GtidSet) -> None:
         """Make the dump skip the transactions that an operator declared lost (`given_up`). This
         takes effect with the next transaction, and only if the replica uses GTIDs.
         """
@@ -147,15 +156,19 @@ class DumpSession:
         A replica accepts heartbeats only after these two events.
 
         The events put the replica at the binlog file `name` and `position`, with the event format
-        of `file`. `open` may be called afterwards.
+        of `file`. `open_stream_at_position` may be called afterwards.
         """
         rotate = self._made.build_rotate_to_file(FileRow(served_name=name), position)
         self._made.set_format_description(file.start, format_description)
         self.position = position
-        described = format_description_for_dump(format_description, from_start=False, log_pos=0)
+        described = rewrite_format_description_for_dump(
+            format_description, from_start=False, log_pos=0
+        )
         return [rotate, GeneratedEvent(event=described)]
 
-    def open(self, begin: DumpStart, format_description: BytesLike) -> list[GeneratedEvent]:
+    def open_stream_at_position(
+        self, begin: DumpStartPosition, format_description: BytesLike
+    ) -> list[GeneratedEvent]:
         """Position the replica's stream at `begin`, and return the events to send first: a ROTATE
         and, if the stream starts in the middle of the binlog file, a copy of that file's
         `format_description` event.
@@ -168,11 +181,11 @@ class DumpSession:
         if isinstance(self._request.gtid_set, MariadbGtidPosition):
             had = self._request.gtid_set.last
             self._unknown_domains = {domain: had[domain] for domain in begin.unknown_domains}
-            self._was_here = self._is_before_position()
+            self._was_here = self._is_before_replica_start_gtid()
         if position == FIRST_EVENT_POSITION:
             return events
         stored_log_pos = EventHeader.decode(format_description).log_pos
-        described = format_description_for_dump(
+        described = rewrite_format_description_for_dump(
             format_description,
             from_start=False,
             # Set log_pos to 0 for a replica that uses file and position, which would otherwise move
@@ -182,15 +195,15 @@ class DumpSession:
         return [*events, GeneratedEvent(event=described)]
 
     @property
-    def needs_first_transaction(self) -> bool:
+    def needs_first_gtid_of_file(self) -> bool:
         """Whether the dump must look up the first GTID of its starting binlog file and pass it to
-        `record_first_transaction`. That is needed for a MySQL replica that uses GTID
+        `record_first_gtid_of_file`. That is needed for a MySQL replica that uses GTID
         auto-positioning.
         """
         request = self._request
         return isinstance(request.gtid_set, GtidSet) and not request.file_name
 
-    def record_first_transaction(self, transaction: tuple[bytes, str, int]) -> None:
+    def record_first_gtid_of_file(self, transaction: tuple[bytes, str, int]) -> None:
         """Infer from `transaction`, the first GTID of the starting binlog file, whether the replica
         has read part of that file before.
 
@@ -201,7 +214,7 @@ class DumpSession:
         excluded = self._excluded
         self._was_here = excluded is not None and excluded.contains_gtid(*transaction)
 
-    def is_unpurged_in(self, state: ServedState) -> bool:
+    def are_unsent_events_still_stored(self, state: ReadOnlyChannelState) -> bool:
         """Return whether the relay still has all binlog events from this replica's current position
         on, that is, none of them has been purged.
         """
@@ -223,15 +236,19 @@ class DumpSession:
         """
         assert file.ordinal == self.file + 1
         end_position = self.position if left is None else left.end_position
-        events = [] if self._request.sums_event_lengths else self._move_to_file_end(end_position)
-        self._owes_heartbeat, self._was_here = False, self._is_before_position()
+        events = (
+            []
+            if self._request.sums_event_lengths_for_position
+            else self._move_to_file_end(end_position)
+        )
+        self._owes_heartbeat, self._was_here = False, self._is_before_replica_start_gtid()
         self.file, self.position = file.ordinal, FIRST_EVENT_POSITION
         self._skipping = False
         events.append(self._made.build_rotate_to_file(file, FIRST_EVENT_POSITION))
         self._set_format_description(file.start, format_description)
         return events
 
-    def gap_refusal(self, file: FileRow, *, is_new: bool) -> DumpRefusedError | None:
+    def error_for_gap_before_file(self, file: FileRow, *, is_new: bool) -> DumpRefusedError | None:
         """Return the error that stops the replica before the binlog `file` if it needs earlier
         transactions that the relay never received, and otherwise None.
 
@@ -242,7 +259,9 @@ class DumpSession:
         may_be_stale = is_new and request.is_server and isinstance(request.gtid_set, GtidSet)
         return error_for_gap_before_file(file, self._excluded, may_be_stale=may_be_stale)
 
-    def checksum_refusal(self, file: FileRow, description_bytes: int) -> DumpRefusedError | None:
+    def error_for_no_checksum_support(
+        self, file: FileRow, description_bytes: int
+    ) -> DumpRefusedError | None:
         """Return an error if the binlog `file` has event checksums but the client has not announced
         checksum support, and otherwise None.
 
@@ -256,12 +275,12 @@ class DumpSession:
             errors.checksum_unsupported_error(file.served_name, self._first_position, end)
         )
 
-    def build_inside_event_error(self) -> DumpRefusedError:
+    def build_mid_event_position_error(self) -> DumpRefusedError:
         """Build the error for a replica that asked to start at a binlog position in the middle of
         an event.
         """
         return refused(
-            errors.position_inside_event(
+            errors.position_inside_event_error(
                 self._first_file, self._first_position, self._first_position
             )
         )
@@ -271,16 +290,16 @@ class DumpSession:
         whole file.
         """
         return refused(
-            errors.next_log_not_found(
+            errors.next_binlog_purged_error(
                 self._first_file, self._first_position, self._made.file_name, self.position
             )
         )
 
     def _set_format_description(self, start: FileStart, format_description: BytesLike) -> None:
         self._made.set_format_description(start, format_description)
-        self._adapts = self._made.is_mariadb and self._adapter.is_needed
-        # With a table filter, `FilteredOutput` replaces unsupported MariaDB events itself, after
-        # filtering.
+        self._adapts = self._made.is_mariadb and self._adapter.client_needs_event_rewriting
+        # With a table filter, `TableFilteredDumpOutput` replaces unsupported MariaDB events itself,
+        # after filtering.
         self._adapts &= self._request.tables is None
         writer = EventHeader.decode(format_description).server_id if format_description else 0
         self._shares_id = self._request.is_server and writer == self._request.server_id
@@ -291,13 +310,13 @@ class DumpSession:
         """Return an error if the batch of binlog events `row` has transactions that the replica
         needs but would silently skip, because they carry its own server id. Otherwise return None.
         """
-        if not self._shares_id or not would_skip_as_own_events(
+        if not self._shares_id or not would_skip_same_server_id_events(
             row.batch_row, self._request, is_new=is_new
         ):
             return None
         return refused(errors.same_server_id_error(self._request.server_id, self._made.file_name))
 
-    def may_end_in_row(self, row: IndexedBatchMetadata, *, is_new: bool) -> bool:
+    def may_dump_end_in_batch(self, row: IndexedBatchMetadata, *, is_new: bool) -> bool:
         """Return whether the dump may end within the batch of events that `row` describes, either
         with an error or because a MariaDB replica reaches its START SLAVE UNTIL position.
         """
@@ -308,11 +327,11 @@ class DumpSession:
                 and bool(until.ahead)
                 and until.is_target_reached_in(decode_cached_gtid_set(row.batch_row.gtids))
             )
-            or self.unknown_domain_in(row) is not None
+            or self.find_new_gtid_domain_in_batch(row) is not None
             or self.error_for_same_server_id(row, is_new=is_new) is not None
         )
 
-    def update_gtid_positions_for_file(self, file: FileRow, state: ServedState) -> None:
+    def update_gtid_positions_for_file(self, file: FileRow, state: ReadOnlyChannelState) -> None:
         """Record which of a MariaDB replica's start and stop GTIDs precede the binlog file `file`.
         Call this before the dump starts in that file or moves on to it.
         """
@@ -322,10 +341,10 @@ class DumpSession:
             for place in window.places:
                 place.advance_to_file_start(before, mariadb_position_at_end(before, file.fallen))
 
-    def needs_transaction_order(self, row: IndexedBatchMetadata) -> bool:
+    def batch_has_start_or_until_gtid(self, row: IndexedBatchMetadata) -> bool:
         """Return whether the batch of binlog events `row` reaches a MariaDB replica's start GTID or
         its START SLAVE UNTIL GTID. If so, the caller must read the batch and pass it to
-        `record_transaction_order`.
+        `locate_start_and_until_gtids`.
         """
         window = self._window
         return window is not None and any(
@@ -333,7 +352,9 @@ class DumpSession:
             for place in window.places
         )
 
-    def record_transaction_order(self, row: IndexedBatchMetadata, batch: ServedBatch) -> None:
+    def locate_start_and_until_gtids(
+        self, row: IndexedBatchMetadata, batch: DecodedEventBatch
+    ) -> None:
         """Find where a MariaDB replica's start GTID and START SLAVE UNTIL GTID lie in this batch of
         binlog events. Only transactions between these two GTIDs are sent, and their order is not
         known from the batch's GTID set alone.
@@ -343,28 +364,28 @@ class DumpSession:
         for place in self._window.places:
             place.advance_over_transactions(batch.list_gtid_ranges_before(row.batch_row.packets))
 
-    def _is_before_position(self) -> bool:
+    def _is_before_replica_start_gtid(self) -> bool:
         """Return whether the stream is still before a MariaDB replica's start GTID in some
         replication domain, so that it is passing transactions which the replica already has.
         """
         window = self._window
         return window is not None and bool(window.had.ahead.keys() - self._unknown_domains.keys())
 
-    def unknown_domain_in(self, row: IndexedBatchMetadata) -> int | None:
+    def find_new_gtid_domain_in_batch(self, row: IndexedBatchMetadata) -> int | None:
         """Return a MariaDB replication domain that is part of the replica's GTID position and
         appears in the relay's log for the first time in this batch of events, or None. The
-        replica's GTID in that domain must then be checked with `check_domain`.
+        replica's GTID in that domain must then be checked with `check_replica_gtid_in_new_domain`.
         """
         if self._unknown_domains:
             for uuid in decode_cached_gtid_set(row.batch_row.gtids).uuids():
                 if (
-                    is_mariadb_key(uuid)
+                    is_mariadb_domain_server_key(uuid)
                     and split_domain_server_key(uuid)[0] in self._unknown_domains
                 ):
                     return split_domain_server_key(uuid)[0]
         return None
 
-    def check_domain(self, domain: int, ends: Mapping[int, int]) -> None:
+    def check_replica_gtid_in_new_domain(self, domain: int, ends: Mapping[int, int]) -> None:
         """Check a MariaDB replica's GTID in a replication `domain` whose first transaction has just
         reached the relay. Raises DumpRefusedError if that GTID is not in the binlog.
 
@@ -391,7 +412,7 @@ class DumpSession:
                 return False
         elif row.batch_row.first_transaction < row.batch_row.packets:
             return False  # Anonymous transactions are in no GTID set, so they are never skipped.
-        self._move_to_row(row.batch_row, first, file)
+        self._move_to_batch_start(row.batch_row, first, file)
         self._skipping = True
         self._owes_heartbeat = True
         self.position = row.batch_row.end_position
@@ -400,10 +421,10 @@ class DumpSession:
     def select_pieces_to_send(
         self,
         row: IndexedBatchMetadata,
-        batch: ServedBatch,
+        batch: DecodedEventBatch,
         first: int,
         file: FileRow,
-        state: ServedState,
+        state: ReadOnlyChannelState,
     ) -> list[DumpOutputPiece]:
         """Decide what the replica is sent for one batch of binlog events, from packet `first` on.
         Return the ranges of stored packets that the replica lacks, together with the artificial
@@ -412,7 +433,7 @@ class DumpSession:
         last = row.batch_row.packets
         assert 0 <= first < last <= batch.count
         assert row.batch_row.file == self.file
-        self._move_to_row(row.batch_row, first, file)
+        self._move_to_batch_start(row.batch_row, first, file)
         pieces: list[DumpOutputPiece] = []
         for start, end, send in self._split_by_skipped_gtids(row, batch, first, last):
             if not send:
@@ -420,16 +441,16 @@ class DumpSession:
                 continue
             self._skipping = False
             if self._owes_heartbeat:
-                self.position = batch.position_of(start)
-                pieces += self.events_after_skip()
-            pieces.append(StoredPackets(first=start, last=end))
+                self.position = batch.get_event_binlog_position(start)
+                pieces += self.build_position_events_after_skip()
+            pieces.append(StoredPacketRange(first=start, last=end))
         self.position = row.batch_row.end_position
         if batch.event_type(last - 1) == EventType.ROTATE:
             self._forward_rotate_event(pieces, batch, last - 1, file, state)
         if (
             row.batch_row.start_position == FIRST_EVENT_POSITION
             and not first
-            and self._has_seen_description(batch)
+            and self._has_seen_format_description(batch)
         ):
             pieces = self._replace_format_description(pieces, batch)
         if self._emptier is not None:
@@ -440,7 +461,7 @@ class DumpSession:
             else pieces
         )
 
-    def _has_seen_description(self, batch: ServedBatch) -> bool:
+    def _has_seen_format_description(self, batch: DecodedEventBatch) -> bool:
         """Return whether the replica has read part of this binlog file before, and so has already
         seen its FORMAT_DESCRIPTION event. `batch` is the file's first batch of events.
 
@@ -453,10 +474,12 @@ class DumpSession:
             return False
         before = decode_gtid_list(batch.event(1), crc_bytes=CRC_BYTES if self._made.crc else 0)
         known = {each: end for each, end in had.last.items() if each not in self._unknown_domains}
-        return not MariadbGtidPosition.from_gtid_set(before).covers(MariadbGtidPosition(known))
+        return not MariadbGtidPosition.from_gtid_set(before).is_at_or_past(
+            MariadbGtidPosition(known)
+        )
 
     def _replace_format_description(
-        self, pieces: list[DumpOutputPiece], batch: ServedBatch
+        self, pieces: list[DumpOutputPiece], batch: DecodedEventBatch
     ) -> list[DumpOutputPiece]:
         """In the events `pieces` that are about to be sent, replace the binlog file's
         FORMAT_DESCRIPTION with a copy that does not signal a source restart.
@@ -465,18 +488,20 @@ class DumpSession:
         it still needs. A MySQL source does the same.
         """
         head = pieces[0]
-        assert isinstance(head, StoredPackets) and not head.first, "a description is never left out"
+        assert isinstance(head, StoredPacketRange) and not head.first, (
+            "a description is never left out"
+        )
         description = batch.event(0)
         log_pos = EventHeader.decode(description).log_pos
-        made = format_description_for_dump(description, from_start=False, log_pos=log_pos)
-        rest = [StoredPackets(first=1, last=head.last)] if head.last > 1 else []
+        made = rewrite_format_description_for_dump(description, from_start=False, log_pos=log_pos)
+        rest = [StoredPacketRange(first=1, last=head.last)] if head.last > 1 else []
         return [GeneratedEvent(event=made), *rest, *pieces[1:]]
 
     def can_send_row_unchanged(self, row: IndexedBatchMetadata, first: int, file: FileRow) -> bool:
         """Return whether the replica can be sent the whole batch of events that `row` describes,
         exactly as it is stored on disk.
 
-        The batch then need not be read into memory; call `advance_past_row` after sending it. The
+        The batch then need not be read into memory; call `advance_past_batch` after sending it. The
         result is False for the last batch of a binlog file, which may end with a ROTATE.
         """
         each = row.batch_row
@@ -503,13 +528,15 @@ class DumpSession:
             )
         return self._met
 
-    def advance_past_row(self, row: IndexedBatchMetadata) -> None:
+    def advance_past_batch(self, row: IndexedBatchMetadata) -> None:
         """Move the dump's binlog position to the end of a batch of events that was sent
         completely.
         """
         self.position = row.batch_row.end_position
 
-    def heartbeats_to_align(self, row: IndexedBatchMetadata, file: FileRow, sequence: int) -> int:
+    def count_sequence_alignment_heartbeats(
+        self, row: IndexedBatchMetadata, file: FileRow, sequence: int
+    ) -> int:
         """Return how many heartbeats must be sent first so that the batch's stored packets have the
         MySQL sequence numbers that the replica expects, and can be sent unchanged.
 
@@ -540,25 +567,29 @@ class DumpSession:
         already have the ids that the replica expects and need no renumbering.
         """
         self._phased = self.file, self.position
-        return [self.heartbeat()] * count
+        return [self.build_heartbeat_event()] * count
 
-    def parts_with_heartbeats(
-        self, row: IndexedBatchMetadata, batch: ServedBatch, count: int
+    def insert_alignment_heartbeats(
+        self, row: IndexedBatchMetadata, batch: DecodedEventBatch, count: int
     ) -> list[DumpOutputPiece]:
         """Return all stored packets of the batch, with `count` heartbeats inserted before the first
         transaction that starts in the batch. The heartbeats make the later packets' stored sequence
-        numbers correct; see `heartbeats_to_align`.
+        numbers correct; see `count_sequence_alignment_heartbeats`.
         """
         last, end = row.batch_row.packets, row.batch_row.end_position
         starts = batch.transaction_packets
         if not count or not len(starts):
             self.position = end
-            return [StoredPackets(first=0, last=last)]
+            return [StoredPacketRange(first=0, last=last)]
         start = int(starts[0])
-        self.position = batch.position_of(start)
+        self.position = batch.get_event_binlog_position(start)
         beats = self.build_alignment_heartbeats(count)
         self.position = end
-        return [StoredPackets(first=0, last=start), *beats, StoredPackets(first=start, last=last)]
+        return [
+            StoredPacketRange(first=0, last=start),
+            *beats,
+            StoredPacketRange(first=start, last=last),
+        ]
 
     def can_use_shared_packets(self, visible: ReadableBinlogEnd) -> bool:
         """Return whether this replica can be sent the same new packets as all other caught-up
@@ -584,7 +615,11 @@ class DumpSession:
             for uuid, tag, first, last in packets.gtid_ranges:
                 if uuid and self._excluded.overlaps_range(uuid, tag, first, last):
                     return None
-                if unknown and is_mariadb_key(uuid) and split_domain_server_key(uuid)[0] in unknown:
+                if (
+                    unknown
+                    and is_mariadb_domain_server_key(uuid)
+                    and split_domain_server_key(uuid)[0] in unknown
+                ):
                     return None
         self._skipping = False
         self.position = packets.end.position
@@ -596,7 +631,7 @@ class DumpSession:
         )
 
     def _split_by_skipped_gtids(
-        self, row: IndexedBatchMetadata, batch: ServedBatch, first: int, last: int
+        self, row: IndexedBatchMetadata, batch: DecodedEventBatch, first: int, last: int
     ) -> list[tuple[int, int, bool]]:
         excluded = self._excluded
         if excluded is None:
@@ -609,10 +644,10 @@ class DumpSession:
     def _forward_rotate_event(
         self,
         pieces: list[DumpOutputPiece],
-        batch: ServedBatch,
+        batch: DecodedEventBatch,
         packet: int,
         file: FileRow,
-        state: ServedState,
+        state: ReadOnlyChannelState,
     ) -> None:
         """Add the ROTATE event that ends a binlog file to the output `pieces`, even if the
         transactions before it were skipped. The event is rewritten if this client sees the next
@@ -620,36 +655,38 @@ class DumpSession:
         """
         event = batch.event(packet)
         crc_bytes = CRC_BYTES if self._made.crc else 0
-        rotate = Rotate.decode(event, crc_bytes=crc_bytes)
+        rotate = RotateEvent.decode(event, crc_bytes=crc_bytes)
         served_name = self._made.next_file_name_for_client(
             file, state.get_next_served_file_name(file, rotate.file_name)
         )
         is_sent = (
-            bool(pieces) and isinstance(pieces[-1], StoredPackets) and pieces[-1].last > packet
+            bool(pieces) and isinstance(pieces[-1], StoredPacketRange) and pieces[-1].last > packet
         )
         if is_sent:
             sent = pieces.pop()
-            assert isinstance(sent, StoredPackets)
+            assert isinstance(sent, StoredPacketRange)
             if sent.first < packet:
-                pieces.append(StoredPackets(first=sent.first, last=packet))
+                pieces.append(StoredPacketRange(first=sent.first, last=packet))
         elif self._owes_heartbeat:
-            behind, self.position = self.position, batch.position_of(packet)
-            pieces += self.events_after_skip()
+            behind, self.position = self.position, batch.get_event_binlog_position(packet)
+            pieces += self.build_position_events_after_skip()
             self.position = behind
         if served_name == rotate.file_name:
-            if pieces and isinstance(pieces[-1], StoredPackets) and pieces[-1].last == packet:
-                pieces[-1] = StoredPackets(first=pieces[-1].first, last=packet + 1)
+            if pieces and isinstance(pieces[-1], StoredPacketRange) and pieces[-1].last == packet:
+                pieces[-1] = StoredPacketRange(first=pieces[-1].first, last=packet + 1)
             else:
-                pieces.append(StoredPackets(first=packet, last=packet + 1))
+                pieces.append(StoredPacketRange(first=packet, last=packet + 1))
         else:
             pieces.append(
-                GeneratedEvent(event=renamed_rotate(event, served_name, crc=self._made.crc))
+                GeneratedEvent(
+                    event=rewrite_rotate_file_name(event, served_name, crc=self._made.crc)
+                )
             )
         self._owes_heartbeat = False
         self._made.file_name = served_name
         self._made.has_rotated = True
 
-    def _move_to_row(self, row: BatchRow, first: int, file: FileRow) -> None:
+    def _move_to_batch_start(self, row: BatchRow, first: int, file: FileRow) -> None:
         """Move the dump's binlog position to the start of the batch of events `row`. The position
         changes only across a recorded gap (a part of the file that the relay never received), and
         the replica must then be told its new position.
@@ -663,7 +700,7 @@ class DumpSession:
         self._owes_heartbeat = True
 
     @property
-    def is_skipping(self) -> bool:
+    def was_last_event_skipped(self) -> bool:
         """Whether the latest binlog event was skipped instead of sent to the replica. A heartbeat
         may then be sent, because the replica is not in the middle of a transaction.
         """
@@ -683,7 +720,7 @@ class DumpSession:
             # past that part with a ROTATE, because it ignores the position in a heartbeat and no
             # further event may arrive.
             self.position, self._owes_heartbeat = visible.position, False
-            return made.build_position_reset(self.position)
+            return made.build_position_reset_events(self.position)
         return self._move_to_file_end(visible.position)
 
     def _move_to_file_end(self, end_position: int) -> list[GeneratedEvent]:
@@ -694,9 +731,9 @@ class DumpSession:
         if end_position > self.position:
             self.position = end_position
             self._owes_heartbeat = True
-        return self.events_after_skip()
+        return self.build_position_events_after_skip()
 
-    def events_after_skip(self) -> list[GeneratedEvent]:
+    def build_position_events_after_skip(self) -> list[GeneratedEvent]:
         """If binlog events were skipped since the last event sent, return the heartbeat, GTID_LIST
         or ROTATE that tells the replica its new position. Otherwise return an empty list.
         """
@@ -707,11 +744,11 @@ class DumpSession:
             # Like a MariaDB source, report the binlog position after skipped events with an
             # artificial GTID_LIST event that repeats the replica's GTID position.
             return [self._made.gtid_list(self._request.gtid_set, self.position)]
-        if self._request.sums_event_lengths and not self._made.has_rotated:
-            return self._made.build_position_reset(self.position)
-        return [self.heartbeat()] if self.may_send_extra_heartbeat else []
+        if self._request.sums_event_lengths_for_position and not self._made.has_rotated:
+            return self._made.build_position_reset_events(self.position)
+        return [self.build_heartbeat_event()] if self.may_send_extra_heartbeat else []
 
-    def until_reached_event(self) -> GeneratedEvent | None:
+    def build_stop_event_if_until_reached(self) -> GeneratedEvent | None:
         """If a MariaDB replica has reached its START SLAVE UNTIL position, return the GTID_LIST
         event that tells it to stop. Otherwise return None.
 
@@ -741,8 +778,8 @@ class DumpSession:
             return False
         return self._made.can_send_heartbeat(self.position)
 
-    def heartbeat(self) -> GeneratedEvent:
+    def build_heartbeat_event(self) -> GeneratedEvent:
         """Build a heartbeat event with the replica's current binlog file and position. Call this
         only if `can_send_heartbeat` is true.
         """
-        return self._made.heartbeat(self.position)
+        return self._made.build_heartbeat_event(self.position)

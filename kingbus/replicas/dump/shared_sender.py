@@ -16,26 +16,26 @@ from typing import Final, Protocol
 
 import trio
 
-from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import IndexedBatchMetadata, ServedState
+from kingbus.relay.served_batch import DecodedEventBatch
+from kingbus.relay.served_rows import IndexedBatchMetadata, ReadOnlyChannelState
 from kingbus.replicas.dump.next_packets import (
     NewlyCommittedPackets,
     next_packets,
     prepare_newest_packets,
 )
-from kingbus.replicas.dump.output import ACK_REQUEST_SECONDS
+from kingbus.replicas.dump.output import ACK_REQUEST_INTERVAL_SECONDS
 from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.steady_batches import AppliedEventBatch
 
-LAG_INDEX_ROWS_MAX: Final = 256
+BATCHES_BEHIND_MAX: Final = 256
 """A replica that is more than this many batches of events behind is no longer served together with
 the caught-up replicas, and its dump continues in its own task.
 """
-DUMPS_PER_ROUND: Final = 64
+REPLICAS_BETWEEN_YIELDS: Final = 64
 """The task that sends new transactions to all caught-up replicas yields to the event loop after
 this many replicas, which takes one or two milliseconds, or a few with TLS.
 """
-BYTES_PER_ROUND: Final = 4 << 20
+SENT_BETWEEN_YIELDS_BYTES: Final = 4 << 20
 """The task that sends new transactions to all caught-up replicas yields to the event loop after
 sending this many bytes in total.
 """
@@ -51,19 +51,19 @@ replicas can send many heartbeats. It is never sent before half of the heartbeat
 
 class RecentLogInMemory(Protocol):
     """The interface for getting the newest binlog events from memory, and for waiting for more.
-    `channel_log.ChannelLog` implements it.
+    `channel_log.ChannelBinlogReader` implements it.
     """
 
     @property
-    def state(self) -> ServedState: ...
+    def state(self) -> ReadOnlyChannelState: ...
     async def wait_to_send(
         self, visible: ReadableBinlogEnd, send_steady: Callable[[AppliedEventBatch], bool]
     ) -> None: ...
     def recent_rows(self, after_index: int, limit: int) -> list[IndexedBatchMetadata] | None: ...
-    def recent_batch(self, index: int) -> ServedBatch | None: ...
+    def recent_batch(self, index: int) -> DecodedEventBatch | None: ...
 
 
-class WaitingDump(Protocol):
+class CaughtUpDump(Protocol):
     """The binlog stream of a caught-up replica, which has sent everything up to the position
     `place` and waits for new transactions.
 
@@ -100,20 +100,21 @@ class WaitingDump(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class _WaitingDumpEntry:
-    dump: WaitingDump
-    task: trio.lowlevel.Task
+class _CaughtUpDumpEntry:
+    dump: CaughtUpDump
+    suspended_task: trio.lowlevel.Task
     failure: Exception | None = None
 
 
-class SharedSender:
+class CaughtUpReplicaSender:
     """Sends new transactions and heartbeats to all caught-up replicas of one replication channel on
-    this node, from a single task. `run` must be running before a replica's stream calls `wait`.
+    this node, from a single task. `run` must be running before a replica's stream calls
+    `serve_dump_while_caught_up`.
     """
 
     def __init__(self, log: RecentLogInMemory) -> None:
         self._log = log
-        self._waiting: dict[_WaitingDumpEntry, None] = {}
+        self._waiting: dict[_CaughtUpDumpEntry, None] = {}
         # The earliest time at which any caught-up replica needs a heartbeat.
         self._beats_at = math.inf
         self._until_beat = trio.CancelScope()
@@ -126,7 +127,7 @@ class SharedSender:
         # so that each dump sends the pending packets in its own task and the same packets cannot
         # fail this task again.
         for each in tuple(self._waiting):
-            self._wake_dump(each)
+            self._resume_dump_task(each)
         task_status.started()
         while True:
             visible = self._log.state.visible
@@ -136,18 +137,18 @@ class SharedSender:
             if self._until_beat.cancelled_caught:
                 await self._send_heartbeats()
 
-    async def wait(self, dump: WaitingDump, *, asks: bool = False) -> None:
+    async def serve_dump_while_caught_up(self, dump: CaughtUpDump, *, asks: bool = False) -> None:
         """Send new transactions and heartbeats on behalf of a binlog dump that has reached the end
         of the log. Return when the dump must continue in its own task, for example because its
         socket is full.
 
-        Set `asks` for a semi-sync replica, which may need a heartbeat ACK_REQUEST_SECONDS after any
-        transaction. Exceptions of the dump's `take` and `beat` are raised here.
+        Set `asks` for a semi-sync replica, which may need a heartbeat ACK_REQUEST_INTERVAL_SECONDS
+        after any transaction. Exceptions of the dump's `take` and `beat` are raised here.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
         if dump.place is not self._log.state.visible and not self._send_missed_packets(dump):
             return
-        waiting = _WaitingDumpEntry(dump, trio.lowlevel.current_task())
+        waiting = _CaughtUpDumpEntry(dump, trio.lowlevel.current_task())
         self._waiting[waiting] = None
         self._schedule_heartbeat_check(dump.next_heartbeat_time)
 
@@ -163,7 +164,7 @@ class SharedSender:
         if waiting.failure is not None:
             raise waiting.failure
 
-    def _send_missed_packets(self, dump: WaitingDump) -> bool:
+    def _send_missed_packets(self, dump: CaughtUpDump) -> bool:
         packets = self._prepare_packets_after(dump.place)
         return packets is not None and dump.take(packets)
 
@@ -182,10 +183,10 @@ class SharedSender:
         heartbeat must carry it.
         """
         if self._asking:
-            self._schedule_heartbeat_check(trio.current_time() + ACK_REQUEST_SECONDS)
+            self._schedule_heartbeat_check(trio.current_time() + ACK_REQUEST_INTERVAL_SECONDS)
 
     async def _serve_each_dump(
-        self, dumps: Sequence[_WaitingDumpEntry], serve: Callable[[WaitingDump], bool]
+        self, dumps: Sequence[_CaughtUpDumpEntry], serve: Callable[[CaughtUpDump], bool]
     ) -> None:
         """Call `serve` for each caught-up replica's stream in `dumps`, yielding to the event loop
         regularly. A stream for which `serve` returns False or raises is handed back to its own
@@ -200,17 +201,20 @@ class SharedSender:
                 except Exception as error:  # noqa: BLE001 - it ends this dump, and no other
                     each.failure, stays = error, False
                 if not stays:
-                    self._wake_dump(each)
-            if not number % DUMPS_PER_ROUND or self._turn_bytes >= BYTES_PER_ROUND:
+                    self._resume_dump_task(each)
+            if (
+                not number % REPLICAS_BETWEEN_YIELDS
+                or self._turn_bytes >= SENT_BETWEEN_YIELDS_BYTES
+            ):
                 self._turn_bytes = 0
                 await trio.lowlevel.checkpoint()
 
-    def _wake_dump(self, waiting: _WaitingDumpEntry) -> None:
+    def _resume_dump_task(self, waiting: _CaughtUpDumpEntry) -> None:
         """Stop sending on behalf of a caught-up replica, and wake that replica's own task so that
         it continues the binlog stream itself.
         """
         del self._waiting[waiting]
-        trio.lowlevel.reschedule(waiting.task)
+        trio.lowlevel.reschedule(waiting.suspended_task)
 
     def _send_newest_batch(self, newest: AppliedEventBatch) -> bool:
         """Send all binlog events up to the just-committed batch `newest` to all caught-up replicas,
@@ -221,7 +225,9 @@ class SharedSender:
         """
         if not self._waiting:
             return True
-        if len(self._waiting) > min(DUMPS_PER_ROUND, BYTES_PER_ROUND // newest.packets.nbytes):
+        if len(self._waiting) > min(
+            REPLICAS_BETWEEN_YIELDS, SENT_BETWEEN_YIELDS_BYTES // newest.packets.nbytes
+        ):
             return False
         place, packets = newest.before, prepare_newest_packets(newest)
         for each in tuple(self._waiting):
@@ -237,7 +243,7 @@ class SharedSender:
                     continue
             except Exception as error:  # noqa: BLE001 - it ends this dump, and no other
                 each.failure = error
-            self._wake_dump(each)
+            self._resume_dump_task(each)
         self._schedule_ack_requests()
         return True
 
@@ -248,7 +254,7 @@ class SharedSender:
         prepared: dict[ReadableBinlogEnd, NewlyCommittedPackets | None] = {}
         place, packets = visible, None
 
-        def take(dump: WaitingDump) -> bool:
+        def take(dump: CaughtUpDump) -> bool:
             nonlocal place, packets
             # Reuse the packets that were prepared for the previous replica unless this replica is
             # at a different binlog position, which is rare.
@@ -267,7 +273,7 @@ class SharedSender:
             self._schedule_ack_requests()
 
     def _prepare_packets_after(self, place: ReadableBinlogEnd) -> NewlyCommittedPackets | None:
-        rows = self._log.recent_rows(place.index - 1, LAG_INDEX_ROWS_MAX)
+        rows = self._log.recent_rows(place.index - 1, BATCHES_BEHIND_MAX)
         return next_packets(place, self._log.state.visible, rows or (), self._log.recent_batch)
 
     async def _send_heartbeats(self) -> None:

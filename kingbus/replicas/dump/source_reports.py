@@ -13,14 +13,14 @@ import trio
 
 from kingbus.binlog.gtid import GtidSet
 
-REPORT_PAUSE_SECONDS: Final = 0.2
+SOURCE_QUERY_PAUSE_SECONDS: Final = 0.2
 """The minimum pause between two queries of the source's GTID set on behalf of replicas that are
 ahead of the relay, however many such replicas are waiting.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SourceReport:
+class SourceStateReport:
     """The state of the source server as the leader node reports it. The report is used to decide
     whether a replica that is ahead of the relay should wait or be refused. The default values mean
     that nothing is known.
@@ -49,25 +49,25 @@ class SourceReport:
     because it already has those transactions, as (file number, end position at the relay, end
     position at the source). Empty once the skip is recorded in the Raft log.
     """
-    asked_at: float = 0.0
+    requested_at: float = 0.0
     """The time on trio's clock at which this node asked for the source's state."""
 
 
-class SourceReports:
-    """Fetches and caches the source's state (`SourceReport`) for replicas that are ahead of the
-    relay. Reports are fetched only while `run` is running.
+class SourceReportCache:
+    """Fetches and caches the source's state (`SourceStateReport`) for replicas that are ahead of
+    the relay. Reports are fetched only while `run` is running.
 
     The function `ask` fetches one report, and must have a time limit and raise nothing. When `ask`
     returns, this node has applied all Raft log entries that the leader had.
     """
 
-    def __init__(self, ask: Callable[[], Awaitable[SourceReport]]) -> None:
+    def __init__(self, ask: Callable[[], Awaitable[SourceStateReport]]) -> None:
         self._ask = ask
-        self._latest: SourceReport | None = None
+        self._latest: SourceStateReport | None = None
         self._asked_at = float("-inf")
         self._wanted = trio.Event()
 
-    def request_report_since(self, moment: float, *, age_max: float) -> SourceReport | None:
+    def request_report_since(self, moment: float, *, age_max: float) -> SourceStateReport | None:
         """Return the cached report of the source's state if it was requested after the time
         `moment`, or else None.
 
@@ -78,12 +78,12 @@ class SourceReports:
             self._wanted.set()
         return self.cached_report_since(moment)
 
-    def cached_report_since(self, moment: float) -> SourceReport | None:
+    def cached_report_since(self, moment: float) -> SourceStateReport | None:
         """Return the cached report of the source's state if it was requested after the time
         `moment`, or else None. No new report is fetched.
         """
         latest = self._latest
-        return latest if latest is not None and latest.asked_at >= moment else None
+        return latest if latest is not None and latest.requested_at >= moment else None
 
     async def run(self) -> None:
         """Fetch a new report of the source's state whenever a waiting replica asks for one, until
@@ -92,5 +92,5 @@ class SourceReports:
         while True:
             await self._wanted.wait()
             self._wanted, self._asked_at = trio.Event(), trio.current_time()
-            self._latest = replace(await self._ask(), asked_at=self._asked_at)
-            await trio.sleep(REPORT_PAUSE_SECONDS)
+            self._latest = replace(await self._ask(), requested_at=self._asked_at)
+            await trio.sleep(SOURCE_QUERY_PAUSE_SECONDS)

@@ -12,7 +12,7 @@ from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_rows import ServedState
+from kingbus.relay.served_rows import ReadOnlyChannelState
 from kingbus.replicas.dump.gap_stops import error_for_file_in_gap, error_for_start_at_gap
 from kingbus.replicas.dump.mariadb_start import check_gtid_start_position
 from kingbus.replicas.dump.request import (
@@ -22,7 +22,7 @@ from kingbus.replicas.dump.request import (
     refused,
 )
 from kingbus.state.by_position import gtids_by_position
-from kingbus.state.gaps import purged_before_first_file
+from kingbus.state.gaps import gtids_purged_before_first_file
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,7 +33,7 @@ class WaitForFirstFile:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ReplicaAhead:
+class ReplicaAheadOfRelay:
     """The result for a connecting replica that has transactions which this relay node lacks. The
     caller sends the error `refusal` only after checking that the node is not merely lagging.
     """
@@ -46,7 +46,7 @@ class ReplicaAhead:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DumpStart:
+class DumpStartPosition:
     """The binlog file and position from which events are sent to a connecting replica."""
 
     file: FileRow
@@ -54,7 +54,7 @@ class DumpStart:
     gap_corrected_position: int = 0
     """An alternative start position, or 0, which is used if no event starts at `position`. A
     replica that computes its position from event lengths reports too low a position after a part of
-    the file that the relay never received; see `_position_across_gaps`.
+    the file that the relay never received; see `_adjust_position_for_gaps`.
     """
     unknown_domains: frozenset[int] = frozenset()
     """The replication domains in a MariaDB replica's GTID position for which the relay has no
@@ -67,8 +67,8 @@ class DumpStart:
 
 
 def decide_dump_start(
-    request: DumpRequest, state: ServedState, *, caught_up: bool
-) -> DumpStart | ReplicaAhead | WaitForFirstFile:
+    request: DumpRequest, state: ReadOnlyChannelState, *, caught_up: bool
+) -> DumpStartPosition | ReplicaAheadOfRelay | WaitForFirstFile:
     """Decide at which binlog file and position a connecting replica starts, or that it must wait.
     Raises DumpRefusedError if it must be refused.
 
@@ -82,10 +82,10 @@ def decide_dump_start(
     except ReplicaAheadOfNodeError as behind:
         if caught_up:
             raise behind.refusal from None
-        return ReplicaAhead(refusal=behind.refusal, extra=behind.extra)
+        return ReplicaAheadOfRelay(refusal=behind.refusal, extra=behind.extra)
 
 
-def _find_dump_start(request: DumpRequest, state: ServedState) -> DumpStart:
+def _find_dump_start(request: DumpRequest, state: ReadOnlyChannelState) -> DumpStartPosition:
     file: FileRow | None = state.files[0]
     unknown_domains: frozenset[int] = frozenset()
     had = request.gtids_to_skip(state.accepted_lost_gtids)
@@ -100,7 +100,7 @@ def _find_dump_start(request: DumpRequest, state: ServedState) -> DumpStart:
                 file = state.file(own)
             elif had is None and names.is_served_name_ambiguous(file):
                 raise refused(
-                    errors.ambiguous_file_name_error(
+                    errors.ambiguous_binlog_name_error(
                         file.served_name, names.get_renumbered_name(file)
                     )
                 )
@@ -113,19 +113,21 @@ def _find_dump_start(request: DumpRequest, state: ServedState) -> DumpStart:
         _check_replica_gtid_set(state, had)
         file = state.find_start_file_for_gtids(had)
     if file is None:
-        raise ReplicaAheadOfNodeError(errors.unknown_dump_file())
+        raise ReplicaAheadOfNodeError(errors.dump_file_not_found_error())
     if request.position < FIRST_EVENT_POSITION:
-        raise refused(errors.position_before_first_event())
+        raise refused(errors.position_before_first_event_error())
     if at_gap := error_for_start_at_gap(request, had, file, state):
         raise at_gap
     if file.cut_position > request.position:
         if request.gtid_set is None:
-            return _start_in_purged_part(request, file)
-        return DumpStart(file=file, position=file.cut_position, unknown_domains=unknown_domains)
+            return _decide_start_in_purged_range(request, file)
+        return DumpStartPosition(
+            file=file, position=file.cut_position, unknown_domains=unknown_domains
+        )
     if request.position > file.end_position:
-        error = errors.position_past_end_error()
+        error = errors.position_past_end_of_file_error()
         raise refused(error) if file.closed else ReplicaAheadOfNodeError(error)
-    counted = _position_across_gaps(request, file)
+    counted = _adjust_position_for_gaps(request, file)
     # Apply the corrected position only if the relay serves the file under a name of its own. Under
     # the source's name, a replica may have read the file directly from the source, and then its
     # position may be right as it is.
@@ -133,7 +135,7 @@ def _find_dump_start(request: DumpRequest, state: ServedState) -> DumpStart:
     refusal = error_for_position_in_gap(file, request.position, counted)
     if refusal is not None and not certain:
         raise refusal
-    return DumpStart(
+    return DumpStartPosition(
         file=file,
         position=request.position,
         gap_corrected_position=certain,
@@ -141,7 +143,7 @@ def _find_dump_start(request: DumpRequest, state: ServedState) -> DumpStart:
     )
 
 
-def _start_in_purged_part(request: DumpRequest, file: FileRow) -> DumpStart:
+def _decide_start_in_purged_range(request: DumpRequest, file: FileRow) -> DumpStartPosition:
     """Decide how to serve a client that asks for a position in the purged beginning of the oldest
     binlog file.
 
@@ -150,7 +152,7 @@ def _start_in_purged_part(request: DumpRequest, file: FileRow) -> DumpStart:
     DumpRefusedError.
     """
     if request.rising_names is None or request.is_server:
-        raise refused(errors.unknown_dump_file())
+        raise refused(errors.dump_file_not_found_error())
     text = (
         f"{request.rising_names().get_renumbered_name(file)} is "
         f"purged up to position {file.cut_position}. "
@@ -161,13 +163,13 @@ def _start_in_purged_part(request: DumpRequest, file: FileRow) -> DumpStart:
         raise refusal
     if not request.file_name:
         # The client named no file, so start at the oldest event that is still stored.
-        return DumpStart(file=file, position=file.cut_position)
+        return DumpStartPosition(file=file, position=file.cut_position)
     # Send the binlog file's first event before the error. To locate a timestamp, Flink CDC reads
     # the first event of each listed file, and hangs if that event never comes.
-    return DumpStart(file=file, position=FIRST_EVENT_POSITION, refusal=refusal)
+    return DumpStartPosition(file=file, position=FIRST_EVENT_POSITION, refusal=refusal)
 
 
-def _check_replica_gtid_set(state: ServedState, gtids: GtidSet) -> None:
+def _check_replica_gtid_set(state: ReadOnlyChannelState, gtids: GtidSet) -> None:
     """Check a MySQL replica's GTID set before its dump starts. Raises ReplicaAheadOfNodeError if
     the replica has transactions that the relay lacks, and DumpRefusedError if it needs purged
     transactions.
@@ -179,14 +181,14 @@ def _check_replica_gtid_set(state: ServedState, gtids: GtidSet) -> None:
     if config is not None and config.mode == "position":
         # Refuse GTID auto-positioning, because the relay itself replicates by file and position.
         # "OFF" is a placeholder, which the caller replaces with the source's real gtid_mode.
-        raise refused(errors.gtid_mode_not_on("OFF"))
-    extra = gtids.filter_by_uuids(source_uuids(state)).subtract(state.executed)
+        raise refused(errors.gtid_mode_not_on_error("OFF"))
+    extra = gtids.filter_by_uuids(collect_source_uuids(state)).subtract(state.executed)
     if extra:
         raise ReplicaAheadOfNodeError(errors.replica_has_more_gtids_error(str(extra)), extra)
     missing = state.purged.subtract(gtids)
     # Refuse the replica now only if it needs transactions from before the oldest stored file. If it
     # only lacks transactions that the relay never received (a later gap), serve it up to that gap.
-    if missing and missing.overlaps(purged_before_first_file(state)):
+    if missing and missing.overlaps(gtids_purged_before_first_file(state)):
         raise refused(errors.required_gtids_purged_error(str(gtids), str(missing)))
     early = gtids_by_position(state.source).subtract(gtids)
     if early:
@@ -198,7 +200,7 @@ def _check_replica_gtid_set(state: ServedState, gtids: GtidSet) -> None:
         )
 
 
-def source_uuids(state: ServedState) -> set[bytes]:
+def collect_source_uuids(state: ReadOnlyChannelState) -> set[bytes]:
     """Return the server UUIDs of all servers from which this relay replicates or has replicated, as
     16-byte values.
     """
@@ -210,7 +212,7 @@ def source_uuids(state: ServedState) -> set[bytes]:
     return found
 
 
-def _position_across_gaps(request: DumpRequest, file: FileRow) -> int:
+def _adjust_position_for_gaps(request: DumpRequest, file: FileRow) -> int:
     """Return the corrected binlog position for a replica that counts its position by adding up
     event lengths, by adding the sizes of the file's parts that the relay never received. Return 0
     if no correction applies.
@@ -218,7 +220,7 @@ def _position_across_gaps(request: DumpRequest, file: FileRow) -> int:
     Earlier kingbus versions announced such a missing part only with a heartbeat, which these
     replicas ignore.
     """
-    if not request.sums_event_lengths:
+    if not request.sums_event_lengths_for_position:
         return 0
     position = request.position
     for gap in file.gaps:

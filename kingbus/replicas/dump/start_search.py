@@ -30,23 +30,23 @@ from kingbus.relay.served_rows import (
 from kingbus.replicas.dump.head_start import (
     CLOCK_TOLERANCE_SECONDS,
     AheadReplicaTracker,
-    ArrivalForecast,
+    GtidArrivalForecast,
 )
 from kingbus.replicas.dump.output import DumpOutput, DumpSink
 from kingbus.replicas.dump.request import (
     STATE_CATCHING_UP,
-    WAITING_FOR_FIRST_FILE,
-    WAITING_FOR_SOURCE,
+    STATE_WAITING_FOR_FIRST_FILE,
+    STATE_WAITING_FOR_SOURCE,
     DumpProgress,
     DumpRequest,
     refused,
 )
 from kingbus.replicas.dump.same_server import error_for_duplicate_identity
 from kingbus.replicas.dump.session import DumpSession
-from kingbus.replicas.dump.source_reports import SourceReport, SourceReports
+from kingbus.replicas.dump.source_reports import SourceReportCache, SourceStateReport
 from kingbus.replicas.dump.start import (
-    DumpStart,
-    ReplicaAhead,
+    DumpStartPosition,
+    ReplicaAheadOfRelay,
     WaitForFirstFile,
     error_for_position_in_gap,
 )
@@ -63,7 +63,7 @@ CATCH_UP_RETRY_SECONDS: Final = 0.5
 seconds before it asks for the leader's commit index again.
 """
 POLL_INTERVAL_RANGE_SECONDS: Final = (0.02, 1.0)
-REPORT_INTERVAL_RANGE_SECONDS: Final = (0.5, 5.0)
+SOURCE_QUERY_INTERVAL_RANGE_SECONDS: Final = (0.5, 5.0)
 """The shortest and longest interval between queries of the source's state while a replica is ahead
 of the relay. The interval grows with the time that the replica has waited, as does the interval of
 local checks (`POLL_INTERVAL_RANGE_SECONDS`).
@@ -75,7 +75,7 @@ clock. After that the dump is judged without the answer.
 INDEX_ROWS_PER_READ: Final = 256
 
 
-class ServedIdentity(Protocol):
+class ServerIdProvider(Protocol):
     """An object that provides the relay's own MySQL server id, which is written into generated
     binlog events such as heartbeats.
     """
@@ -84,7 +84,7 @@ class ServedIdentity(Protocol):
     def server_id(self) -> int: ...
 
 
-class ClusterReads(Protocol):
+class LinearizableReadNode(Protocol):
     """The Raft node's methods for a linearizable read: get the leader's commit index, and wait
     until this node has applied it.
     """
@@ -95,7 +95,7 @@ class ClusterReads(Protocol):
         """
         ...
 
-    async def wait_applied(self, index: int) -> None:
+    async def wait_until_index_applied(self, index: int) -> None:
         """Wait until this node has applied the Raft log up to `index`."""
         ...
 
@@ -113,7 +113,7 @@ class KnowsReceiver(Protocol):
         ...
 
 
-class StartSearch:
+class DumpStartFinder:
     """Finds the binlog file and position at which a replica's dump starts, waiting if the replica
     is ahead of this node. `reports` tells whether the source has the replica's extra transactions;
     if it is None, the source is never asked.
@@ -124,10 +124,10 @@ class StartSearch:
         relay: ReadableBinlog,
         request: DumpRequest,
         *,
-        identity: ServedIdentity,
+        identity: ServerIdProvider,
         progress: DumpProgress,
         sink: DumpSink,
-        reports: SourceReports | None,
+        reports: SourceReportCache | None,
     ) -> None:
         self.session = DumpSession(request, server_id=identity.server_id)
         self._identity = identity
@@ -137,7 +137,7 @@ class StartSearch:
         self._out = DumpOutput(sink, progress, gather_bytes=0, marks=request.semi_sync)
         self._reports = reports
         self._arrived = trio.current_time()
-        self._own_clock = SourceReport(clock=int(time.time()), asked_at=self._arrived)
+        self._own_clock = SourceStateReport(clock=int(time.time()), requested_at=self._arrived)
         self._head_start: AheadReplicaTracker | None = None
         # The GTIDs that the waiting replica had and the relay lacked when they were last compared.
         self._extra: GtidSet | None = None
@@ -148,8 +148,8 @@ class StartSearch:
         self._is_held = False
 
     async def wait_for_start_position(
-        self, node: ClusterReads | None, seconds_max: float
-    ) -> DumpStart | None:
+        self, node: LinearizableReadNode | None, seconds_max: float
+    ) -> DumpStartPosition | None:
         """Wait until the replica's request can be served, and return the binlog file and position
         to start at. Return None if the relay has no binlog file yet and the client asked not to
         block.
@@ -162,17 +162,17 @@ class StartSearch:
             visible = self._relay.state.visible
             out_of_time = trio.current_time() >= self._give_up_at
             match await self._decide_start_position(caught_up=node is None):
-                case DumpStart() as begin:
-                    refusal = await self._error_if_same_as_source()
+                case DumpStartPosition() as begin:
+                    refusal = await self._error_if_source_has_same_identity()
                     if refusal is None:
-                        await self._verify_arrived_transactions(begin)
+                        await self._check_arrived_gtids_match_replica(begin)
                         if node is not None and self._request.non_blocking and not is_current:
-                            await _learn_last_commit(node)
+                            await _wait_briefly_for_leader_commits(node)
                         return await self._choose_valid_start_position(begin)
                     if (
                         node is None
                         or out_of_time
-                        or (is_current and self._is_not_former_primary())
+                        or (is_current and self._is_clone_of_writable_source())
                     ):
                         raise refused(refusal)
                     if is_current:
@@ -185,22 +185,24 @@ class StartSearch:
                 case WaitForFirstFile():
                     if self._request.non_blocking:
                         return None
-                    self._progress.state = WAITING_FOR_FIRST_FILE
+                    self._progress.state = STATE_WAITING_FOR_FIRST_FILE
                     await self._relay.wait_for_new_events(visible)
-                case ReplicaAhead() as behind if is_current:
-                    self._refuse_unless_waiting(behind, seconds_max)
+                case ReplicaAheadOfRelay() as behind if is_current:
+                    self._refuse_if_gtids_will_not_arrive(behind, seconds_max)
                     await self._keep_replica_waiting(visible)
-                case ReplicaAhead() if out_of_time:
+                case ReplicaAheadOfRelay() if out_of_time:
                     # The wait for this node to catch up has timed out. Send an error after which
                     # the replica reconnects, because error 1236 would stop its replication for
                     # good.
                     raise refused(errors.replica_ahead_retry_error())
-                case ReplicaAhead():
+                case ReplicaAheadOfRelay():
                     assert node is not None
                     self._progress.state = STATE_CATCHING_UP
                     is_current = await self._catch_up(node, seconds_max)
 
-    def _refuse_unless_waiting(self, behind: ReplicaAhead, seconds_max: float) -> None:
+    def _refuse_if_gtids_will_not_arrive(
+        self, behind: ReplicaAheadOfRelay, seconds_max: float
+    ) -> None:
         """For a replica that has transactions which even the Raft leader lacks, ask whether the
         source has them. Raise DumpRefusedError if they will never arrive or the wait has timed out;
         otherwise return, and the replica keeps waiting.
@@ -211,18 +213,18 @@ class StartSearch:
         self._head_start = self._head_start or AheadReplicaTracker(state, self._arrived)
         self._extra, self._seen_index = behind.extra, state.visible.index
         report = self._reports.request_report_since(
-            self._arrived, age_max=self._backoff_seconds(REPORT_INTERVAL_RANGE_SECONDS)
+            self._arrived, age_max=self._backoff_seconds(SOURCE_QUERY_INTERVAL_RANGE_SECONDS)
         )
         if report is None:
             return
-        prospect = self._head_start.forecast_arrival(behind.extra, report, state)
-        if prospect is ArrivalForecast.NEVER:
+        prospect = self._head_start.forecast_extra_gtid_arrival(behind.extra, report, state)
+        if prospect is GtidArrivalForecast.NEVER:
             raise behind.refusal
         # Keep extending the timeout while the source has the replica's extra transactions, except
         # for a non-blocking client such as `mysqlbinlog`, which must not wait for ever if the relay
         # is stalled.
-        may_stay = prospect is ArrivalForecast.COMING and not self._request.non_blocking
-        if may_stay or prospect is ArrivalForecast.PENDING:
+        may_stay = prospect is GtidArrivalForecast.COMING and not self._request.non_blocking
+        if may_stay or prospect is GtidArrivalForecast.PENDING:
             self._give_up_at = now + seconds_max
         elif now >= self._give_up_at:
             raise refused(errors.replica_ahead_retry_error())
@@ -245,12 +247,12 @@ class StartSearch:
         """While a replica is ahead of the relay, send it a heartbeat if due, and wait until new
         binlog events arrive or it is time to check again.
         """
-        self._progress.state = WAITING_FOR_SOURCE
-        await self._keep_alive()
+        self._progress.state = STATE_WAITING_FOR_SOURCE
+        await self._send_heartbeat_if_due()
         with trio.move_on_at(min(self._next_heartbeat_time, self._next_poll_time)):
             await self._relay.wait_for_new_events(visible)
 
-    async def _keep_alive(self) -> None:
+    async def _send_heartbeat_if_due(self) -> None:
         """Send a heartbeat, if one is due, to a replica that is waiting for the relay to catch up.
         The first heartbeat is preceded by the ROTATE and FORMAT_DESCRIPTION events without which a
         replica rejects it.
@@ -271,9 +273,11 @@ class StartSearch:
                 self.session.build_events_for_waiting_client(name, position, file, description)
             )
             self._is_held = True
-        await self._out.send([self.session.heartbeat()] if self.session.can_send_heartbeat else [])
+        await self._out.send(
+            [self.session.build_heartbeat_event()] if self.session.can_send_heartbeat else []
+        )
 
-    async def _verify_arrived_transactions(self, begin: DumpStart) -> None:
+    async def _check_arrived_gtids_match_replica(self, begin: DumpStartPosition) -> None:
         """After a replica has waited for the relay to catch up with it, raise DumpRefusedError if
         the newly arrived transactions differ from the replica's despite equal GTIDs or positions.
 
@@ -281,7 +285,7 @@ class StartSearch:
         connected cannot be one that the replica already had.
         """
         head_start, extra = self._head_start, self._extra
-        if head_start is None or head_start.is_confirmed_by_source(self._relay.state):
+        if head_start is None or head_start.has_source_confirmed_extra_gtids(self._relay.state):
             return
         if extra is None:
             what, written = f"file {begin.file.served_name}", begin.file.start.created
@@ -303,7 +307,7 @@ class StartSearch:
         if head_start.is_after_replica_connected(written):
             raise refused(errors.replica_diverged_error(what))
 
-    async def _wait_for_source_report(self) -> SourceReport | None:
+    async def _wait_for_source_report(self) -> SourceStateReport | None:
         """Wait until the source server has reported its GTIDs, and return that report. Return None
         if the relay has no source, or after `REPORT_WAIT_SECONDS_MAX`.
         """
@@ -311,7 +315,8 @@ class StartSearch:
         with trio.move_on_after(REPORT_WAIT_SECONDS_MAX):
             while True:
                 report = self._reports.request_report_since(
-                    self._arrived, age_max=self._backoff_seconds(REPORT_INTERVAL_RANGE_SECONDS)
+                    self._arrived,
+                    age_max=self._backoff_seconds(SOURCE_QUERY_INTERVAL_RANGE_SECONDS),
                 )
                 if report is not None and (
                     report.gtids_still_to_receive is not None or not report.has_source
@@ -322,7 +327,7 @@ class StartSearch:
 
     async def _decide_start_position(
         self, *, caught_up: bool
-    ) -> DumpStart | ReplicaAhead | WaitForFirstFile:
+    ) -> DumpStartPosition | ReplicaAheadOfRelay | WaitForFirstFile:
         """Decide where the replica's dump starts, or that it must wait. Unlike `DumpSession.start`,
         this also takes into account what the source server has.
 
@@ -331,27 +336,31 @@ class StartSearch:
         """
         found = self.session.start(self._relay.state, caught_up=caught_up)
         had = self._request.gtid_set
-        if had is None and isinstance(found, ReplicaAhead):
+        if had is None and isinstance(found, ReplicaAheadOfRelay):
             return self._start_after_skipped_range() or found
         if self._reports is None or not isinstance(had, MariadbGtidPosition):
             return found
-        if not isinstance(found, DumpStart) or not found.unknown_domains:
+        if not isinstance(found, DumpStartPosition) or not found.unknown_domains:
             return found
         report = await self._wait_for_source_report()
         found = self.session.start(self._relay.state, caught_up=caught_up)
-        if report is not None and report.gtids_still_to_receive and isinstance(found, DumpStart):
+        if (
+            report is not None
+            and report.gtids_still_to_receive
+            and isinstance(found, DumpStartPosition)
+        ):
             for domain in sorted(found.unknown_domains):
                 gtid = str(MariadbGtidPosition({domain: had.last[domain]}))
                 server, sequence = had.last[domain]
                 extra = GtidSet()
                 extra.add(make_domain_server_key(domain, server), "", sequence, sequence)
                 if report.gtids_still_to_receive.contains(extra):
-                    return ReplicaAhead(
+                    return ReplicaAheadOfRelay(
                         refusal=refused(errors.mariadb_gtid_not_in_log_error(gtid)), extra=extra
                     )
         return found
 
-    def _start_after_skipped_range(self) -> DumpStart | None:
+    def _start_after_skipped_range(self) -> DumpStartPosition | None:
         """Handle a replica that asks for a position beyond the relay's end just after a change of
         source. Return that position as the start if the new source's binlog ends exactly there, and
         otherwise None.
@@ -365,7 +374,7 @@ class StartSearch:
             return None
         report = self._reports.cached_report_since(self._arrived)
         if report and report.skipped == (file.ordinal, file.end_position, self._request.position):
-            return DumpStart(file=file, position=self._request.position)
+            return DumpStartPosition(file=file, position=self._request.position)
         return None
 
     async def _last_timestamp_of_gtids(self, gtids: GtidSet) -> int:
@@ -390,17 +399,17 @@ class StartSearch:
             return 0
         batch = await self._relay.read_batch(last)
         for packet in map(int, batch.transaction_packets[::-1]):
-            transaction = batch.transaction_before(packet + 1)
+            transaction = batch.last_gtid_before_packet(packet + 1)
             if transaction is not None and gtids.contains_gtid(*transaction):
                 return EventHeader.decode(batch.event(packet)).timestamp
         return 0
 
-    async def _error_if_same_as_source(self) -> MySQLError | None:
+    async def _error_if_source_has_same_identity(self) -> MySQLError | None:
         identity = self._identity
         receiver = identity.receiver if isinstance(identity, KnowsReceiver) else None
         return await error_for_duplicate_identity(self._relay, self._request, receiver)
 
-    def _is_not_former_primary(self) -> bool:
+    def _is_clone_of_writable_source(self) -> bool:
         """For a connecting replica that has the source's server id or UUID, return whether the
         server with that identity is still the writable source, so that the replica is a clone and
         must be refused.
@@ -412,7 +421,7 @@ class StartSearch:
         if self._reports is None:
             return True
         report = self._reports.request_report_since(
-            self._arrived, age_max=self._backoff_seconds(REPORT_INTERVAL_RANGE_SECONDS)
+            self._arrived, age_max=self._backoff_seconds(SOURCE_QUERY_INTERVAL_RANGE_SECONDS)
         )
         return report is not None and (
             not report.has_source
@@ -420,7 +429,7 @@ class StartSearch:
             or report.writable_source_uuid == self._request.replica_uuid
         )
 
-    async def _choose_valid_start_position(self, begin: DumpStart) -> DumpStart:
+    async def _choose_valid_start_position(self, begin: DumpStartPosition) -> DumpStartPosition:
         """Return a start position at which an event really begins: the position that the replica
         requested, or else that position corrected for parts of the file that the relay never
         received (`begin.gap_corrected_position`).
@@ -455,7 +464,7 @@ class StartSearch:
             return False
         return batch.find_packet_at_position(position) is not None
 
-    async def _catch_up(self, node: ClusterReads, seconds_max: float) -> bool:
+    async def _catch_up(self, node: LinearizableReadNode, seconds_max: float) -> bool:
         """Wait until this node has applied all Raft log entries that the leader has committed.
         Return False if there is no leader or the time limit has passed.
         """
@@ -463,7 +472,7 @@ class StartSearch:
         self._give_up_at = min(self._give_up_at, trio.current_time() + seconds_max)
         with trio.move_on_at(self._give_up_at):
             try:
-                await node.wait_applied(await node.read_index())
+                await node.wait_until_index_applied(await node.read_index())
             except KingbusError:
                 # The cluster has no Raft leader, so wait briefly before retrying. The binlog events
                 # that the replica needs may still arrive meanwhile.
@@ -474,7 +483,7 @@ class StartSearch:
         return False
 
 
-async def _learn_last_commit(node: ClusterReads) -> None:
+async def _wait_briefly_for_leader_commits(node: LinearizableReadNode) -> None:
     """Wait briefly until this node has applied everything that the Raft leader has committed, so
     that a client which stops at the end of the binlog gets the newest transactions.
 
@@ -482,4 +491,4 @@ async def _learn_last_commit(node: ClusterReads) -> None:
     events that this node has.
     """
     with trio.move_on_after(CATCH_UP_RETRY_SECONDS), suppress(KingbusError):
-        await node.wait_applied(await node.read_index())
+        await node.wait_until_index_applied(await node.read_index())

@@ -3,17 +3,17 @@ filter (`--tables`), and builds the error for a transaction that cannot be filte
 """
 
 from kingbus.binlog.gtid import format_gtid
-from kingbus.binlog.mariadb_gtid import is_mariadb_key
+from kingbus.binlog.mariadb_gtid import is_mariadb_domain_server_key
 from kingbus.filtering import kinds
 from kingbus.filtering.outbox import (
     FilterRequiresGtidsError,
     TableListMustChangeError,
-    UnfilterableError,
+    UnfilterableTransactionError,
 )
 from kingbus.filtering.refusals import format_filter_refusal
 from kingbus.mysql import errors
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import IndexedBatchMetadata, PurgedWhileReadingError, ReadableBinlog
 from kingbus.replicas.dump.request import DumpRefusedError, refused
 
@@ -35,24 +35,27 @@ async def find_transaction_start(
         is_of_file = kinds.KIND_OF_EVENT_TYPE[batch.event_type(packet)] == kinds.FILE
         if is_of_file or packet in batch.transaction_packets:
             return None
-    elif position >= row.batch_row.end_position and not _ends_in_transaction(row, batch):
+    elif position >= row.batch_row.end_position and not _batch_ends_mid_transaction(row, batch):
         return None
     while True:
         if row.batch_row.first_transaction < row.batch_row.packets:
             batch = await relay.read_batch(row)
             for start in reversed(batch.transaction_packets.tolist()):
-                if start < row.batch_row.packets and batch.position_of(start) <= position:
-                    return row.index, start, batch.position_of(start)
+                if (
+                    start < row.batch_row.packets
+                    and batch.get_event_binlog_position(start) <= position
+                ):
+                    return row.index, start, batch.get_event_binlog_position(start)
         if not row.batch_row.begins_in_transaction:
             return None
-        row = await _row_before(relay, file, row)
+        row = await _find_previous_batch(relay, file, row)
 
 
-def _ends_in_transaction(row: IndexedBatchMetadata, batch: ServedBatch) -> bool:
+def _batch_ends_mid_transaction(row: IndexedBatchMetadata, batch: DecodedEventBatch) -> bool:
     return row.batch_row.packets == batch.count and batch.batch_metadata.ends_in_transaction
 
 
-async def _row_before(
+async def _find_previous_batch(
     relay: ReadableBinlog, file: FileRow, row: IndexedBatchMetadata
 ) -> IndexedBatchMetadata:
     found = await relay.find_row(file, row.batch_row.start_position - 1)
@@ -72,16 +75,16 @@ async def find_transaction_end(
         batch = await relay.read_batch(row)
         for start in batch.transaction_packets.tolist():
             if packet < start < row.batch_row.packets:
-                return batch.position_of(start)
-        if _ends_in_transaction(row, batch):
+                return batch.get_event_binlog_position(start)
+        if _batch_ends_mid_transaction(row, batch):
             rows = rows or await relay.read_rows(row.index, _INDEX_ROWS_PER_READ)
-        if not rows or not _ends_in_transaction(row, batch):
+        if not rows or not _batch_ends_mid_transaction(row, batch):
             return row.batch_row.end_position
         row, rows, packet = rows[0], rows[1:], -1
 
 
 def build_unfilterable_error(
-    reason: UnfilterableError,
+    reason: UnfilterableTransactionError,
     transaction: tuple[bytes, str, int] | None,
     file: str,
     end: int,
@@ -94,7 +97,7 @@ def build_unfilterable_error(
     name, way = f"before {file}:{end}", f"start at position {end} of {file}"
     if transaction is not None and transaction[0]:
         name = format_gtid(*transaction)
-        if by_gtid and is_mariadb_key(transaction[0]):
+        if by_gtid and is_mariadb_domain_server_key(transaction[0]):
             way = "put its GTID into the client's position (gtid_slave_pos)"
         elif by_gtid:
             way = "add its GTID to yours (on a replica: commit an empty transaction)"
@@ -102,7 +105,7 @@ def build_unfilterable_error(
     if isinstance(reason, FilterRequiresGtidsError) and transaction is not None and transaction[0]:
         option = (
             "MASTER_USE_GTID=slave_pos"
-            if is_mariadb_key(transaction[0])
+            if is_mariadb_domain_server_key(transaction[0])
             else "SOURCE_AUTO_POSITION=1"
         )
         way = f"and connect by GTID ({option})"

@@ -21,19 +21,19 @@ from kingbus.relay.contents import (
     find_statements_with_words,
     get_packet_event_types,
     locate_batch_statements,
-    may_have_statement,
+    may_contain_statement_words,
 )
 from kingbus.relay.served_rows import (
-    ARCHIVED_ROW_INDEX_BASE,
+    ARCHIVED_BATCH_INDEX_BASE,
     PurgedWhileReadingError,
     ReadableBinlog,
 )
-from kingbus.relay.walk import BinlogScanStep, FilteredWalk
+from kingbus.relay.walk import BinlogScanStep, FilteredBinlogScanner
 from kingbus.replicas.dump.prepared_search import SEARCHED_ARCHIVE_FILES_MAX
-from kingbus.statements.side_effects import VIEW_AND_TRIGGER_KEYWORDS, ViewAndTriggerTracker
+from kingbus.statements.side_effects import VIEW_OR_TRIGGER_DDL_KEYWORDS, ViewAndTriggerTracker
 from kingbus.statements.statement import parse_query_event
 
-_RETRIES_AFTER_PURGE: Final = 3
+_SCAN_RETRIES_AFTER_PURGE_MAX: Final = 3
 
 
 async def find_views_and_triggers(
@@ -44,7 +44,7 @@ async def find_views_and_triggers(
 
     `pause` is called between the steps of the scan, for example to send heartbeats.
     """
-    for _ in range(_RETRIES_AFTER_PURGE):
+    for _ in range(_SCAN_RETRIES_AFTER_PURGE_MAX):
         # Restart the scan if a binlog file is purged while it is being read, which can happen to
         # the oldest file at any time.
         with suppress(PurgedWhileReadingError):
@@ -58,11 +58,11 @@ async def _scan_log_for_triggers(
     found = ViewAndTriggerTracker()
 
     def needs(gtids: GtidSet, contents: BinlogContentSummary | None) -> bool:
-        return may_have_statement(gtids, contents, found.relevant_keywords)
+        return may_contain_statement_words(gtids, contents, found.relevant_keywords)
 
     files = [each for each in log.state.files if each.ordinal <= end[0]]
-    archived = sum(each.first_index >= ARCHIVED_ROW_INDEX_BASE for each in files)
-    steps = FilteredWalk(
+    archived = sum(each.first_index >= ARCHIVED_BATCH_INDEX_BASE for each in files)
+    steps = FilteredBinlogScanner(
         log, files[max(archived - SEARCHED_ARCHIVE_FILES_MAX, 0) :], needs, end=end
     )
     while (step := await steps.next()) is not None:
@@ -79,7 +79,7 @@ def _collect_trigger_statements(step: BinlogScanStep, found: ViewAndTriggerTrack
         plain = locate_batch_statements(batch, types, crc_bytes=crc_bytes)[0]
         packets = np.union1d(plain, np.flatnonzero(types == EventType.QUERY_COMPRESSED))
         for _, event in find_statements_with_words(
-            VIEW_AND_TRIGGER_KEYWORDS, batch, packets, crc_bytes=crc_bytes
+            VIEW_OR_TRIGGER_DDL_KEYWORDS, batch, packets, crc_bytes=crc_bytes
         ):
             with suppress(MalformedEventError):
                 found.track_statement(parse_query_event(event))

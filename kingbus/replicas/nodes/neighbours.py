@@ -17,26 +17,26 @@ from typing import Any, Final, Protocol
 
 import trio
 
-from kingbus.beat import next_aligned_time
+from kingbus.beat import next_aligned_wakeup_time
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
-from kingbus.retention.protocols import MemberCalls
+from kingbus.retention.protocols import MemberRpcClient
 
 _log = get_logger("binlog_server")
 
 REPLICA_REPORT_RPC_METHOD: Final = "replicas"
 DRAIN_RPC_METHOD: Final = "drain"
-CALL_SECONDS_MAX: Final = 2.0
-CHANGE_POLL_SECONDS: Final = 1.0
+RPC_TIMEOUT_SECONDS: Final = 2.0
+REPLICA_CHANGE_POLL_SECONDS: Final = 1.0
 """The seconds between checks whether this node's connected replicas or health have changed and must
 be reported to the other relay nodes.
 """
-LEAVE_SECONDS_MAX: Final = 6.0
+REPLICA_DRAIN_SECONDS_MAX: Final = 6.0
 """How long a listener that is being closed waits for its replicas to move to other nodes. A replica
 with asynchronous connection failover fetches the list of nodes every five seconds.
 """
-LEAVE_POLL_SECONDS: Final = 0.05
-REMOVAL_SECONDS_MAX: Final = 10.0
+REPLICA_DRAIN_POLL_SECONDS: Final = 0.05
+DRAINED_BEFORE_REMOVAL_SECONDS_MAX: Final = 10.0
 """A node that is about to be removed from the cluster sends its replicas away. If the node is still
 a member after this many seconds, it accepts replicas again.
 """
@@ -69,7 +69,7 @@ class ReplicaListener(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class MemberReport:
+class NodeReplicasReport:
     """The state that one relay node reports to the others, so that replicas can be directed to
     suitable nodes.
 
@@ -94,7 +94,7 @@ class MemberReport:
         return json.dumps(fields).encode()
 
     @classmethod
-    def decode(cls, body: bytes) -> "MemberReport":
+    def decode(cls, body: bytes) -> "NodeReplicasReport":
         """Decode another relay node's JSON report of its connected replicas and health.
 
         Raises ValueError, KeyError, TypeError or AttributeError if the report is malformed.
@@ -110,11 +110,11 @@ class MemberReport:
         )
 
 
-class ReplicaLocations:
+class ReplicaLocationTracker:
     """Tracks which replicas are connected to each relay node and which nodes are closing their
     MySQL listeners, by exchanging reports with the other nodes.
 
-    `run` sends this node's reports, and `handle_call` must be registered for
+    `run` sends this node's reports, and `handle_replica_report_rpc` must be registered for
     REPLICA_REPORT_RPC_METHOD. `listeners` returns this node's listeners by replication channel
     number, `connected` returns the ids of the reachable nodes, and `has_fault` returns whether this
     node cannot store new transactions.
@@ -123,7 +123,7 @@ class ReplicaLocations:
     def __init__(
         self,
         *,
-        transport: MemberCalls,
+        transport: MemberRpcClient,
         member_id: int,
         listeners: Callable[[], Mapping[int, ReplicaListener]],
         connected: Callable[[], Collection[int]],
@@ -137,7 +137,7 @@ class ReplicaLocations:
         self._stuck_until = float("-inf")
         self._leaving: set[int] = set()
         self._drained_until = float("-inf")
-        self._heard: dict[int, MemberReport] = {}
+        self._heard: dict[int, NodeReplicasReport] = {}
         self._sent: dict[int, bytes] = {}
         self._changed = trio.Event()
 
@@ -151,16 +151,16 @@ class ReplicaLocations:
         report = self._heard.get(member)
         return None if report is None else report.replicas.get(channel, ())
 
-    def is_leaving(self, member: int, channel: int) -> bool:
+    def is_member_draining_channel(self, member: int, channel: int) -> bool:
         """Return whether the relay node `member` is about to stop serving replicas of the
         replication `channel`, so that they should move to other nodes.
         """
         if member == self._member_id:
-            return channel in self._own_closing_channels()
+            return channel in self._list_local_closing_channels()
         report = self._heard.get(member)
         return report is not None and channel in report.leaving
 
-    def is_stuck(self, member: int) -> bool:
+    def has_recent_storage_fault(self, member: int) -> bool:
         """Return whether the relay node `member` is unable to store new transactions, or was within
         the last STORAGE_FAULT_HOLD_SECONDS.
         """
@@ -169,13 +169,17 @@ class ReplicaLocations:
         report = self._heard.get(member)
         return report is not None and report.cannot_store_transactions
 
-    def _build_own_report(self) -> MemberReport:
+    def _build_own_report(self) -> NodeReplicasReport:
         replicas = {
             channel: each.attached_replica_ids() for channel, each in self._listeners().items()
         }
-        return MemberReport(replicas, self._own_closing_channels(), self.is_stuck(self._member_id))
+        return NodeReplicasReport(
+            replicas,
+            self._list_local_closing_channels(),
+            self.has_recent_storage_fault(self._member_id),
+        )
 
-    def _own_closing_channels(self) -> Collection[int]:
+    def _list_local_closing_channels(self) -> Collection[int]:
         is_drained = trio.current_time() < self._drained_until
         return self._leaving | set(self._listeners()) if is_drained else frozenset(self._leaving)
 
@@ -202,18 +206,18 @@ class ReplicaLocations:
                     if self._sent.get(member) != body:
                         telling.add(member)
                         nursery.start_soon(tell, member, body)
-                with trio.move_on_at(next_aligned_time(CHANGE_POLL_SECONDS)):
+                with trio.move_on_at(next_aligned_wakeup_time(REPLICA_CHANGE_POLL_SECONDS)):
                     await self._changed.wait()
 
     async def _send_report(self, member: int, body: bytes) -> None:
         try:
             reply = await self._transport.call(
-                member, REPLICA_REPORT_RPC_METHOD, body, timeout=CALL_SECONDS_MAX
+                member, REPLICA_REPORT_RPC_METHOD, body, timeout=RPC_TIMEOUT_SECONDS
             )
             # The reply contains the other node's list of replicas. Use it only if that node has not
             # yet sent a report itself, because the reply could be older than such a report.
             if reply.status == 200 and member not in self._heard:
-                self._heard[member] = MemberReport.decode(reply.body)
+                self._heard[member] = NodeReplicasReport.decode(reply.body)
             # Count the report as delivered even after an error status, which means that the other
             # node runs an older kingbus version without this RPC.
             self._sent[member] = body
@@ -227,12 +231,12 @@ class ReplicaLocations:
                 why=error,
             )
 
-    async def handle_call(self, caller: int, body: bytes) -> bytes:
+    async def handle_replica_report_rpc(self, caller: int, body: bytes) -> bytes:
         """Handle the RPC in which the relay node `caller` reports its connected replicas and
         health. Store that report, and return this node's own report as the reply.
         """
         await trio.lowlevel.checkpoint()
-        self._heard[caller] = MemberReport.decode(body)
+        self._heard[caller] = NodeReplicasReport.decode(body)
         own = self._build_own_report().encode()
         if self._sent.get(caller) != own:
             # The calling node may never get this reply, so make `run` also send it this node's list
@@ -242,7 +246,7 @@ class ReplicaLocations:
 
     async def move_replicas_away(self, channels: Collection[int]) -> None:
         """Before this node closes the MySQL listeners of these replication `channels`, direct their
-        replicas to other nodes, and wait up to LEAVE_SECONDS_MAX until they have moved.
+        replicas to other nodes, and wait up to REPLICA_DRAIN_SECONDS_MAX until they have moved.
 
         Only replicas with asynchronous connection failover can move, and only if another node
         accepts them.
@@ -250,16 +254,16 @@ class ReplicaLocations:
         self._leaving |= set(channels)
         await self._wait_until_replicas_leave(channels)
 
-    async def drain(self, member: int) -> None:
+    async def drain_member_replicas(self, member: int) -> None:
         """Ask the relay node `member`, which is about to be removed from the cluster, to direct its
         replicas to other nodes, and wait for that.
 
         An unreachable node is skipped, and a failed call is only logged.
         """
         if member == self._member_id:
-            await self.handle_drain_call(member, b"")
+            await self.handle_drain_rpc(member, b"")
         elif member in self._connected():
-            seconds = LEAVE_SECONDS_MAX + CALL_SECONDS_MAX
+            seconds = REPLICA_DRAIN_SECONDS_MAX + RPC_TIMEOUT_SECONDS
             try:
                 await self._transport.call(member, DRAIN_RPC_METHOD, timeout=seconds)
             except KingbusError as error:
@@ -270,18 +274,20 @@ class ReplicaLocations:
                     why=str(error),
                 )
 
-    async def handle_drain_call(self, _caller: int, _body: bytes) -> bytes:
+    async def handle_drain_rpc(self, _caller: int, _body: bytes) -> bytes:
         """Handle the RPC that announces this node's removal from the cluster: direct its replicas
         to other nodes, and wait briefly until they have moved.
         """
-        self._drained_until = trio.current_time() + LEAVE_SECONDS_MAX + REMOVAL_SECONDS_MAX
+        self._drained_until = (
+            trio.current_time() + REPLICA_DRAIN_SECONDS_MAX + DRAINED_BEFORE_REMOVAL_SECONDS_MAX
+        )
         await self._wait_until_replicas_leave(self._listeners())
-        self._drained_until = trio.current_time() + REMOVAL_SECONDS_MAX
+        self._drained_until = trio.current_time() + DRAINED_BEFORE_REMOVAL_SECONDS_MAX
         return b""
 
     async def _wait_until_replicas_leave(self, channels: Collection[int]) -> None:
         self._changed.set()
-        give_up_at = trio.current_time() + LEAVE_SECONDS_MAX
+        give_up_at = trio.current_time() + REPLICA_DRAIN_SECONDS_MAX
         while self._has_movable_replicas(channels):
             if trio.current_time() > give_up_at:
                 _log.info(
@@ -289,7 +295,7 @@ class ReplicaLocations:
                     "closes with attached replicas"
                 )
                 return
-            await trio.sleep(LEAVE_POLL_SECONDS)
+            await trio.sleep(REPLICA_DRAIN_POLL_SECONDS)
 
     def _has_movable_replicas(self, channels: Collection[int]) -> bool:
         listeners = [each for channel, each in self._listeners().items() if channel in channels]

@@ -11,7 +11,7 @@ from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member, PeerAddress
 from kingbus.node.status import NodeStatus
 from kingbus.pb.command_pb2 import MemberAttributes
-from kingbus.replicas.nodes.neighbours import ReplicaLocations
+from kingbus.replicas.nodes.neighbours import ReplicaLocationTracker
 from kingbus.sql.source_list import ReplicaFailoverNode
 from kingbus.state.relay_state import RelayState
 
@@ -26,7 +26,7 @@ fail over at this interval in seconds, because the other nodes may have formed a
 """
 
 
-class IsolationPolicy:
+class QuorumLossServingPolicy:
     """Decides when a relay node that is cut off from the Raft majority serves replicas, and when it
     makes them fail over to other nodes. `clock` returns the time in seconds.
     """
@@ -90,14 +90,14 @@ def _is_process_down(status: NodeStatus, member_id: int) -> bool:
     return peer is not None and peer.facts is not None and peer.facts.is_down
 
 
-def source_nodes(
+def list_replica_failover_nodes(
     state: RelayState,
     cluster: Cluster,
     status: NodeStatus,
     *,
     attributes: Mapping[int, MemberAttributes],
-    neighbours: ReplicaLocations,
-    isolation: IsolationPolicy,
+    neighbours: ReplicaLocationTracker,
+    isolation: QuorumLossServingPolicy,
 ) -> list[ReplicaFailoverNode]:
     """Return the nodes that accept replica connections, each with its address and health as this
     node sees them.
@@ -121,12 +121,12 @@ def source_nodes(
             is_expelled=has_majority
             and member.id not in up
             and not _is_process_down(status, member.id),
-            is_leaving=neighbours.is_leaving(member.id, state.channel),
+            is_leaving=neighbours.is_member_draining_channel(member.id, state.channel),
             replicas=neighbours.replicas(member.id, state.channel),
         )
         for member, address in iter_listener_addresses(state, cluster, attributes)
     }
-    stuck = set(filter(neighbours.is_stuck, nodes))
+    stuck = set(filter(neighbours.has_recent_storage_fault, nodes))
     if any(nodes[member].accepts_new_replicas for member in nodes.keys() - stuck):
         nodes |= {member: replace(nodes[member], is_leaving=True) for member in stuck}
     return list(nodes.values())

@@ -12,15 +12,15 @@ from typing import Final
 
 import trio
 
-from kingbus.mysql.answers import SentinelQuery, seems_to_end_answer
+from kingbus.mysql.answers import EndOfResponseMarkerQuery, looks_like_end_of_response
 from kingbus.mysql.errors import MySQLError
 from kingbus.mysql.raw_result import RawColumn
 from kingbus.mysql.result_charsets import Charset
 from kingbus.replicas.wire.streams import Stream
 from kingbus.servers.errors import SourceUnreachableError
-from kingbus.servers.statement_link import BLOCK_BYTES, PassThroughConnection
+from kingbus.servers.statement_link import SOURCE_READ_BYTES_MAX, PassThroughConnection
 
-_UNREAD_ANSWER_SECONDS_MAX: Final = 28800.0
+_UNREAD_RESULT_SECONDS_MAX: Final = 28800.0
 """The relay drops a client that leaves a forwarded query's result unread for this many seconds. The
 source's net_write_timeout normally ends the query much earlier; this limit only frees the
 connection.
@@ -46,7 +46,7 @@ class SourceResponseCopier:
         self._link = link
         self._client = client
         self._rests = rests
-        self._marker: SentinelQuery | None = None
+        self._marker: EndOfResponseMarkerQuery | None = None
         self._ended = trio.Event()
         self._is_whole = True
         self._is_awaited = False
@@ -70,7 +70,7 @@ class SourceResponseCopier:
         """
         return self._is_whole and self._is_awaited
 
-    def expect_answer(self) -> None:
+    def record_response_expected(self) -> None:
         """Record that the client has sent a command that the source will answer."""
         self._is_awaited, self._copied = True, 0
 
@@ -82,7 +82,7 @@ class SourceResponseCopier:
         trio.BrokenResourceError if the client's connection fails.
         """
         while self._marker is None or not self._marker.answer:
-            block = await self._link.receive()
+            block = await self._link.receive_response_bytes()
             if self._marker is not None:
                 block = self._marker.extract_earlier_responses(block)
             if block:
@@ -92,16 +92,16 @@ class SourceResponseCopier:
     async def _send_block_to_client(self, block: bytes) -> None:
         self._is_whole = self._is_awaited = False
         self._copied += len(block)
-        with trio.move_on_after(_UNREAD_ANSWER_SECONDS_MAX) as limit:
+        with trio.move_on_after(_UNREAD_RESULT_SECONDS_MAX) as limit:
             await self._client.send_all(block)
         if limit.cancelled_caught:
             raise trio.BrokenResourceError(
                 "timed out because the client does not read the result of its query"
             )
-        self._is_whole = seems_to_end_answer(block)
+        self._is_whole = looks_like_end_of_response(block)
         if self.is_idle:
             self._rests()
-        elif self._copied > BLOCK_BYTES and len(block) < BLOCK_BYTES:
+        elif self._copied > SOURCE_READ_BYTES_MAX and len(block) < SOURCE_READ_BYTES_MAX:
             await trio.sleep(_RESULT_BUFFERING_SECONDS)
 
     async def wait_for_all_responses(self) -> Charset:
@@ -113,13 +113,13 @@ class SourceResponseCopier:
         """
         link, was_idle = self._link, self.is_idle
         if self._marker is None:
-            self.expect_answer()
-            self._marker = SentinelQuery(secrets.token_hex(16))
+            self.record_response_expected()
+            self._marker = EndOfResponseMarkerQuery(secrets.token_hex(16))
             await link.send(self._marker.command)
-        with trio.move_on_after(link.seconds if was_idle else _UNREAD_ANSWER_SECONDS_MAX):
+        with trio.move_on_after(link.seconds if was_idle else _UNREAD_RESULT_SECONDS_MAX):
             await self._ended.wait()
         if not self._ended.is_set():
-            raise link.answer_timeout_error()
+            raise link.build_response_timeout_error()
         try:
             payloads = await link.read_response_payloads(self._marker.answer)
         except MySQLError as error:

@@ -19,16 +19,16 @@ from kingbus.replicas.proxy import source_answers
 from kingbus.replicas.proxy.source_session import SourceSession
 from kingbus.replicas.proxy.source_statements import (
     FILE_NAME_PARAMETER_SQL,
-    build_set_file_variables,
+    build_file_name_variables_sql,
     format_sql_constant,
     rewrite_statement_for_source,
 )
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.sql.routes import (
     RELAY_BINLOG_VARIABLES,
     SEMI_SYNC_ENABLED_VARIABLES,
-    Route,
     RoutedStatement,
+    StatementRoute,
 )
 from kingbus.sql.session import Session
 from kingbus.sql.statements import ShowStatement
@@ -36,12 +36,12 @@ from kingbus.sql.tables import format_value_for_show
 
 ROUTES_WITH_EDITED_RESULTS: Final = frozenset(
     {
-        Route.POSITION,
-        Route.LOG_TABLE,
-        Route.STATUS,
-        Route.VARIABLES,
-        Route.GRANTS,
-        Route.SLAVE_STATUS,
+        StatementRoute.POSITION,
+        StatementRoute.LOG_TABLE,
+        StatementRoute.STATUS,
+        StatementRoute.VARIABLES,
+        StatementRoute.GRANTS,
+        StatementRoute.SLAVE_STATUS,
     }
 )
 _SAMPLE_BINLOG_NAME: Final = "binlog.000001"
@@ -59,7 +59,7 @@ class StatementAdjustment:
     result.
     """
 
-    route: Route
+    route: StatementRoute
     sql: str
     needs_gtid_purged_variable: bool
     needs_file_name_variables: bool
@@ -80,13 +80,13 @@ class ForwardedQueryRewriter:
         # example by SHOW MASTER STATUS, to the source's name for that file.
         self._source_names: dict[str, str] = {}
 
-    def mentions_reported_file(self, sql: str) -> bool:
+    def mentions_last_reported_binlog(self, sql: str) -> bool:
         """Return whether `sql` contains the name of the binlog file that was last reported to this
         client, for example by SHOW MASTER STATUS.
         """
         return any(name in sql for name in self._source_names)
 
-    async def require_source_names(self) -> None:
+    async def check_binlog_names_match_source(self) -> None:
         """Raise MySQL error 1235 (not supported) if the relay serves the source's binlog files
         under different names, as after a failover. Call this before forwarding a statement whose
         binlog file names cannot be translated.
@@ -107,7 +107,10 @@ class ForwardedQueryRewriter:
 
         def variable(name: str) -> str | None:
             variables = self._session.system_variables
-            if name not in SEMI_SYNC_ENABLED_VARIABLES and name not in variables.names():
+            if (
+                name not in SEMI_SYNC_ENABLED_VARIABLES
+                and name not in variables.list_variable_names()
+            ):
                 # The server flavor that the relay presents (MySQL or MariaDB) has no such variable,
                 # so do not substitute a value for it.
                 return None
@@ -151,25 +154,25 @@ class ForwardedQueryRewriter:
         show = routed.statement
         if not isinstance(show, ShowStatement):
             return command
-        if routed.route is Route.POSITION:
+        if routed.route is StatementRoute.POSITION:
             return command[:1] + (await self._binlog_status_statement()).encode()
-        if routed.route is Route.SLAVE_STATUS and (await self._source_version()).is_mysql_at_least(
-            8, 4
-        ):
+        if routed.route is StatementRoute.SLAVE_STATUS and (
+            await self._fetch_source_version()
+        ).is_mysql_at_least(8, 4):
             return re.sub(rb"(?i)slave(?=\W+status)", b"REPLICA", command, count=1)
         if show.show_kind == "grants" and show.user == self._session.user:
             return command[:1] + b"SHOW GRANTS"
         return command
 
-    async def _source_version(self) -> ServerVersion:
+    async def _fetch_source_version(self) -> ServerVersion:
         return parse_server_version((await self._source.ensure_connected()).version)
 
     async def _binlog_status_statement(self) -> str:
-        return Dialect.from_version_string(
+        return ReplicationSqlDialect.from_version_string(
             (await self._source.ensure_connected()).version
         ).binlog_status_statement
 
-    async def set_variables(self, amendment: StatementAdjustment) -> None:
+    async def set_translation_user_variables(self, amendment: StatementAdjustment) -> None:
         """Before a forwarded prepared statement runs, set on the source the user variables through
         which it reads the relay's `gtid_purged` and translates binlog file names.
         """
@@ -186,38 +189,42 @@ class ForwardedQueryRewriter:
                 served_name = await self._source.get_file_name_mapper()
                 self._source_names = {served_name(str(row[0])): str(row[0]) for row in status.rows}
             for served, name in self._source_names.items():
-                await link.ask(build_set_file_variables(served, name))
+                await link.ask(build_file_name_variables_sql(served, name))
 
     async def edit_source_result(self, result: RawResult, amendment: StatementAdjustment) -> None:
         """Edit the source's `result` of a forwarded query in place, so that it shows the relay's
         binlog file names, variables and replication privilege instead of the source's.
         """
         session, route, sql = self._session, amendment.route, amendment.sql
-        if route in {Route.POSITION, Route.LOG_TABLE, Route.STATUS} and (
-            places := source_answers.find_file_names(result, route, sql)
+        if route in {StatementRoute.POSITION, StatementRoute.LOG_TABLE, StatementRoute.STATUS} and (
+            places := source_answers.find_binlog_names_in_result(result, route, sql)
         ):
             served_name = await self._source.get_file_name_mapper()
-            self._source_names = source_answers.rename_files(places, served_name)
+            self._source_names = source_answers.replace_binlog_names_in_result(places, served_name)
         match route:
-            case Route.POSITION if session.properties.gtid_mode != "ON":
-                source_answers.remove_gtids(result)
-            case Route.STATUS:
+            case StatementRoute.POSITION if session.properties.gtid_mode != "ON":
+                source_answers.clear_executed_gtid_set_column(result)
+            case StatementRoute.STATUS:
                 # Report the TLS version and cipher of the client's connection to the relay, because
                 # Debezium configures its binlog connection from these two status variables.
                 tls = dict(zip(("ssl_version", "ssl_cipher"), session.tls, strict=True))
                 source_answers.replace_variable_values(result, sql, tls)
-            case Route.VARIABLES:
+            case StatementRoute.VARIABLES:
                 variables = session.system_variables
-                own = RELAY_BINLOG_VARIABLES.intersection(variables.names())
+                own = RELAY_BINLOG_VARIABLES.intersection(variables.list_variable_names())
                 values = {name: format_value_for_show(variables.get(name)) for name in own}
                 source_answers.replace_variable_values(
                     result, sql, dict.fromkeys(RELAY_BINLOG_VARIABLES) | values
                 )
-            case Route.GRANTS:
-                source_answers.amend_account(
-                    result, self._source.account, may_replicate=REPLICATION in session.rights
+            case StatementRoute.GRANTS:
+                source_answers.rewrite_account_grants_result(
+                    result,
+                    self._source.source_user_name,
+                    may_replicate=REPLICATION in session.rights,
                 )
-            case Route.SLAVE_STATUS if (await self._source_version()).is_mysql_at_least(8, 4):
+            case StatementRoute.SLAVE_STATUS if (
+                await self._fetch_source_version()
+            ).is_mysql_at_least(8, 4):
                 source_answers.use_slave_status_column_names(result)
 
     async def add_newer_source_files(self, held: ResultSet) -> ResultSet:
@@ -228,7 +235,7 @@ class ForwardedQueryRewriter:
         would consider it purged if its file were not listed.
         """
         try:
-            if not await self._source.is_reachable():
+            if not await self._source.can_reach_source():
                 return held
             at_source = await (await self._source.ensure_connected()).ask("SHOW BINARY LOGS")
             served_name = await self._source.get_file_name_mapper()

@@ -10,18 +10,18 @@ from typing import Final
 
 from kingbus.mysql.answers import encode_query_command
 from kingbus.mysql.commands import (
-    InitDb,
-    Ping,
+    InitDbCommand,
+    PingCommand,
     PrepareStatement,
-    Query,
-    ResetConnection,
+    QueryCommand,
+    ResetConnectionCommand,
     StatisticsCommand,
 )
 from kingbus.mysql.constants import Command
 from kingbus.mysql.errors import MySQLError, not_supported_error, table_filter_denied_error
 from kingbus.mysql.raw_result import RawResult
 from kingbus.mysql.resultset import ResultSet
-from kingbus.mysql.server import Event, ServerConnection
+from kingbus.mysql.server import ProtocolEvent, ServerConnection
 from kingbus.replicas.proxy.log_view import (
     ROUTES_WITH_EDITED_RESULTS,
     ForwardedQueryRewriter,
@@ -30,16 +30,16 @@ from kingbus.replicas.proxy.log_view import (
 from kingbus.replicas.proxy.source_session import COMMANDS_WITHOUT_ANSWER, SourceSession
 from kingbus.sql.prepared import PreparedStatements
 from kingbus.sql.routes import (
-    Route,
     RoutedStatement,
+    StatementRoute,
     choose_statement_route,
-    first_words,
-    may_show_events,
+    first_three_keywords,
+    may_reveal_binlog_events,
 )
 from kingbus.sql.session import Session
-from kingbus.sql.statements import Kill, SetStatement
+from kingbus.sql.statements import KillStatement, SetStatement
 
-_PREPARED_COMMANDS: Final = COMMANDS_WITHOUT_ANSWER | {
+_PREPARED_STATEMENT_COMMANDS: Final = COMMANDS_WITHOUT_ANSWER | {
     Command.STMT_EXECUTE,
     Command.STMT_RESET,
     Command.STMT_FETCH,
@@ -89,46 +89,46 @@ class ClientCommandRouter:
         self._last_id = _LAST_PREPARED_STATEMENT_ID
         self._was_passed = False
 
-    async def handle_command(self, event: Event) -> bytes | None:
+    async def handle_command(self, event: ProtocolEvent) -> bytes | None:
         """Handle one command of a client with query forwarding, by sending it to the source or
         answering it on the relay, and return the bytes to send to the client now.
 
         Return None if the caller must handle the command as for a client without forwarding.
         """
         try:
-            data = await self._dispatch_command(event, self._protocol.take_command_payload())
+            data = await self._dispatch_command(event, self._protocol.pop_last_command_payload())
         except MySQLError as error:
             await self._wait_for_source_answers()
             self._session.warning_notes, self._session.error = (), (error.code, error.message)
-            return self._protocol.send_error(error)
+            return self._protocol.build_error_response(error)
         if data is None:
             await self._wait_for_source_answers()
         return data
 
-    async def _dispatch_command(self, event: Event, command: bytes) -> bytes | None:
+    async def _dispatch_command(self, event: ProtocolEvent, command: bytes) -> bytes | None:
         is_open, code = self.source.link is not None, command[0]
         match event:
-            case Query(sql=sql):
-                return await self._handle_query(sql, command)
+            case QueryCommand(sql=sql):
+                return await self._answer_or_forward_query(sql, command)
             case PrepareStatement(sql=sql):
-                return await self._handle_prepare(sql, command)
-            case ResetConnection():
+                return await self._handle_com_stmt_prepare(sql, command)
+            case ResetConnectionCommand():
                 self._session.reset()
                 self._prepared.clear()
                 self._amendments.clear()
-                self.source.drop_deferred_sets()
+                self.source.drop_deferred_set_statements()
                 return await self._forward_to_source(command) if is_open else None
-            case Ping() if is_open:
+            case PingCommand() if is_open:
                 return await self._forward_to_source(command)
-            case StatisticsCommand() if await self.source.is_reachable():
+            case StatisticsCommand() if await self.source.can_reach_source():
                 return await self._forward_to_source(command)
-            case InitDb(name=name):
+            case InitDbCommand(name=name):
                 self._set_default_database(name)
-        if code in _PREPARED_COMMANDS:
-            return await self._handle_prepared(command)
+        if code in _PREPARED_STATEMENT_COMMANDS:
+            return await self._route_prepared_statement_command(command)
         if code == Command.PROCESS_KILL:
             sql = f"KILL {int.from_bytes(command[_STATEMENT_ID_SLICE], 'little')}"
-            return await self._handle_query(sql, encode_query_command(sql))
+            return await self._answer_or_forward_query(sql, encode_query_command(sql))
         if code == Command.REFRESH and any(flags & _REFRESH_RESET_FLAGS for flags in command[1:2]):
             raise not_supported_error(
                 "resetting the source's log or replication with COM_REFRESH through a relay"
@@ -142,37 +142,37 @@ class ClientCommandRouter:
         self._session.database = ""
 
     async def _route_statement(self, sql: str) -> RoutedStatement:
-        if self._session.has_table_filter and may_show_events(sql):
+        if self._session.has_table_filter and may_reveal_binlog_events(sql):
             raise table_filter_denied_error(
                 "A statement that could show binlog events of other tables"
             )
         routed = choose_statement_route(
             sql, is_server=self._session.is_server, database=self._database
         )
-        if routed.route is Route.SOURCE_NAMES:
-            await self._view.require_source_names()
+        if routed.route is StatementRoute.SOURCE_NAMES:
+            await self._view.check_binlog_names_match_source()
         return routed
 
     def _is_answered_by_relay(self, sql: str, routed: RoutedStatement) -> bool:
         match routed.route, routed.statement:
-            case Route.PREVIOUS, _:
+            case StatementRoute.PREVIOUS, _:
                 return not self._was_passed
-            case Route.KILL, Kill(thread_id=thread_id):
+            case StatementRoute.KILL, KillStatement(thread_id=thread_id):
                 return self._is_greeted(thread_id)
-            case Route.GTID_POSITION, _:
-                return not self._view.mentions_reported_file(sql)
-        return routed.route in {Route.RELAY, Route.FILES}
+            case StatementRoute.GTID_POSITION, _:
+                return not self._view.mentions_last_reported_binlog(sql)
+        return routed.route in {StatementRoute.RELAY, StatementRoute.FILES}
 
-    async def _handle_query(self, sql: str, command: bytes) -> bytes:
+    async def _answer_or_forward_query(self, sql: str, command: bytes) -> bytes:
         routed, source = await self._route_statement(sql), self.source
         if self._is_answered_by_relay(sql, routed):
             return await self._answer_from_relay(sql, routed)
-        if routed.route is Route.BOTH:
+        if routed.route is StatementRoute.BOTH:
             await self._ask_relay(sql)
         command = self._view.rewrite_command(command)
         is_set = isinstance(routed.statement, SetStatement)
-        stands_in = routed.is_answerable_without_source and not await source.is_reachable()
-        if stands_in and (not is_set or source.can_defer_set(command)):
+        stands_in = routed.is_answerable_without_source and not await source.can_reach_source()
+        if stands_in and (not is_set or source.can_defer_set_statement(command)):
             try:
                 data = await self._answer_from_relay(sql, routed)
             except MySQLError:
@@ -184,13 +184,13 @@ class ClientCommandRouter:
                 if is_set:
                     source.defer_set_command(command)
                 return data
-        if first_words(sql)[0] == "USE":
+        if first_three_keywords(sql)[0] == "USE":
             self._set_default_database(sql.rsplit(maxsplit=1)[-1].strip("`;"))
         if routed.route in ROUTES_WITH_EDITED_RESULTS and (
             amendment := self._view.plan_adjustment(sql, routed, command)
         ):
             await self._wait_for_source_answers()
-            return await self._exchange_and_amend(
+            return await self._forward_and_rewrite_result(
                 await self._view.translate_show_syntax(command, routed), amendment
             )
         return await self._forward_to_source(command)
@@ -198,16 +198,18 @@ class ClientCommandRouter:
     async def _forward_to_source(self, command: bytes) -> bytes:
         await self.source.forward_command(command)
         self._was_passed = True
-        return self._protocol.send_nothing()
+        return self._protocol.finish_command_without_response()
 
-    async def _exchange_and_amend(self, command: bytes, amendment: StatementAdjustment) -> bytes:
+    async def _forward_and_rewrite_result(
+        self, command: bytes, amendment: StatementAdjustment
+    ) -> bytes:
         payloads = await (await self.source.ensure_connected()).send_and_read_response(command)
         result = RawResult.decode(payloads, binary=command[0] == Command.STMT_EXECUTE)
         if result is not None:
             await self._view.edit_source_result(result, amendment)
             payloads = result.encode()
         self._was_passed = True
-        return self._protocol.send_payloads(payloads)
+        return self._protocol.build_response_from_payloads(payloads)
 
     async def _wait_for_source_answers(self) -> None:
         await self.source.wait_for_all_responses()
@@ -220,17 +222,21 @@ class ClientCommandRouter:
 
     # The following methods handle prepared statements.
 
-    async def _handle_prepare(self, sql: str, command: bytes) -> bytes:
+    async def _handle_com_stmt_prepare(self, sql: str, command: bytes) -> bytes:
         # Clear the id of the last prepared statement first. If this PREPARE fails, a MariaDB
         # client's "execute the last prepared statement" must not run an earlier statement.
         self._last_id = 0
         routed = await self._route_statement(sql)
-        is_own = self._is_answered_by_relay(sql, routed) and routed.route is not Route.PREVIOUS
-        is_own = is_own or routed.route is Route.BOTH
-        if is_own or (routed.is_answerable_without_source and not await self.source.is_reachable()):
+        is_own = (
+            self._is_answered_by_relay(sql, routed) and routed.route is not StatementRoute.PREVIOUS
+        )
+        is_own = is_own or routed.route is StatementRoute.BOTH
+        if is_own or (
+            routed.is_answerable_without_source and not await self.source.can_reach_source()
+        ):
             await self._wait_for_source_answers()
-            self._last_id = _RELAY_STATEMENT_IDS.start + self._prepared.prepare(sql)
-            return self._protocol.send_prepared(self._last_id)
+            self._last_id = _RELAY_STATEMENT_IDS.start + self._prepared.prepare_statement(sql)
+            return self._protocol.build_prepare_ok_response(self._last_id)
         command = self._view.rewrite_command(command, prepares=True)
         amendment = self._view.plan_adjustment(sql, routed, command)
         if amendment is None:
@@ -240,14 +246,14 @@ class ClientCommandRouter:
         await self._wait_for_source_answers()
         # Set the user variables that the rewritten statement reads before preparing it on the
         # source, because MySQL determines their types at PREPARE.
-        await self._view.set_variables(amendment)
+        await self._view.set_translation_user_variables(amendment)
         command = await self._view.translate_show_syntax(command, routed)
         payloads = await (await self.source.ensure_connected()).send_and_read_response(command)
         self._last_id = int.from_bytes(payloads[0][_STATEMENT_ID_SLICE], "little")
         self._amendments[self._last_id] = amendment
-        return self._protocol.send_payloads(payloads)
+        return self._protocol.build_response_from_payloads(payloads)
 
-    async def _handle_prepared(self, command: bytes) -> bytes:
+    async def _route_prepared_statement_command(self, command: bytes) -> bytes:
         code, number = command[0], int.from_bytes(command[_STATEMENT_ID_SLICE], "little")
         if number == _LAST_PREPARED_STATEMENT_ID:
             number = self._last_id
@@ -255,44 +261,46 @@ class ClientCommandRouter:
                 command[:1] + number.to_bytes(4, "little") + command[_STATEMENT_ID_SLICE.stop :]
             )
         if number in _RELAY_STATEMENT_IDS:
-            return await self._handle_relay_prepared(code, number - _RELAY_STATEMENT_IDS.start)
+            return await self._answer_prepared_command_locally(
+                code, number - _RELAY_STATEMENT_IDS.start
+            )
         if code in COMMANDS_WITHOUT_ANSWER and self.source.link is None:
-            return self._protocol.send_nothing()
+            return self._protocol.finish_command_without_response()
         if code == Command.STMT_CLOSE:
             self._amendments.pop(number, None)
         amendment = self._amendments.get(number)
         if code != Command.STMT_EXECUTE or amendment is None:
             return await self._forward_to_source(command)
         await self._wait_for_source_answers()
-        await self._view.set_variables(amendment)
+        await self._view.set_translation_user_variables(amendment)
         if amendment.route not in ROUTES_WITH_EDITED_RESULTS:
             return await self._forward_to_source(command)
         # Clear the cursor flag of COM_STMT_EXECUTE, so that the source returns all rows at once for
         # the relay to edit. The protocol allows a server to ignore a cursor request.
-        return await self._exchange_and_amend(
+        return await self._forward_and_rewrite_result(
             command[: _STATEMENT_ID_SLICE.stop] + b"\0" + command[_STATEMENT_ID_SLICE.stop + 1 :],
             amendment,
         )
 
-    async def _handle_relay_prepared(self, code: int, number: int) -> bytes:
+    async def _answer_prepared_command_locally(self, code: int, number: int) -> bytes:
         if code == Command.STMT_CLOSE:
             self._prepared.close(number)
         if code in COMMANDS_WITHOUT_ANSWER:
-            return self._protocol.send_nothing()
+            return self._protocol.finish_command_without_response()
         sql = self._prepared.text(number)
         if code == Command.STMT_EXECUTE:
             routed = await self._route_statement(sql)
             # Execute a prepared SET or KILL as a plain query. The reply is an OK packet, which is
             # the same in the text and binary protocols.
-            if isinstance(routed.statement, SetStatement | Kill):
-                return await self._handle_query(sql, encode_query_command(sql))
+            if isinstance(routed.statement, SetStatement | KillStatement):
+                return await self._answer_or_forward_query(sql, encode_query_command(sql))
             return await self._answer_from_relay(sql, routed, binary=True)
         if code == Command.STMT_FETCH:
             raise not_supported_error(
                 "fetching from a cursor for a prepared statement that the relay answers itself"
             )
         await self._wait_for_source_answers()
-        return self._protocol.send_ok()
+        return self._protocol.build_ok_response()
 
     async def _answer_from_relay(
         self, sql: str, routed: RoutedStatement, *, binary: bool = False
@@ -301,15 +309,19 @@ class ClientCommandRouter:
         variables = self._session.system_variables
         # The relay is answering a query that normally goes to the source, so report the source's
         # server_id and server_uuid instead of the relay's own.
-        variables.overridden = self.source.identity() if routed.is_answerable_without_source else {}
+        variables.overridden = (
+            self.source.get_source_uuid_and_server_id()
+            if routed.is_answerable_without_source
+            else {}
+        )
         try:
             result = await self._ask_relay(sql)
         finally:
             variables.overridden = {}
-        if result is not None and routed.route is Route.FILES:
+        if result is not None and routed.route is StatementRoute.FILES:
             result = await self._view.add_newer_source_files(result)
         self._update_status_flags()
         if result is None:
-            return self._protocol.send_ok(warnings=len(self._session.warning_notes))
+            return self._protocol.build_ok_response(warnings=len(self._session.warning_notes))
         charset = self.source.charset or variables.result_charset
-        return self._protocol.send_result_set(result, binary=binary, charset=charset)
+        return self._protocol.build_result_set_response(result, binary=binary, charset=charset)

@@ -9,13 +9,17 @@ from typing import Final
 
 import trio
 
-from kingbus.accounts.users import SourceAccount
+from kingbus.accounts.users import QueryForwardingAccount
 from kingbus.errors import KingbusError
 from kingbus.mysql.errors import MySQLError, source_login_refused_error, source_unavailable_error
 from kingbus.pb.command_pb2 import Sealed, SourceConfig
 from kingbus.security.secrets import Secret
 from kingbus.servers.connection import SourceConnection
-from kingbus.servers.errors import SourceAccountError, SourceLoginError, SourceUnreachableError
+from kingbus.servers.errors import (
+    SourceAccountUnusableError,
+    SourceLoginError,
+    SourceUnreachableError,
+)
 from kingbus.servers.server_info import DEFAULT_SOURCE_TIMEOUT_SECONDS
 from kingbus.servers.statement_link import PassThroughConnection
 from kingbus.servers.wire.driver import ClientSessionOptions
@@ -27,7 +31,7 @@ LOGIN_SECONDS_MAX: Final = 15.0
 `connect-timeout` is configured. It is below the 30 s after which CDC connectors give up without
 showing a reason.
 """
-FROZEN_CHECK_CACHE_SECONDS: Final = 10.0
+HANG_CHECK_CACHE_SECONDS: Final = 10.0
 """How long all sessions reuse the result of the check whether the source has stopped answering
 logins (`is_frozen`).
 """
@@ -65,7 +69,7 @@ def current_source_server(state: RelayState) -> SourceServer | None:
     return SourceServer(session.source_address, session.source_uuid.lower())
 
 
-class SourceAccess:
+class SourceProxyConnector:
     """Opens connections to one replication channel's source server for forwarding clients' queries.
     The methods raise MySQLError.
 
@@ -107,7 +111,7 @@ class SourceAccess:
             )
         return server
 
-    def identity(self) -> dict[str, str | int]:
+    def get_source_uuid_and_server_id(self) -> dict[str, str | int]:
         """Return the `server_uuid` and `server_id` of the source from which the relay last
         replicated, or an empty dictionary if they are unknown.
         """
@@ -126,10 +130,10 @@ class SourceAccess:
             and state.differing.get_divergence(server.uuid) is None
         )
 
-    async def open(
+    async def open_proxy_connection(
         self,
         server: SourceServer,
-        account: SourceAccount,
+        account: QueryForwardingAccount,
         traits: ClientSessionOptions,
         seconds: float = 0,
     ) -> PassThroughConnection:
@@ -148,52 +152,54 @@ class SourceAccess:
                 "the relay replicates with this account, so it must not be used for forwarded "
                 "queries",
             )
-        seconds = seconds or self._login_seconds()
+        seconds = seconds or self._login_timeout_seconds()
         try:
             with trio.move_on_after(seconds):
                 async with self._logins:
                     try:
-                        return await self._log_in(server, config, account, traits)
+                        return await self._log_in_to_source(server, config, account, traits)
                     except SourceUnreachableError:
                         # A login that was cancelled by the timeout fails with the same error as a
                         # closed connection, so raise the cancellation first if there is one.
                         await trio.lowlevel.checkpoint_if_cancelled()
                         raise
-        except (SourceLoginError, SourceAccountError) as error:
+        except (SourceLoginError, SourceAccountUnusableError) as error:
             raise source_login_refused_error(account.user, str(error)) from error
         except KingbusError as error:
             raise source_unavailable_error(str(error)) from error
         raise source_unavailable_error(f"{server.address}: no login within {seconds:.0f} s")
 
-    def _login_seconds(self) -> float:
+    def _login_timeout_seconds(self) -> float:
         config = self._state().source_config
         return (config.connect_timeout if config else 0) or LOGIN_SECONDS_MAX
 
-    async def is_frozen(self, server: SourceServer, account: SourceAccount) -> bool:
+    async def is_frozen(self, server: SourceServer, account: QueryForwardingAccount) -> bool:
         """Return whether the source `server` seems to hang, because a test login gets no reply
         within the timeout. A refused login counts as a reply. The result is cached briefly.
         """
         async with self._probing:
             if trio.current_time() >= self._probed_until:
-                deadline = trio.current_time() + self._login_seconds()
+                deadline = trio.current_time() + self._login_timeout_seconds()
                 with suppress(MySQLError):
-                    (await self.open(server, account, ClientSessionOptions())).close()
+                    (
+                        await self.open_proxy_connection(server, account, ClientSessionOptions())
+                    ).close()
                 self._frozen = server if trio.current_time() >= deadline else None
-                self._probed_until = trio.current_time() + FROZEN_CHECK_CACHE_SECONDS
+                self._probed_until = trio.current_time() + HANG_CHECK_CACHE_SECONDS
             return self._frozen == server
 
-    async def _log_in(
+    async def _log_in_to_source(
         self,
         server: SourceServer,
         config: SourceConfig,
-        account: SourceAccount,
+        account: QueryForwardingAccount,
         traits: ClientSessionOptions,
     ) -> PassThroughConnection:
         seconds = config.connect_timeout or DEFAULT_SOURCE_TIMEOUT_SECONDS
         connection = await SourceConnection.open(
             server.address,
             user=account.user,
-            password=Secret(await self._unseal(account.sealed_password)),
+            password=Secret(await self._unseal(account.encrypted_password)),
             tls=config.tls,
             # Mark the address as trusted for this login, because it comes from the relay's source
             # configuration and not from the client.
@@ -209,8 +215,12 @@ class SourceAccess:
             connection.close()
             raise
 
-    async def kill(
-        self, server: SourceServer, account: SourceAccount, victim: PassThroughConnection, what: str
+    async def kill_forwarded_session(
+        self,
+        server: SourceServer,
+        account: QueryForwardingAccount,
+        victim: PassThroughConnection,
+        what: str,
     ) -> None:
         """Log in to the source, and stop the forwarded session `victim` with KILL QUERY or KILL
         CONNECTION, as `what` says.
@@ -218,7 +228,7 @@ class SourceAccess:
         Nothing is killed if the source has restarted since that session began, because its thread
         id may have been reused.
         """
-        link = await self.open(server, account, ClientSessionOptions())
+        link = await self.open_proxy_connection(server, account, ClientSessionOptions())
         try:
             age = trio.current_time() - victim.opened_at
             uptime = await link.ask("SHOW GLOBAL STATUS LIKE 'Uptime'")

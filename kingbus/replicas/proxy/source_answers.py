@@ -7,18 +7,18 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from kingbus.mysql.messages import decode_utf8_lossy
-from kingbus.mysql.raw_result import RawResult, Row
-from kingbus.mysql.resultset import ResultSet, Value
-from kingbus.sql.replica_status import legacy_column_name
-from kingbus.sql.routes import Route
+from kingbus.mysql.raw_result import RawResult, RawRow
+from kingbus.mysql.resultset import CellValue, ResultSet
+from kingbus.sql.replica_status import master_slave_column_name
+from kingbus.sql.routes import StatementRoute
 
 _BINLOG_NAME_IN_JSON_PATTERN: Final = re.compile(rb'"binary_log_file": ?"(?:\./)?([^"]{1,512}+)"')
 _BINLOG_NAME_PATTERN: Final = re.compile(rb'"?(?:\./)?((?![\d.-]++"?$)[^"\s]{1,512}\.\d{6,}+)"?')
 """Matches a binlog file name such as `binlog.000001`, but not a decimal number such as
 `1.000001`.
 """
-_NAME_BYTES_MAX: Final = 512
-_GTID_SET_COLUMN: Final = 4
+_BINLOG_NAME_BYTES_MAX: Final = 512
+_EXECUTED_GTID_SET_COLUMN_INDEX: Final = 4
 """The index of the Executed_Gtid_Set column of SHOW BINARY LOG STATUS."""
 
 _PASSWORD_HASH_PATTERN: Final = re.compile(
@@ -27,26 +27,28 @@ _PASSWORD_HASH_PATTERN: Final = re.compile(
 _IDENTIFIED_CLAUSE_PATTERN: Final = re.compile(
     rb" IDENTIFIED .*?(?= REQUIRE | WITH GRANT | WITH MAX_|$)"
 )
-_GLOBAL_GRANT: Final = re.compile(rb"GRANT ([^`]+?) ON \*\.\* TO ")
+_GLOBAL_GRANT_PATTERN: Final = re.compile(rb"GRANT ([^`]+?) ON \*\.\* TO ")
 _REPLICATION_PRIVILEGE: Final = b"REPLICATION SLAVE"
-_PRIVILEGES_BEFORE_REPLICATION: Final = re.compile(
+_PRIVILEGES_LISTED_FIRST_PATTERN: Final = re.compile(
     rb"SELECT|INSERT|UPDATE|DELETE|CREATE|DROP|RELOAD|SHUTDOWN|PROCESS|FILE|REFERENCES|INDEX|ALTER"
     rb"|SHOW DATABASES|SUPER|CREATE TEMPORARY TABLES|LOCK TABLES|EXECUTE"
 )
 
-FileNameLocation = tuple[Row, int, slice]
+FileNameLocation = tuple[RawRow, int, slice]
 """The location of a binlog file name in a query result: the row, the column index, and the slice of
 that cell's bytes.
 """
 
 
-def find_file_names(result: RawResult, route: Route, sql: str) -> list[FileNameLocation]:
+def find_binlog_names_in_result(
+    result: RawResult, route: StatementRoute, sql: str
+) -> list[FileNameLocation]:
     """Find the binlog file names in the source's result of a forwarded query, such as SHOW MASTER
     STATUS, so that they can be replaced with the relay's names.
     """
-    if route is Route.POSITION:
+    if route is StatementRoute.POSITION:
         cells = [(row, 0) for row in result.rows]
-    elif route is Route.STATUS:
+    elif route is StatementRoute.STATUS:
         cells = _find_variable_cells(result, sql, "binlog_snapshot_file")
     else:
         texts = [at for at, column in enumerate(result.columns) if not column.binary_value_width]
@@ -56,13 +58,13 @@ def find_file_names(result: RawResult, route: Route, sql: str) -> list[FileNameL
         value = row[at] or b""
         found = _BINLOG_NAME_IN_JSON_PATTERN.search(value)
         if found is None and "relay_log_file" not in sql:
-            found = _BINLOG_NAME_PATTERN.fullmatch(value[:_NAME_BYTES_MAX])
+            found = _BINLOG_NAME_PATTERN.fullmatch(value[:_BINLOG_NAME_BYTES_MAX])
         if found is not None:
             places.append((row, at, slice(*found.span(1))))
     return places
 
 
-def rename_files(
+def replace_binlog_names_in_result(
     places: Sequence[FileNameLocation], served_name: Callable[[str], str]
 ) -> dict[str, str]:
     """Replace the source's binlog file names at `places` in a query result with the names under
@@ -78,14 +80,14 @@ def rename_files(
     return names
 
 
-def remove_gtids(status: RawResult) -> None:
+def clear_executed_gtid_set_column(status: RawResult) -> None:
     """Empty the Executed_Gtid_Set column in the source's SHOW BINARY LOG STATUS result. This is for
     a relay that replicates by file and position.
 
     Flink CDC would otherwise compare positions by a GTID set that never advances.
     """
     for row in status.rows:
-        row[_GTID_SET_COLUMN:] = [b"" for _ in row[_GTID_SET_COLUMN:]]
+        row[_EXECUTED_GTID_SET_COLUMN_INDEX:] = [b"" for _ in row[_EXECUTED_GTID_SET_COLUMN_INDEX:]]
 
 
 def replace_variable_values(result: RawResult, sql: str, values: Mapping[str, str | None]) -> None:
@@ -100,7 +102,7 @@ def replace_variable_values(result: RawResult, sql: str, values: Mapping[str, st
                 row[at] = value.encode()
 
 
-def _find_variable_cells(result: RawResult, sql: str, name: str) -> list[tuple[Row, int]]:
+def _find_variable_cells(result: RawResult, sql: str, name: str) -> list[tuple[RawRow, int]]:
     """Return the row and column index of each cell that holds the value of the variable `name` in a
     result of SHOW VARIABLES, SHOW STATUS or a similar query.
 
@@ -123,7 +125,7 @@ def _find_variable_cells(result: RawResult, sql: str, name: str) -> list[tuple[R
     return [(result.rows[0], values)] if is_asked else []
 
 
-def amend_account(result: RawResult, account: str, *, may_replicate: bool) -> None:
+def rewrite_account_grants_result(result: RawResult, account: str, *, may_replicate: bool) -> None:
     """Edit the source's result of SHOW GRANTS or SHOW CREATE USER in place, where it describes the
     `account` under which the client's queries are forwarded.
 
@@ -145,7 +147,7 @@ def amend_account(result: RawResult, account: str, *, may_replicate: bool) -> No
             row[0] = _PASSWORD_HASH_PATTERN.sub(rb"\1 '<secret>'", line)
             continue
         line = _IDENTIFIED_CLAUSE_PATTERN.sub(b"", line)
-        if is_first and (found := _GLOBAL_GRANT.match(line)):
+        if is_first and (found := _GLOBAL_GRANT_PATTERN.match(line)):
             privileges = _rewrite_privilege_list(found[1], may_replicate=may_replicate)
             line, is_first = line[: found.start(1)] + privileges + line[found.end(1) :], False
         row[0] = line
@@ -159,7 +161,7 @@ def _rewrite_privilege_list(granted: bytes, *, may_replicate: bool) -> bytes:
     ]
     if may_replicate:
         names.insert(
-            sum(1 for name in names if _PRIVILEGES_BEFORE_REPLICATION.fullmatch(name)),
+            sum(1 for name in names if _PRIVILEGES_LISTED_FIRST_PATTERN.fullmatch(name)),
             _REPLICATION_PRIVILEGE,
         )
     return b", ".join(names) or b"USAGE"
@@ -168,7 +170,7 @@ def _rewrite_privilege_list(granted: bytes, *, may_replicate: bool) -> bytes:
 def use_slave_status_column_names(status: RawResult) -> None:
     """Rename the columns of SHOW REPLICA STATUS to those of SHOW SLAVE STATUS."""
     for column in status.columns:
-        column.rename(legacy_column_name(column.label))
+        column.set_label(master_slave_column_name(column.label))
 
 
 def append_newer_source_files(
@@ -178,7 +180,7 @@ def append_newer_source_files(
     source's result `at_source` and limited to the columns that the source shows.
     """
     newest = held.rows[-1][0] if held.rows else None
-    later: list[Sequence[Value]] = []
+    later: list[Sequence[CellValue]] = []
     for name, size, *_ in reversed(at_source.rows):
         later.append([served_name(str(name)), int(str(size)), "No"])
         if later[-1][0] == newest:

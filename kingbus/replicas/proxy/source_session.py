@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from kingbus.accounts.users import SourceAccount
+from kingbus.accounts.users import QueryForwardingAccount
 from kingbus.errors import KingbusError
 from kingbus.mysql.constants import Command
 from kingbus.mysql.errors import MySQLError, source_session_ended_error
@@ -21,8 +21,8 @@ from kingbus.mysql.result_charsets import Charset
 from kingbus.replicas.connections import SLEEP, Connection
 from kingbus.replicas.proxy.answer_copy import SourceResponseCopier
 from kingbus.replicas.proxy.source_access import (
-    FROZEN_CHECK_CACHE_SECONDS,
-    SourceAccess,
+    HANG_CHECK_CACHE_SECONDS,
+    SourceProxyConnector,
     SourceServer,
 )
 from kingbus.replicas.wire.streams import Stream
@@ -30,14 +30,14 @@ from kingbus.servers.errors import SourceUnreachableError
 from kingbus.servers.statement_link import PassThroughConnection, set_short_keepalive
 from kingbus.servers.wire.driver import ClientSessionOptions
 
-_WATCH_INTERVAL_SECONDS: Final = 1.0
+_DISCONNECT_CHECK_SECONDS: Final = 1.0
 _KILL_SECONDS_MAX: Final = 2.0
-_BRIEF_LOGIN_SECONDS: Final = 2.0
+_OPTIONAL_LOGIN_TIMEOUT_SECONDS: Final = 2.0
 """The time limit in seconds for logging in to the source to forward a statement that the relay
 could also answer itself. It is short because the CDC tool Maxwell gives up unless its binlog stream
 starts within 3 s.
 """
-_PENDING_SETS_BYTES_MAX: Final = 16 << 10
+_DEFERRED_SET_COMMANDS_BYTES_MAX: Final = 16 << 10
 _POLL_HANGUP_FLAG: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
 COMMANDS_WITHOUT_ANSWER: Final = frozenset({Command.STMT_CLOSE, Command.STMT_SEND_LONG_DATA})
 
@@ -53,8 +53,8 @@ class SourceSession:
 
     def __init__(
         self,
-        access: SourceAccess,
-        account: Callable[[], SourceAccount],
+        access: SourceProxyConnector,
+        account: Callable[[], QueryForwardingAccount],
         connection: Connection,
         *,
         traits: ClientSessionOptions,
@@ -82,14 +82,14 @@ class SourceSession:
         """
 
     @property
-    def is_copying(self) -> bool:
+    def is_copying_responses(self) -> bool:
         """Whether a background task is currently copying the source's responses to the client whose
         queries are forwarded.
         """
         return self._copy is not None
 
     @property
-    def is_busy(self) -> bool:
+    def is_source_still_answering(self) -> bool:
         """Whether the source seems to be still answering a forwarded command."""
         return self._copy is not None and not self._copy.is_idle
 
@@ -114,7 +114,7 @@ class SourceSession:
                 self._nursery.cancel_scope.cancel()
         finally:
             self._connection.kill_source_query = None
-            await self._close()
+            await self._close_source_connection()
         if isinstance(self._failure, SourceUnreachableError):
             raise source_session_ended_error(str(self._failure))
         if self._failure is not None:
@@ -130,12 +130,12 @@ class SourceSession:
             self._nursery.cancel_scope.cancel()
             return None
 
-    async def _close(self) -> None:
+    async def _close_source_connection(self) -> None:
         if self.link is None:
             return
-        is_idle = not (self.is_busy or self.link.is_asking)
+        is_idle = not (self.is_source_still_answering or self.link.is_asking)
         self.link.close(is_idle=is_idle)
-        if not self.is_busy:
+        if not self.is_source_still_answering:
             self._copy = None
         if not is_idle:
             # Also KILL the session on the source. A running statement that sends nothing would not
@@ -151,15 +151,15 @@ class SourceSession:
     async def _send_kill_to_source(self, what: str) -> None:
         assert self._server is not None
         assert self.link is not None
-        await self._access.kill(self._server, self._account(), self.link, what)
+        await self._access.kill_forwarded_session(self._server, self._account(), self.link, what)
 
-    def can_defer_set(self, setting: bytes) -> bool:
+    def can_defer_set_statement(self, setting: bytes) -> bool:
         """Return whether this SET command can be kept for later instead of being forwarded now.
         That requires that the client has no session on the source yet, and that the kept commands
         stay within their size limit.
         """
         size = sum(map(len, self._settings)) + len(setting)
-        return self.link is None and size <= _PENDING_SETS_BYTES_MAX
+        return self.link is None and size <= _DEFERRED_SET_COMMANDS_BYTES_MAX
 
     def defer_set_command(self, setting: bytes) -> None:
         """Keep a client's SET command, to be executed on the source as soon as a session is opened
@@ -167,32 +167,32 @@ class SourceSession:
         """
         self._settings.append(setting)
 
-    def drop_deferred_sets(self) -> None:
+    def drop_deferred_set_statements(self) -> None:
         """Discard the SET commands that were kept for the client's future session on the source,
         because the client has sent COM_RESET_CONNECTION.
         """
         self._settings.clear()
 
     @property
-    def account(self) -> str:
+    def source_user_name(self) -> str:
         """The user name under which the client's forwarded queries run on the source server."""
         return self._account().user
 
-    def identity(self) -> dict[str, str | int]:
+    def get_source_uuid_and_server_id(self) -> dict[str, str | int]:
         """Return the `server_uuid` and `server_id` of the source from which the relay last
         replicated, or an empty dictionary if they are unknown.
         """
-        return self._access.identity()
+        return self._access.get_source_uuid_and_server_id()
 
-    async def is_reachable(self) -> bool:
+    async def can_reach_source(self) -> bool:
         """Return whether the client's queries can be forwarded to the source. If the client has no
         session there yet, try to log in with a short timeout, unless a recent attempt failed.
         """
         if self.link is None and trio.current_time() >= self._next_try_at:
             try:
-                opened = await self._open(_BRIEF_LOGIN_SECONDS)
+                opened = await self._open(_OPTIONAL_LOGIN_TIMEOUT_SECONDS)
             except MySQLError:
-                self._next_try_at = trio.current_time() + FROZEN_CHECK_CACHE_SECONDS
+                self._next_try_at = trio.current_time() + HANG_CHECK_CACHE_SECONDS
             else:
                 await self._start_session(*opened)
         return self.link is not None
@@ -207,7 +207,9 @@ class SourceSession:
 
     async def _open(self, seconds: float = 0) -> tuple[SourceServer, PassThroughConnection]:
         server = self._access.require_current_source()
-        return server, await self._access.open(server, self._account(), self._traits, seconds)
+        return server, await self._access.open_proxy_connection(
+            server, self._account(), self._traits, seconds
+        )
 
     async def _start_session(self, server: SourceServer, link: PassThroughConnection) -> None:
         try:
@@ -219,7 +221,7 @@ class SourceSession:
         set_short_keepalive(self._socket)
         assert self._nursery is not None
         self._nursery.start_soon(self._run_and_record_failure, self._watch_for_disconnect)
-        self._nursery.start_soon(self._run_and_record_failure, self._watch_for_frozen_source)
+        self._nursery.start_soon(self._run_and_record_failure, self._watch_for_unresponsive_source)
 
     async def _replay_session_settings(self, link: PassThroughConnection) -> None:
         # Turn autocommit on in the new session on the source, whatever the source's default,
@@ -253,7 +255,7 @@ class SourceSession:
         poll = select.poll()
         poll.register(self._socket.fileno(), _POLL_HANGUP_FLAG)
         while True:
-            with trio.move_on_after(_WATCH_INTERVAL_SECONDS):
+            with trio.move_on_after(_DISCONNECT_CHECK_SECONDS):
                 await self._access.changed().wait()
             self._check_source_unchanged()
             if self._copy is not None or self._connection.command == SLEEP:
@@ -264,7 +266,7 @@ class SourceSession:
             if poll.poll(0):
                 raise trio.BrokenResourceError("the client has closed its connection to the relay")
 
-    async def _watch_for_frozen_source(self) -> None:
+    async def _watch_for_unresponsive_source(self) -> None:
         """Raise SourceUnreachableError if the source hangs while it runs a client's forwarded
         statement.
 
@@ -276,16 +278,20 @@ class SourceSession:
         assert server is not None
 
         def is_overdue() -> bool:
-            return self.is_busy and link.silent_seconds >= FROZEN_CHECK_CACHE_SECONDS
+            return (
+                self.is_source_still_answering
+                and link.seconds_waiting_for_source >= HANG_CHECK_CACHE_SECONDS
+            )
 
         while True:
-            await trio.sleep(_WATCH_INTERVAL_SECONDS)
+            await trio.sleep(_DISCONNECT_CHECK_SECONDS)
             is_frozen = is_overdue() and await self._access.is_frozen(server, self._account())
             # Check again that the source is still silent, because its response to the forwarded
             # statement may have arrived during the test login.
             if is_frozen and is_overdue():
                 raise SourceUnreachableError(
-                    f"{server.address} has sent nothing for {link.silent_seconds:.0f} s, "
+                    f"{server.address} has sent nothing for "
+                    f"{link.seconds_waiting_for_source:.0f} s, "
                     "and does not answer a new login"
                 )
 
@@ -294,16 +300,18 @@ class SourceSession:
         copies the source's response to the client.
         """
         if self._copy is not None and command[0] not in COMMANDS_WITHOUT_ANSWER:
-            self._copy.expect_answer()
+            self._copy.record_response_expected()
         link = await self.ensure_connected()
         if self._copy is None and command[0] not in COMMANDS_WITHOUT_ANSWER:
-            self._copy = SourceResponseCopier(link, self._client, self._mark_idle)
-            self._copy.expect_answer()
+            self._copy = SourceResponseCopier(
+                link, self._client, self._set_processlist_command_sleep
+            )
+            self._copy.record_response_expected()
             assert self._nursery is not None
             self._nursery.start_soon(self._run_and_record_failure, self._copy.run)
         await link.send(command)
 
-    def _mark_idle(self) -> None:
+    def _set_processlist_command_sleep(self) -> None:
         self._connection.set_current_command(SLEEP, now=self._session.clock())
 
     async def stop_copying_before_dump(self) -> None:
@@ -312,7 +320,7 @@ class SourceSession:
         pending.
         """
         if self._copy is not None and self._copy.is_idle:
-            with trio.move_on_after(_WATCH_INTERVAL_SECONDS):
+            with trio.move_on_after(_DISCONNECT_CHECK_SECONDS):
                 await self.wait_for_all_responses()
             if self.can_send_error:
                 self._copy = None

@@ -10,12 +10,16 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from typing import Final
 
-from kingbus.mysql.errors import MySQLError, work_limit_exceeded_error
-from kingbus.mysql.resultset import Value
-from kingbus.sql.routes import RELAY_BINLOG_VARIABLES, first_words
+from kingbus.mysql.errors import MySQLError, evaluation_step_limit_error
+from kingbus.mysql.resultset import CellValue
+from kingbus.sql.routes import RELAY_BINLOG_VARIABLES, first_three_keywords
 from kingbus.sql.tokens import STATEMENT_CHARS_MAX, Token, TokenKind, tokenize_sql
 
-_REWRITE_KEYWORDS: Final = (*RELAY_BINLOG_VARIABLES, "user_privileges", "binlog_gtid_pos")
+_KEYWORDS_TRIGGERING_REWRITE: Final = (
+    *RELAY_BINLOG_VARIABLES,
+    "user_privileges",
+    "binlog_gtid_pos",
+)
 _STATEMENT_EDITS_MAX: Final = 32
 """The maximum number of variable references and file names that are replaced in one query forwarded
 to the source. The limit exists because each replacement may insert a long GTID set.
@@ -29,7 +33,7 @@ values for ever.
 FILE_NAME_PARAMETER_SQL: Final = "REPLACE(CONCAT(@kingbus_mark, ?), @kingbus_served, @kingbus_file)"
 """The SQL that replaces the `?` file name argument of BINLOG_GTID_POS in a prepared statement
 forwarded to the source. It converts the relay's binlog file name to the source's, using variables
-from `build_set_file_variables`.
+from `build_file_name_variables_sql`.
 """
 _USER_PRIVILEGES_SUBQUERY: Final = (
     "(SELECT GRANTEE, TABLE_CATALOG, PRIVILEGE_TYPE, IS_GRANTABLE"
@@ -90,8 +94,8 @@ def rewrite_statement_for_source(
         return text
     # Decode with surrogateescape, so that bytes that are not UTF-8 survive the rewrite unchanged.
     sql = text.decode(errors="surrogateescape")
-    if first_words(sql)[0] not in _REWRITABLE_VERBS or not any(
-        map(sql.lower().__contains__, _REWRITE_KEYWORDS)
+    if first_three_keywords(sql)[0] not in _REWRITABLE_VERBS or not any(
+        map(sql.lower().__contains__, _KEYWORDS_TRIGGERING_REWRITE)
     ):
         return text
     try:
@@ -99,25 +103,25 @@ def rewrite_statement_for_source(
     except MySQLError:
         return text
     found = chain(
-        _variable_edits(tokens, variable),
-        _file_name_edits(tokens, source_names),
-        _privilege_edits(tokens) if may_replicate else (),
+        _iter_binlog_variable_edits(tokens, variable),
+        _iter_binlog_file_name_edits(tokens, source_names),
+        _iter_user_privileges_edits(tokens) if may_replicate else (),
     )
     edits = list(islice(found, _STATEMENT_EDITS_MAX + 1))
     if len(edits) > _STATEMENT_EDITS_MAX:
-        raise work_limit_exceeded_error(
+        raise evaluation_step_limit_error(
             "references to the relay's binlog variables or file names in one statement",
             _STATEMENT_EDITS_MAX,
         )
     parts: list[str] = []
     done = 0
-    for start, end, replacement in sorted([*edits, *_alias_edits(sql, tokens, edits)]):
+    for start, end, replacement in sorted([*edits, *_iter_column_alias_edits(sql, tokens, edits)]):
         parts += (sql[done:start], replacement)
         done = end
     return " ".join((*parts, sql[done:])).encode(errors="surrogateescape")
 
 
-def format_sql_constant(value: Value, charset: str = "ascii") -> str:
+def format_sql_constant(value: CellValue, charset: str = "ascii") -> str:
     """Format a value as SQL that means the same in every sql_mode and character set."""
     if not isinstance(value, str):
         return "NULL" if value is None else str(value)
@@ -129,7 +133,7 @@ def format_sql_constant(value: Value, charset: str = "ascii") -> str:
     return f"_utf8mb4 X'{value.encode().hex()}'"
 
 
-def build_set_file_variables(served: str, name: str) -> str:
+def build_file_name_variables_sql(served: str, name: str) -> str:
     """Build a SET statement that lets the source translate a binlog file name in a prepared
     statement's parameter, from the relay's name `served` to the source's `name`.
     `FILE_NAME_PARAMETER_SQL` reads the variables that are set.
@@ -144,10 +148,10 @@ def build_set_file_variables(served: str, name: str) -> str:
     )
 
 
-def _variable_edits(
+def _iter_binlog_variable_edits(
     tokens: Sequence[Token], variable: Callable[[str], str | None]
 ) -> Iterator[_TextReplacement]:
-    is_set = tokens[0].is_word("SET")
+    is_set = tokens[0].is_any_keyword("SET")
     for at, token in enumerate(tokens):
         if token.kind is not TokenKind.SYSTEM_VARIABLE or token.text not in RELAY_BINLOG_VARIABLES:
             continue
@@ -159,11 +163,11 @@ def _variable_edits(
             yield token.start, token.end, value
 
 
-def _file_name_edits(
+def _iter_binlog_file_name_edits(
     tokens: Sequence[Token], source_names: Mapping[str, str]
 ) -> Iterator[_TextReplacement]:
     for function, file in zip(tokens, tokens[2:], strict=False):
-        if not function.is_word("BINLOG_GTID_POS"):
+        if not function.is_any_keyword("BINLOG_GTID_POS"):
             continue
         if file.kind is TokenKind.OPERATOR and file.text == "?":
             yield file.start, file.end, FILE_NAME_PARAMETER_SQL
@@ -171,12 +175,14 @@ def _file_name_edits(
             yield file.start, file.end, format_sql_constant(name)
 
 
-def _privilege_edits(tokens: Sequence[Token]) -> Iterator[_TextReplacement]:
+def _iter_user_privileges_edits(tokens: Sequence[Token]) -> Iterator[_TextReplacement]:
     for schema, dot, table, after in zip(tokens, tokens[1:], tokens[2:], tokens[3:], strict=False):
         name = (schema.text + dot.text + table.text).lower()
         if name == "information_schema.user_privileges" and after.text != ".":
             is_named = after.kind in {TokenKind.WORD, TokenKind.QUOTED}
-            is_named = is_named and not after.is_word(*_SELECT_CLAUSE_KEYWORDS, *_JOIN_KEYWORDS)
+            is_named = is_named and not after.is_any_keyword(
+                *_SELECT_CLAUSE_KEYWORDS, *_JOIN_KEYWORDS
+            )
             yield (
                 schema.start,
                 table.end,
@@ -184,20 +190,20 @@ def _privilege_edits(tokens: Sequence[Token]) -> Iterator[_TextReplacement]:
             )
 
 
-def _alias_edits(
+def _iter_column_alias_edits(
     sql: str, tokens: Sequence[Token], edits: Sequence[_TextReplacement]
 ) -> Iterator[_TextReplacement]:
     """Yield a text edit that adds `AS <original text>` to each SELECT column that `edits` changes
     and that has no alias. MySQL names such a column after its expression, so the client would
     otherwise see a different name.
     """
-    for first, last in _select_column_ranges(tokens):
+    for first, last in _iter_select_item_token_ranges(tokens):
         start, end = tokens[first].start, tokens[last].end
         if any(start <= at < end for at, _, _ in edits) and not _is_column_alias(tokens, last):
             yield end, end, "AS `{}`".format(sql[start:end][:255].replace("`", "``"))
 
 
-def _select_column_ranges(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
+def _iter_select_item_token_ranges(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
     """Yield the indexes of the first and last token of each expression in the select lists of a
     tokenized statement, including subqueries.
     """
@@ -206,7 +212,7 @@ def _select_column_ranges(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
     starts: list[int | None] = [None]
     for at, token in enumerate(tokens):
         operator = token.text if token.kind is TokenKind.OPERATOR else ""
-        is_clause = token.is_word(*_SELECT_CLAUSE_KEYWORDS) and tokens[at - 1].text != "."
+        is_clause = token.is_any_keyword(*_SELECT_CLAUSE_KEYWORDS) and tokens[at - 1].text != "."
         is_end = is_clause or operator in {",", ")", ";"} or token.kind is TokenKind.END
         if is_end and (start := starts[-1]) is not None:
             yield start, at - 1
@@ -215,7 +221,7 @@ def _select_column_ranges(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
             starts.append(None)
         elif operator == ")" and len(starts) > 1:
             starts.pop()
-        elif token.is_word("SELECT") or (
+        elif token.is_any_keyword("SELECT") or (
             starts[-1] == at
             and token.kind is TokenKind.WORD
             and _SELECT_MODIFIER_PATTERN.fullmatch(token.text)
@@ -228,7 +234,9 @@ def _is_column_alias(tokens: Sequence[Token], at: int) -> bool:
     alias, as in `expr AS name` or `expr name`.
     """
     last, before = tokens[at], tokens[at - 1]
-    if last.kind not in {TokenKind.WORD, TokenKind.QUOTED, TokenKind.STRING} or last.is_word("END"):
+    if last.kind not in {TokenKind.WORD, TokenKind.QUOTED, TokenKind.STRING} or last.is_any_keyword(
+        "END"
+    ):
         return False
     if before.kind is TokenKind.OPERATOR:
         return before.text == ")"

@@ -15,34 +15,34 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 import trio
 
 from kingbus import metrics
-from kingbus.accounts.users import FailedLogins, ServerUser, UserDirectory
+from kingbus.accounts.users import FailedLoginThrottle, RelayUserAccount, UserDirectory
 from kingbus.inputs.addresses import Address
 from kingbus.log import get_logger
 from kingbus.mysql import auth
-from kingbus.mysql.errors import MySQLError, too_many_connections
-from kingbus.mysql.messages import encode_err
-from kingbus.mysql.packet import encode_payload
+from kingbus.mysql.errors import MySQLError, too_many_connections_error
+from kingbus.mysql.messages import encode_err_packet
+from kingbus.mysql.packet import frame_payload_as_packets
 from kingbus.net.connection_limits import (
     ConnectionLimiter,
     ConnectionSlot,
-    SharedLimits,
+    CrossPortConnectionLimits,
     close_write_side_and_drain,
 )
 from kingbus.net.open_files import REPLICA_CONNECTIONS_MAX, PortConnectionLimits
 from kingbus.net.sockets import ListenError, open_listeners
-from kingbus.problems import Problem
-from kingbus.replicas.attempts import AttachAttempts
+from kingbus.problems import HealthProblem
+from kingbus.replicas.attempts import ReplicaConnectionAttempts
 from kingbus.replicas.connections import Connection, ConnectionRegistry, ReplicaStatus
-from kingbus.replicas.proxy.source_access import SourceAccess
-from kingbus.replicas.server.client import Client
-from kingbus.replicas.server.client_wire import FINAL_PACKET_SECONDS_MAX
+from kingbus.replicas.proxy.source_access import SourceProxyConnector
+from kingbus.replicas.server.client import MySQLClientHandler
+from kingbus.replicas.server.client_wire import FINAL_PACKET_SEND_SECONDS_MAX
 from kingbus.replicas.server.context import BinlogDumpRunner
 from kingbus.replicas.server.session_rights import error_if_dump_not_allowed
 from kingbus.retention.departures import ReplicaDisconnect
-from kingbus.security.revocations import Revocations
+from kingbus.security.revocations import RevokedClientCertificates
 from kingbus.sql.queries import ServerProperties
 
-THREAD_ID_BITS = 26
+THREAD_ID_BITS_PER_CHANNEL = 26
 """Each replication channel has its own range of MySQL thread ids with this many bits, because a
 connection keeps its id when the login moves it to the user's channel. If the id is in use there
 anyway, that login is refused.
@@ -67,18 +67,18 @@ _HIGH_THREAD_ID_OFFSET = 1 << 30
 _log = get_logger("binlog_server")
 
 
-def first_thread_id(channel: int) -> int:
+def first_thread_id_of_channel(channel: int) -> int:
     """Return the start of the range of MySQL thread ids for the replication channel with this
     number.
 
     Only the default channel (0) needs an exclusive range, because its connections may move to other
     channels at login. Other channels may share a range.
     """
-    ranges = 1 << (32 - THREAD_ID_BITS)
-    return (1 + (channel - 1) % (ranges - 1) if channel else 0) << THREAD_ID_BITS
+    ranges = 1 << (32 - THREAD_ID_BITS_PER_CHANNEL)
+    return (1 + (channel - 1) % (ranges - 1) if channel else 0) << THREAD_ID_BITS_PER_CHANNEL
 
 
-class ChannelLimiters:
+class ChannelConnectionLimiters:
     """The limits on MySQL client connections for all replication channels of a node.
 
     The default channel has one limit and all other channels share a second, so that neither group
@@ -87,7 +87,7 @@ class ChannelLimiters:
     """
 
     def __init__(self, limits: PortConnectionLimits) -> None:
-        shared = SharedLimits(limits.all_replicas)
+        shared = CrossPortConnectionLimits(limits.all_channels_replica_limits)
         self._default = ConnectionLimiter("replicas", limits.replicas, shared)
         self._named = ConnectionLimiter("replicas", limits.replicas, shared)
 
@@ -126,7 +126,7 @@ class BinlogServer:
         knows_accounts: Callable[[], Awaitable[bool]] | None = None,
         gone: Callable[[], MySQLError | None] = lambda: None,
         tell_members: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
-        source_access: SourceAccess | None = None,
+        source_access: SourceProxyConnector | None = None,
     ) -> None:
         """Set up the MySQL listener for the replication channel number `channel`, without opening a
         socket yet. `properties` and `dumper` must belong to that channel.
@@ -180,12 +180,12 @@ class BinlogServer:
             else limiter
         )
         self.users = UserDirectory()
-        self.revoked = Revocations()
+        self.revoked = RevokedClientCertificates()
         """The revoked client TLS certificates, with which logins are refused."""
-        self.failed_logins = FailedLogins()
-        self.replica_attach_attempts = AttachAttempts()
+        self.failed_logins = FailedLoginThrottle()
+        self.replica_attach_attempts = ReplicaConnectionAttempts()
         self.connections = ConnectionRegistry(
-            properties, clock=clock, first_thread_id=first_thread_id(channel)
+            properties, clock=clock, first_thread_id=first_thread_id_of_channel(channel)
         )
         self.semi_sync = metrics.SemiSyncMetrics(properties.channel_name)
         self.password_limiter = trio.CapacityLimiter(PARALLEL_PASSWORD_CHECKS_MAX)
@@ -207,7 +207,7 @@ class BinlogServer:
                 try:
                     await trio.sleep_forever()
                 finally:
-                    self._end_connections()
+                    self._close_client_connections()
         finally:
             self._nursery = self._listening = self._address = None
             self._begun = trio.Event()
@@ -224,7 +224,7 @@ class BinlogServer:
         """
         return self._address
 
-    def problems(self) -> Iterator[Problem]:
+    def problems(self) -> Iterator[HealthProblem]:
         """Return the problems to report to an operator about this listener's limits on MySQL client
         connections.
         """
@@ -252,7 +252,7 @@ class BinlogServer:
             listeners = await open_listeners(address)
             if self._listening is not None:
                 self._listening.cancel()
-            self._listening = await self._nursery.start(self._listen, listeners)
+            self._listening = await self._nursery.start(self._accept_connections, listeners)
             port = listeners[0].socket.getsockname()[1]
             self._address = Address(host=address.host, port=port)
             _log.info("listening for replicas", address=str(self._address))
@@ -265,11 +265,11 @@ class BinlogServer:
                 self._listening.cancel()
                 self._listening = self._address = None
                 _log.info("no longer listening for replicas")
-            self._end_connections()
-            with trio.move_on_after(2 * FINAL_PACKET_SECONDS_MAX):
-                await self.connections.wait_empty()
+            self._close_client_connections()
+            with trio.move_on_after(2 * FINAL_PACKET_SEND_SECONDS_MAX):
+                await self.connections.wait_until_all_closed()
 
-    async def _listen(
+    async def _accept_connections(
         self,
         listeners: list[trio.SocketListener],
         *,
@@ -285,7 +285,7 @@ class BinlogServer:
                 nursery=self._nursery,
             )
 
-    def _end_connections(self) -> None:
+    def _close_client_connections(self) -> None:
         is_gone = self.gone() is not None
         if is_gone:
             self._end_unauthorized_dumps()
@@ -313,7 +313,7 @@ class BinlogServer:
         is_asking = self.users.need_certificates and self.asking_context is not None
         return self.asking_context if is_asking else self.ssl_context
 
-    def set_users(self, users: Collection[ServerUser]) -> None:
+    def set_users(self, users: Collection[RelayUserAccount]) -> None:
         """Replace the user accounts that may log in, and end the binlog streams of replicas whose
         accounts may no longer replicate. `session_rights` describes the effect on other sessions.
         """
@@ -326,11 +326,11 @@ class BinlogServer:
             # Once queries are forwarded to the source, give out thread ids from a random, high
             # range. Drivers send KILL over a new connection, which may reach another node or be
             # forwarded to the source, and there the id must not match an unrelated session.
-            skipped = _HIGH_THREAD_ID_OFFSET + secrets.randbits(THREAD_ID_BITS - 2)
+            skipped = _HIGH_THREAD_ID_OFFSET + secrets.randbits(THREAD_ID_BITS_PER_CHANNEL - 2)
             self.connections.skip_thread_ids(skipped)
         self._end_unauthorized_dumps()
 
-    def set_revoked_certificates(self, revoked: Revocations) -> None:
+    def set_revoked_certificates(self, revoked: RevokedClientCertificates) -> None:
         """Replace the list of revoked client certificates. Logins with these certificates are
         refused from now on, and binlog dumps that use them are ended.
         """
@@ -354,11 +354,11 @@ class BinlogServer:
         """Yield the UUID of each connected replica and the binlog file that it is reading."""
         return self.connections.iter_replica_files()
 
-    def pop_ended_dumps(self) -> list[ReplicaDisconnect]:
+    def pop_replica_disconnects(self) -> list[ReplicaDisconnect]:
         """Return and forget the records of the replicas that were disconnected or refused since the
         last call. Only the latest record of each replica is included.
         """
-        return self.connections.pop_ended_dumps()
+        return self.connections.pop_replica_disconnects()
 
     def replicas(self) -> Collection[ReplicaStatus]:
         """Return the position, lag and connection details of each replica that is currently
@@ -393,19 +393,19 @@ class BinlogServer:
         """
         stream.socket.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_KEEPALIVE, 1)
         connection = self._register_connection(stream)
-        metrics.SERVER_CONNECTIONS.inc()
-        client = Client(self, connection, stream, slot)
+        metrics.OPEN_REPLICA_PORT_CONNECTIONS.inc()
+        client = MySQLClientHandler(self, connection, stream, slot)
         try:
             await client.run()
         finally:
             client.server.connections.remove(connection)
             self._handed_over.discard(connection)
-            metrics.SERVER_CONNECTIONS.dec()
+            metrics.OPEN_REPLICA_PORT_CONNECTIONS.dec()
 
     async def _send_too_many_connections(self, stream: trio.SocketStream) -> None:
         """Refuse a client with "Too many connections", which MySQL sends in place of a greeting."""
-        error = encode_err(too_many_connections(), with_sqlstate=False)
-        await stream.send_all(encode_payload(error, 0)[0])
+        error = encode_err_packet(too_many_connections_error(), with_sqlstate=False)
+        await stream.send_all(frame_payload_as_packets(error, 0)[0])
         await close_write_side_and_drain(stream)
 
     def _register_connection(self, stream: trio.SocketStream) -> Connection:

@@ -23,8 +23,8 @@ from cryptography.x509.oid import NameOID
 
 from kingbus.mysql import auth
 from kingbus.pb.command_pb2 import ServerCertificate
-from kingbus.security.certificate_files import load_pem
-from kingbus.security.secrets import ClusterSecret, Secret, SecretError
+from kingbus.security.certificate_files import load_pem_into_tls_context
+from kingbus.security.secrets import ClusterKeyring, Secret, SecretError
 
 CERTIFICATE_COMMON_NAME: Final = "kingbus_Auto_Generated_Server_Certificate"
 RSA_KEY_BITS: Final = 2048
@@ -40,14 +40,14 @@ LOGIN_KEY_SEAL_PURPOSE: Final = "server-login-key"
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GeneratedCertificate:
     """The cluster's self-signed TLS certificate for MySQL clients, with its private `key` and the
-    RSA `login_key` for passwords sent without TLS. `number` starts at 1 and rises with each
+    RSA `login_rsa_key` for passwords sent without TLS. `number` starts at 1 and rises with each
     renewal.
     """
 
     number: int
-    certificate: str
+    certificate_pem: str
     key: Secret = field(repr=False)
-    login_key: Secret = field(repr=False)
+    login_rsa_key: Secret = field(repr=False)
 
     @classmethod
     def generate_first(cls, now: datetime) -> Self:
@@ -58,11 +58,11 @@ class GeneratedCertificate:
             now, number=1, login_key=_private_key_to_pem(_generate_rsa_key())
         )
 
-    def renewed(self, now: datetime) -> Self:
+    def generate_renewed_certificate(self, now: datetime) -> Self:
         """Generate a new TLS certificate and private key to replace this certificate. The RSA key
         for logins without TLS is kept, because clients may have its public key in a file.
         """
-        return self._create_self_signed(now, number=self.number + 1, login_key=self.login_key)
+        return self._create_self_signed(now, number=self.number + 1, login_key=self.login_rsa_key)
 
     @classmethod
     def _create_self_signed(cls, now: datetime, *, number: int, login_key: Secret) -> Self:
@@ -82,44 +82,47 @@ class GeneratedCertificate:
         )
         text = signed.public_bytes(serialization.Encoding.PEM).decode()
         return cls(
-            number=number, certificate=text, key=_private_key_to_pem(key), login_key=login_key
+            number=number,
+            certificate_pem=text,
+            key=_private_key_to_pem(key),
+            login_rsa_key=login_key,
         )
 
     def is_due_for_renewal(self, now: datetime) -> bool:
         """Return whether the certificate expires soon enough to be renewed."""
-        return now > self.x509.not_valid_after_utc - RENEWAL_LEAD_TIME
+        return now > self.parsed_certificate.not_valid_after_utc - RENEWAL_LEAD_TIME
 
     @property
-    def x509(self) -> x509.Certificate:
+    def parsed_certificate(self) -> x509.Certificate:
         """This TLS certificate, parsed from its PEM text."""
-        return _parse_certificate(self.certificate)
+        return _parse_certificate(self.certificate_pem)
 
     @property
     def fingerprint(self) -> bytes:
         """The SHA-256 fingerprint of this TLS certificate."""
-        return self.x509.fingerprint(hashes.SHA256())
+        return self.parsed_certificate.fingerprint(hashes.SHA256())
 
-    def to_encrypted_record(self, secret: ClusterSecret) -> ServerCertificate:
+    def to_encrypted_record(self, secret: ClusterKeyring) -> ServerCertificate:
         """Convert this TLS certificate to the record that is stored in the Raft log, with both
         private keys encrypted by the cluster's `secret`.
         """
         return ServerCertificate(
             number=self.number,
-            certificate=self.certificate,
-            key=secret.seal(self.key.reveal(), TLS_KEY_SEAL_PURPOSE),
-            login_key=secret.seal(self.login_key.reveal(), LOGIN_KEY_SEAL_PURPOSE),
+            certificate=self.certificate_pem,
+            key=secret.encrypt_text(self.key.reveal(), TLS_KEY_SEAL_PURPOSE),
+            login_key=secret.encrypt_text(self.login_rsa_key.reveal(), LOGIN_KEY_SEAL_PURPOSE),
         )
 
     @classmethod
-    def from_encrypted_record(cls, stored: ServerCertificate, secret: ClusterSecret) -> Self:
+    def from_encrypted_record(cls, stored: ServerCertificate, secret: ClusterKeyring) -> Self:
         """Restore a TLS certificate from its record in the Raft log, decrypting its private keys
         with the cluster's `secret`. Raises WrongKeyError if that secret does not fit.
         """
         return cls(
             number=stored.number,
-            certificate=stored.certificate,
+            certificate_pem=stored.certificate,
             key=Secret(secret.open(stored.key, TLS_KEY_SEAL_PURPOSE)),
-            login_key=Secret(secret.open(stored.login_key, LOGIN_KEY_SEAL_PURPOSE)),
+            login_rsa_key=Secret(secret.open(stored.login_key, LOGIN_KEY_SEAL_PURPOSE)),
         )
 
     def context(self, *, old_clients: bool) -> ssl.SSLContext:
@@ -135,13 +138,15 @@ class GeneratedCertificate:
         else:
             context.minimum_version = ssl.TLSVersion.TLSv1_2
         try:
-            load_pem(context, self.certificate.encode(), self.key.reveal().encode())
+            load_pem_into_tls_context(
+                context, self.certificate_pem.encode(), self.key.reveal().encode()
+            )
         except OSError as error:
             raise SecretError(f"the cluster's certificate cannot be used: {error}") from error
         return context
 
 
-class LoginKey:
+class LoginRsaKey:
     """The RSA key with which MySQL clients encrypt their password when they log in without TLS.
     Implements `auth.RsaKey`.
 
@@ -149,7 +154,7 @@ class LoginKey:
     """
 
     def __init__(self) -> None:
-        self._keys: tuple[auth.PrivateKey, ...] = ()
+        self._keys: tuple[auth.RsaPrivateKey, ...] = ()
 
     def replace(self, pem: Secret) -> None:
         """Switch to the RSA private key `pem` for decrypting client passwords, and keep the
@@ -162,7 +167,7 @@ class LoginKey:
             unsafe_skip_rsa_key_validation=True,
         )
         assert isinstance(key, rsa.RSAPrivateKey), "it was made here"
-        self._keys = (auth.PrivateKey(key), *self._keys[:1])
+        self._keys = (auth.RsaPrivateKey(key), *self._keys[:1])
 
     @property
     def public_pem(self) -> bytes:

@@ -9,49 +9,49 @@ from dataclasses import replace
 
 import trio
 
-from kingbus.accounts.users import REPLICATION, SourceAccount
+from kingbus.accounts.users import REPLICATION, QueryForwardingAccount
 from kingbus.log import get_logger
 from kingbus.mysql.commands import (
-    BinlogDump,
-    BinlogDumpGtid,
-    CloseStatement,
+    BinlogDumpCommand,
+    BinlogDumpGtidCommand,
+    CloseStatementCommand,
     ExecuteStatement,
-    InitDb,
-    Ping,
+    InitDbCommand,
+    PingCommand,
     PrepareStatement,
-    Query,
-    Quit,
-    RegisterReplica,
-    ResetConnection,
-    ResetStatement,
-    SetOption,
+    QueryCommand,
+    QuitCommand,
+    RegisterReplicaCommand,
+    ResetConnectionCommand,
+    ResetStatementCommand,
+    SetOptionCommand,
     StatisticsCommand,
     UnknownCommand,
 )
 from kingbus.mysql.constants import (
-    LOGIN_PROBE_FILE_NAME,
-    SESSION_CAPABILITIES,
+    REPLICA_LOGIN_TEST_BINLOG_NAME,
+    SQL_BEHAVIOR_CAPABILITIES,
 )
 from kingbus.mysql.errors import (
     MySQLError,
     ProtocolError,
-    access_denied,
+    access_denied_error,
     fatal_dump_error,
-    server_shutdown,
-    unknown_command,
+    server_shutdown_error,
+    unknown_command_error,
 )
 from kingbus.mysql.resultset import ResultSet
 from kingbus.mysql.server import (
     ConnectionPhase,
-    Event,
+    ProtocolEvent,
     SendToClient,
 )
 from kingbus.net.connection_limits import ConnectionSlot
-from kingbus.replicas.connections import INFO_CHARACTERS_MAX, QUERY, SLEEP, Connection
+from kingbus.replicas.connections import PROCESSLIST_INFO_CHARACTERS_MAX, QUERY, SLEEP, Connection
 from kingbus.replicas.proxy.pass_through import ClientCommandRouter
 from kingbus.replicas.proxy.source_session import SourceSession
-from kingbus.replicas.server.client_dump import ClientDump
-from kingbus.replicas.server.client_login import ClientLogin
+from kingbus.replicas.server.client_dump import ReplicaBinlogStreamer
+from kingbus.replicas.server.client_login import ClientAuthenticator
 from kingbus.replicas.server.client_wire import ClientGoneError, ClientProtocolStream
 from kingbus.replicas.server.context import ServerContext
 from kingbus.replicas.server.dump_command import build_dump_request, build_identity_only_request
@@ -61,7 +61,7 @@ from kingbus.sql.audit_text import describe_kill_for_audit
 from kingbus.sql.prepared import PreparedStatements
 from kingbus.sql.queries import Session, execute_sql_statement
 
-IDLE_SECONDS_MAX = 28800.0
+CLIENT_IDLE_SECONDS_MAX = 28800.0
 """MySQL's wait_timeout: an idle connection is closed after this time."""
 ERROR_DELIVERY_SECONDS_MAX = 30.0
 """After a client's session has ended with an error, its connection stays open for up to this many
@@ -76,7 +76,7 @@ binlog was refused.
 _log = get_logger("binlog_server")
 
 
-class Client:
+class MySQLClientHandler:
     """Serves one MySQL client connection to the relay: sends the greeting, checks the login,
     answers commands, and streams the binlog if the client requests it.
     """
@@ -91,7 +91,7 @@ class Client:
         self._connection = connection
         self._wire = ClientProtocolStream(server, connection, stream)
         self._protocol = self._wire.protocol
-        self._login = ClientLogin(server, connection, self._wire, slot)
+        self._login = ClientAuthenticator(server, connection, self._wire, slot)
         self._passing: ClientCommandRouter | None = None
         self._prepared = PreparedStatements()
 
@@ -112,7 +112,7 @@ class Client:
             if self._connection.is_server_stopping and self._connection.command == SLEEP:
                 # The server is stopping. Send the shutdown error only to an idle client, because a
                 # busy client may have received half a packet. A binlog dump is simply disconnected.
-                await self._send_final_error(server_shutdown())
+                await self._send_final_error(server_shutdown_error())
         except (ClientGoneError, trio.BrokenResourceError, trio.ClosedResourceError):
             return
 
@@ -139,11 +139,11 @@ class Client:
             await self._wire.send_final_error(error)
 
     @property
-    def _session(self) -> Session:
+    def _logged_in_session(self) -> Session:
         assert self._connection.session is not None
         return self._connection.session
 
-    async def _serve_until_dump_command(self) -> BinlogDump | BinlogDumpGtid | None:
+    async def _serve_until_dump_command(self) -> BinlogDumpCommand | BinlogDumpGtidCommand | None:
         """Answer the client's commands until it sends COM_BINLOG_DUMP or COM_BINLOG_DUMP_GTID, and
         return that command. Return None if the connection must be closed instead.
         """
@@ -154,8 +154,8 @@ class Client:
             self._passing = ClientCommandRouter(
                 source,
                 self._protocol,
-                self._session,
-                ask_relay=self._execute_on_relay,
+                self._logged_in_session,
+                ask_relay=self._execute_sql_on_relay,
                 is_greeted=self.server.connections.forwards_queries_to_source,
             )
             return await source.run(self._run_command_loop)
@@ -163,11 +163,13 @@ class Client:
             raise
         except MySQLError as error:
             _log.info("a session was ended", user=self._login.user, reason=error.message)
-            if (source is not None and source.is_busy) or await self._wait_for_command():
+            if (
+                source is not None and source.is_source_still_answering
+            ) or await self._wait_until_client_awaits_reply():
                 await self._send_final_error(error)
             return None
 
-    async def _wait_for_command(self) -> bool:
+    async def _wait_until_client_awaits_reply(self) -> bool:
         """After the client's session has failed, wait up to ERROR_DELIVERY_SECONDS_MAX for its next
         command, and return whether it now awaits a reply.
 
@@ -178,7 +180,7 @@ class Client:
                 await self._read_command()
         return self._protocol.phase is ConnectionPhase.ANSWER
 
-    async def _read_command(self) -> Event:
+    async def _read_command(self) -> ProtocolEvent:
         while isinstance(event := await self._wire.event(), SendToClient):
             await self._wire.send(event.data)
         if self._wire.compressed is not None:
@@ -191,7 +193,7 @@ class Client:
             return None
         at_login = login.query_forwarding_account
 
-        def account() -> SourceAccount:
+        def account() -> QueryForwardingAccount:
             """Return the source account under which this user's queries are forwarded. The account
             is looked up anew on each call, because its password is encrypted again when the cluster
             key changes.
@@ -204,8 +206,8 @@ class Client:
             )
 
         traits = ClientSessionOptions(
-            capabilities=self._protocol.capabilities & SESSION_CAPABILITIES,
-            charset=self._protocol.charset,
+            capability_flags=self._protocol.capabilities & SQL_BEHAVIOR_CAPABILITIES,
+            charset=self._protocol.client_collation_id,
         )
         return SourceSession(
             access,
@@ -216,124 +218,124 @@ class Client:
             socket=self._wire.socket,
         )
 
-    async def _run_command_loop(self) -> BinlogDump | BinlogDumpGtid | None:
+    async def _run_command_loop(self) -> BinlogDumpCommand | BinlogDumpGtidCommand | None:
         passing = self._passing
         while True:
-            if passing is None or not passing.source.is_busy:
+            if passing is None or not passing.source.is_source_still_answering:
                 self._connection.set_current_command(SLEEP, now=self.server.clock())
-            event: Event | None = None
+            event: ProtocolEvent | None = None
             # Apply no idle timeout while the source's responses to forwarded queries are being
             # copied to the client. A query may run longer than the timeout, and the source's own
             # wait_timeout ends an idle session.
-            is_copying = passing is not None and passing.source.is_copying
-            with trio.move_on_after(math.inf if is_copying else IDLE_SECONDS_MAX):
+            is_copying = passing is not None and passing.source.is_copying_responses
+            with trio.move_on_after(math.inf if is_copying else CLIENT_IDLE_SECONDS_MAX):
                 event = await self._read_command()
-            if event is None or isinstance(event, Quit):
+            if event is None or isinstance(event, QuitCommand):
                 return None
             self._login.check_still_valid()
-            if isinstance(event, BinlogDump | BinlogDumpGtid):
+            if isinstance(event, BinlogDumpCommand | BinlogDumpGtidCommand):
                 if passing is not None:
                     await passing.source.stop_copying_before_dump()
                 return event
             await self._respond_to_command(event)
 
-    async def _respond_to_command(self, event: Event) -> None:
+    async def _respond_to_command(self, event: ProtocolEvent) -> None:
         data = None
         if self._passing is not None:
-            info = _processlist_text(event.sql) if isinstance(event, Query) else ""
+            info = _sql_text_for_processlist(event.sql) if isinstance(event, QueryCommand) else ""
             self._connection.set_current_command(QUERY, now=self.server.clock(), info=info)
             data = await self._passing.handle_command(event)
         if data is None:
-            data = await self._answer_locally(event)
+            data = await self._build_local_command_reply(event)
         if data:
             await self._wire.send(data)
 
-    async def _answer_locally(self, event: Event) -> bytes:
+    async def _build_local_command_reply(self, event: ProtocolEvent) -> bytes:
         protocol = self._protocol
         try:
             match event:
-                case Query(sql=sql):
+                case QueryCommand(sql=sql):
                     return await self._execute_and_encode_result(sql)
                 case PrepareStatement(sql=sql):
-                    return protocol.send_prepared(self._prepared.prepare(sql))
+                    return protocol.build_prepare_ok_response(self._prepared.prepare_statement(sql))
                 case ExecuteStatement(statement_id=statement_id):
                     return await self._execute_and_encode_result(
                         self._prepared.text(statement_id), binary=True
                     )
-                case CloseStatement(statement_id=statement_id):
+                case CloseStatementCommand(statement_id=statement_id):
                     self._prepared.close(statement_id)
-                    return protocol.send_nothing()
-                case ResetStatement(statement_id=statement_id):
+                    return protocol.finish_command_without_response()
+                case ResetStatementCommand(statement_id=statement_id):
                     self._prepared.text(statement_id)
-                    return protocol.send_ok()
-                case Ping():
-                    return protocol.send_ok()
-                case InitDb(name=name):
-                    self._session.use_database(name)
-                    return protocol.send_ok()
-                case ResetConnection():
-                    self._session.reset()
+                    return protocol.build_ok_response()
+                case PingCommand():
+                    return protocol.build_ok_response()
+                case InitDbCommand(name=name):
+                    self._logged_in_session.use_database(name)
+                    return protocol.build_ok_response()
+                case ResetConnectionCommand():
+                    self._logged_in_session.reset()
                     self._prepared.clear()
-                    protocol.status = self._session.status
-                    return protocol.send_ok()
-                case SetOption():
+                    protocol.status = self._logged_in_session.status
+                    return protocol.build_ok_response()
+                case SetOptionCommand():
                     return protocol.send_eof()
                 case StatisticsCommand():
-                    return protocol.send_text(self._format_statistics())
-                case RegisterReplica():
+                    return protocol.build_plain_text_response(self._format_com_statistics_reply())
+                case RegisterReplicaCommand():
                     return self._register_replica(event)
                 case UnknownCommand():
-                    raise unknown_command()
+                    raise unknown_command_error()
                 case _:
                     raise AssertionError(event)
         except MySQLError as error:
-            return protocol.send_error(error)
+            return protocol.build_error_response(error)
 
-    async def _execute_on_relay(self, sql: str) -> ResultSet | None:
+    async def _execute_sql_on_relay(self, sql: str) -> ResultSet | None:
         self._connection.set_current_command(
-            QUERY, now=self.server.clock(), info=_processlist_text(sql)
+            QUERY, now=self.server.clock(), info=_sql_text_for_processlist(sql)
         )
         result = await execute_sql_statement(
-            sql, session=self._session, connections=self.server.connections
+            sql, session=self._logged_in_session, connections=self.server.connections
         )
-        await self._audit_kill()
+        await self._write_kill_to_audit_log()
         other, self._connection.kill_query_target = self._connection.kill_query_target, None
         if other is not None and other.kill_source_query is not None:
             await other.kill_source_query()
         return result
 
     async def _execute_and_encode_result(self, sql: str, *, binary: bool = False) -> bytes:
-        result = await self._execute_on_relay(sql)
-        self._protocol.status = self._session.status
+        result = await self._execute_sql_on_relay(sql)
+        self._protocol.status = self._logged_in_session.status
         if result is not None:
-            charset = self._session.system_variables.result_charset
-            return self._protocol.send_result_set(result, binary=binary, charset=charset)
-        return self._protocol.send_ok(warnings=len(self._session.warning_notes))
+            charset = self._logged_in_session.system_variables.result_charset
+            return self._protocol.build_result_set_response(result, binary=binary, charset=charset)
+        return self._protocol.build_ok_response(warnings=len(self._logged_in_session.warning_notes))
 
-    async def _audit_kill(self) -> None:
+    async def _write_kill_to_audit_log(self) -> None:
         killed, self._connection.killed = self._connection.killed, None
         if killed is not None:
             change = describe_kill_for_audit(killed.thread_id, killed.user, killed.host)
-            await self._session.properties.administration.write_audit_log_entry(
-                change, by=self._session, refusal=""
+            await self._logged_in_session.properties.administration.write_audit_log_entry(
+                change, by=self._logged_in_session, refusal=""
             )
 
-    def _format_statistics(self) -> str:
+    def _format_com_statistics_reply(self) -> str:
         connections = self.server.connections
         return f"Uptime: {connections.uptime_seconds()}  Threads: {len(connections)}"
 
-    def _register_replica(self, event: RegisterReplica) -> bytes:
-        session = self._session
+    def _register_replica(self, event: RegisterReplicaCommand) -> bytes:
+        session = self._logged_in_session
         if REPLICATION not in session.rights:
             # Refuse with error 1045 (access denied), as a MySQL source does for COM_REGISTER_SLAVE
             # from a user without the REPLICATION SLAVE privilege. Only COM_BINLOG_DUMP gets error
             # 1227.
-            self._login.record_replica_attempt(is_refused=True)
-            raise access_denied(session.user, session.host, using_password=True)
+            self._login.record_replica_connect_attempt(is_refused=True)
+            raise access_denied_error(session.user, session.host, using_password=True)
         self._connection.replica_registration = event
-        return self._protocol.send_ok()
+        return self._protocol.build_ok_response()
 
-    async def _serve_dump_command(self, command: BinlogDump | BinlogDumpGtid) -> None:
+    async def _serve_dump_command(self, command: BinlogDumpCommand | BinlogDumpGtidCommand) -> None:
         """Handle COM_BINLOG_DUMP or COM_BINLOG_DUMP_GTID: check the client's privilege, and stream
         the binlog until the stream ends or fails. The connection is always closed afterwards.
         """
@@ -341,16 +343,18 @@ class Client:
         # other programs may send the same connection attributes as a server.
         is_server = self._login.is_server and self._connection.replica_registration is not None
         try:
-            self._session.require_any_right(REPLICATION, privilege="REPLICATION SLAVE")
-            request = build_dump_request(command, self._session, is_server=is_server)
+            self._logged_in_session.require_any_right(REPLICATION, privilege="REPLICATION SLAVE")
+            request = build_dump_request(command, self._logged_in_session, is_server=is_server)
             request = replace(request, end=self._connection.end)
         except MySQLError as error:
-            sender = build_identity_only_request(command, self._session, is_server=is_server)
-            self.server.connections.refuse_dump(self._connection, sender, error)
-            await self._refuse_dump(error)
+            sender = build_identity_only_request(
+                command, self._logged_in_session, is_server=is_server
+            )
+            self.server.connections.record_refused_dump(self._connection, sender, error)
+            await self._report_and_send_dump_error(error)
             return
-        self._login.record_replica_attempt(is_refused=False)
-        if request.file_name == LOGIN_PROBE_FILE_NAME:
+        self._login.record_replica_connect_attempt(is_refused=False)
+        if request.file_name == REPLICA_LOGIN_TEST_BINLOG_NAME:
             # This special file name means that kingbus is only testing whether a replica can log
             # in. Answer before the dump is registered, because registering would end that replica's
             # real dump and record a disconnect.
@@ -359,17 +363,17 @@ class Client:
             )
             return
         self._protocol.begin_dump(command)
-        dump = ClientDump(self.server, self._connection, self._wire.stream, request)
+        dump = ReplicaBinlogStreamer(self.server, self._connection, self._wire.stream, request)
         try:
             with dump.register_while_running():
                 if await dump.run():
                     self._protocol.continue_at_sequence_id(dump.next_sequence)
-                    await self._wire.send(self._protocol.end_dump())
+                    await self._wire.send(self._protocol.build_end_of_dump_packet())
         except MySQLError as error:
             self._protocol.continue_at_sequence_id(dump.next_sequence)
-            await self._refuse_dump(error)
+            await self._report_and_send_dump_error(error)
 
-    async def _refuse_dump(self, error: MySQLError) -> None:
+    async def _report_and_send_dump_error(self, error: MySQLError) -> None:
         """Send the replica the error that ends its binlog stream. If the error stops replication
         for good (1236), first tell the other relay nodes, so that the stopped replica is still
         known if this node dies.
@@ -382,9 +386,11 @@ class Client:
             await self._send_final_error(error)
 
 
-def _processlist_text(sql: str) -> str:
+def _sql_text_for_processlist(sql: str) -> str:
     """Return the text to show for a statement in SHOW PROCESSLIST. Only SHOW and SELECT statements
     are shown, because others may contain a password.
     """
     first = sql.lstrip()[:6].upper()
-    return sql[: INFO_CHARACTERS_MAX + 1] if first.startswith(("SHOW", "SELECT")) else ""
+    return (
+        sql[: PROCESSLIST_INFO_CHARACTERS_MAX + 1] if first.startswith(("SHOW", "SELECT")) else ""
+    )

@@ -18,17 +18,17 @@ from kingbus.log import get_logger
 from kingbus.mysql.errors import (
     MySQLError,
     ProtocolError,
-    dump_replaced_error,
+    duplicate_replica_id_error,
     fatal_dump_error,
     internal_error,
-    mariadb_dump_replaced_error,
-    next_log_not_found,
+    mariadb_duplicate_replica_id_error,
+    next_binlog_purged_error,
 )
 from kingbus.replicas.connections import Connection, RunningDump
 from kingbus.replicas.dump.request import STATE_ALL_SENT, DumpProgress, DumpRequest
 from kingbus.replicas.server.context import ServerContext
-from kingbus.replicas.server.filter_record import record_filtered_replica
-from kingbus.replicas.wire.streams import SendingSink, Stream, socket_of
+from kingbus.replicas.server.filter_record import record_replica_has_table_filter
+from kingbus.replicas.wire.streams import ReplicaStreamWriter, Stream, get_unwrapped_socket
 from kingbus.storage.errors import CorruptRecordError
 
 RECEIVE_BUFFER_BYTES = 64 * 1024
@@ -36,7 +36,7 @@ RECEIVE_BUFFER_BYTES = 64 * 1024
 _log = get_logger("binlog_server")
 
 
-class ClientDump:
+class ReplicaBinlogStreamer:
     """Streams binlog events on one replica's connection. The caller, `Client`, sends the final EOF
     or ERR packet afterwards.
     """
@@ -80,8 +80,8 @@ class ClientDump:
         block, and end any older stream of the same replica.
         """
         dump, request, thread_id = self._dump, self._dump.request, self._connection.thread_id
-        self._server.connections.begin_dump(self._connection, dump)
-        metrics.DUMP_CLIENTS.inc()
+        self._server.connections.register_binlog_dump(self._connection, dump)
+        metrics.RUNNING_BINLOG_DUMP_COUNT.inc()
         self._update_semi_sync_metrics()
         _log.info(
             "dump begins",
@@ -93,8 +93,8 @@ class ClientDump:
         try:
             yield
         finally:
-            metrics.DUMP_CLIENTS.dec()
-            self._server.connections.end_dump(self._connection)
+            metrics.RUNNING_BINLOG_DUMP_COUNT.dec()
+            self._server.connections.record_binlog_dump_ended(self._connection)
             if request.end is not None and dump.progress.state == STATE_ALL_SENT:
                 self._server.finished_recovery_users.add(self._connection.user)
             self._update_semi_sync_metrics()
@@ -123,14 +123,14 @@ class ClientDump:
         Return False if nothing more may be sent, because the replica has disconnected or has
         received half a packet.
         """
-        dump, sink = self._dump, SendingSink(self._stream)
+        dump, sink = self._dump, ReplicaStreamWriter(self._stream)
         failure: MySQLError | None = None
         finished = False
         with dump.scope:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._read_client_input, sink, nursery.cancel_scope)
+                nursery.start_soon(self._read_acks_until_disconnect, sink, nursery.cancel_scope)
                 try:
-                    await record_filtered_replica(self._connection, dump.request, nursery)
+                    await record_replica_has_table_filter(self._connection, dump.request, nursery)
                     await self._server.dumper(dump.request, sink=sink, progress=dump.progress)
                     finished = True
                 except MySQLError as error:
@@ -153,7 +153,9 @@ class ClientDump:
         if dump.is_replaced_by_newer_dump:
             at, request = dump.progress, dump.request
             is_mariadb = self._server.properties.flavor == MARIADB
-            replaced = mariadb_dump_replaced_error if is_mariadb else dump_replaced_error
+            replaced = (
+                mariadb_duplicate_replica_id_error if is_mariadb else duplicate_replica_id_error
+            )
             failure = replaced(request.file_name, request.position, at.file, at.position)
         elif dump.is_ended_by_purge:
             failure = self._purged_file_error()
@@ -163,7 +165,7 @@ class ClientDump:
             return False
         if failure is not None:
             dump.failure = failure
-            metrics.DUMP_REFUSED.inc()
+            metrics.BINLOG_DUMPS_REFUSED_TOTAL.inc()
             _log.warning(
                 "a dump was refused",
                 thread_id=self._connection.thread_id,
@@ -185,9 +187,11 @@ class ClientDump:
         at, request = self._dump.progress, self._dump.request
         if any(name == at.file for name, _ in self._server.properties.binlog_files()):
             return internal_error("the log was purged during the dump; try again later")
-        return next_log_not_found(request.file_name, request.position, at.file, at.position)
+        return next_binlog_purged_error(request.file_name, request.position, at.file, at.position)
 
-    async def _read_client_input(self, sink: SendingSink, gone: trio.CancelScope) -> None:
+    async def _read_acks_until_disconnect(
+        self, sink: ReplicaStreamWriter, gone: trio.CancelScope
+    ) -> None:
         """While the binlog is being streamed, read from the replica's connection, and cancel `gone`
         when the replica disconnects.
 
@@ -195,13 +199,13 @@ class ClientDump:
         """
         dump = self._dump
         try:
-            if (plain := socket_of(self._stream)) is not None:
+            if (plain := get_unwrapped_socket(self._stream)) is not None:
                 # Wait for the socket to become readable first. Most replicas never send anything,
                 # and waiting in `receive_some` takes 2 kB more memory.
                 await trio.lowlevel.wait_readable(plain)
             while data := await self._stream.receive_some(RECEIVE_BUFFER_BYTES):
                 if dump.request.semi_sync:
-                    dump.acks.receive(data)
+                    dump.semi_sync_acks.receive(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError, ProtocolError):
             pass
         finally:

@@ -7,25 +7,25 @@ import ssl
 import trio
 
 from kingbus import metrics
-from kingbus.accounts.users import ServerUser
+from kingbus.accounts.users import RelayUserAccount
 from kingbus.log import get_logger
 from kingbus.mysql import programs
 from kingbus.mysql.constants import (
-    FORMAT_CHANGING_CAPABILITIES,
+    PACKET_FORMAT_CAPABILITIES,
 )
 from kingbus.mysql.errors import (
     MySQLError,
-    access_denied,
+    access_denied_error,
     internal_error,
     node_catching_up_error,
 )
 from kingbus.mysql.server import (
     ConnectionPhase,
-    Event,
     LoginAccepted,
     LoginRefused,
     LoginRequest,
     PasswordCheckRequest,
+    ProtocolEvent,
     SendToClient,
     TlsRequested,
 )
@@ -33,10 +33,10 @@ from kingbus.net.connection_limits import ConnectionSlot
 from kingbus.replicas.connections import Connection
 from kingbus.replicas.server.client_wire import ClientProtocolStream
 from kingbus.replicas.server.context import ServerContext
-from kingbus.replicas.server.session_rights import check_login
+from kingbus.replicas.server.session_rights import revalidate_session_account
 from kingbus.replicas.wire.compressed_stream import CompressedStream
 from kingbus.replicas.wire.secure_stream import accept_tls
-from kingbus.security.requirement import ConnectionTls, secured
+from kingbus.security.requirement import ConnectionTlsProperties, secured
 from kingbus.sql.queries import Session
 
 LOGIN_SECONDS_MAX = 10.0
@@ -46,7 +46,7 @@ LOGIN_SECONDS_MAX = 10.0
 _log = get_logger("binlog_server")
 
 
-class ClientLogin:
+class ClientAuthenticator:
     """Authenticates one MySQL client connection and creates its session.
 
     The attribute `server` changes if the user account belongs to another replication channel's
@@ -90,28 +90,32 @@ class ClientLogin:
                 return await self._authenticate()
         finally:
             if self._owes_password and not self._connection.is_server_stopping:
-                self._record_failed_login(self.user, reason="the client did not complete the login")
+                self._record_failure_and_get_delay(
+                    self.user, reason="the client did not complete the login"
+                )
         _log.info("a client took too long to log in", host=self._connection.host)
         return False
 
     async def _authenticate(self) -> bool:
         users, connection = self.server.users, self._connection
-        found: ServerUser | None = None
+        found: RelayUserAccount | None = None
         account = users.build_auth_account("", None)
         while True:
             match await self._read_login_event():
-                case TlsRequested(unread=unread):
+                case TlsRequested(tls_handshake_prefix=unread):
                     context, fingerprint = self.server.login_tls_context, self.server.fingerprint
                     assert context is not None
                     connection.secured = await self._start_tls(context, unread)
-                    self._protocol.tls_started(fingerprint)
+                    self._protocol.continue_login_after_tls(fingerprint)
                 case LoginRequest(user=user, attributes=attributes):
                     self.user = user
                     self.is_server = programs.is_server(attributes)
                     self._is_prompt = programs.is_command_line_client(attributes)
-                    self._replica = programs.replica_identifier(attributes, self._connection.host)
+                    self._replica = programs.replica_channel_fingerprint(
+                        attributes, self._connection.host
+                    )
                     self._tool_process = programs.percona_toolkit_process_id(attributes)
-                    if self._is_repeated_tool_login():
+                    if self._is_repeated_percona_tool_login():
                         return await self._refuse_repeated_login()
                     if (
                         self.server.wait_for_user_accounts
@@ -119,16 +123,18 @@ class ClientLogin:
                     ):
                         await self._wire.send_final_error(node_catching_up_error())
                         return False
-                    found = users.find(user, self._connection.host)
+                    found = users.find_account_for_login(user, self._connection.host)
                     account = users.build_auth_account(user, found)
                     passes_through = (
                         found is not None and found.query_forwarding_account is not None
                     )
-                    self._protocol.set_account(account, passes_through=passes_through)
+                    self._protocol.authenticate_against_account(
+                        account, passes_through=passes_through
+                    )
                 case PasswordCheckRequest(password=password):
                     self._slot.mark_active()
                     matches = await trio.to_thread.run_sync(
-                        users.check_password,
+                        users.is_password_correct,
                         account,
                         password,
                         limiter=self.server.password_limiter,
@@ -136,7 +142,7 @@ class ClientLogin:
                     if matches and found is not None:
                         users.cache_fast_auth_digest(found, password)
                     self._slot.mark_idle()
-                    self._protocol.password_checked(matches=matches)
+                    self._protocol.report_password_check_result(matches=matches)
                 case LoginAccepted(database=database):
                     assert found is not None, "it has a password"
                     self._owes_password = False
@@ -147,7 +153,7 @@ class ClientLogin:
                 case event:
                     raise AssertionError(event)
 
-    async def _start_tls(self, context: ssl.SSLContext, unread: bytes) -> ConnectionTls:
+    async def _start_tls(self, context: ssl.SSLContext, unread: bytes) -> ConnectionTlsProperties:
         """Perform the TLS handshake with the client, switch the connection to TLS, and return the
         negotiated details. Raises trio.BrokenResourceError if the handshake fails.
         """
@@ -173,21 +179,21 @@ class ClientLogin:
             raise
         return secured(*negotiated)
 
-    async def _complete_login(self, login: ServerUser, database: str) -> bool:
+    async def _complete_login(self, login: RelayUserAccount, database: str) -> bool:
         connection = self._connection
         reason = ""
         if self.server.revoked.is_certificate_revoked(connection.secured):
             reason = f"the certificate {connection.secured.subject} was revoked"
-        elif not login.require.is_met(connection.secured):
+        elif not login.require.is_met_by_connection(connection.secured):
             reason = f"it requires {login.require}, the client has {connection.secured}"
         if reason:
             refused = LoginRefused(user=login.name, using_password=True, error=None)
             return await self._refuse_login(refused, reason=reason)
         connection.account_at_login, connection.end = login, login.end
         await self._delay_login(self.server.failed_logins.record_success_get_delay(connection.host))
-        if not self._move_to_user_channel(login):
+        if not self._move_connection_to_user_channel(login):
             await self._wire.send_final_error(
-                access_denied(login.name, connection.host, using_password=True)
+                access_denied_error(login.name, connection.host, using_password=True)
             )
             return False
         server = self.server
@@ -224,9 +230,9 @@ class ClientLogin:
             # packet sequence numbers.
             offers_semi_sync=properties.semi_sync and codec is None,
             offers_tls=server.ssl_context is not None,
-            tls=(connection.secured.protocol, connection.secured.cipher),
+            tls=(connection.secured.tls_version, connection.secured.cipher),
             is_server=self.is_server,
-            may_be_connector=not self._is_prompt,
+            may_be_cdc_connector=not self._is_prompt,
             replica=self._replica,
             clock=server.clock,
             revalidate_login=self.check_still_valid,
@@ -243,10 +249,12 @@ class ClientLogin:
             self._wire.stream = self._wire.compressed = CompressedStream(self._wire.stream, codec)
         return True
 
-    def _set_initial_database(self, session: Session, login: ServerUser, database: str) -> None:
+    def _set_initial_database(
+        self, session: Session, login: RelayUserAccount, database: str
+    ) -> None:
         if login.query_forwarding_account is None:
             session.use_database(database)
-        elif self._protocol.capabilities & FORMAT_CHANGING_CAPABILITIES:
+        elif self._protocol.capabilities & PACKET_FORMAT_CAPABILITIES:
             raise internal_error(f"user {login.name} has changed during the login; connect again")
         else:
             # This user's queries are forwarded to the source, so store the database name unchecked.
@@ -264,7 +272,7 @@ class ClientLogin:
             self._delayed_seconds = seconds
             await trio.sleep(seconds - before)
 
-    def record_replica_attempt(self, *, is_refused: bool) -> None:
+    def record_replica_connect_attempt(self, *, is_refused: bool) -> None:
         # Record the connection attempt for the cluster's status only if the client is a database
         # server, because a person's mistyped password does not indicate a broken replica.
         if self.is_server:
@@ -273,13 +281,13 @@ class ClientLogin:
                 host, is_refused=is_refused, now=trio.current_time()
             )
 
-    def _record_failed_login(self, user: str, **more: str) -> float:
+    def _record_failure_and_get_delay(self, user: str, **more: str) -> float:
         """Count and log a failed login, and return the seconds to wait before replying to the
         client, which slows down password guessing.
         """
         host = self._connection.host
         metrics.SERVER_LOGIN_FAILURES.inc()
-        self.record_replica_attempt(is_refused=True)
+        self.record_replica_connect_attempt(is_refused=True)
         _log.warning("a login was refused", user=user[:64], host=host, **more)
         failed_logins = self.server.failed_logins
         if self._tool_process:
@@ -288,7 +296,7 @@ class ClientLogin:
             )
         return failed_logins.record_failure_get_delay(host)
 
-    def _is_repeated_tool_login(self) -> bool:
+    def _is_repeated_percona_tool_login(self) -> bool:
         return bool(self._tool_process) and self.server.failed_logins.repeats_refused_login(
             self._connection.host, self.user, self._tool_process, now=trio.current_time()
         )
@@ -299,20 +307,20 @@ class ClientLogin:
         checked at all.
         """
         metrics.SERVER_LOGIN_FAILURES.inc()
-        error = access_denied(self.user, self._connection.host, using_password=True)
+        error = access_denied_error(self.user, self._connection.host, using_password=True)
         await self._wire.send_final_error(error)
         return False
 
     async def _refuse_login(self, refused: LoginRefused, **more: str) -> bool:
         host = self._connection.host
-        await self._delay_login(self._record_failed_login(refused.user, **more))
-        error = refused.error or access_denied(
+        await self._delay_login(self._record_failure_and_get_delay(refused.user, **more))
+        error = refused.error or access_denied_error(
             refused.user, host, using_password=refused.using_password
         )
         await self._wire.send_final_error(error)
         return False
 
-    async def _read_login_event(self) -> Event:
+    async def _read_login_event(self) -> ProtocolEvent:
         while isinstance(event := await self._wire.event(), SendToClient):
             if self._protocol.phase is ConnectionPhase.FULL_AUTH:
                 # With caching_sha2_password, the request for full authentication already tells an
@@ -325,7 +333,7 @@ class ClientLogin:
             await self._wire.send(event.data)
         return event
 
-    def _move_to_user_channel(self, login: ServerUser) -> bool:
+    def _move_connection_to_user_channel(self, login: RelayUserAccount) -> bool:
         """If the user account `login` belongs to another replication channel, hand the connection
         over to that channel's listener. Return False if that listener is missing or already uses
         the thread id.
@@ -346,4 +354,4 @@ class ClientLogin:
         """Raise MySQLError if the client may no longer use its session, for example because its
         account was dropped or its password was changed since the login.
         """
-        check_login(self._connection, self.server)
+        revalidate_session_account(self._connection, self.server)

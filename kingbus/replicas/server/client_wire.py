@@ -18,8 +18,8 @@ from kingbus.mysql.errors import (
 )
 from kingbus.mysql.server import (
     NEED_DATA,
-    Event,
     NoEventReason,
+    ProtocolEvent,
     ServerConnection,
 )
 from kingbus.mysql.versions import MARIADB_GREETING_PREFIX, parse_server_version
@@ -30,7 +30,7 @@ from kingbus.replicas.wire.compressed_stream import CompressedStream
 from kingbus.replicas.wire.streams import Stream
 from kingbus.texts import escape_and_truncate
 
-VERSION_CHARACTERS_MAX = 60
+SERVER_VERSION_CHARACTERS_MAX = 60
 """The maximum length of the server version string in the MySQL handshake packet."""
 
 NET_WRITE_TIMEOUT_SECONDS = 60.0
@@ -38,7 +38,7 @@ NET_WRITE_TIMEOUT_SECONDS = 60.0
 have a longer limit; see `streams`.
 """
 
-FINAL_PACKET_SECONDS_MAX = 1.0
+FINAL_PACKET_SEND_SECONDS_MAX = 1.0
 """The time limit for sending the last packet of a connection that is being closed."""
 
 
@@ -59,9 +59,9 @@ class ClientProtocolStream:
         self.compressed: CompressedStream | None = None
         self.is_sending = False
         self.protocol = ServerConnection(
-            server_version=greeting_version(server.properties.version),
+            server_version=format_handshake_version(server.properties.version),
             thread_id=connection.thread_id,
-            salt=auth.make_salt(secrets.token_bytes(SALT_SIZE)),
+            salt=auth.make_handshake_salt(secrets.token_bytes(SALT_SIZE)),
             rsa_key=server.rsa_key,
             offer_tls=server.ssl_context is not None,
             require_tls=server.require_tls,
@@ -79,14 +79,14 @@ class ClientProtocolStream:
 
     async def send_final_error(self, error: MySQLError) -> None:
         """Send the client an ERR packet before its connection is closed, waiting at most
-        FINAL_PACKET_SECONDS_MAX.
+        FINAL_PACKET_SEND_SECONDS_MAX.
         """
         if self.is_sending:
             return  # An earlier response was interrupted midway, so an ERR packet would corrupt it.
-        with trio.move_on_after(FINAL_PACKET_SECONDS_MAX, shield=True):
-            await self.stream.send_all(self.protocol.send_error(error))
+        with trio.move_on_after(FINAL_PACKET_SEND_SECONDS_MAX, shield=True):
+            await self.stream.send_all(self.protocol.build_error_response(error))
 
-    async def event(self) -> Event:
+    async def event(self) -> ProtocolEvent:
         """Read from the client's socket until the MySQL protocol parser yields an event, such as a
         login step or a command, and return it. Raises ClientGoneError if the client disconnects.
 
@@ -108,11 +108,11 @@ def default_auth_plugin_for(flavor: str) -> str:
     return MYSQL_NATIVE_PASSWORD if flavor == MARIADB else CACHING_SHA2_PASSWORD
 
 
-def greeting_version(version: str) -> str:
+def format_handshake_version(version: str) -> str:
     """Return the server version string for the MySQL handshake packet. A MariaDB 10 version gets
     the prefix `5.5.5-`, as real MariaDB 10 servers send it for old replicas.
     """
-    version = escape_and_truncate(version, VERSION_CHARACTERS_MAX)
+    version = escape_and_truncate(version, SERVER_VERSION_CHARACTERS_MAX)
     read = parse_server_version(version)
     is_prefixed = read.is_mariadb and read.numbers[:1] == (10,)
     return (

@@ -9,14 +9,14 @@ from typing import Protocol
 import trio
 
 from kingbus import metrics
-from kingbus.accounts.users import FailedLogins, UserDirectory
+from kingbus.accounts.users import FailedLoginThrottle, UserDirectory
 from kingbus.mysql import auth
-from kingbus.replicas.attempts import AttachAttempts
+from kingbus.replicas.attempts import ReplicaConnectionAttempts
 from kingbus.replicas.connections import Connection, ConnectionRegistry
 from kingbus.replicas.dump.request import DumpProgress, DumpRequest
-from kingbus.replicas.proxy.source_access import SourceAccess
-from kingbus.replicas.wire.streams import SendingSink
-from kingbus.security.revocations import Revocations
+from kingbus.replicas.proxy.source_access import SourceProxyConnector
+from kingbus.replicas.wire.streams import ReplicaStreamWriter
+from kingbus.security.revocations import RevokedClientCertificates
 from kingbus.sql.queries import ServerProperties
 
 
@@ -29,7 +29,7 @@ class BinlogDumpRunner(Protocol):
     """
 
     async def __call__(
-        self, request: DumpRequest, *, sink: SendingSink, progress: DumpProgress
+        self, request: DumpRequest, *, sink: ReplicaStreamWriter, progress: DumpProgress
     ) -> None: ...
 
 
@@ -48,14 +48,14 @@ class ServerContext(Protocol):
     wait_for_cluster_identity: Callable[[], Awaitable[bool]] | None
     wait_for_user_accounts: Callable[[], Awaitable[bool]] | None
     report_ended_dumps: Callable[[], Awaitable[None]]
-    source_access: SourceAccess | None
+    source_access: SourceProxyConnector | None
 
     # The following attributes are needed to authenticate MySQL clients.
     forwards_queries_to_source: bool
     users: UserDirectory
-    revoked: Revocations
-    failed_logins: FailedLogins
-    replica_attach_attempts: AttachAttempts
+    revoked: RevokedClientCertificates
+    failed_logins: FailedLoginThrottle
+    replica_attach_attempts: ReplicaConnectionAttempts
     password_limiter: trio.CapacityLimiter
     rsa_key: auth.RsaKey
     ssl_context: ssl.SSLContext | None

@@ -5,31 +5,31 @@ user variables that it set beforehand, such as its heartbeat period.
 from kingbus.binlog.gtid import ReplicaGtids
 from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.mariadb_gtid import MARIADB, MariadbGtidPosition
-from kingbus.mysql.commands import BinlogDump, BinlogDumpGtid
+from kingbus.mysql.commands import BinlogDumpCommand, BinlogDumpGtidCommand
 from kingbus.mysql.constants import MARIADB_SEND_ANNOTATE_ROWS, DumpFlag
-from kingbus.mysql.errors import gtid_mode_not_on, unknown_command
-from kingbus.replicas.dump.request import DumpRequest, decode_gtid_set, parse_position
-from kingbus.replicas.server.served_properties import ServedProperties
+from kingbus.mysql.errors import gtid_mode_not_on_error, unknown_command_error
+from kingbus.replicas.dump.request import DumpRequest, decode_gtid_set, parse_mariadb_gtid_position
+from kingbus.replicas.server.served_properties import ClientVisibleProperties
 from kingbus.sql.queries import Session
 from kingbus.texts import escape_and_truncate
 
 
 def build_identity_only_request(
-    command: BinlogDump | BinlogDumpGtid, session: Session, *, is_server: bool
+    command: BinlogDumpCommand | BinlogDumpGtidCommand, session: Session, *, is_server: bool
 ) -> DumpRequest:
     """Build a `DumpRequest` with only the replica's server id and UUID. It is used to record which
     replica was refused when its binlog request was invalid or not allowed.
     """
     return DumpRequest(
         kind="position",
-        non_blocking=_is_non_blocking(command),
+        non_blocking=_is_non_blocking_dump(command),
         server_id=command.server_id,
         replica_uuid=escape_and_truncate(session.user_variables.replica_uuid),
         is_server=is_server,
     )
 
 
-def _is_non_blocking(command: BinlogDump | BinlogDumpGtid) -> bool:
+def _is_non_blocking_dump(command: BinlogDumpCommand | BinlogDumpGtidCommand) -> bool:
     """Return whether the client wants the binlog stream to end at the newest event instead of
     waiting for more. As in MySQL, server id 0 implies this.
     """
@@ -37,7 +37,7 @@ def _is_non_blocking(command: BinlogDump | BinlogDumpGtid) -> bool:
 
 
 def build_dump_request(
-    command: BinlogDump | BinlogDumpGtid, session: Session, *, is_server: bool = False
+    command: BinlogDumpCommand | BinlogDumpGtidCommand, session: Session, *, is_server: bool = False
 ) -> DumpRequest:
     """Combine a replica's COM_BINLOG_DUMP or COM_BINLOG_DUMP_GTID command with its session's user
     variables into a `DumpRequest`. Raises MySQLError if the command cannot be served.
@@ -49,15 +49,15 @@ def build_dump_request(
     gtid_set: ReplicaGtids | None = None
     until: MariadbGtidPosition | None = None
     is_mariadb = properties.flavor == MARIADB
-    if is_mariadb and isinstance(command, BinlogDumpGtid):
-        raise unknown_command()
+    if is_mariadb and isinstance(command, BinlogDumpGtidCommand):
+        raise unknown_command_error()
     if is_mariadb and variables.mariadb_position is not None:
-        gtid_set = parse_position(variables.mariadb_position)
+        gtid_set = parse_mariadb_gtid_position(variables.mariadb_position)
         if variables.mariadb_until is not None:
-            until = parse_position(variables.mariadb_until)
-    elif isinstance(command, BinlogDumpGtid):
+            until = parse_mariadb_gtid_position(variables.mariadb_until)
+    elif isinstance(command, BinlogDumpGtidCommand):
         if properties.gtid_mode != "ON":
-            raise gtid_mode_not_on(properties.gtid_mode)
+            raise gtid_mode_not_on_error(properties.gtid_mode)
         gtid_set = decode_gtid_set(command.gtid_set)
     flags = command.flags
     return DumpRequest(
@@ -75,7 +75,7 @@ def build_dump_request(
         ignores_duplicates=str(variables.get("slave_gtid_ignore_duplicates") or 0)
         not in {"0", "OFF"},
         wants_annotations=is_mariadb and bool(flags & MARIADB_SEND_ANNOTATE_ROWS),
-        non_blocking=_is_non_blocking(command),
+        non_blocking=_is_non_blocking_dump(command),
         # Ignore MySQL's flag for version 2 heartbeat events if the client or the source is MariaDB,
         # where the same bit has another meaning.
         heartbeat_v2_accepted=bool(flags & DumpFlag.USE_HEARTBEAT_EVENT_V2)
@@ -86,7 +86,9 @@ def build_dump_request(
         server_id=command.server_id,
         replica_uuid=escape_and_truncate(variables.replica_uuid),
         is_server=is_server,
-        rising_names=properties.rising_names if isinstance(properties, ServedProperties) else None,
+        rising_names=properties.rising_names
+        if isinstance(properties, ClientVisibleProperties)
+        else None,
         # Ignore the replica's request for semi-sync if the relay does not offer it, as a MySQL
         # source without the semi-sync plugin would.
         semi_sync=variables.wants_semi_sync and session.offers_semi_sync,

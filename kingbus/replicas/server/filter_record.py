@@ -17,7 +17,7 @@ from kingbus.state.identity import derive_server_identity
 FILTER_RECORD_RENEW_SECONDS: Final = 1.0
 
 
-async def record_filtered_replica(
+async def record_replica_has_table_filter(
     connection: Connection, request: DumpRequest, nursery: trio.Nursery
 ) -> None:
     """Record in the cluster that a replica server receives only some tables (`--tables`), so that
@@ -32,10 +32,10 @@ async def record_filtered_replica(
     key = derive_server_identity(request.replica_uuid, request.server_id)
     note = partial(session.properties.administration.record_table_filtered_replica, key, login.name)
     await note()
-    nursery.start_soon(_renew_filter_record, note)
+    nursery.start_soon(_keep_renewing_table_filter_record, note)
 
 
-async def _renew_filter_record(note: Callable[[], Awaitable[None]]) -> None:
+async def _keep_renewing_table_filter_record(note: Callable[[], Awaitable[None]]) -> None:
     """Keep rewriting the cluster's record that a replica receives only some tables. An operator
     clears that record by declaring the server's data complete again, which must not last while the
     server still replicates through the filter.

@@ -21,20 +21,20 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import (
     MYSQL,
     MariadbGtidPosition,
-    is_mariadb_key,
+    is_mariadb_domain_server_key,
     split_domain_server_key,
 )
 from kingbus.binlog.mariadb_order import format_gtid_binlog_state
 from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import ServerConfig, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.ended_log import PointInTimeLog, list_files_up_to_end
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.relay.ended_log import PointInTimeLog, list_files_up_to_recovery_target
 from kingbus.relay.gtid_position import find_gtid_position_before
-from kingbus.relay.log_end import LogEnd
+from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.replicas.nodes.distribution import ReplicaBalancer
-from kingbus.servers.server_info import POSITION_MODE
+from kingbus.servers.server_info import FILE_POSITION_MODE
 from kingbus.servers.session_plan import address_to_report_to_source
 from kingbus.sql.administration import ClusterAdministration, SqlWarningNote
 from kingbus.sql.binlog_events import read_binlog_events
@@ -70,7 +70,7 @@ def derive_server_uuid(cluster_id: int) -> str:
     return str(uuid.UUID(bytes=digest.digest()[:16], version=5))
 
 
-class ClusterIdentity:
+class ClusterServerIdentity:
     """The server id and server uuid under which the cluster appears to its source and its replicas.
     They are the same on every node.
 
@@ -179,7 +179,7 @@ def _receiver_error_number(status: ReceiverStatus) -> int:
     return 13117 if status.status == "error" else 2003
 
 
-class ServedProperties(ClusterIdentity):
+class ClientVisibleProperties(ClusterServerIdentity):
     """The values that this node shows to MySQL clients, such as its version, GTID sets and binlog
     files, read from the replicated state. Implements `ServerProperties`.
 
@@ -193,7 +193,7 @@ class ServedProperties(ClusterIdentity):
         self,
         *,
         cluster_id: int,
-        relay: ChannelLog,
+        relay: ChannelBinlogReader,
         receiver: Callable[[], Awaitable[ReceiverStatus]],
         listening: Callable[[], Address | None],
         hostname: str,
@@ -203,7 +203,7 @@ class ServedProperties(ClusterIdentity):
         version: str = "",
         semi_sync: bool = False,
         channel_name: str = "",
-        others: Callable[[], Mapping[str, "ServedProperties"]] = dict,
+        others: Callable[[], Mapping[str, "ClientVisibleProperties"]] = dict,
         source_nodes: Callable[[], Sequence[ReplicaFailoverNode]] = tuple,
         advertised: Callable[[], Address | None] = lambda: None,
         drawn: Callable[[], int] = int,
@@ -238,7 +238,7 @@ class ServedProperties(ClusterIdentity):
         when the source changes. It is set only for CDC connectors, which are shown these names.
         """
 
-    def with_renumbered_file_names(self) -> "ServedProperties":
+    def with_renumbered_file_names(self) -> "ClientVisibleProperties":
         """Return a copy of these properties for a CDC connector. The copy shows renumbered binlog
         file names, whose numbers keep increasing even when the source changes.
         """
@@ -246,7 +246,7 @@ class ServedProperties(ClusterIdentity):
         shown.rising_names = lambda: self._state().monotonic_file_names
         return shown
 
-    def name_of_source_file(self, name: str) -> str:
+    def renumber_source_file_name(self, name: str) -> str:
         """Convert the `name` of a binlog file on the current source to the renumbered name that CDC
         connectors see, even if the relay has not received that file yet.
         """
@@ -294,7 +294,7 @@ class ServedProperties(ClusterIdentity):
         return self._spreading.preferred_node_for_replica(replica, self.source_nodes())
 
     @property
-    def channels(self) -> Mapping[str, "ServedProperties"]:
+    def channels(self) -> Mapping[str, "ClientVisibleProperties"]:
         """The properties of each replication channel that clients of this listener can see, keyed
         by channel name. This object's own channel comes first.
         """
@@ -316,8 +316,8 @@ class ServedProperties(ClusterIdentity):
         """
         source, config = self._state().source, self._state().source_config
         if source is None:
-            return "OFF" if config is not None and config.mode == POSITION_MODE else "ON"
-        if source.mode != POSITION_MODE:
+            return "OFF" if config is not None and config.mode == FILE_POSITION_MODE else "ON"
+        if source.mode != FILE_POSITION_MODE:
             return "ON"
         # The relay replicates by file and position, so report at most ON_PERMISSIVE: with ON,
         # replicas would expect GTID auto-positioning to work. Also check the newest binlog file for
@@ -379,7 +379,9 @@ class ServedProperties(ClusterIdentity):
         """
         state = self._state()
         found = {
-            split_domain_server_key(key)[1] for key in state.executed.uuids() if is_mariadb_key(key)
+            split_domain_server_key(key)[1]
+            for key in state.executed.uuids()
+            if is_mariadb_domain_server_key(key)
         }
         ids = (each.rpartition("-")[2] for each in state.source_uuids)
         named = {int(each) for each in ids if each.isdecimal()}
@@ -468,7 +470,7 @@ class ServedProperties(ClusterIdentity):
             source_id=source.source_id if source is not None else 0,
             source_uuid=source.source_uuid if source is not None else "",
             executed=str(state.executed),
-            auto_position=config.mode != POSITION_MODE,
+            auto_position=config.mode != FILE_POSITION_MODE,
             seconds_behind=status.seconds_behind_source,
             error=status.error,
             error_code=_receiver_error_number(status),
@@ -479,11 +481,11 @@ class ServedProperties(ClusterIdentity):
             channel=self.channel_name,
         )
 
-    def as_of_recovery_end(self, end: LogEnd) -> "ServedProperties":
+    def as_of_recovery_end(self, end: BinlogStopPosition) -> "ClientVisibleProperties":
         """Return a view of these server values for a point-in-time recovery, in which the binlog
         files and GTID sets stop at the position `end`.
         """
-        return _PropertiesAsOf(self, end)
+        return _PointInTimeServerProperties(self, end)
 
     async def purge_binlogs(
         self, *, to: str = "", before: float | None = None
@@ -501,9 +503,13 @@ class ServedProperties(ClusterIdentity):
         if not events or self.rising_names is None:
             return events
         row = self._state().find_file_by_name(events[0].file)
-        return None if row is None else [self._with_rising_name(event, row) for event in events]
+        return (
+            None
+            if row is None
+            else [self._renumber_file_names_in_event(event, row) for event in events]
+        )
 
-    def _with_rising_name(self, event: BinlogEventRow, file: FileRow) -> BinlogEventRow:
+    def _renumber_file_names_in_event(self, event: BinlogEventRow, file: FileRow) -> BinlogEventRow:
         state, info = self._state(), event.info
         if event.event_type == "Rotate" and info:
             name, _, position = info.rpartition(";")
@@ -514,7 +520,7 @@ class ServedProperties(ClusterIdentity):
         return replace(event, file=self._file_name_for_client(file), info=info)
 
 
-class _PropertiesAsOf(ServedProperties):
+class _PointInTimeServerProperties(ClientVisibleProperties):
     """The server values shown to a restored server during a point-in-time recovery, in which the
     binlog files and GTID sets stop at the position `end`.
 
@@ -522,14 +528,14 @@ class _PropertiesAsOf(ServedProperties):
     such a server.
     """
 
-    def __init__(self, live: ServedProperties, end: LogEnd) -> None:
+    def __init__(self, live: ClientVisibleProperties, end: BinlogStopPosition) -> None:
         vars(self).update(vars(live))
         self.semi_sync = False
         self.source_nodes = tuple
         self._end = end
 
     @property
-    def channels(self) -> Mapping[str, ServedProperties]:
+    def channels(self) -> Mapping[str, ClientVisibleProperties]:
         return {self.channel_name: self}
 
     def gtid_executed(self) -> str:
@@ -555,7 +561,7 @@ class _PropertiesAsOf(ServedProperties):
 
     def binlog_files(self) -> Sequence[tuple[str, int]]:
         before = self.before.files() if self.before is not None else ()
-        files = list_files_up_to_end((*before, *self._state().files), self._end)
+        files = list_files_up_to_recovery_target((*before, *self._state().files), self._end)
         return [(row.served_name, row.end_position) for row in files]
 
     def visible_position(self) -> tuple[str, int] | None:

@@ -7,13 +7,18 @@ A replica's running binlog stream survives a password change. It ends if the acc
 replicate, and a change of `--tables` makes the replica reconnect.
 """
 
-from kingbus.accounts.users import REPLICATION, ServerUser
-from kingbus.mysql.errors import MySQLError, access_denied, internal_error, privilege_required
+from kingbus.accounts.users import REPLICATION, RelayUserAccount
+from kingbus.mysql.errors import (
+    MySQLError,
+    access_denied_error,
+    internal_error,
+    privilege_required_error,
+)
 from kingbus.replicas.connections import Connection
 from kingbus.replicas.server.context import ServerContext
 
 
-def check_login(connection: Connection, server: ServerContext) -> None:
+def revalidate_session_account(connection: Connection, server: ServerContext) -> None:
     """Before a client's statement runs, update its session's privileges from its current user
     account. Raises MySQLError if the account was dropped, or its password, table filter or query
     forwarding has changed since the login.
@@ -22,18 +27,20 @@ def check_login(connection: Connection, server: ServerContext) -> None:
     assert session is not None
     assert login is not None
     user = _current_user_account(connection, login, server)
-    has_password = user is not None and (session.changed_password or user.has_password_of(login))
+    has_password = user is not None and (
+        session.has_changed_own_password or user.shares_any_password_with(login)
+    )
     if user is None or not has_password:
-        raise access_denied(session.user, session.host, using_password=True)
+        raise access_denied_error(session.user, session.host, using_password=True)
     if (user.tables, user.query_forwarding_account) != (
         login.tables,
         login.query_forwarding_account,
     ):
-        raise _user_changed_error(
+        raise _account_option_changed_error(
             user, "--tables" if user.tables != login.tables else "--queries-as"
         )
-    if session.changed_password:
-        connection.account_at_login, session.changed_password = user, False
+    if session.has_changed_own_password:
+        connection.account_at_login, session.has_changed_own_password = user, False
     session.rights, session.restricted_to_channel_id = user.rights, user.channel
 
 
@@ -44,25 +51,25 @@ def error_if_dump_not_allowed(connection: Connection, server: ServerContext) -> 
     assert connection.account_at_login is not None
     user = _current_user_account(connection, connection.account_at_login, server)
     if user is None:
-        return access_denied(connection.user, connection.host, using_password=True)
+        return access_denied_error(connection.user, connection.host, using_password=True)
     if REPLICATION not in user.rights:
-        return privilege_required("REPLICATION SLAVE")
+        return privilege_required_error("REPLICATION SLAVE")
     return (
-        _user_changed_error(user, "--tables")
+        _account_option_changed_error(user, "--tables")
         if user.tables != connection.account_at_login.tables
         else None
     )
 
 
-def _user_changed_error(user: ServerUser, option: str) -> MySQLError:
+def _account_option_changed_error(user: RelayUserAccount, option: str) -> MySQLError:
     return internal_error(
         f"the option {option} of user {user.name} has changed since this login; connect again"
     )
 
 
 def _current_user_account(
-    connection: Connection, login: ServerUser, server: ServerContext
-) -> ServerUser | None:
+    connection: Connection, login: RelayUserAccount, server: ServerContext
+) -> RelayUserAccount | None:
     """Return the current version of the account with which the client logged in. Return None if the
     account was dropped or restricted to another replication channel, or the client's certificate
     was revoked.

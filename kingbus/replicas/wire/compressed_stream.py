@@ -9,10 +9,16 @@ from typing import Final
 
 import trio
 
-from kingbus.mysql.compression import BytesLike, Codec, FrameReader, encode_frame, split_into_frames
+from kingbus.mysql.compression import (
+    BytesLike,
+    CompressedFrameReader,
+    CompressionCodec,
+    encode_frame,
+    split_into_frames,
+)
 from kingbus.replicas.wire.streams import Stream, as_nonblocking_sender
 
-INLINE_COMPRESS_BYTES: Final = 16 << 10
+EVENT_LOOP_COMPRESS_BYTES_MAX: Final = 16 << 10
 """Data up to this size is compressed on the event loop. That takes about 0.03 ms, less than the
 switch to a thread.
 """
@@ -34,12 +40,12 @@ class CompressedStream:
 
     can_send_from_file = False
 
-    def __init__(self, stream: Stream, codec: Codec) -> None:
+    def __init__(self, stream: Stream, codec: CompressionCodec) -> None:
         self._stream = stream
         self._direct = as_nonblocking_sender(stream)
         self._for_thread: BytesLike = b""
         self._codec = codec
-        self._reader = FrameReader(codec)
+        self._reader = CompressedFrameReader(codec)
         self._sequence = 0
 
     def continue_frame_numbering(self) -> None:
@@ -58,7 +64,7 @@ class CompressedStream:
         `send_remaining_bytes`, because the socket is full or the data is so large that it must be
         compressed in a thread.
         """
-        if len(data) > INLINE_COMPRESS_BYTES:
+        if len(data) > EVENT_LOOP_COMPRESS_BYTES_MAX:
             self._for_thread = data
             return False
         if not data:
@@ -79,7 +85,7 @@ class CompressedStream:
         buffering.
         """
         for piece in split_into_frames(data):
-            if len(piece) <= INLINE_COMPRESS_BYTES:
+            if len(piece) <= EVENT_LOOP_COMPRESS_BYTES_MAX:
                 frame = encode_frame(self._codec, piece, self._sequence)
             else:
                 frame = await trio.to_thread.run_sync(

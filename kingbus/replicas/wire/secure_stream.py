@@ -16,8 +16,8 @@ import trio
 from kingbus.replicas.wire.streams import (
     FINISH_SECONDS_MAX,
     Stream,
+    get_unwrapped_socket,
     send_without_waiting,
-    socket_of,
 )
 
 ENCRYPT_CHUNK_BYTES: Final = 512 << 10
@@ -29,7 +29,7 @@ DECRYPT_CHUNK_BYTES: Final = 16 << 10
 """The most bytes that are decrypted at once: one whole TLS record."""
 
 
-class SecureStream:
+class TlsServerStream:
     """A TLS connection on top of another stream. It implements `streams.Stream` and
     `streams.SendsAtOnce`.
 
@@ -41,7 +41,7 @@ class SecureStream:
         ClientHello that were already read from the stream.
         """
         self._stream = stream
-        self._socket = socket_of(stream)
+        self._socket = get_unwrapped_socket(stream)
         self._came, self._leaves = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._came.write(unread)
         self.tls = context.wrap_bio(self._came, self._leaves, server_side=True)
@@ -88,7 +88,7 @@ class SecureStream:
         """Encrypt `data` and send it without blocking. Return False if the socket did not take
         everything; the caller must then call `send_remaining_bytes`.
         """
-        self._encrypt(data)
+        self._encrypt_into_send_buffer(data)
         if self._socket is None:
             return False
         leaves = self._leaves.read()
@@ -109,10 +109,10 @@ class SecureStream:
         """Encrypt and send all of `data`. After a cancellation nothing more can be sent."""
         view = memoryview(data)
         for start in range(0, len(view), ENCRYPT_CHUNK_BYTES):
-            self._encrypt(view[start : start + ENCRYPT_CHUNK_BYTES])
+            self._encrypt_into_send_buffer(view[start : start + ENCRYPT_CHUNK_BYTES])
             await self.send_remaining_bytes()
 
-    def _encrypt(self, data: bytes | bytearray | memoryview) -> None:
+    def _encrypt_into_send_buffer(self, data: bytes | bytearray | memoryview) -> None:
         view = memoryview(data)
         try:
             while view:
@@ -142,14 +142,14 @@ class SecureStream:
 
 async def accept_tls(
     stream: Stream, context: ssl.SSLContext, *, unread: bytes
-) -> tuple[SecureStream, tuple[str, str, Mapping[str, Any] | None]]:
+) -> tuple[TlsServerStream, tuple[str, str, Mapping[str, Any] | None]]:
     """Perform the server's TLS handshake on a client connection. Return the TLS stream and a tuple
     of the protocol version, the cipher and the client's certificate (as from
     `SSLSocket.getpeercert`).
 
     Raises trio.BrokenResourceError if the handshake fails.
     """
-    secure = SecureStream(stream, context, unread=unread)
+    secure = TlsServerStream(stream, context, unread=unread)
     await secure.do_tls_handshake()
     cipher = secure.tls.cipher()
     negotiated = secure.tls.version() or "", cipher[0] if cipher else "", secure.tls.getpeercert()

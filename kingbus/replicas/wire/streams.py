@@ -15,11 +15,11 @@ from typing import Protocol, runtime_checkable
 import trio
 
 from kingbus.errors import KingbusError
-from kingbus.relay.served_rows import PacketFile
+from kingbus.relay.served_rows import OnDiskPacketRange
 from kingbus.storage.errors import StorageError
 from kingbus.syscalls import read_from_page_cache
 
-SEND_SECONDS_MAX = 600.0
+BUFFER_SEND_SECONDS_MAX = 600.0
 """The time limit for sending a buffer of up to 16 MiB. A replica that needs longer either hangs or
 has a link slower than 28 kB/s, so its connection is closed.
 """
@@ -29,7 +29,7 @@ FINISH_SECONDS_MAX = 1.0
 because the ERR packet with the reason can only follow a complete packet.
 """
 
-YIELD_AFTER_BYTES = 1 << 20
+EVENT_LOOP_YIELD_INTERVAL_BYTES = 1 << 20
 """A task that sends binlog events to a replica yields to the event loop after this many bytes,
 which take about 0.3 ms to send.
 """
@@ -44,7 +44,7 @@ FILE_READ_CHUNK_BYTES = 384 << 10
 time, which fit into the processor's cache.
 """
 
-PAGE_CACHE_PROBE_SPACING = 64 << 10
+PAGE_CACHE_PROBE_INTERVAL_BYTES = 64 << 10
 """Before `sendfile` is called on the event loop, one byte in every this many is read without
 blocking, to check that the file range is in the page cache. Sampling suffices because the kernel
 caches larger chunks.
@@ -84,7 +84,7 @@ class SendsAtOnce(Protocol):
     async def send_remaining_bytes(self) -> None: ...
 
 
-def socket_of(stream: Stream) -> trio.socket.SocketType | None:
+def get_unwrapped_socket(stream: Stream) -> trio.socket.SocketType | None:
     """Return the stream's socket, or None if the stream changes the data, as TLS does."""
     return stream.socket if isinstance(stream, trio.SocketStream) else None
 
@@ -101,14 +101,14 @@ def send_without_waiting(
         return 0
 
 
-class _PlainStream:
+class _PlainStreamNonblockingSender:
     """Adds non-blocking writes to an unencrypted stream. If the stream has no socket, all data is
     left for `send_remaining_bytes`.
     """
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
-        self._socket = socket_of(stream)
+        self._socket = get_unwrapped_socket(stream)
         self._rest: bytes | bytearray | memoryview = b""
 
     @property
@@ -133,10 +133,10 @@ def as_nonblocking_sender(stream: Stream) -> SendsAtOnce:
     """Return an object for non-blocking writes to `stream`: the stream itself if it supports them,
     or else a wrapper.
     """
-    return stream if isinstance(stream, SendsAtOnce) else _PlainStream(stream)
+    return stream if isinstance(stream, SendsAtOnce) else _PlainStreamNonblockingSender(stream)
 
 
-class FileNotSendableError(KingbusError):
+class SendfileUnsupportedError(KingbusError):
     """The `sendfile` system call does not support this file, as on some network file systems, so
     its data must be read and sent normally.
     """
@@ -156,7 +156,7 @@ class ThreadRunner(Protocol):
     async def __call__(self, function: Callable[[], bool]) -> bool: ...
 
 
-class SendingSink:
+class ReplicaStreamWriter:
     """Writes a binlog stream to a replica's connection. Each buffer must contain whole MySQL
     packets.
 
@@ -169,7 +169,7 @@ class SendingSink:
         self._stream = stream
         self._direct = as_nonblocking_sender(stream)
         self._sending: trio.CancelScope | None = None
-        self._seconds_max = SEND_SECONDS_MAX
+        self._seconds_max = BUFFER_SEND_SECONDS_MAX
         # The bytes sent to the replica since this task last yielded to the event loop.
         self._sent_at_once = 0
         self.is_broken = False
@@ -179,15 +179,15 @@ class SendingSink:
         """The replica's socket, or None if the connection uses TLS or compression, so that data
         cannot be written to the socket directly.
         """
-        return socket_of(self._stream)
+        return get_unwrapped_socket(self._stream)
 
     async def send(self, buffers: bytes | bytearray | memoryview) -> None:
         """Send a buffer. Raises trio.BrokenResourceError when the client is gone or too slow."""
         if len(buffers) > NONBLOCKING_SEND_BYTES_MAX:
-            await self._send_shielded(partial(self._stream.send_all, buffers))
+            await self._send_shielded_from_cancellation(partial(self._stream.send_all, buffers))
         elif not self.send_nowait(buffers):
             await self.send_remaining_bytes()
-        elif self._sent_at_once < YIELD_AFTER_BYTES:
+        elif self._sent_at_once < EVENT_LOOP_YIELD_INTERVAL_BYTES:
             await trio.lowlevel.checkpoint_if_cancelled()
         else:
             self._sent_at_once = 0
@@ -215,16 +215,18 @@ class SendingSink:
         """Finish a `send_nowait` call that returned False, waiting until the replica's socket has
         taken the remaining bytes.
         """
-        await self._send_shielded(self._direct.send_remaining_bytes)
+        await self._send_shielded_from_cancellation(self._direct.send_remaining_bytes)
 
     @property
     def can_send_from_file(self) -> bool:
-        """Whether `send_file` can send packets from disk to this replica. That works with and
-        without TLS, but not with compression.
+        """Whether `send_packets_from_file` can send packets from disk to this replica. That works
+        with and without TLS, but not with compression.
         """
         return self._direct.can_send_from_file
 
-    async def send_file(self, packets: PacketFile, in_thread: ThreadRunner) -> None:
+    async def send_packets_from_file(
+        self, packets: OnDiskPacketRange, in_thread: ThreadRunner
+    ) -> None:
         """Send the replica MySQL packets straight from a file on disk. Call this only if
         `can_send_from_file` is true.
 
@@ -239,14 +241,14 @@ class SendingSink:
             else _SendfileSender(packets, connection)
         )
         try:
-            await self._send_shielded(partial(sending.run, in_thread))
+            await self._send_shielded_from_cancellation(partial(sending.run, in_thread))
         except KingbusError:
             self.is_broken = sending.has_begun
             raise
         finally:
             sending.close()
 
-    async def _send_shielded(self, send: Callable[[], Awaitable[None]]) -> None:
+    async def _send_shielded_from_cancellation(self, send: Callable[[], Awaitable[None]]) -> None:
         self.is_broken = True
         deadline = trio.current_time() + self._seconds_max
         with trio.CancelScope(shield=True, deadline=deadline) as self._sending:
@@ -274,7 +276,7 @@ class _FileSender:
     `close` afterwards to close the file.
     """
 
-    def __init__(self, packets: PacketFile) -> None:
+    def __init__(self, packets: OnDiskPacketRange) -> None:
         self.has_begun = False
         self._packets = packets
         self._stack = ExitStack()
@@ -285,7 +287,7 @@ class _FileSender:
     def close(self) -> None:
         self._stack.close()
 
-    def _open(self, *, may_block: bool) -> None:
+    def _open_packet_file(self, *, may_block: bool) -> None:
         if self._file < 0:
             opened = self._packets.opened(may_block=may_block)
             self._file, self._offset = self._stack.enter_context(opened)
@@ -307,7 +309,7 @@ class _BufferedFileSender(_FileSender):
     Data in the page cache is read on the event loop, and other data in a thread.
     """
 
-    def __init__(self, packets: PacketFile, stream: Stream) -> None:
+    def __init__(self, packets: OnDiskPacketRange, stream: Stream) -> None:
         super().__init__(packets)
         self._stream = stream
         self._piece = memoryview(bytearray(min(packets.length, FILE_READ_CHUNK_BYTES)))
@@ -326,7 +328,7 @@ class _BufferedFileSender(_FileSender):
         Return False if the data is not in the page cache and `may_block` is false.
         """
         try:
-            self._open(may_block=may_block)
+            self._open_packet_file(may_block=may_block)
             room = self._piece[: self._left]
             if may_block:
                 self._count = os.preadv(self._file, [room], self._offset)
@@ -352,7 +354,7 @@ class _SendfileSender(_FileSender):
     file can be slow.
     """
 
-    def __init__(self, packets: PacketFile, connection: trio.socket.SocketType) -> None:
+    def __init__(self, packets: OnDiskPacketRange, connection: trio.socket.SocketType) -> None:
         super().__init__(packets)
         self._connection = connection
 
@@ -362,10 +364,10 @@ class _SendfileSender(_FileSender):
         """
         while True:
             if self._is_in_page_cache():
-                is_full = self._send(min(self._left, YIELD_AFTER_BYTES))
+                is_full = self._send(min(self._left, EVENT_LOOP_YIELD_INTERVAL_BYTES))
                 await trio.lowlevel.checkpoint()
             else:
-                is_full = await in_thread(self._send_rest)
+                is_full = await in_thread(self._send_rest_until_socket_full)
             if not self._left:
                 return
             if is_full:
@@ -376,9 +378,9 @@ class _SendfileSender(_FileSender):
         block on the disk. Only sample bytes are tested.
         """
         try:
-            self._open(may_block=False)
-            end = self._offset + min(self._left, YIELD_AFTER_BYTES)
-            for at in (*range(self._offset, end, PAGE_CACHE_PROBE_SPACING), end - 1):
+            self._open_packet_file(may_block=False)
+            end = self._offset + min(self._left, EVENT_LOOP_YIELD_INTERVAL_BYTES)
+            for at in (*range(self._offset, end, PAGE_CACHE_PROBE_INTERVAL_BYTES), end - 1):
                 read_from_page_cache(self._file, _PAGE_CACHE_PROBE_BUFFER, at)
         except OSError:
             # The data is not cached, or the file system cannot tell. Either way the caller sends it
@@ -386,11 +388,11 @@ class _SendfileSender(_FileSender):
             return False
         return True
 
-    def _send_rest(self) -> bool:
+    def _send_rest_until_socket_full(self) -> bool:
         """In a worker thread, send the remaining bytes of the file range until the socket is full,
         and return whether it is full.
         """
-        self._open(may_block=True)
+        self._open_packet_file(may_block=True)
         is_full = self._send(self._left)
         if not self._left:
             self._stack.close()
@@ -409,7 +411,7 @@ class _SendfileSender(_FileSender):
             return True
         except OSError as error:
             if error.errno in _SENDFILE_UNSUPPORTED_ERRNOS and not self.has_begun:
-                raise FileNotSendableError(
+                raise SendfileUnsupportedError(
                     f"the system does not send this file to a socket: {error}"
                 ) from error
             if error.errno == errno.EIO:

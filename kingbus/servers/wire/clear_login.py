@@ -17,7 +17,7 @@ VERIFYING_TLS_MODES: Final = frozenset({"verify-ca", "verify-identity"})
 """The TLS modes in which a connection fails unless the server's certificate is verified."""
 
 
-class PasswordDemand(Enum):
+class RequestedPasswordForm(Enum):
     """The form in which a server's authentication plugin asks for the password: as a challenge
     response, encrypted, or in clear text.
     """
@@ -32,15 +32,15 @@ class PasswordDemand(Enum):
     """The server asks for the unencrypted password, even without TLS, as PAM and LDAP need it."""
 
 
-_PASSWORD_DEMAND_BY_PLUGIN: Final = {
+_PASSWORD_FORM_BY_AUTH_PLUGIN: Final = {
     # caching_sha2_password begins with a challenge and response. If the server then asks for the
     # actual password (full authentication), that request is checked separately.
-    "caching_sha2_password": PasswordDemand.PROOF,
-    "mysql_native_password": PasswordDemand.PROOF,
-    "client_ed25519": PasswordDemand.PROOF,
-    PARSEC: PasswordDemand.PROOF,
-    "mysql_clear_password": PasswordDemand.CLEAR_TEXT,
-    "dialog": PasswordDemand.CLEAR_TEXT,
+    "caching_sha2_password": RequestedPasswordForm.PROOF,
+    "mysql_native_password": RequestedPasswordForm.PROOF,
+    "client_ed25519": RequestedPasswordForm.PROOF,
+    PARSEC: RequestedPasswordForm.PROOF,
+    "mysql_clear_password": RequestedPasswordForm.CLEAR_TEXT,
+    "dialog": RequestedPasswordForm.CLEAR_TEXT,
 }
 
 
@@ -50,15 +50,15 @@ class PasswordWithheldError(SourceRefusedError):
     """
 
 
-def password_demand_of_plugin(plugin: str) -> PasswordDemand:
+def get_password_form_for_plugin(plugin: str) -> RequestedPasswordForm:
     """Return the form in which the MySQL authentication `plugin` first asks for the password. An
     unknown plugin is assumed to ask for the actual password, not a challenge response.
     """
-    return _PASSWORD_DEMAND_BY_PLUGIN.get(plugin, PasswordDemand.PASSWORD)
+    return _PASSWORD_FORM_BY_AUTH_PLUGIN.get(plugin, RequestedPasswordForm.PASSWORD)
 
 
 def check_password_may_be_sent(
-    demand: PasswordDemand, *, is_trusted: bool, tls_mode: str, is_encrypted: bool
+    demand: RequestedPasswordForm, *, is_trusted: bool, tls_mode: str, is_encrypted: bool
 ) -> None:
     """Raise SourceRefusedError if a server asks for the actual password during login, and it is not
     safe to send.
@@ -67,7 +67,7 @@ def check_password_may_be_sent(
     `is_trusted` (a configured source, or allowed by an operator), and gets clear text only over TLS
     or if TLS is explicitly disabled.
     """
-    if demand is PasswordDemand.PROOF or tls_mode in VERIFYING_TLS_MODES:
+    if demand is RequestedPasswordForm.PROOF or tls_mode in VERIFYING_TLS_MODES:
         return
     if not is_trusted:
         raise PasswordWithheldError(
@@ -76,7 +76,7 @@ def check_password_may_be_sent(
             hint="If you trust the server at this address, repeat the command with "
             f"{SEND_PASSWORD_OPTION}.",
         )
-    if demand is PasswordDemand.CLEAR_TEXT and not is_encrypted and tls_mode != "disabled":
+    if demand is RequestedPasswordForm.CLEAR_TEXT and not is_encrypted and tls_mode != "disabled":
         raise SourceRefusedError(
             "the server asks for the password in clear text, and the connection is not encrypted",
             hint="Enable TLS on that server. To send the password unencrypted anyway, set "

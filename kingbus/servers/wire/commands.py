@@ -12,11 +12,11 @@ from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
 from kingbus.binlog.resume import ResumePoint
 from kingbus.mysql.commands import (
-    BinlogDump,
-    BinlogDumpGtid,
-    RegisterReplica,
-    encode_dump,
-    encode_dump_gtid,
+    BinlogDumpCommand,
+    BinlogDumpGtidCommand,
+    RegisterReplicaCommand,
+    encode_binlog_dump_command,
+    encode_binlog_dump_gtid_command,
     encode_register_replica,
 )
 from kingbus.mysql.constants import DumpFlag
@@ -38,7 +38,7 @@ def to_gtid_resume_point(point: ResumePoint) -> ResumePoint:
     )
 
 
-def resume_point_for_file_start(point: ResumePoint) -> ResumePoint:
+def resume_point_for_header_only_dump(point: ResumePoint) -> ResumePoint:
     """Adapt the point at which the relay resumes replication, for a short dump that fetches only
     the header events of a binlog file.
 
@@ -48,7 +48,7 @@ def resume_point_for_file_start(point: ResumePoint) -> ResumePoint:
     return replace(to_gtid_resume_point(point), file_name="")
 
 
-def dump_from_file_start_command(file_name: str, *, server_id: int) -> tuple[int, bytes]:
+def build_dump_from_file_start(file_name: str, *, server_id: int) -> tuple[int, bytes]:
     """Build a COM_BINLOG_DUMP for a file from its beginning, which MariaDB supports too."""
     return by_position(file_name, FIRST_EVENT_POSITION, server_id=server_id)
 
@@ -61,11 +61,11 @@ def by_position(
     flags: DumpFlag = DumpFlag.USE_HEARTBEAT_EVENT_V2,
 ) -> tuple[int, bytes]:
     """Build a COM_BINLOG_DUMP that starts at this file and position."""
-    command = BinlogDump(file=file_name, position=position, flags=flags, server_id=server_id)
-    return _split_command_byte_and_body(encode_dump(command))
+    command = BinlogDumpCommand(file=file_name, position=position, flags=flags, server_id=server_id)
+    return _split_command_byte_and_body(encode_binlog_dump_command(command))
 
 
-def dump_by_gtid_set_command(
+def build_dump_by_gtid_set_command(
     gtids: GtidSet,
     *,
     server_id: int,
@@ -74,14 +74,14 @@ def dump_by_gtid_set_command(
     flags: DumpFlag = DumpFlag.USE_HEARTBEAT_EVENT_V2,
 ) -> tuple[int, bytes]:
     """Build a COM_BINLOG_DUMP_GTID for all transactions that are not in the set."""
-    command = BinlogDumpGtid(
+    command = BinlogDumpGtidCommand(
         file=file_name,
         position=position,
         flags=flags,
         server_id=server_id,
         gtid_set=gtids.encode(),
     )
-    return _split_command_byte_and_body(encode_dump_gtid(command))
+    return _split_command_byte_and_body(encode_binlog_dump_gtid_command(command))
 
 
 def _split_command_byte_and_body(payload: bytes) -> tuple[int, bytes]:
@@ -112,7 +112,7 @@ def mariadb_start_gtid_position(point: ResumePoint) -> str | None:
     """Return the value for MariaDB's `@slave_connect_state` that resumes replication at `point`, or
     None if replication resumes by file and position.
     """
-    return None if point.by_position else str(point.last_gtids)
+    return None if point.by_position else str(point.mariadb_resume_position)
 
 
 def build_dump_command(
@@ -129,15 +129,15 @@ def build_dump_command(
     ANNOTATE_ROWS.
     """
     if flavor == MARIADB and not point.by_position:
-        return dump_from_file_start_command("", server_id=server_id)
+        return build_dump_from_file_start("", server_id=server_id)
     if point.by_position and point.dump_position <= _POSITION_MAX:
         return by_position(point.file_name, point.dump_position, server_id=server_id)
     if first_file is not None and not point.by_position:
-        return dump_from_file_start_command(first_file, server_id=server_id)
+        return build_dump_from_file_start(first_file, server_id=server_id)
     assert point.gtid_mode, "see `clamp_resume_point_to_4gib`"
     if not point.by_position:
-        return dump_by_gtid_set_command(point.executed, server_id=server_id)
-    return dump_by_gtid_set_command(
+        return build_dump_by_gtid_set_command(point.executed, server_id=server_id)
+    return build_dump_by_gtid_set_command(
         GtidSet(),
         server_id=server_id,
         file_name=point.file_name,
@@ -148,5 +148,7 @@ def build_dump_command(
 def build_register_replica_body(*, server_id: int, host: str, port: int) -> bytes:
     """Build the body of COM_REGISTER_SLAVE. User and password stay empty, as with real replicas."""
     name = host.encode()[:REPORT_HOST_BYTES_MAX].decode(errors="ignore")
-    command = RegisterReplica(server_id=server_id, host=name, port=port & 0xFFFF, source_id=0)
+    command = RegisterReplicaCommand(
+        server_id=server_id, host=name, port=port & 0xFFFF, source_id=0
+    )
     return encode_register_replica(command)[1:]

@@ -8,7 +8,12 @@ sent marks a new command.
 import socket
 from typing import Final
 
-from kingbus.mysql.compression import Codec, FrameReader, encode_frame, split_into_frames
+from kingbus.mysql.compression import (
+    CompressedFrameReader,
+    CompressionCodec,
+    encode_frame,
+    split_into_frames,
+)
 
 SOCKET_READ_BYTES: Final = 256 << 10
 """How many bytes are read from the socket at once. A source's frames can be as large as its
@@ -22,12 +27,12 @@ class CompressedSocket:
     Its methods raise ProtocolError for a malformed frame, and otherwise the socket's own errors.
     """
 
-    def __init__(self, plain: socket.socket, codec: Codec) -> None:
+    def __init__(self, plain: socket.socket, codec: CompressionCodec) -> None:
         self._socket = plain
         self._codec = codec
         # Do not check the frames' sequence numbers, because a source keeps counting during a binlog
         # dump. Lost data would fail to decompress anyway.
-        self._reader = FrameReader(codec, checks_numbers=False)
+        self._reader = CompressedFrameReader(codec, checks_numbers=False)
         self._left = memoryview(b"")
         self._room = bytearray(SOCKET_READ_BYTES)
         self._sequence = 0

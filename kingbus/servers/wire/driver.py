@@ -16,15 +16,15 @@ import pymysql
 from pymysql.connections import Connection
 from pymysql.constants import CLIENT
 
-from kingbus.mysql.compression import ZSTD_LEVEL_DEFAULT, Algorithm, codec
+from kingbus.mysql.compression import ZSTD_LEVEL_DEFAULT, CompressionAlgorithm, codec
 from kingbus.mysql.constants import CHARSET_UTF8MB4, Capability
 from kingbus.mysql.versions import parse_server_version
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.servers.wire.clear_login import (
     VERIFYING_TLS_MODES,
-    PasswordDemand,
+    RequestedPasswordForm,
     check_password_may_be_sent,
-    password_demand_of_plugin,
+    get_password_form_for_plugin,
 )
 from kingbus.servers.wire.compressed_socket import CompressedSocket
 from kingbus.servers.wire.parsec import PARSEC_PLUGIN_NAME, ParsecLogin
@@ -70,7 +70,7 @@ class LoginProgress:
     """
 
     is_connected: bool = False
-    is_greeted: bool = False
+    has_received_server_greeting: bool = False
 
     @contextmanager
     def track_current_login(self) -> Iterator[None]:
@@ -87,7 +87,7 @@ class LoginProgress:
 _login_progress_context: ContextVar[LoginProgress] = ContextVar("login progress")
 
 
-class PasswordGuardConnection(Connection):
+class PasswordWithholdingConnection(Connection):
     """A PyMySQL connection that refuses to send the actual password to an untrusted server. PyMySQL
     alone would send it in whatever form the server demands.
 
@@ -103,7 +103,7 @@ class PasswordGuardConnection(Connection):
         self._is_logging_in = False
         super().__init__(auth_plugin_map={PARSEC_PLUGIN_NAME: ParsecLogin}, **options)
 
-    def _check_password_demand(self, demand: PasswordDemand) -> None:
+    def _check_password_demand(self, demand: RequestedPasswordForm) -> None:
         if self.password:
             check_password_may_be_sent(
                 demand,
@@ -116,13 +116,13 @@ class PasswordGuardConnection(Connection):
         progress = _login_progress_context.get(LoginProgress())
         progress.is_connected = True
         super()._get_server_information()  # type: ignore[misc]
-        progress.is_greeted = True
+        progress.has_received_server_greeting = True
 
     def _request_authentication(self) -> None:
         # With the plugin sha256_password, the first login packet already carries the actual
         # password, so check now whether the server may have it.
         if self._auth_plugin_name == "sha256_password":
-            self._check_password_demand(PasswordDemand.PASSWORD)
+            self._check_password_demand(RequestedPasswordForm.PASSWORD)
         self._is_logging_in = True
         try:
             super()._request_authentication()  # type: ignore[misc]
@@ -130,25 +130,25 @@ class PasswordGuardConnection(Connection):
             self._is_logging_in = False
 
     def _process_auth(self, plugin_name: bytes, *rest: Any) -> Any:
-        self._check_password_demand(password_demand_of_plugin(plugin_name.decode("latin-1")))
+        self._check_password_demand(get_password_form_for_plugin(plugin_name.decode("latin-1")))
         return super()._process_auth(plugin_name, *rest)  # type: ignore[misc]
 
     def _read_packet(self, *kind: Any) -> Any:
         packet = super()._read_packet(*kind)  # type: ignore[no-untyped-call]
         if self._is_logging_in and packet.get_all_data().startswith(_FULL_AUTH_REQUEST_PACKET):
-            self._check_password_demand(PasswordDemand.PASSWORD)
+            self._check_password_demand(RequestedPasswordForm.PASSWORD)
         return packet
 
 
-class CompressedConnection(PasswordGuardConnection):
+class CompressedConnection(PasswordWithholdingConnection):
     """Adds the compressed protocol, which starts after the login and which PyMySQL lacks."""
 
-    def __init__(self, algorithm: Algorithm, **options: Any) -> None:
+    def __init__(self, algorithm: CompressionAlgorithm, **options: Any) -> None:
         super().__init__(**options)
         self._algorithm = algorithm
         self._adds_level = False
         flag = Capability.ZSTD_COMPRESSION_ALGORITHM
-        self._capability = Capability.COMPRESS if algorithm is Algorithm.ZLIB else flag
+        self._capability = Capability.COMPRESS if algorithm is CompressionAlgorithm.ZLIB else flag
 
     def _request_authentication(self) -> None:
         parts = cast("Parts", self)
@@ -158,7 +158,7 @@ class CompressedConnection(PasswordGuardConnection):
                 f"the source does not offer {self._algorithm.value} compression",
             )
         parts.client_flag |= self._capability
-        self._adds_level = self._algorithm is Algorithm.ZSTD
+        self._adds_level = self._algorithm is CompressionAlgorithm.ZSTD
         super()._request_authentication()
         assert isinstance(parts._sock, socket.socket)  # noqa: SLF001
         compressed = CompressedSocket(parts._sock, codec(self._algorithm))  # noqa: SLF001
@@ -181,17 +181,17 @@ class ClientSessionOptions:
     relay. The relay uses the same ones to forward that client's statements to the source.
     """
 
-    capabilities: int = 0
+    capability_flags: int = 0
     charset: int = _UTF8MB4_GENERAL_CI_ID
 
 
-class ClientProxyConnection(PasswordGuardConnection):
+class ClientProxyConnection(PasswordWithholdingConnection):
     """A connection to the source that logs in with the capabilities and character set of the
     relay's client.
     """
 
     def __init__(self, traits: ClientSessionOptions, **options: Any) -> None:
-        super().__init__(client_flag=int(traits.capabilities), **options)
+        super().__init__(client_flag=int(traits.capability_flags), **options)
         self._collation_id: int | None = traits.charset
 
     def write_packet(self, payload: bytes) -> None:

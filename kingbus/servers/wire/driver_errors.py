@@ -15,7 +15,7 @@ from kingbus.inputs.reasons import pymysql_error_text
 from kingbus.mysql.errors import ProtocolError
 from kingbus.servers.errors import (
     ServerError,
-    SourceAccountError,
+    SourceAccountUnusableError,
     SourceBusyError,
     SourceLoginError,
     SourceRefusedError,
@@ -73,7 +73,7 @@ def os_error_message(error: OSError) -> str:
     return error.strerror or str(error)
 
 
-def call_translating_errors(address: str, call: Callable[[], _T]) -> _T:
+def call_translating_pymysql_errors(address: str, call: Callable[[], _T]) -> _T:
     """Run a blocking PyMySQL call, and translate its exceptions into kingbus's errors for an
     unreachable or refusing source. This includes the errors caused by a peer that is not a MySQL
     server.
@@ -116,7 +116,7 @@ def translate_pymysql_error(address: str, error: pymysql.err.MySQLError) -> Serv
         is_busy = code in TEMPORARY_ERROR_CODES and code != ER.SERVER_SHUTDOWN
         return (SourceBusyError if is_busy else SourceUnreachableError)(f"{address}: {text}", code)
     if code in _ACCOUNT_REFUSED_ERROR_CODES:
-        return SourceAccountError(f"{address}: {text} (error {code})", code)
+        return SourceAccountUnusableError(f"{address}: {text} (error {code})", code)
     refusal = SourceLoginError if code == ER.ACCESS_DENIED_ERROR else SourceRefusedError
     return refusal(f"{address}: {text} (error {code})", code)
 

@@ -17,12 +17,12 @@ from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.certificate_files import (
     CaCertificateBundle,
+    CertificateAndKey,
     CertificateError,
-    CertificatePair,
-    read_authorities,
+    read_ca_bundle,
     read_certificate_and_key,
 )
-from kingbus.security.reloaded_files import CertificateState, ReloadedFiles
+from kingbus.security.reloaded_files import CertificateFileReloader, CertificateState
 from kingbus.servers.errors import ReplicationImpossibleError
 from kingbus.servers.wire.driver import create_bare_tls_context
 
@@ -32,8 +32,8 @@ _log = get_logger("source")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _LoadedTlsFiles:
     context: ssl.SSLContext
-    client_certificate: CertificatePair | None
-    authorities: CaCertificateBundle | None
+    client_certificate: CertificateAndKey | None
+    ca_bundle: CaCertificateBundle | None
 
     @property
     def certificate_state(self) -> CertificateState:
@@ -46,8 +46,8 @@ class _LoadedTlsFiles:
                 file=str(self.client_certificate.cert),
                 expires=self.client_certificate.expires,
             )
-        assert self.authorities is not None, "there is a file"
-        return CertificateState(certificate_purpose="source", file=str(self.authorities.path))
+        assert self.ca_bundle is not None, "there is a file"
+        return CertificateState(certificate_purpose="source", file=str(self.ca_bundle.path))
 
     def describe_invalid_certificate(self, now: datetime) -> str:
         """Return a message that names a certificate file which has expired or is not valid yet, or
@@ -58,9 +58,7 @@ class _LoadedTlsFiles:
             if self.client_certificate is not None
             else ""
         )
-        return own or (
-            self.authorities.validity_problem(now) if self.authorities is not None else ""
-        )
+        return own or (self.ca_bundle.validity_problem(now) if self.ca_bundle is not None else "")
 
 
 class SourceTlsContextCache:
@@ -69,11 +67,11 @@ class SourceTlsContextCache:
     """
 
     def __init__(self) -> None:
-        self._kept: dict[bytes, ReloadedFiles[_LoadedTlsFiles]] = {}
+        self._kept: dict[bytes, CertificateFileReloader[_LoadedTlsFiles]] = {}
         self._problems: dict[bytes, str] = {}
         self._lock = threading.Lock()
 
-    def context(self, tls: TlsOptions) -> ssl.SSLContext:
+    def get_tls_context(self, tls: TlsOptions) -> ssl.SSLContext:
         """Return the cached TLS context for connecting to a source with the options `tls`. Raises
         ReplicationImpossibleError if the certificate files have never been loaded successfully.
         """
@@ -118,7 +116,9 @@ class SourceTlsContextCache:
         with self._lock:
             found = [
                 replace(
-                    each.value.certificate_state, problem=each.problem, is_outdated=each.is_outdated
+                    each.value.certificate_state,
+                    problem=each.problem,
+                    is_outside_validity_period=each.is_outside_validity_period,
                 )
                 for each in self._kept.values()
             ]
@@ -128,7 +128,7 @@ class SourceTlsContextCache:
             ]
         return [each for each in found if each.expires is not None or each.problem]
 
-    def _load_or_refresh_files(self, tls: TlsOptions) -> ReloadedFiles[_LoadedTlsFiles]:
+    def _load_or_refresh_files(self, tls: TlsOptions) -> CertificateFileReloader[_LoadedTlsFiles]:
         key = _tls_options_cache_key(tls)
         with self._lock:
             kept = self._kept.get(key)
@@ -136,7 +136,7 @@ class SourceTlsContextCache:
             kept.refresh()
             return kept
         files = [Path(each) for each in (tls.ca, tls.cert, tls.key) if each]
-        kept = ReloadedFiles(
+        kept = CertificateFileReloader(
             "tls.source",
             files,
             partial(_load_tls_files, tls),
@@ -154,9 +154,9 @@ def _load_tls_files(tls: TlsOptions) -> _LoadedTlsFiles:
     context = create_bare_tls_context(tls)
     authorities = pair = None
     if tls.ca:
-        authorities = read_authorities(Path(tls.ca))
-        authorities.load_into(context)
+        authorities = read_ca_bundle(Path(tls.ca))
+        authorities.load_into_tls_context(context)
     if tls.cert:
         pair = read_certificate_and_key(Path(tls.cert), Path(tls.key or tls.cert))
-        pair.load_into(context)
-    return _LoadedTlsFiles(context=context, client_certificate=pair, authorities=authorities)
+        pair.load_into_tls_context(context)
+    return _LoadedTlsFiles(context=context, client_certificate=pair, ca_bundle=authorities)

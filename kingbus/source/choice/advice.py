@@ -15,26 +15,26 @@ from kingbus.mysql.versions import parse_server_version
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.problems import CLOCK_SKEW_SECONDS_MAX
 from kingbus.servers import expiry
-from kingbus.servers.group import OUTSIDE_GROUP_REASON
+from kingbus.servers.group import WRITES_OUTSIDE_GROUP_REASON
 from kingbus.servers.reader import LOG_REPLICA_UPDATES_NAMES
 from kingbus.servers.semi_sync import (
     BEFORE_MOVING_REPLICA_ADVICE,
-    unsafe_commits_problem,
-    unsafe_settings,
+    find_unacknowledged_commits_problem,
+    iter_unsafe_semi_sync_settings,
 )
 from kingbus.servers.server_info import GTID_MODE, SourceInfo, source_setting_warnings
-from kingbus.servers.survey import SourceSurvey
+from kingbus.servers.survey import SourceConfigurationReport
 from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import (
+    CandidateServerReport,
     RelaySourceState,
-    ServerReport,
     SourceDecisionContext,
     decide_source_action,
-    list_blocking_settings,
+    iter_settings_blocking_replication,
 )
-from kingbus.texts import without_backticks
+from kingbus.texts import remove_backticks
 
-RETENTION_SECONDS_MIN: Final = 86400.0
+ADVISED_BINLOG_RETENTION_SECONDS_MIN: Final = 86400.0
 """The shortest binlog retention on the source that causes no warning. With less, the source could
 purge files that the relay still needs after an overnight outage.
 """
@@ -54,11 +54,11 @@ This is not a warning, because such settings are seldom wrong and the relay work
 them.
 """
 
-_RETENTION_HINT_SECONDS: Final = 7 * 86400
-_NO_RETENTION_PROBLEM: Final = (
+_SUGGESTED_RETENTION_SECONDS: Final = 7 * 86400
+_NO_BINLOG_RETENTION_WARNING: Final = (
     "it deletes binary logs at once, so a short interruption causes a gap"
 )
-_UNLOGGED_REPLICA_PROBLEM: Final = (
+_LOG_REPLICA_UPDATES_OFF_WARNING: Final = (
     "as a replica it cannot be promoted, because its binary log lacks what it has applied"
 )
 _RDS_SET_RETENTION_SQL: Final = "CALL mysql.rds_set_configuration('binlog retention hours', 168)"
@@ -83,7 +83,7 @@ class SettingCheckResult:
 
 def check_source_settings(
     info: SourceInfo,
-    survey: SourceSurvey,
+    survey: SourceConfigurationReport,
     *,
     clock: float,
     own_id: int = 0,
@@ -99,9 +99,9 @@ def check_source_settings(
     known = RelaySourceState(
         config=config, choice=SourceChoice(address=info.address), relay_server_id=own_id
     )
-    refused = dict(list_blocking_settings(known, info))
+    refused = dict(iter_settings_blocking_replication(known, info))
     decision = decide_source_action(
-        known, ServerReport(address=info.address, info=info), SourceDecisionContext()
+        known, CandidateServerReport(address=info.address, info=info), SourceDecisionContext()
     )
     if decision.code == SourceDecisionCode.CUT_OFF:
         refused["replication_group"] = decision.cause
@@ -114,14 +114,14 @@ def check_source_settings(
 
 
 def _run_setting_checks(
-    info: SourceInfo, survey: SourceSurvey, *, clock: float, own_id: int
+    info: SourceInfo, survey: SourceConfigurationReport, *, clock: float, own_id: int
 ) -> Iterator[SettingCheckResult]:
     is_mariadb = info.flavor == MARIADB
     yield SettingCheckResult(name="version", value=info.version)
     yield SettingCheckResult(
         name="log_bin",
         value="ON" if info.has_binlog else "OFF",
-        hint="" if info.has_binlog else _binlog_hint(info, survey),
+        hint="" if info.has_binlog else _format_enable_binlog_hint(info, survey),
         wanted={}
         if info.has_binlog
         else _my_cnf_options_unless_managed(info, survey, log_bin="binlog"),
@@ -134,9 +134,9 @@ def _run_setting_checks(
     yield _check_server_id(info, survey, own_id)
     if not info.has_binlog:
         return  # Skip the remaining checks, which all concern the binary log.
-    yield from _check_group(info, survey)
+    yield from _check_replication_group_membership(info, survey)
     yield from _check_log_replica_updates(info, survey)
-    yield from _check_binlog_contents(info, survey)
+    yield from _check_binlog_format_and_filters(info, survey)
     yield _check_binlog_retention(info, survey)
     yield from _check_durability_settings(info, survey)
     yield _check_semi_sync_settings(info, survey, own_id)
@@ -144,13 +144,13 @@ def _run_setting_checks(
     yield _check_clock_skew(info, clock)
 
 
-def _binlog_hint(info: SourceInfo, survey: SourceSurvey) -> str:
+def _format_enable_binlog_hint(info: SourceInfo, survey: SourceConfigurationReport) -> str:
     """Return advice on switching the binary log on. Cloud providers have no `log_bin` parameter, so
     each needs its own advice.
     """
     if "aurora_version" in survey.variables:
         return (
-            f"{_set_variable_hint(info, survey, 'binlog_format', 'ROW')} Reboot the Aurora "
+            f"{_format_set_variable_hint(info, survey, 'binlog_format', 'ROW')} Reboot the Aurora "
             "cluster, and use its writer endpoint as the source."
         )
     if survey.is_rds:
@@ -163,7 +163,7 @@ def _binlog_hint(info: SourceInfo, survey: SourceSurvey) -> str:
     return "Set log_bin in the source's configuration file, and restart the source."
 
 
-def _check_gtid_mode(info: SourceInfo, survey: SourceSurvey) -> SettingCheckResult:
+def _check_gtid_mode(info: SourceInfo, survey: SourceConfigurationReport) -> SettingCheckResult:
     value = info.gtid_mode.upper() or "OFF"
     steps = (
         "Online, step by step: SET GLOBAL enforce_gtid_consistency = ON, then gtid_mode = "
@@ -183,7 +183,9 @@ def _check_gtid_mode(info: SourceInfo, survey: SourceSurvey) -> SettingCheckResu
     return SettingCheckResult(name="gtid_mode", value=value, hint=steps, wanted=wanted)
 
 
-def _check_gtid_strict_mode(info: SourceInfo, survey: SourceSurvey) -> SettingCheckResult:
+def _check_gtid_strict_mode(
+    info: SourceInfo, survey: SourceConfigurationReport
+) -> SettingCheckResult:
     value = survey.variables.get("gtid_strict_mode", "")
     if value != "OFF":
         return SettingCheckResult(name="gtid_strict_mode", value=value)
@@ -193,12 +195,14 @@ def _check_gtid_strict_mode(info: SourceInfo, survey: SourceSurvey) -> SettingCh
         verdict=VERDICT_WARNING,
         problem="a write at a replica may reuse a GTID sequence number, and replicas with "
         "gtid_strict_mode=ON stop at that transaction",
-        hint=_set_variable_hint(info, survey, "gtid_strict_mode", "ON"),
+        hint=_format_set_variable_hint(info, survey, "gtid_strict_mode", "ON"),
         wanted=_my_cnf_options_unless_managed(info, survey, gtid_strict_mode="ON"),
     )
 
 
-def _check_server_id(info: SourceInfo, survey: SourceSurvey, own_id: int) -> SettingCheckResult:
+def _check_server_id(
+    info: SourceInfo, survey: SourceConfigurationReport, own_id: int
+) -> SettingCheckResult:
     other = (survey.replicas or {}).get(own_id, "") if own_id else ""
     value = str(info.server_id)
     if info.server_id == 0:
@@ -225,12 +229,14 @@ def _check_server_id(info: SourceInfo, survey: SourceSurvey, own_id: int) -> Set
             verdict=VERDICT_UNKNOWN,
             problem="this user may not list the source's replicas, to check whether one has "
             f"the relay's server id {own_id}",
-            hint=_grant_hint(right),
+            hint=_format_missing_privilege_hint(right),
         )
     return SettingCheckResult(name="server_id", value=value)
 
 
-def _check_group(info: SourceInfo, survey: SourceSurvey) -> Iterator[SettingCheckResult]:
+def _check_replication_group_membership(
+    info: SourceInfo, survey: SourceConfigurationReport
+) -> Iterator[SettingCheckResult]:
     name = "replication_group"
     if info.is_galera:
         yield SettingCheckResult(name=name, value="Galera")
@@ -241,7 +247,8 @@ def _check_group(info: SourceInfo, survey: SourceSurvey) -> Iterator[SettingChec
             name=name,
             value="stopped",
             verdict=VERDICT_WARNING,
-            problem=f"{OUTSIDE_GROUP_REASON}: the other group members never get those transactions",
+            problem=f"{WRITES_OUTSIDE_GROUP_REASON}: the other group "
+            "members never get those transactions",
             hint="Run START GROUP_REPLICATION on the server, unless it has left the group on "
             "purpose.",
         )
@@ -257,7 +264,7 @@ def _check_group(info: SourceInfo, survey: SourceSurvey) -> Iterator[SettingChec
 
 
 def _check_log_replica_updates(
-    info: SourceInfo, survey: SourceSurvey
+    info: SourceInfo, survey: SourceConfigurationReport
 ) -> Iterator[SettingCheckResult]:
     """Check that `log_replica_updates` is ON if the server is itself a replica.
 
@@ -269,7 +276,7 @@ def _check_log_replica_updates(
         return
     value, problems = survey.variables[name], list(source_setting_warnings(info))
     if value == "OFF" and info.flavor == MARIADB:
-        problems.append(_UNLOGGED_REPLICA_PROBLEM)
+        problems.append(_LOG_REPLICA_UPDATES_OFF_WARNING)
     if not problems:
         yield SettingCheckResult(name=name, value=value)
         return
@@ -297,12 +304,14 @@ _RECOMMENDED_BINLOG_VALUES: Final = {
 """Maps each binlog variable to its recommended value, and to the consequence of any other value."""
 
 
-def _check_binlog_contents(info: SourceInfo, survey: SourceSurvey) -> Iterator[SettingCheckResult]:
+def _check_binlog_format_and_filters(
+    info: SourceInfo, survey: SourceConfigurationReport
+) -> Iterator[SettingCheckResult]:
     """Check the source's `binlog_format`, `binlog_row_image`, `binlog_checksum`,
     `binlog_row_metadata` and binlog filters, and yield a result for each.
     """
     for name, (right, problem) in _RECOMMENDED_BINLOG_VALUES.items():
-        yield from _check_variable(info, survey, name, right, problem)
+        yield from _check_variable_has_advised_value(info, survey, name, right, problem)
     yield from _check_binlog_row_metadata(info, survey)
     if survey.filters is None:
         yield SettingCheckResult(
@@ -311,7 +320,9 @@ def _check_binlog_contents(info: SourceInfo, survey: SourceSurvey) -> Iterator[S
             verdict=VERDICT_UNKNOWN,
             problem="this user lacks the privilege to see whether the source has "
             "binlog_do_db or binlog_ignore_db set",
-            hint=_grant_hint("BINLOG MONITOR" if info.flavor == MARIADB else "REPLICATION CLIENT"),
+            hint=_format_missing_privilege_hint(
+                "BINLOG MONITOR" if info.flavor == MARIADB else "REPLICATION CLIENT"
+            ),
         )
         return
     for name, databases in survey.filters.items():
@@ -326,7 +337,7 @@ def _check_binlog_contents(info: SourceInfo, survey: SourceSurvey) -> Iterator[S
 
 
 def _check_binlog_row_metadata(
-    info: SourceInfo, survey: SourceSurvey
+    info: SourceInfo, survey: SourceConfigurationReport
 ) -> Iterator[SettingCheckResult]:
     """Check `binlog_row_metadata`, and recommend FULL so that `kingbus recover undo` can match
     columns by name. Another value causes no warning, because undoing a change usually works without
@@ -341,14 +352,16 @@ def _check_binlog_row_metadata(
             name=name,
             value=value,
             hint="With FULL, an undo can match the logged columns by name after an ALTER TABLE: "
-            + _set_variable_hint(info, survey, name, "FULL"),
+            + _format_set_variable_hint(info, survey, name, "FULL"),
             wanted=_my_cnf_options_unless_managed(info, survey, **{name: "FULL"}),
         )
 
 
-def _check_binlog_retention(info: SourceInfo, survey: SourceSurvey) -> SettingCheckResult:
+def _check_binlog_retention(
+    info: SourceInfo, survey: SourceConfigurationReport
+) -> SettingCheckResult:
     name = "retention"
-    if survey.is_rds and survey.rds_retention is None:
+    if survey.is_rds and survey.rds_binlog_retention_hours is None:
         return SettingCheckResult(
             name=name,
             value="unknown",
@@ -358,37 +371,39 @@ def _check_binlog_retention(info: SourceInfo, survey: SourceSurvey) -> SettingCh
             "mysql.rds_show_configuration",
         )
     variables = survey.variables
-    seconds = expiry.binlog_retention_seconds(info.version, variables, survey.rds_retention)
+    seconds = expiry.binlog_retention_seconds(
+        info.version, variables, survey.rds_binlog_retention_hours
+    )
     wanted: dict[str, str] = {}
-    if survey.rds_retention is not None:
+    if survey.rds_binlog_retention_hours is not None:
         hint = _RDS_SET_RETENTION_SQL
-        if not survey.rds_retention.isdecimal():
-            is_aurora = seconds != expiry.NO_BINLOG_RETENTION
+        if not survey.rds_binlog_retention_hours.isdecimal():
+            is_aurora = seconds != expiry.BINLOG_RETENTION_DELETE_AT_ONCE
             return SettingCheckResult(
                 name=name,
                 value="binlog retention hours: NULL",
                 verdict=VERDICT_WARNING if is_aurora else VERDICT_ERROR,
-                problem=_NO_RETENTION_PROBLEM,
+                problem=_NO_BINLOG_RETENTION_WARNING,
                 hint=hint,
             )
         setting = "binlog retention hours"
     else:
-        setting, advised = "expire_logs_days", _RETENTION_HINT_SECONDS // 86400
+        setting, advised = "expire_logs_days", _SUGGESTED_RETENTION_SECONDS // 86400
         if "binlog_expire_logs_seconds" in variables or _is_azure(info, survey):
-            setting, advised = "binlog_expire_logs_seconds", _RETENTION_HINT_SECONDS
-        hint = _set_variable_hint(info, survey, setting, str(advised))
+            setting, advised = "binlog_expire_logs_seconds", _SUGGESTED_RETENTION_SECONDS
+        hint = _format_set_variable_hint(info, survey, setting, str(advised))
         wanted = _my_cnf_options_unless_managed(info, survey, **{setting: str(advised)})
-    if seconds == expiry.NO_BINLOG_RETENTION:
+    if seconds == expiry.BINLOG_RETENTION_DELETE_AT_ONCE:
         return SettingCheckResult(
             name=name,
             value=f"{setting}: 0",
             verdict=VERDICT_ERROR,
-            problem=_NO_RETENTION_PROBLEM,
+            problem=_NO_BINLOG_RETENTION_WARNING,
             hint=hint,
         )
     if not seconds:
         return SettingCheckResult(name=name, value="until purged")
-    if seconds >= RETENTION_SECONDS_MIN:
+    if seconds >= ADVISED_BINLOG_RETENTION_SECONDS_MIN:
         return SettingCheckResult(name=name, value=_format_duration(seconds))
     return SettingCheckResult(
         name=name,
@@ -402,15 +417,15 @@ def _check_binlog_retention(info: SourceInfo, survey: SourceSurvey) -> SettingCh
 
 
 def _check_durability_settings(
-    info: SourceInfo, survey: SourceSurvey
+    info: SourceInfo, survey: SourceConfigurationReport
 ) -> Iterator[SettingCheckResult]:
     problem = "if its machine crashes, it may lose transactions that replicas already have"
     for name in ("sync_binlog", "innodb_flush_log_at_trx_commit"):
-        yield from _check_variable(info, survey, name, "1", problem)
+        yield from _check_variable_has_advised_value(info, survey, name, "1", problem)
 
 
 def _check_semi_sync_settings(
-    info: SourceInfo, survey: SourceSurvey, own_id: int
+    info: SourceInfo, survey: SourceConfigurationReport, own_id: int
 ) -> SettingCheckResult:
     """Check whether the server's semi-sync settings guarantee that every completed commit has
     reached the relay, assuming that the relay acknowledges transactions (`--semi-sync`).
@@ -438,16 +453,18 @@ def _check_semi_sync_settings(
             name=name, value=value, verdict=VERDICT_WARNING, problem=problem, hint=hint
         )
 
-    broken = unsafe_commits_problem(info.address, semi_sync, others=semi_sync.clients - has_relay)
+    broken = find_unacknowledged_commits_problem(
+        info.address, semi_sync, others=semi_sync.clients - has_relay
+    )
     if broken is not None:
-        return warning("ON", broken.text, without_backticks(broken.advice))
-    if found := list(unsafe_settings(semi_sync, is_in_group=bool(info.group_name))):
+        return warning("ON", broken.text, remove_backticks(broken.advice))
+    if found := list(iter_unsafe_semi_sync_settings(semi_sync, is_in_group=bool(info.group_name))):
         return warning(
             ", ".join(["ON", *(loophole.display_value for loophole in found)]),
-            "; ".join(loophole.effect for loophole in found),
+            "; ".join(loophole.effect_description for loophole in found),
             "; ".join(
-                _set_variable_hint(
-                    info, survey, semi_sync.variable_name_for(loophole.setting), loophole.remedy
+                _format_set_variable_hint(
+                    info, survey, semi_sync.variable_name_for(loophole.setting), loophole.safe_value
                 )
                 for loophole in found
             ),
@@ -455,9 +472,11 @@ def _check_semi_sync_settings(
     return SettingCheckResult(name=name, value="ON", hint=moving)
 
 
-def _check_tls_encryption(info: SourceInfo, survey: SourceSurvey) -> SettingCheckResult:
-    if survey.encryption or Address.parse(info.address).is_loopback:
-        return SettingCheckResult(name="tls", value=survey.encryption or "off")
+def _check_tls_encryption(
+    info: SourceInfo, survey: SourceConfigurationReport
+) -> SettingCheckResult:
+    if survey.tls_version or Address.parse(info.address).is_loopback:
+        return SettingCheckResult(name="tls", value=survey.tls_version or "off")
     return SettingCheckResult(
         name="tls",
         value="off",
@@ -483,8 +502,8 @@ def _check_clock_skew(info: SourceInfo, clock: float) -> SettingCheckResult:
     )
 
 
-def _check_variable(
-    info: SourceInfo, survey: SourceSurvey, name: str, right: str, problem: str
+def _check_variable_has_advised_value(
+    info: SourceInfo, survey: SourceConfigurationReport, name: str, right: str, problem: str
 ) -> Iterator[SettingCheckResult]:
     """Yield the result of checking one server variable: OK if it has the recommended value `right`,
     and otherwise a warning with the text `problem`. Yield nothing if the server lacks the variable.
@@ -498,16 +517,18 @@ def _check_variable(
             value=value,
             verdict=VERDICT_WARNING,
             problem=problem,
-            hint=_set_variable_hint(info, survey, name, right),
+            hint=_format_set_variable_hint(info, survey, name, right),
             wanted=_my_cnf_options_unless_managed(info, survey, **{name: right}),
         )
 
 
-def _grant_hint(privilege: str) -> str:
+def _format_missing_privilege_hint(privilege: str) -> str:
     return f"Repeat the check as an administrator, or GRANT {privilege} ON *.* TO this user"
 
 
-def _set_variable_hint(info: SourceInfo, survey: SourceSurvey, name: str, value: str) -> str:
+def _format_set_variable_hint(
+    info: SourceInfo, survey: SourceConfigurationReport, name: str, value: str
+) -> str:
     """Return advice on how to set a variable permanently at this server."""
     if place := _cloud_settings_location(info, survey):
         return f"Set {name} = {value} in {place}."
@@ -517,7 +538,7 @@ def _set_variable_hint(info: SourceInfo, survey: SourceSurvey, name: str, value:
 
 
 def _my_cnf_options_unless_managed(
-    info: SourceInfo, survey: SourceSurvey, **options: str
+    info: SourceInfo, survey: SourceConfigurationReport, **options: str
 ) -> dict[str, str]:
     """Return the given my.cnf options as the fix for a check, or none for a cloud provider's
     managed server, which has no such file.
@@ -525,7 +546,7 @@ def _my_cnf_options_unless_managed(
     return {} if _cloud_settings_location(info, survey) else options
 
 
-def _cloud_settings_location(info: SourceInfo, survey: SourceSurvey) -> str:
+def _cloud_settings_location(info: SourceInfo, survey: SourceConfigurationReport) -> str:
     """Return where a cloud provider's managed server is configured, since nobody may SET GLOBAL
     there. Return "" for any other server.
     """
@@ -538,7 +559,7 @@ def _cloud_settings_location(info: SourceInfo, survey: SourceSurvey) -> str:
     return "its database flags" if "-google" in info.version else ""
 
 
-def _is_azure(info: SourceInfo, survey: SourceSurvey) -> bool:
+def _is_azure(info: SourceInfo, survey: SourceConfigurationReport) -> bool:
     return expiry.is_azure(info.version, survey.variables)
 
 

@@ -16,9 +16,9 @@ import trio
 from kingbus import log
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import Address, check_host
+from kingbus.inputs.addresses import Address, validate_host_name
 from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.security.secrets import Secret
 from kingbus.servers.errors import SourceBusyError
 from kingbus.servers.server_info import SourceInfo, placeholder_source_info, source_setting_warnings
@@ -27,19 +27,19 @@ from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import (
     SourceDecisionContext,
     find_missing_gtids,
-    list_blocking_settings,
+    iter_settings_blocking_replication,
 )
 from kingbus.source.choice.fitness import PromotionAssessment, PromotionVerdict, rank_for_failover
-from kingbus.source.choice.flavors import server_gtid_sets
+from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.inquiry import (
     ServerExamination,
     SourceExaminer,
     SourceLoginParameters,
     examine_until_server_ready,
 )
-from kingbus.source.choice.records import SourceRecords
+from kingbus.source.choice.records import SourceSelectionStore
 from kingbus.source.choice.samples import find_stored_transaction
-from kingbus.texts import add_channel_option, quote_shell_words
+from kingbus.texts import add_channel_option_to_commands, quote_shell_words
 
 _log = log.get_logger("receiver")
 
@@ -48,7 +48,7 @@ CANDIDATE_QUERY_SECONDS_MAX: Final = 8.0
 """The timeout for querying all possible failover targets, in parallel, for `kingbus source
 candidates`.
 """
-SLOW_LOGIN_SECONDS_MAX: Final = 15.0
+ADMIN_REQUEST_LOGIN_SECONDS_MAX: Final = 15.0
 """The longest that an admin API request waits for a login at a database server, however high
 `connect-timeout` is set. A node that forwards the request to the Raft leader waits only 20 s.
 """
@@ -58,7 +58,7 @@ COMPARE_SECONDS_MAX: Final = 3.0
 The comparison is repeated when replication starts. That one waits longer, in case the server must
 first read a large binlog file.
 """
-LAG_LOOKUP_SECONDS_MAX: Final = 1.5
+CANDIDATE_LAG_LOOKUP_SECONDS_MAX: Final = 1.5
 """The timeout for computing how many seconds the failover candidates lag, which requires finding
 their first missing transactions in the relay's binlog.
 """
@@ -94,24 +94,24 @@ class SourceCheckError(KingbusError):
 
 def login_timeout_seconds(config: SourceConfig, usual: float) -> float:
     """Return the timeout for logging in at a database server during an operator's command: `usual`
-    seconds, or the configured `connect-timeout` (capped at `SLOW_LOGIN_SECONDS_MAX`) if that is
-    longer.
+    seconds, or the configured `connect-timeout` (capped at `ADMIN_REQUEST_LOGIN_SECONDS_MAX`) if
+    that is longer.
     """
-    return max(usual, min(config.connect_timeout, SLOW_LOGIN_SECONDS_MAX))
+    return max(usual, min(config.connect_timeout, ADMIN_REQUEST_LOGIN_SECONDS_MAX))
 
 
-def slow_login_hint(seconds: float) -> str:
+def format_login_timeout_hint(seconds: float) -> str:
     """Return advice for the operator after a login at a database server has timed out after
     `seconds`: raise `connect-timeout`, or check DNS if the timeout is already at its maximum.
     """
-    if seconds >= SLOW_LOGIN_SECONDS_MAX:
+    if seconds >= ADMIN_REQUEST_LOGIN_SECONDS_MAX:
         return (
             "This command cannot wait longer. If logins at that server are slow, check the "
             "server's DNS look-ups."
         )
     return (
         "If the server is up but its logins are slow, set source.connect-timeout to "
-        f"{SLOW_LOGIN_SECONDS_MAX:.0f}s."
+        f"{ADMIN_REQUEST_LOGIN_SECONDS_MAX:.0f}s."
     )
 
 
@@ -119,7 +119,7 @@ def examination_to_assessment(examined: ServerExamination) -> PromotionAssessmen
     """Convert the result of examining a database server as a possible new source into a row of
     `kingbus source candidates`, with its verdict and its missing and extra GTIDs.
     """
-    known, report, decision = examined.relay_source_state, examined.report, examined.decision
+    known, report, decision = examined.relay_source_state, examined.report, examined.source_decision
     if isinstance(report.failure, PasswordWithheldError):
         return PromotionAssessment(
             address=report.address,
@@ -147,7 +147,7 @@ def examination_to_assessment(examined: ServerExamination) -> PromotionAssessmen
         is_replica=report.replicates_from_relay,
         missing=missing.count(),
         missing_set=missing,
-        extra_gtids=server_gtid_sets(info).find_gtids_missing_at_relay(
+        extra_gtids=create_server_gtid_comparer(info).find_gtids_missing_at_relay(
             known.executed.union(known.gtids_before_newest_file)
         ),
     )
@@ -182,14 +182,14 @@ def assess_unverified_address(address: str) -> PromotionAssessment:
     )
 
 
-def add_command_hint(found: PromotionAssessment, channel: str) -> PromotionAssessment:
+def add_channel_option_to_hint(found: PromotionAssessment, channel: str) -> PromotionAssessment:
     """Return a failover candidate's assessment with `--channel` added to the kingbus commands in
     its hint. If the candidate has not been checked, the hint becomes the command that checks it.
     """
     if found.verdict != "unchecked":
-        return replace(found, hint=add_channel_option(found.hint, channel))
+        return replace(found, hint=add_channel_option_to_commands(found.hint, channel))
     try:
-        check_host(Address.parse(found.address).host)
+        validate_host_name(Address.parse(found.address).host)
     except ValueError:
         return replace(
             found,
@@ -217,7 +217,7 @@ class SourceCandidateChecker:
     """
 
     def __init__(
-        self, *, relay: ChannelLog, inquiry: SourceExaminer, records: SourceRecords
+        self, *, relay: ChannelBinlogReader, inquiry: SourceExaminer, records: SourceSelectionStore
     ) -> None:
         self._relay = relay
         self._inquiry = inquiry
@@ -234,13 +234,13 @@ class SourceCandidateChecker:
         examined = await self._inquiry.examine(
             login, lambda: context, compare_seconds=COMPARE_SECONDS_MAX, waits=waits
         )
-        if examined.decision.differs is not None:
-            await self._records.record_divergence(examined.decision.differs)
-        if not examined.decision.allows_replication and examined.report.info is not None:
+        if examined.source_decision.differs is not None:
+            await self._records.record_divergence(examined.source_decision.differs)
+        if not examined.source_decision.allows_replication and examined.report.info is not None:
             self.refused = login
         return examined
 
-    async def check_source(self, config: SourceConfig, password: str) -> SourceInfo:
+    async def find_usable_source_server(self, config: SourceConfig, password: str) -> SourceInfo:
         """Check within 10 s that the relay can replicate from one of the addresses in `config`, and
         return that server's details.
 
@@ -253,7 +253,7 @@ class SourceCandidateChecker:
         release its waiting commits.
         """
         chosen, first = self._records.choice(config).address, None
-        context = SourceDecisionContext(health="lost", is_operator=True)
+        context = SourceDecisionContext(health="lost", is_requested_by_operator=True)
         with trio.move_on_after(CHECK_SECONDS_MAX):
             for address in dict.fromkeys([chosen, *config.addresses]):
                 login = SourceLoginParameters(
@@ -262,7 +262,7 @@ class SourceCandidateChecker:
                 examined = await examine_until_server_ready(
                     partial(self.examine_server, login, context)
                 )
-                decision, info = examined.decision, examined.report.info
+                decision, info = examined.source_decision, examined.report.info
                 if info is not None and (
                     decision.allows_replication
                     or decision.code in {SourceDecisionCode.UNCOMPARED, SourceDecisionCode.LOOP}
@@ -275,9 +275,11 @@ class SourceCandidateChecker:
         stored = self._relay.state.source_config
         is_stored = stored is not None and stored.addresses == config.addresses
         is_busy = first is not None and isinstance(first.report.failure, SourceBusyError)
-        may_wait = is_busy and is_stored and self._inquiry.has_stored_login(config, password)
+        may_wait = (
+            is_busy and is_stored and self._inquiry.matches_stored_credentials(config, password)
+        )
         if first is not None and not (may_wait and config.semi_sync):
-            refusal = SourceCheckError(first.decision.text, hint=first.decision.hint)
+            refusal = SourceCheckError(first.source_decision.text, hint=first.source_decision.hint)
             raise refusal from first.report.failure
         if is_stored:
             _log.warning("accepting the source without a check, because it has not answered yet")
@@ -310,13 +312,13 @@ class SourceCandidateChecker:
                 info = await self._inquiry.info(login)
             except KingbusError as error:
                 raise SourceCheckError(str(error), hint=error.hint) from error
-            for _, reason in list_blocking_settings(
+            for _, reason in iter_settings_blocking_replication(
                 self._inquiry.collect_relay_source_state(login), info
             ):
                 raise SourceCheckError(f"{address}: {reason}")
             return info
         raise SourceCheckError(
-            f"{address}: no answer within {seconds:.0f} s", hint=slow_login_hint(seconds)
+            f"{address}: no answer within {seconds:.0f} s", hint=format_login_timeout_hint(seconds)
         )
 
     async def query_max_binlog_size(self, config: SourceConfig, password: str) -> int:
@@ -355,19 +357,21 @@ class SourceCandidateChecker:
                 verdict="unreachable",
                 code=SourceDecisionCode.UNREACHABLE.value,
                 reason=f"{address}: no answer within {seconds:.0f} s",
-                hint=f"Start the server, or check the network to it. {slow_login_hint(seconds)}",
+                hint="Start the server, or check the network to it. "
+                f"{format_login_timeout_hint(seconds)}",
             )
             each = found.get(address, late)
             once.setdefault(each.server_uuid or address, each)
-        with trio.move_on_after(LAG_LOOKUP_SECONDS_MAX):
+        with trio.move_on_after(CANDIDATE_LAG_LOOKUP_SECONDS_MAX):
             for name, each in once.items():
                 if each.verdict == "behind":
                     once[name] = replace(
-                        each, seconds_behind=await self._seconds_behind(each.missing_set)
+                        each,
+                        seconds_behind=await self._compute_candidate_lag_seconds(each.missing_set),
                     )
         return rank_for_failover(once.values())
 
-    async def _seconds_behind(self, missing: GtidSet) -> int | None:
+    async def _compute_candidate_lag_seconds(self, missing: GtidSet) -> int | None:
         """Return a candidate's lag: the seconds from its first missing transaction to the relay's
         last event, or None if unknown.
         """

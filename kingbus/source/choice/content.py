@@ -12,24 +12,24 @@ import re
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kingbus.binlog.boundary import EventClass, classify_query
+from kingbus.binlog.boundary import EventBoundaryRole, classify_query_boundary_role
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import Gtid, query_text, table_id
+from kingbus.binlog.events import GtidEvent, read_query_text, table_id
 from kingbus.binlog.gtid import format_gtid
 from kingbus.binlog.mariadb import FLAG_COMPLETED_XA, FLAG_STANDALONE, MariaDBGtid
 from kingbus.binlog.table_map import TableMap
 from kingbus.mysql.versions import parse_server_version
 from kingbus.pb.command_pb2 import Fingerprint
 from kingbus.rows.layout import (
+    CHANGE_KIND_BY_ROW_EVENT_TYPE,
     COMPRESSED_ROW_EVENT_TYPES,
     PARTIAL_UPDATE_EVENT_TYPE,
-    ROW_EVENTS,
     parse_row_event_header,
 )
 
-GTID_EVENTS: Final = frozenset({EventType.GTID, EventType.GTID_TAGGED, EventType.GTID_MARIADB})
-COMPARED_BYTES_MAX: Final = 64 << 10
+GTID_EVENT_TYPES: Final = frozenset({EventType.GTID, EventType.GTID_TAGGED, EventType.GTID_MARIADB})
+COMPARED_TRANSACTION_BYTES_MAX: Final = 64 << 10
 """When two transactions with the same GTID are compared, only this many bytes at their beginning
 are examined.
 """
@@ -42,7 +42,7 @@ _INCOMPARABLE_ROW_EVENTS: Final = frozenset(
 """The row event types (partial JSON updates and compressed rows) whose bytes can differ between a
 source and its replica for the same change. For these events only the table name is compared.
 """
-_UNPARSED_EVENTS: Final = frozenset(
+_UNPARSED_EVENT_TYPES: Final = frozenset(
     {EventType.TRANSACTION_PAYLOAD, EventType.QUERY_COMPRESSED, EventType.EXECUTE_LOAD_QUERY}
 )
 _REPLICA_ADDED_SQL_PATTERN: Final = re.compile(
@@ -76,7 +76,7 @@ class TransactionChange:
     data: bytes = b""
 
     @property
-    def is_housekeeping(self) -> bool:
+    def is_maintenance_or_heartbeat(self) -> bool:
         """Whether the change leaves application data alone: FLUSH, ANALYZE or OPTIMIZE, or rows in
         the `mysql` schema or in a heartbeat table.
         """
@@ -86,7 +86,7 @@ class TransactionChange:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TransactionSample:
+class ComparableTransactionPrefix:
     """The GTID event and first changes of a transaction, used to check whether the relay and a
     server have the same transaction under one GTID.
     """
@@ -104,7 +104,7 @@ class TransactionSample:
         if self.event[4] == EventType.GTID_MARIADB:
             found = MariaDBGtid.decode(self.event)
             return found.domain_server_key, "", found.sequence
-        gtid = Gtid.decode(self.event, crc_bytes=0)
+        gtid = GtidEvent.decode(self.event, crc_bytes=0)
         return gtid.uuid, gtid.tag, gtid.number
 
     @property
@@ -117,7 +117,7 @@ class TransactionSample:
         """The original commit time in microseconds, 0 if unknown."""
         if self.event[4] == EventType.GTID_MARIADB:
             return 0
-        return Gtid.decode(self.event, crc_bytes=0).original_commit_microseconds
+        return GtidEvent.decode(self.event, crc_bytes=0).original_commit_microseconds
 
     @property
     def is_empty(self) -> bool:
@@ -127,19 +127,19 @@ class TransactionSample:
         return self.is_complete and not self.changes
 
     @property
-    def is_housekeeping(self) -> bool:
+    def is_maintenance_or_heartbeat(self) -> bool:
         """Whether the transaction was read completely and leaves application data alone, like a
         FLUSH or an update of a heartbeat table.
         """
-        return self.is_complete and all(each.is_housekeeping for each in self.changes)
+        return self.is_complete and all(each.is_maintenance_or_heartbeat for each in self.changes)
 
     def __str__(self) -> str:
         return format_gtid(*self.gtid)
 
 
 class TransactionSampleBuilder:
-    """Collects a transaction's first binlog events into a `TransactionSample`, a summary that can
-    be compared between servers.
+    """Collects a transaction's first binlog events into a `ComparableTransactionPrefix`, a summary
+    that can be compared between servers.
     """
 
     def __init__(self, gtid_event: bytes, *, server_version: str) -> None:
@@ -152,15 +152,15 @@ class TransactionSampleBuilder:
         self._series = ".".join(map(str, parse_server_version(server_version).series)).encode()
         self._changes: list[TransactionChange] = []
         self._tables: dict[int, tuple[bytes, bytes]] = {}
-        self._room = COMPARED_BYTES_MAX
+        self._room = COMPARED_TRANSACTION_BYTES_MAX
         self._is_whole = False
         self._has_begun = gtid_event[4] == EventType.GTID_MARIADB and not (
             MariaDBGtid.decode(gtid_event).flags & (FLAG_STANDALONE | FLAG_COMPLETED_XA)
         )
 
     @property
-    def sample(self) -> TransactionSample:
-        return TransactionSample(
+    def build_transaction_sample(self) -> ComparableTransactionPrefix:
+        return ComparableTransactionPrefix(
             event=self._event, changes=tuple(self._changes), is_complete=self._is_whole
         )
 
@@ -171,12 +171,12 @@ class TransactionSampleBuilder:
         type_, time = event[4], int.from_bytes(event[:4], "little")
         try:
             if type_ == EventType.QUERY:
-                self._add_query_event(query_text(event, crc_bytes=0), time)
+                self._add_query_event(read_query_text(event, crc_bytes=0), time)
             elif type_ == EventType.TABLE_MAP:
-                self._tables[table_id(event)] = _parse_table_map(event)
-            elif type_ in ROW_EVENTS:
+                self._tables[table_id(event)] = _parse_table_name_and_column_types(event)
+            elif type_ in CHANGE_KIND_BY_ROW_EVENT_TYPE:
                 self._add_rows_event(event, time)
-            elif type_ in _UNPARSED_EVENTS:
+            elif type_ in _UNPARSED_EVENT_TYPES:
                 self._changes.append(TransactionChange(kind=_UNREADABLE, time=0))
                 return False
             elif type_ in {EventType.XID, EventType.XA_PREPARE}:
@@ -187,17 +187,21 @@ class TransactionSampleBuilder:
             # replication.
             self._changes.append(TransactionChange(kind=_UNREADABLE, time=0))
             return False
-        self._room -= min(len(event), COMPARED_BYTES_MAX // 8)
+        self._room -= min(len(event), COMPARED_TRANSACTION_BYTES_MAX // 8)
         return not self._is_whole and self._room > 0
 
     def _add_query_event(self, text: bytes, time: int) -> None:
-        kind = classify_query(text)
-        if kind == EventClass.BEGIN:
+        kind = classify_query_boundary_role(text)
+        if kind == EventBoundaryRole.BEGIN:
             self._has_begun = True
             return
-        self._is_whole = kind == EventClass.END or not self._has_begun
-        words = _REPLICA_ADDED_SQL_PATTERN.sub(b"", text[:COMPARED_BYTES_MAX].lower()).split()
-        if kind == EventClass.END or (self._has_begun and words[:1] in ([b"xa"], [b"savepoint"])):
+        self._is_whole = kind == EventBoundaryRole.END or not self._has_begun
+        words = _REPLICA_ADDED_SQL_PATTERN.sub(
+            b"", text[:COMPARED_TRANSACTION_BYTES_MAX].lower()
+        ).split()
+        if kind == EventBoundaryRole.END or (
+            self._has_begun and words[:1] in ([b"xa"], [b"savepoint"])
+        ):
             return
         # Servers of different versions reword statements other than DML, so compare only their
         # first three words.
@@ -205,35 +209,39 @@ class TransactionSampleBuilder:
         self._changes.append(TransactionChange(kind=_STATEMENT, time=time, data=b" ".join(same)))
 
     def _add_rows_event(self, event: bytes, time: int) -> None:
-        kind = ROW_EVENTS[event[4]]
+        kind = CHANGE_KIND_BY_ROW_EVENT_TYPE[event[4]]
         table, columns = self._tables[table_id(event)]
         change = TransactionChange(kind=kind, time=time, table=table)
         if event[4] not in _INCOMPARABLE_ROW_EVENTS:
             _, bitmaps = parse_row_event_header(event)
             at, end = bitmaps.start, bitmaps.stop
             form = b" ".join((self._series, columns, event[at:end]))
-            change = replace(change, row_format=form, data=event[end : end + COMPARED_BYTES_MAX])
+            change = replace(
+                change, row_format=form, data=event[end : end + COMPARED_TRANSACTION_BYTES_MAX]
+            )
         last = self._changes[-1] if self._changes else None
         if last is None or (last.kind, last.table) != (kind, table):
             self._changes.append(change)
         elif last.row_format != change.row_format:
             self._changes[-1] = replace(last, row_format=b"", data=b"")
         else:
-            self._changes[-1] = replace(last, data=(last.data + change.data)[:COMPARED_BYTES_MAX])
+            self._changes[-1] = replace(
+                last, data=(last.data + change.data)[:COMPARED_TRANSACTION_BYTES_MAX]
+            )
 
 
-def _parse_table_map(event: bytes) -> tuple[bytes, bytes]:
+def _parse_table_name_and_column_types(event: bytes) -> tuple[bytes, bytes]:
     """Return the table name in a TABLE_MAP event, and the bytes of its column types and their
     metadata.
     """
     table = TableMap.decode(event)
     return (table.schema + b"." + table.name).lower(), event[
-        table.column_types_offset : table.metadata_end
+        table.column_types_offset : table.column_metadata_end_offset
     ]
 
 
 def is_different_transaction(
-    stored: TransactionSample, found: TransactionSample, *, is_origin: bool
+    stored: ComparableTransactionPrefix, found: ComparableTransactionPrefix, *, is_origin: bool
 ) -> bool:
     """Return whether a server's transaction `found` differs from the relay's transaction `stored`
     with the same GTID.
@@ -271,7 +279,7 @@ def _do_row_bytes_differ(one: bytes, other: bytes, *, is_whole: bool) -> bool:
     return one != other if is_whole else not (one.startswith(other) or other.startswith(one))
 
 
-def compute_fingerprint(sample: TransactionSample) -> Fingerprint:
+def compute_transaction_fingerprint(sample: ComparableTransactionPrefix) -> Fingerprint:
     """Reduce a transaction to its GTID event, a timestamp and hashes, by which
     `matches_fingerprint` can recognize the transaction later. The result holds no row data.
     """
@@ -285,15 +293,15 @@ def compute_fingerprint(sample: TransactionSample) -> Fingerprint:
     return Fingerprint(event=sample.event, time=first.time, form=form, data=data)
 
 
-def matches_fingerprint(found: TransactionSample, known: Fingerprint) -> bool:
+def matches_fingerprint(found: ComparableTransactionPrefix, known: Fingerprint) -> bool:
     """Return whether the transaction `found`, read from a server, is the same transaction as the
     one from which the fingerprint `known` was computed. Return False if that cannot be shown.
     """
     if (
-        committed := TransactionSample(event=known.event).original_commit_microseconds
+        committed := ComparableTransactionPrefix(event=known.event).original_commit_microseconds
     ) and found.original_commit_microseconds:
         return committed == found.original_commit_microseconds
-    theirs = compute_fingerprint(found)
+    theirs = compute_transaction_fingerprint(found)
     # If the two servers encoded the rows differently, the row hashes cannot be compared, so an
     # equal statement time counts as a match.
     return theirs.time == known.time > 0 and (

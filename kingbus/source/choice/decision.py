@@ -17,17 +17,17 @@ from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
-from kingbus.servers.group import known_group_members, reason_to_leave_member
-from kingbus.servers.server_info import POSITION_MODE, SourceInfo, is_current_source
+from kingbus.servers.group import explain_need_to_switch_member, list_stored_group_members
+from kingbus.servers.server_info import FILE_POSITION_MODE, SourceInfo, is_current_source
 from kingbus.servers.session_plan import (
     configured_source_flavor,
     flavor_mismatch_message,
+    is_start_from_now_configured,
     start_set,
-    starts_from_now,
 )
 from kingbus.source.choice.codes import SourceDecisionCode
-from kingbus.source.choice.flavors import server_gtid_sets
-from kingbus.source.choice.flavors.server_sets import filter_gtids_of_server
+from kingbus.source.choice.flavors import create_server_gtid_comparer
+from kingbus.source.choice.flavors.server_sets import filter_gtids_originating_on_server
 from kingbus.source.choice.history import (
     HISTORY_DIFFERS_PROBLEM_CODE,
     DivergenceKind,
@@ -47,7 +47,7 @@ from kingbus.state.choice import (
 from kingbus.state.filtered_replicas import get_table_filter_user
 from kingbus.state.identity import GALERA_IDENTITY_INFIX, derive_server_identity
 from kingbus.state.promotion import get_unfinished_promotion
-from kingbus.texts import format_instance_seed_command, quote_shell_word, without_backticks
+from kingbus.texts import format_instance_seed_command, quote_shell_word, remove_backticks
 
 SourceDecisionAction: TypeAlias = Literal["continue", "change", "wait", "stop"]
 """What the relay does about a database server: `continue` replicating from it, `change` the source
@@ -120,7 +120,7 @@ class RelaySourceState:
     """The GTIDs for which the relay has no binlog events, including transactions that it will never
     receive because an operator has accepted their loss.
     """
-    live_domains: frozenset[int] = frozenset()
+    undeleted_gtid_domain_ids: frozenset[int] = frozenset()
     """The MariaDB replication domain ids that the relay's most recent source has not removed with
     DELETE_DOMAIN_ID.
     """
@@ -150,7 +150,7 @@ class HistoryComparison:
     """The GTID of a transaction that was found equal at the server and the relay."""
     conflicting_gtids: GtidSet = field(default_factory=GtidSet)
     """The GTIDs under which the server has different transactions than the relay."""
-    is_emptied: bool = False
+    are_conflicting_gtids_empty: bool = False
     """Whether the server has empty transactions under the GTIDs in `conflicting_gtids`, as after
     skipping them, instead of the relay's content.
     """
@@ -181,7 +181,7 @@ class HistoryComparison:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ServerReport:
+class CandidateServerReport:
     """The state that the relay has read from a database server that is or could become its source,
     or the error that prevented reading that state.
     """
@@ -208,12 +208,12 @@ class OldSourceReport:
     """The identity, settings and GTID sets of the source that is being replaced. None if that
     server was not queried or did not answer.
     """
-    is_attached: bool = False
+    is_replica_of_relay: bool = False
     unknown_state_reason: str = ""
     """Why the source that is being replaced may have more transactions than `info` shows, although
     that server is not considered dead. Empty if there is no such doubt.
     """
-    is_written_to: bool = False
+    has_commits_since_switch_request: bool = False
     """Whether the source that is being replaced has committed any transaction since the switch to
     another source was requested.
     """
@@ -228,7 +228,7 @@ class SourceDecisionContext:
     health: SourceHealth = "working"
     is_failover: bool = False
     """Whether an operator has named this server as the target of a failover."""
-    is_operator: bool = False
+    is_requested_by_operator: bool = False
     """Whether an operator's command, rather than a background poll, asked for the decision. Only an
     operator's command can clear the record that a server has diverged from the relay.
     """
@@ -284,7 +284,7 @@ class SourceDecision:
         """The advice for the operator as plain text, without the backticks around commands, for use
         in an error message.
         """
-        return without_backticks(self.advice)
+        return remove_backticks(self.advice)
 
     def format_text_with_address(self, address: str) -> str:
         """Return the decision's text, prefixed with `address` unless the text already contains
@@ -304,7 +304,7 @@ class SourceDecision:
         return self.action in {"continue", "change"}
 
 
-class RuleResult(NamedTuple):
+class SourceRuleExplanation(NamedTuple):
     """The explanation and advice that a rule returns when it decides whether the relay may
     replicate from a server.
     """
@@ -317,23 +317,23 @@ class RuleResult(NamedTuple):
 
 class DecisionTableRow(NamedTuple):
     """One row of the manual's table of reasons why the relay does or does not replicate from a
-    server. `meaning` completes the sentence "The server ...".
+    server. `description` completes the sentence "The server ...".
     """
 
     code: SourceDecisionCode
     action: SourceDecisionAction
-    meaning: str
+    description: str
 
 
 class SourceDecisionRule(NamedTuple):
     """One rule for deciding whether the relay may replicate from a server. If `check` returns a
-    `RuleResult`, the rule's `code` and `action` are the decision.
+    `SourceRuleExplanation`, the rule's `code` and `action` are the decision.
     """
 
     code: SourceDecisionCode
     action: SourceDecisionAction
-    check: "Callable[[_ServerCase], RuleResult | None]"
-    meaning: str
+    check: "Callable[[_CandidateSourceServer], SourceRuleExplanation | None]"
+    description: str
 
 
 _ATTACH_REPLICA_COMMAND: Final = "kingbus replica sql --user USER"
@@ -348,7 +348,7 @@ _REFUSED_DECISION_ROW: Final = DecisionTableRow(
 
 
 def decide_source_action(
-    known: RelaySourceState, report: ServerReport, context: SourceDecisionContext
+    known: RelaySourceState, report: CandidateServerReport, context: SourceDecisionContext
 ) -> SourceDecision:
     """Decide whether the relay may replicate from the server described by `report`, by applying the
     first matching rule. If the decision switches the source, its code is stored as the reason.
@@ -365,7 +365,7 @@ def decide_source_action(
             action=action, code=code, text=str(failure), advice=failure.hint, problem=problem
         )
     assert report.info is not None
-    case = _ServerCase(known, report, report.info, context)
+    case = _CandidateSourceServer(known, report, report.info, context)
     for rule in SOURCE_DECISION_RULES:
         found = rule.check(case)
         if found is not None:
@@ -378,7 +378,9 @@ def decide_source_action(
     )
 
 
-def list_blocking_settings(known: RelaySourceState, info: SourceInfo) -> Iterator[tuple[str, str]]:
+def iter_settings_blocking_replication(
+    known: RelaySourceState, info: SourceInfo
+) -> Iterator[tuple[str, str]]:
     """Yield `(setting name, reason)` for each setting of the server that makes replication to the
     relay impossible, such as `log_bin` being off.
     """
@@ -391,7 +393,7 @@ def list_blocking_settings(known: RelaySourceState, info: SourceInfo) -> Iterato
         yield "version", f"{text}, and a {flavor} source is configured"
     if not info.has_binlog:
         yield "log_bin", "the source writes no binary log; start it with log_bin"
-    if known.config.mode != POSITION_MODE and info.gtid_mode.upper() != "ON":
+    if known.config.mode != FILE_POSITION_MODE and info.gtid_mode.upper() != "ON":
         text = f"the source has gtid_mode={info.gtid_mode or 'OFF'}"
         yield "gtid_mode", f"{text}; it must be ON, or start the relay with source.mode: position"
     if not info.server_uuid:
@@ -412,7 +414,7 @@ def looks_like_primary(info: SourceInfo, *, is_attached: bool) -> bool:
     return not (info.read_only or is_attached or info.replication == "running")
 
 
-def awaits_promotion(choice: SourceChoice) -> bool:
+def is_source_awaiting_promotion(choice: SourceChoice) -> bool:
     """Return whether the current source is a replica that an operator named in `kingbus source
     failover`, and that has not been made writable yet.
     """
@@ -434,12 +436,14 @@ def wants_replica_as_source(known: RelaySourceState) -> bool:
 
 def find_missing_gtids(known: RelaySourceState, info: SourceInfo) -> GtidSet:
     """Return the transactions that a server lacks but must have to become the source."""
-    sets = server_gtid_sets(info)
+    sets = create_server_gtid_comparer(info)
     found = sets.find_gtids_missing_at_server(known.required_gtids, known.source, known.position)
     if is_current_source(info, known.source):
         return found
     return found.union(
-        sets.find_hidden_missing_gtids(known.required_gtids, known.purged, known.live_domains)
+        sets.find_hidden_missing_gtids(
+            known.required_gtids, known.purged, known.undeleted_gtid_domain_ids
+        )
     )
 
 
@@ -452,7 +456,7 @@ def find_possibly_errant_gtids(known: RelaySourceState, info: SourceInfo) -> Gti
     if known.is_empty or is_current_source(info, known.source) or info.is_galera:
         return GtidSet()
     extra = (
-        server_gtid_sets(info)
+        create_server_gtid_comparer(info)
         .find_gtids_missing_at_relay(known.executed.union(known.gtids_before_newest_file))
         .subtract(known.accepted_errant_gtids)
     )
@@ -463,7 +467,7 @@ def find_possibly_errant_gtids(known: RelaySourceState, info: SourceInfo) -> Gti
     return found
 
 
-class _ServerCase:
+class _CandidateSourceServer:
     """A database server that is being considered as the relay's source, with cached properties,
     such as its missing GTIDs, that the acceptance rules test.
     """
@@ -471,15 +475,15 @@ class _ServerCase:
     def __init__(
         self,
         known: RelaySourceState,
-        report: ServerReport,
+        report: CandidateServerReport,
         info: SourceInfo,
         context: SourceDecisionContext,
     ) -> None:
         self.known, self.report, self.info, self.context = known, report, info, context
         self.choice, self.address = known.choice, report.address
-        self.uuid, self.sets = info.server_uuid.lower(), server_gtid_sets(info)
+        self.uuid, self.sets = info.server_uuid.lower(), create_server_gtid_comparer(info)
         self.proof = report.proof or HistoryComparison()
-        self.by_position = known.config.mode == POSITION_MODE
+        self.by_position = known.config.mode == FILE_POSITION_MODE
         self.has_sets = not (self.by_position or known.is_empty)
         self.is_at_address = report.address == self.choice.address
         self.is_chosen = self.is_at_address and self.choice.server_uuid in {"", self.uuid}
@@ -498,7 +502,7 @@ class _ServerCase:
         )
 
     @cached_property
-    def needed(self) -> GtidSet:
+    def required_gtids(self) -> GtidSet:
         """The GTIDs that the server must have executed before the relay may replicate from it. The
         set is empty if the relay replicates by file position.
         """
@@ -512,7 +516,9 @@ class _ServerCase:
 
     @cached_property
     def missing_gtids(self) -> GtidSet:
-        return find_missing_gtids(replace(self.known, required_gtids=self.needed), self.info)
+        return find_missing_gtids(
+            replace(self.known, required_gtids=self.required_gtids), self.info
+        )
 
     @cached_property
     def has_passed_missing_gtids(self) -> bool:
@@ -520,7 +526,7 @@ class _ServerCase:
         ones, which replication will therefore never deliver.
         """
         return self.sets.has_passed_missing_gtids(
-            self.missing_gtids, self.needed, self.known.source, self.known.position
+            self.missing_gtids, self.required_gtids, self.known.source, self.known.position
         )
 
     @cached_property
@@ -528,7 +534,7 @@ class _ServerCase:
         if not self.has_sets:
             return GtidSet()
         return self.sets.find_irrecoverable_gtids(
-            self.needed, self.known.source, self.known.position
+            self.required_gtids, self.known.source, self.known.position
         )
 
     @cached_property
@@ -539,7 +545,9 @@ class _ServerCase:
         if not self.has_sets:
             return GtidSet()
         had = self.known.executed.union(self.known.gtids_before_newest_file)
-        return self.sets.find_own_unrelayed_gtids(had).subtract(self.known.accepted_errant_gtids)
+        return self.sets.find_local_writes_missing_at_relay(had).subtract(
+            self.known.accepted_errant_gtids
+        )
 
     @cached_property
     def appears_promoted(self) -> bool:
@@ -552,7 +560,7 @@ class _ServerCase:
         )
 
     @cached_property
-    def is_member(self) -> bool:
+    def is_group_or_galera_member(self) -> bool:
         """Whether the server belongs to a replication group or Galera cluster, which delivers the
         other members' writes to it.
         """
@@ -568,7 +576,7 @@ class _ServerCase:
             return True
         if self.info.is_galera:
             return GALERA_IDENTITY_INFIX in self.choice.server_uuid or not self.choice.server_uuid
-        members = known_group_members(self.known.config, self.known.source)
+        members = list_stored_group_members(self.known.config, self.known.source)
         seen = self.info.group.members if self.info.group is not None else ()
         return self.address in members or bool({*members, self.choice.address} & set(seen))
 
@@ -629,7 +637,7 @@ class _ServerCase:
         # Unless the old source is lost, require proof that this server takes writes. A writable
         # standby whose replication was merely stopped would otherwise be mistaken for a new
         # primary.
-        is_lost = health == "lost" and not awaits_promotion(self.choice)
+        is_lost = health == "lost" and not is_source_awaiting_promotion(self.choice)
         return (
             REASON_SERVER_PROMOTED
             if self.own_unrelayed_gtids or self.is_upstream_of_source or is_lost
@@ -680,13 +688,13 @@ class _ServerCase:
         is_unfed = former.info.replication in {"stopped", "none"} or (
             former.info.replication != "running" and self.context.is_stalled
         )
-        if may_get_them and not (former.is_attached or is_unfed):
+        if may_get_them and not (former.is_replica_of_relay or is_unfed):
             # No transactions are stranded here: the current source replicates from this server, so
             # they will reach the relay through the source.
             return GtidSet()
         return self.own_unrelayed_gtids.subtract(former.info.gtid_executed)
 
-    def gtids_only_at(self, other: SourceInfo) -> GtidSet:
+    def find_gtids_only_on_other_server(self, other: SourceInfo) -> GtidSet:
         """Return the transactions that the server `other` has, and that both the relay and the
         examined server lack.
         """
@@ -694,7 +702,7 @@ class _ServerCase:
             self.info.gtid_executed
         )
         return (
-            server_gtid_sets(other)
+            create_server_gtid_comparer(other)
             .find_gtids_missing_at_relay(had)
             .union(other.gtid_owned.subtract(had))
         )
@@ -708,23 +716,25 @@ class _ServerCase:
 # whether the server writes a binary log.
 
 
-def _check_blocking_settings(case: _ServerCase) -> RuleResult | None:
-    reason = next((text for _, text in list_blocking_settings(case.known, case.info)), "")
-    return RuleResult(f"{case.address}: {reason}") if reason else None
+def _check_blocking_settings(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
+    reason = next(
+        (text for _, text in iter_settings_blocking_replication(case.known, case.info)), ""
+    )
+    return SourceRuleExplanation(f"{case.address}: {reason}") if reason else None
 
 
-def _check_left_replication_group(case: _ServerCase) -> RuleResult | None:
+def _check_left_replication_group(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     known, group = case.known, case.info.group
-    reason = case.info.galera_problem or (group.problem if group is not None else "")
+    reason = case.info.galera_membership_problem or (group.problem if group is not None else "")
     if not reason and not case.is_named:
-        members = known_group_members(known.config, known.source)
+        members = list_stored_group_members(known.config, known.source)
         if (
             case.is_chosen
             or case.address in members
             or (group is not None and group.is_writable_outside_group)
         ):
             is_last = is_current_source(case.info, known.source)
-            reason = reason_to_leave_member(group, members, is_present=is_last)
+            reason = explain_need_to_switch_member(group, members, is_present=is_last)
     if not reason:
         return None
     hint = (
@@ -732,17 +742,21 @@ def _check_left_replication_group(case: _ServerCase) -> RuleResult | None:
         f"replaces the group: {case.failover_command}"
     )
     has_left = group is not None and not group.members
-    return RuleResult(f"{case.address}: {reason}", hint if has_left else "", cause=reason)
+    return SourceRuleExplanation(
+        f"{case.address}: {reason}", hint if has_left else "", cause=reason
+    )
 
 
-def _check_position_mode_server(case: _ServerCase) -> RuleResult | None:
+def _check_server_change_without_gtids(
+    case: _CandidateSourceServer,
+) -> SourceRuleExplanation | None:
     if (
         not case.by_position
         or case.known.is_empty
         or is_current_source(case.info, case.known.source)
     ):
         return None
-    return RuleResult(
+    return SourceRuleExplanation(
         f"{case.address} is not the server that the relay was pulling from; without GTIDs the "
         "relay cannot tell where to resume",
         "Start again with an empty relay, which holds no binlog files yet.",
@@ -753,23 +767,23 @@ def _check_position_mode_server(case: _ServerCase) -> RuleResult | None:
 # replica of the relay cannot be the source.
 
 
-def _check_replication_loop(case: _ServerCase) -> RuleResult | None:
+def _check_replication_loop(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     if (
         case.is_chosen
         and case.report.replicates_from_relay
-        and not (case.is_named or awaits_promotion(case.choice))
+        and not (case.is_named or is_source_awaiting_promotion(case.choice))
     ):
         return _replicates_from_relay_result(case)
     return None
 
 
-def _replicates_from_relay_result(case: _ServerCase) -> RuleResult:
-    return RuleResult(
+def _replicates_from_relay_result(case: _CandidateSourceServer) -> SourceRuleExplanation:
+    return SourceRuleExplanation(
         f"{case.address} replicates from this relay; it can be used once it is promoted"
     )
 
 
-def _check_second_writable_primary(case: _ServerCase) -> RuleResult | None:
+def _check_second_writable_primary(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     if case.info.read_only or not case.unreplicated_own_gtids:
         return None
     # Check whether this server keeps committing its own transactions. If two primaries replicate
@@ -779,13 +793,13 @@ def _check_second_writable_primary(case: _ServerCase) -> RuleResult | None:
         return None
     fence = f"kingbus source fence {quote_shell_word(case.address)} --as USER"
     if case.retired is not None:
-        return RuleResult(
+        return SourceRuleExplanation(
             f"{case.address} is a second writer: it was replaced as the source, and has committed "
             "transactions that no replica gets: "
             f"{case.sets.format_gtids_for_message(case.unreplicated_own_gtids)}",
             f"Stop the writes at that server at once: `{fence}`",
         )
-    return RuleResult(
+    return SourceRuleExplanation(
         f"{case.address} is a second writer: it takes writes beside the source, and has committed "
         "transactions that no replica gets: "
         f"{case.sets.format_gtids_for_message(case.unreplicated_own_gtids)}",
@@ -795,10 +809,10 @@ def _check_second_writable_primary(case: _ServerCase) -> RuleResult | None:
     )
 
 
-def _check_unreplicated_commits(case: _ServerCase) -> RuleResult | None:
+def _check_unreplicated_commits(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     if case.retired is None or not case.unreplicated_own_gtids:
         return None
-    return RuleResult(
+    return SourceRuleExplanation(
         f"{case.address}, a former source, has transactions that no replica has: "
         f"{case.sets.format_gtids_for_message(case.unreplicated_own_gtids)}",
         f"List these transactions with `kingbus source rejoin {quote_shell_word(case.address)} "
@@ -809,7 +823,7 @@ def _check_unreplicated_commits(case: _ServerCase) -> RuleResult | None:
     )
 
 
-def _check_table_filtered_replica(case: _ServerCase) -> RuleResult | None:
+def _check_table_filtered_replica(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     key = derive_server_identity(case.sets.replica_uuid, case.info.server_id)
     user = get_table_filter_user(case.choice, key)
     # Servers that replicated only some tables may not become the source. Exempt the current source,
@@ -817,7 +831,7 @@ def _check_table_filtered_replica(case: _ServerCase) -> RuleResult | None:
     # replication.
     if not user or is_current_source(case.info, case.known.source):
         return None
-    return RuleResult(
+    return SourceRuleExplanation(
         f"{case.address} has replicated as user {user}, with --tables: its GTID set is complete, "
         "but it lacks the changes of all other tables",
         "Use another server, or rebuild this one: "
@@ -826,7 +840,7 @@ def _check_table_filtered_replica(case: _ServerCase) -> RuleResult | None:
     )
 
 
-def _check_ahead_of_source(case: _ServerCase) -> RuleResult | None:
+def _check_ahead_of_source(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     former = case.context.former
     if (
         not case.needs_claim
@@ -840,12 +854,12 @@ def _check_ahead_of_source(case: _ServerCase) -> RuleResult | None:
     extra = case.sets.find_gtids_missing_at_relay(
         case.known.executed.union(case.known.gtids_before_newest_file)
     )
-    extra = extra.subtract(filter_gtids_of_server(case.info, extra)).subtract(
+    extra = extra.subtract(filter_gtids_originating_on_server(case.info, extra)).subtract(
         former.info.gtid_executed
     )
     if not extra:
         return None
-    return RuleResult(
+    return SourceRuleExplanation(
         f"{case.address} has transactions that the read-only source does not get: "
         f"{case.sets.format_gtids_for_message(extra)}",
         "Fail over to the server that wrote these transactions, or to this server: "
@@ -853,81 +867,81 @@ def _check_ahead_of_source(case: _ServerCase) -> RuleResult | None:
     )
 
 
-def _check_replaced_source(case: _ServerCase) -> RuleResult | None:
+def _check_is_replaced_former_source(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     if (
         case.needs_claim
         and not case.automatic_takeover_reason
         and case.retired is not None
         and not case.is_at_address
     ):
-        return RuleResult(
+        return SourceRuleExplanation(
             f"{case.address} was replaced as the source by another server",
             f"To go back: {case.failover_command}",
         )
     return None
 
 
-def _check_unpromoted_standby(case: _ServerCase) -> RuleResult | None:
+def _check_unpromoted_standby(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     if not case.needs_claim or case.automatic_takeover_reason:
         return None
     if case.report.replicates_from_relay:
         return _replicates_from_relay_result(case)
     if case.appears_promoted or case.is_equivalent_to_source:
-        return RuleResult(
+        return SourceRuleExplanation(
             f"{case.address} is not written to, and the source is not lost, so the relay does not "
             "switch to this server"
         )
-    return RuleResult(f"{case.address} is a standby; it can be used once it is promoted")
+    return SourceRuleExplanation(f"{case.address} is a standby; it can be used once it is promoted")
 
 
 # The following rules check whether the server has the same transactions as the relay.
 
 
-def _divergence_rule_result(differs: HistoryDiffers) -> RuleResult:
-    return RuleResult(differs.reason, describe_divergence_remedies(differs), differs)
+def _divergence_rule_result(differs: HistoryDiffers) -> SourceRuleExplanation:
+    return SourceRuleExplanation(differs.reason, describe_divergence_remedies(differs), differs)
 
 
-def _check_recorded_divergence(case: _ServerCase) -> RuleResult | None:
+def _check_recorded_divergence(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     differs = case.known.find_recorded_divergence(case.uuid)
     if differs is None:
         return None
-    if case.context.is_operator and not case.missing_gtids:
+    if case.context.is_requested_by_operator and not case.missing_gtids:
         is_open = case.report.proof is None or case.proof.has_regained_lost_gtids
         if is_open or case.context.accepts_unverified_history:
             return None
     return _divergence_rule_result(differs)
 
 
-def _check_purged_gtid_gap(case: _ServerCase) -> RuleResult | None:
+def _check_purged_gtid_gap(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     info = case.info
-    had = case.known.executed if case.has_sets else case.needed
+    had = case.known.executed if case.has_sets else case.required_gtids
     before = case.known.gtids_before_newest_file
-    if case.known.is_empty and starts_from_now(case.known.config):
+    if case.known.is_empty and is_start_from_now_configured(case.known.config):
         before = info.gtid_executed
     missing = (
         GtidSet()
         if case.by_position
-        else case.sets.find_purged_missing_gtids(had, before, case.needed)
+        else case.sets.find_purged_missing_gtids(had, before, case.required_gtids)
     )
     if not missing:
         return None
-    text, named = case.sets.describe_gap(missing, had, case.known.position)
-    return RuleResult(
+    text, named = case.sets.describe_purged_gtid_gap(missing, had, case.known.position)
+    return SourceRuleExplanation(
         f"the source has purged transactions {text}",
         "Pull from a source that still has them, or accept that they are lost to every replica "
         f"that lacks them: `kingbus source accept-gap {named}`",
     )
 
 
-def _check_unrecoverable_gtids(case: _ServerCase) -> RuleResult | None:
+def _check_unrecoverable_gtids(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     if (
         case.lost
         or not case.missing_gtids
         or not (case.appears_promoted or case.has_passed_missing_gtids)
-        or case.is_member
+        or case.is_group_or_galera_member
     ):
         return None
-    if not (case.has_sets and can_do_without_gtids(case.info, case.missing_gtids)):
+    if not (case.has_sets and is_source_safe_without_gtids(case.info, case.missing_gtids)):
         return None
     is_open = case.info.replication == "unseen" and not (
         case.own_unrelayed_gtids or case.has_passed_missing_gtids
@@ -938,7 +952,7 @@ def _check_unrecoverable_gtids(case: _ServerCase) -> RuleResult | None:
         return None
     if case.has_passed_missing_gtids:
         way = "has all that came later, so it will not get them. Choose another server."
-    elif obstacle := _catch_up_obstacle(case):
+    elif obstacle := _explain_why_cannot_catch_up(case):
         way = f"does not replicate, so it will not get them. {obstacle}"
     else:
         way = (
@@ -947,34 +961,34 @@ def _check_unrecoverable_gtids(case: _ServerCase) -> RuleResult | None:
         )
     if case.sets.empty_transactions_fill_gaps:
         way += " To rebuild the replicas instead, commit empty transactions with these GTIDs there."
-    return RuleResult(
+    return SourceRuleExplanation(
         f"the relay has transactions that the source lacks: {case.missing_gtids}",
         f"{case.address} {way} Or see what these transactions changed, and keep the changes only "
         f"on the replicas: `kingbus source give-up {case.missing_gtids}`",
     )
 
 
-def _check_lagging_behind_relay(case: _ServerCase) -> RuleResult | None:
+def _check_lagging_behind_relay(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     if case.lost or not case.missing_gtids:
         return None
     hint = ""
-    if not (case.report.replicates_from_relay or case.is_member):
+    if not (case.report.replicates_from_relay or case.is_group_or_galera_member):
         hint = (
             "Unless it only lags, let it replicate them from "
             f"the relay (`{_ATTACH_REPLICA_COMMAND}`)."
         )
-        hint = _catch_up_obstacle(case) or hint + _semi_sync_off_advice(case)
-        if case.has_sets and can_do_without_gtids(case.info, case.missing_gtids):
+        hint = _explain_why_cannot_catch_up(case) or hint + _semi_sync_off_advice(case)
+        if case.has_sets and is_source_safe_without_gtids(case.info, case.missing_gtids):
             hint += (
                 " Or see what they changed, and do without: kingbus "
                 f"source give-up {case.missing_gtids}"
             )
-    return RuleResult(
+    return SourceRuleExplanation(
         f"the relay has transactions that the source lacks: {case.missing_gtids}", hint
     )
 
 
-def _catch_up_obstacle(case: _ServerCase) -> str:
+def _explain_why_cannot_catch_up(case: _CandidateSourceServer) -> str:
     """Return why the server cannot get its missing transactions by replicating from the relay, or
     "" if it can.
     """
@@ -998,7 +1012,7 @@ def _catch_up_obstacle(case: _ServerCase) -> str:
     return ""
 
 
-def _semi_sync_off_advice(case: _ServerCase) -> str:
+def _semi_sync_off_advice(case: _CandidateSourceServer) -> str:
     """Return the advice to switch semi-sync off while a promoted server catches up, or "" if that
     is not needed.
 
@@ -1013,15 +1027,15 @@ def _semi_sync_off_advice(case: _ServerCase) -> str:
     )
 
 
-def can_do_without_gtids(info: SourceInfo, gtids: GtidSet) -> bool:
+def is_source_safe_without_gtids(info: SourceInfo, gtids: GtidSet) -> bool:
     """Return whether the relay may use this server as its source although the server lacks `gtids`.
     That is unsafe if the server could assign those GTIDs to new transactions: if they are its own,
     or it is a Galera node.
     """
-    return not (filter_gtids_of_server(info, gtids) or info.is_galera)
+    return not (filter_gtids_originating_on_server(info, gtids) or info.is_galera)
 
 
-def _check_comparison_pending(case: _ServerCase) -> RuleResult | None:
+def _check_history_comparison_pending(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     if not case.has_sets or case.report.proof is not None:
         return None
     is_trusted = case.context.accepts_unverified_history or (
@@ -1030,31 +1044,35 @@ def _check_comparison_pending(case: _ServerCase) -> RuleResult | None:
     is_shown = case.context.resumes_in_last_file and is_current_source(case.info, case.known.source)
     if not case.lost and (is_trusted or is_shown):
         return None
-    return RuleResult(
+    return SourceRuleExplanation(
         f"{case.address} has not shown its last transactions yet, which must be compared with the "
         "relay's"
     )
 
 
-def _check_lost_transactions(case: _ServerCase) -> RuleResult | None:
+def _check_lost_transactions(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     if not case.lost:
         return None
     lost = case.lost.union(case.proof.conflicting_gtids)
     return _divergence_rule_result(build_lost_gtids_record(case.info, lost, case.known.source))
 
 
-def _check_reused_gtids(case: _ServerCase) -> RuleResult | None:
+def _check_reused_gtids(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     gtids = case.proof.conflicting_gtids
     if not gtids:
         return None
-    kind = DivergenceKind.EMPTIED if case.proof.is_emptied else DivergenceKind.REPLACED
+    kind = (
+        DivergenceKind.EMPTIED
+        if case.proof.are_conflicting_gtids_empty
+        else DivergenceKind.REPLACED
+    )
     return _divergence_rule_result(differing(case.info, kind, gtids))
 
 
-def _check_abandoned_transaction(case: _ServerCase) -> RuleResult | None:
+def _check_abandoned_transaction(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     if not case.proof.abandoned:
         return None
-    return RuleResult(
+    return SourceRuleExplanation(
         f"{case.address} still has transaction {case.proof.abandoned} as it was before the source "
         "lost it; the replicas have another transaction under that GTID",
         "This server's data differs from the replicas'. Rebuild it from one of them "
@@ -1064,7 +1082,7 @@ def _check_abandoned_transaction(case: _ServerCase) -> RuleResult | None:
     )
 
 
-def _check_errant_transactions(case: _ServerCase) -> RuleResult | None:
+def _check_errant_transactions(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     errant = case.proof.errant
     if case.context.is_failover and not case.appears_promoted and not case.shares_gtids_with_source:
         # The failover target has not been promoted yet, so any transaction that it wrote itself and
@@ -1074,7 +1092,7 @@ def _check_errant_transactions(case: _ServerCase) -> RuleResult | None:
         )
     if not errant:
         return None
-    return RuleResult(
+    return SourceRuleExplanation(
         f"{case.address} has errant transactions, which did not come from the source: {errant}. "
         f"Replicas would {case.sets.errant_effect_text}, and might differ from it",
         "Choose another server (`kingbus source candidates`), or rebuild this one "
@@ -1084,10 +1102,10 @@ def _check_errant_transactions(case: _ServerCase) -> RuleResult | None:
     )
 
 
-def _check_comparison_refused(case: _ServerCase) -> RuleResult | None:
+def _check_comparison_refused(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     if not case.proof.refusal:
         return None
-    return RuleResult(
+    return SourceRuleExplanation(
         f"{case.address}: {case.proof.refusal}",
         "Choose another server (`kingbus source candidates`). If you know that this server's "
         "data equals that of the replicas: `kingbus source failover --to "
@@ -1099,7 +1117,7 @@ def _check_comparison_refused(case: _ServerCase) -> RuleResult | None:
 # old source or another replica has.
 
 
-def _check_old_source_has_more(case: _ServerCase) -> RuleResult | None:
+def _check_old_source_is_ahead(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     former = case.context.former
     if former is None or case.is_chosen or case.shares_gtids_with_source or not case.has_sets:
         return None
@@ -1107,7 +1125,7 @@ def _check_old_source_has_more(case: _ServerCase) -> RuleResult | None:
         return None
     lose = f"To go on without them: {case.failover_command} --accept-loss"
     if former.unknown_state_reason:
-        return RuleResult(
+        return SourceRuleExplanation(
             f"the old source may have more transactions: {former.unknown_state_reason}", lose
         )
     if (
@@ -1115,25 +1133,27 @@ def _check_old_source_has_more(case: _ServerCase) -> RuleResult | None:
         or case.known.find_recorded_divergence(former.info.server_uuid) is not None
     ):
         return None
-    left = case.gtids_only_at(former.info)
+    left = case.find_gtids_only_on_other_server(former.info)
     is_replica = case.info.replication == "running" and not case.report.replicates_from_relay
     is_fed = is_replica and not case.info.unlogged
     if left:
         text = f"{former.address} has transactions that the relay has yet to receive: {left}"
-    elif former.is_written_to and not is_fed:
+    elif former.has_commits_since_switch_request and not is_fed:
         text = f"{former.address} is still being written to"
     else:
         return None
     if former.info.read_only:
-        return RuleResult(text, f"Wait for them: {case.failover_command} --wait 120s. {lose}")
-    return RuleResult(
+        return SourceRuleExplanation(
+            text, f"Wait for them: {case.failover_command} --wait 120s. {lose}"
+        )
+    return SourceRuleExplanation(
         text,
         "Make the old source read-only and repeat the failover, or let kingbus do both: "
         f"{case.failover_command} --promote USER. {lose}",
     )
 
 
-def _check_other_candidate_has_more(case: _ServerCase) -> RuleResult | None:
+def _check_other_candidate_is_ahead(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
     if not case.has_sets or case.shares_gtids_with_source or case.known.source is None:
         return None
     if case.context.former is not None and case.context.former.info is not None:
@@ -1142,9 +1162,9 @@ def _check_other_candidate_has_more(case: _ServerCase) -> RuleResult | None:
         return None
     for other in case.context.others:
         if left := select_gtids_written_by(
-            case.known.source.source_uuid, case.gtids_only_at(other)
+            case.known.source.source_uuid, case.find_gtids_only_on_other_server(other)
         ):
-            return RuleResult(
+            return SourceRuleExplanation(
                 f"{other.address} has transactions of the old source that {case.address} and the "
                 f"relay lack: {left}",
                 "Fail over to that server instead: kingbus source failover --to "
@@ -1154,18 +1174,22 @@ def _check_other_candidate_has_more(case: _ServerCase) -> RuleResult | None:
     return None
 
 
-def _make_takeover_rule(reason: str) -> Callable[[_ServerCase], RuleResult | None]:
+def _make_automatic_switch_rule(
+    reason: str,
+) -> Callable[[_CandidateSourceServer], SourceRuleExplanation | None]:
     return lambda case: (
-        RuleResult() if case.needs_claim and case.automatic_takeover_reason == reason else None
+        SourceRuleExplanation()
+        if case.needs_claim and case.automatic_takeover_reason == reason
+        else None
     )
 
 
-def _accept_failover_target(case: _ServerCase) -> RuleResult | None:
-    return None if case.is_chosen else RuleResult()
+def _accept_failover_target(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
+    return None if case.is_chosen else SourceRuleExplanation()
 
 
-def _accept_current_source(_case: _ServerCase) -> RuleResult:
-    return RuleResult()
+def _accept_current_source(_case: _CandidateSourceServer) -> SourceRuleExplanation:
+    return SourceRuleExplanation()
 
 
 SOURCE_DECISION_RULES: Final = (
@@ -1185,7 +1209,7 @@ SOURCE_DECISION_RULES: Final = (
     SourceDecisionRule(
         SourceDecisionCode.OTHER_SERVER,
         "stop",
-        _check_position_mode_server,
+        _check_server_change_without_gtids,
         "is not the relay's last source, and the relay replicates by position, without GTIDs",
     ),
     SourceDecisionRule(
@@ -1223,7 +1247,7 @@ SOURCE_DECISION_RULES: Final = (
     SourceDecisionRule(
         SourceDecisionCode.RETIRED,
         "wait",
-        _check_replaced_source,
+        _check_is_replaced_former_source,
         "is a former source, and shows no sign of having been promoted again",
     ),
     SourceDecisionRule(
@@ -1250,13 +1274,13 @@ SOURCE_DECISION_RULES: Final = (
     SourceDecisionRule(
         SourceDecisionCode.ELSEWHERE,
         "stop",
-        _check_other_candidate_has_more,
+        _check_other_candidate_is_ahead,
         "lacks transactions of the unreachable old source that another configured server has",
     ),
     SourceDecisionRule(
         SourceDecisionCode.UNDRAINED,
         "wait",
-        _check_old_source_has_more,
+        _check_old_source_is_ahead,
         "would replace a running source that has unrelayed transactions or still takes writes",
     ),
     SourceDecisionRule(
@@ -1275,7 +1299,7 @@ SOURCE_DECISION_RULES: Final = (
     SourceDecisionRule(
         SourceDecisionCode.UNCOMPARED,
         "wait",
-        _check_comparison_pending,
+        _check_history_comparison_pending,
         "has not yet sent its last transactions for comparison with the relay's",
     ),
     SourceDecisionRule(
@@ -1307,19 +1331,19 @@ SOURCE_DECISION_RULES: Final = (
     SourceDecisionRule(
         SourceDecisionCode.PEER,
         "change",
-        _make_takeover_rule(REASON_EQUIVALENT_PEER),
+        _make_automatic_switch_rule(REASON_EQUIVALENT_PEER),
         "is equivalent to the source, for example a member of the same replication group",
     ),
     SourceDecisionRule(
         SourceDecisionCode.MOVED,
         "change",
-        _make_takeover_rule(REASON_ADDRESS_REASSIGNED),
+        _make_automatic_switch_rule(REASON_ADDRESS_REASSIGNED),
         "now answers at the source's address, in place of the previous server",
     ),
     SourceDecisionRule(
         SourceDecisionCode.PROMOTED,
         "change",
-        _make_takeover_rule(REASON_SERVER_PROMOTED),
+        _make_automatic_switch_rule(REASON_SERVER_PROMOTED),
         "has been promoted to primary in place of the source",
     ),
     SourceDecisionRule(
@@ -1339,7 +1363,7 @@ order, and the first match wins.
 DECISION_TABLE_ROWS: Final = (
     _UNREACHABLE_DECISION_ROW,
     _REFUSED_DECISION_ROW,
-    *(DecisionTableRow(rule.code, rule.action, rule.meaning) for rule in SOURCE_DECISION_RULES),
+    *(DecisionTableRow(rule.code, rule.action, rule.description) for rule in SOURCE_DECISION_RULES),
 )
 """Every reason for which the relay does or does not replicate from a server, in order of
 precedence. The table in docs/reference/source-decision.md is generated from these rows.

@@ -16,11 +16,11 @@ from kingbus.servers.server_info import SourceInfo
 
 _log = log.get_logger("receiver")
 
-LOGIN_HEAD_START_SECONDS: Final = 0.2
+NEW_LOGIN_HEAD_START_SECONDS: Final = 0.2
 """How long a new login at the source is tried alone, before one of the connections opened in
 advance is tried in parallel.
 """
-PING_SECONDS_MAX: Final = 1.0
+SPARE_PING_WAIT_SECONDS_MAX: Final = 1.0
 """After a login at the source has failed, how long to wait for a spare connection (opened in
 advance) that is still busy with its health check.
 """
@@ -61,7 +61,9 @@ class SpareConnectionFallback:
         connections" or a spare connection had to be used.
         """
 
-    async def _log_in_when_free(self, head_start: trio.CancelScope) -> SourceConnection:
+    async def _log_in_retrying_max_connections(
+        self, head_start: trio.CancelScope
+    ) -> SourceConnection:
         """Log in at the source, retrying for up to `MAX_CONNECTIONS_RETRY_SECONDS` on "Too many
         connections". That error also cancels `head_start`, so that a spare connection is tried at
         once.
@@ -77,14 +79,14 @@ class SpareConnectionFallback:
             head_start.cancel()
             await trio.sleep(LOGIN_RETRY_PAUSE_SECONDS)
 
-    async def open(self) -> ConnectionWithInfo:
+    async def open_new_or_spare_connection(self) -> ConnectionWithInfo:
         """Race a new login at the source against a spare connection that was opened in advance, and
         return the first connection that answers, with the server's details. Raises the login's
         error if both fail.
         """
         opened: list[ConnectionWithInfo] = []
         failures: list[KingbusError] = []
-        head_start, taking = trio.move_on_after(LOGIN_HEAD_START_SECONDS), trio.CancelScope()
+        head_start, taking = trio.move_on_after(NEW_LOGIN_HEAD_START_SECONDS), trio.CancelScope()
 
         async def try_spare_connection() -> None:
             spare = None
@@ -104,12 +106,14 @@ class SpareConnectionFallback:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(try_spare_connection)
                 try:
-                    opened.append(await self._ask(await self._log_in_when_free(head_start)))
+                    opened.append(
+                        await self._ask(await self._log_in_retrying_max_connections(head_start))
+                    )
                     nursery.cancel_scope.cancel()
                 except KingbusError as error:
                     failures.append(error)
                     head_start.cancel()
-                    taking.deadline = trio.current_time() + PING_SECONDS_MAX
+                    taking.deadline = trio.current_time() + SPARE_PING_WAIT_SECONDS_MAX
             if not opened:
                 raise failures[0]
             return opened.pop(0)

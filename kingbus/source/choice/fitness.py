@@ -19,8 +19,13 @@ from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.privileges import INSTALL_PLUGIN, PROMOTION_PRIVILEGES
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.state.identity import derive_server_identity
-from kingbus.state.instances import PRIORITY_DEFAULT, ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance
-from kingbus.state.suspects import SKIPPED_TRANSACTIONS_REASON, UNEXAMINED_RESTART_WARNING
+from kingbus.state.instances import (
+    PROMOTION_PRIORITY_DEFAULT,
+    ROLE_SEEDING,
+    ROLE_SOURCE,
+    DatabaseInstance,
+)
+from kingbus.state.suspects import POSSIBLE_CRASH_WARNING, SKIPPED_TRANSACTIONS_REASON
 from kingbus.texts import (
     escape_and_truncate,
     format_instance_add_command,
@@ -30,7 +35,7 @@ from kingbus.texts import (
     quote_shell_word,
 )
 
-CAUGHT_UP_LAG_SECONDS: Final = 2
+CAUGHT_UP_LAG_SECONDS_MAX: Final = 2
 """The largest replication lag at which a replica still counts as caught up, and so as ready for
 promotion.
 """
@@ -44,7 +49,7 @@ PromotionVerdict: TypeAlias = Literal[
 could be promoted once it has caught up. `unchecked`: too little is known. `unfit`: it cannot be
 promoted in its present state. `unreachable`: it does not answer.
 """
-VERDICTS: Final[Sequence[PromotionVerdict]] = get_args(PromotionVerdict)
+PROMOTION_VERDICTS: Final[Sequence[PromotionVerdict]] = get_args(PromotionVerdict)
 
 
 class PromotionObstacleKind(StrEnum):
@@ -72,13 +77,13 @@ class PromotionObstacleKind(StrEnum):
     STOPPED = "stopped"
 
 
-_DATA_UNCERTAINTY_FLAWS: Final = frozenset(
+_UNCERTAIN_DATA_OBSTACLE_KINDS: Final = frozenset(
     {PromotionObstacleKind.SUSPECT, PromotionObstacleKind.RESTORED}
 )
 
 
 class PromotionObstacle(NamedTuple):
-    flaw: PromotionObstacleKind
+    obstacle_kind: PromotionObstacleKind
     reason: str
     hint: str = ""
 
@@ -105,7 +110,7 @@ class PromotionAssessment:
     sets are filled only on the Raft leader, which runs the comparison.
     """
     seconds_behind: int | None = None
-    priority: int = PRIORITY_DEFAULT
+    priority: int = PROMOTION_PRIORITY_DEFAULT
 
     @property
     def is_promotable(self) -> bool:
@@ -148,7 +153,7 @@ def assess_promotion_fitness(
         found = replace(found, priority=entry.priority)
     links: list[ReplicaStatus] = []
     identity = facts.uuid if facts else found.server_uuid.lower()
-    obstacles = [] if entry is None else list(list_recorded_obstacles(entry, identity))
+    obstacles = [] if entry is None else list(list_recorded_promotion_obstacles(entry, identity))
     if facts is not None:
         found = replace(found, version=facts.version)
         links = [link for link in facts.links if channel_connects_to(link, ours)]
@@ -161,10 +166,10 @@ def assess_promotion_fitness(
         return replace(found, verdict="source")
     # Sort "may have lost rows" after the other reasons against promotion, because its cause, such
     # as a replication filter, must be fixed first.
-    obstacles.sort(key=lambda each: each.flaw in _DATA_UNCERTAINTY_FLAWS)
+    obstacles.sort(key=lambda each: each.obstacle_kind in _UNCERTAIN_DATA_OBSTACLE_KINDS)
     is_refused = decision is not None and decision.verdict in {"unfit", "unreachable"}
     for flaw, reason, hint in obstacles:
-        if flaw not in waived and not (is_refused and flaw in _DATA_UNCERTAINTY_FLAWS):
+        if flaw not in waived and not (is_refused and flaw in _UNCERTAIN_DATA_OBSTACLE_KINDS):
             return replace(found, verdict="unfit", code=flaw.value, reason=reason, hint=hint)
     if decision is not None and not decision.is_promotable:
         return found
@@ -185,7 +190,7 @@ def assess_promotion_fitness(
         # Treat a lag of 0 as unknown, because a disconnected replica reports 0 however far behind
         # it is.
         lag = lag or None
-    is_close = is_fed and lag is not None and lag <= CAUGHT_UP_LAG_SECONDS
+    is_close = is_fed and lag is not None and lag <= CAUGHT_UP_LAG_SECONDS_MAX
     if found.verdict == "behind":
         found = replace(found, reason="", hint="")
     if facts.is_writable and links:
@@ -212,15 +217,15 @@ def rank_for_failover(judgements: Iterable[PromotionAssessment]) -> list[Promoti
 
     def rank(each: PromotionAssessment) -> tuple[int, ...]:
         if not each.is_promotable:
-            return (VERDICTS.index(each.verdict),)
+            return (PROMOTION_VERDICTS.index(each.verdict),)
         group, older = (
-            VERDICTS.index("ready"),
+            PROMOTION_VERDICTS.index("ready"),
             len(_list_older_version_servers(each.version, versions)),
         )
         if each.verdict == "ready":
             return group, -each.priority, older
         seconds = each.seconds_behind or 0
-        lag = max(seconds, CAUGHT_UP_LAG_SECONDS), -each.priority, seconds, each.missing
+        lag = max(seconds, CAUGHT_UP_LAG_SECONDS_MAX), -each.priority, seconds, each.missing
         return group, -lowest_ready, older, *lag
 
     def add_version_warning(each: PromotionAssessment) -> PromotionAssessment:
@@ -269,7 +274,7 @@ def named(filters: Mapping[str, str]) -> str:
 # before temporary ones.
 
 
-def list_recorded_obstacles(
+def list_recorded_promotion_obstacles(
     entry: DatabaseInstance, identity: str = ""
 ) -> Iterator[PromotionObstacle]:
     """Yield the reasons against promoting a server that follow from the cluster's stored record
@@ -297,7 +302,7 @@ def list_recorded_obstacles(
             adopt,
         )
     if entry.data_risk_reason:
-        yield describe_possible_row_loss(entry)
+        yield build_possible_row_loss_obstacle(entry)
     if entry.held or entry.awaits_rejoin:
         reason = entry.held or f"{address} is no replica yet"
         hint = f"kingbus source rejoin {quote_shell_word(address)} --as USER"
@@ -311,7 +316,7 @@ def list_recorded_obstacles(
         )
 
 
-def rebuild_command(entry: DatabaseInstance) -> str:
+def format_reseed_command(entry: DatabaseInstance) -> str:
     """Return the `kingbus instance seed` command that replaces a server's data with a fresh copy.
     For MariaDB, which has no clone plugin, the command includes `--with COMMAND` for an external
     copy program.
@@ -320,23 +325,23 @@ def rebuild_command(entry: DatabaseInstance) -> str:
     return format_instance_seed_command(entry.address) + (" --with COMMAND" if is_mariadb else "")
 
 
-def describe_possible_row_loss(entry: DatabaseInstance) -> PromotionObstacle:
+def build_possible_row_loss_obstacle(entry: DatabaseInstance) -> PromotionObstacle:
     """Build the reason why a replica that may have lost rows must not be promoted. Its hint lists
     the commands to verify the rows, rebuild the server, or accept its data.
     """
     address = entry.address
     hint = (
         f"compare its rows: {format_instance_verify_command(address)}; "
-        f"or rebuild it: {rebuild_command(entry)}"
+        f"or rebuild it: {format_reseed_command(entry)}"
     )
     if entry.identity:
         hint += (
             f"; or accept its rows as they are: {format_source_reseeded_command(entry.identity)}"
         )
-    if entry.data_risk_reason == UNEXAMINED_RESTART_WARNING:
+    if entry.data_risk_reason == POSSIBLE_CRASH_WARNING:
         return PromotionObstacle(
             PromotionObstacleKind.SUSPECT,
-            f"{address} may be suspect: {UNEXAMINED_RESTART_WARNING}",
+            f"{address} may be suspect: {POSSIBLE_CRASH_WARNING}",
             hint,
         )
     flaw = (
@@ -352,7 +357,7 @@ def _list_server_setup_obstacles(facts: DatabaseServerFacts) -> Iterator[Promoti
     if facts.is_in_group:
         reason = f"{address} belongs to a group, which chooses its own primary"
         yield PromotionObstacle(PromotionObstacleKind.UNSUPPORTED, reason, by_hand)
-    if not facts.dialect.has_channels:
+    if not facts.dialect.supports_multiple_channels:
         yield PromotionObstacle(
             PromotionObstacleKind.UNSUPPORTED, f"{address} is older than MySQL 5.7", by_hand
         )
@@ -423,7 +428,7 @@ def _list_replication_obstacles(
 ) -> Iterator[PromotionObstacle]:
     address, dialect = facts.address, facts.dialect
     for link in links:
-        if link.delay > CAUGHT_UP_LAG_SECONDS:
+        if link.delay > CAUGHT_UP_LAG_SECONDS_MAX:
             lift = "; ".join(dialect.remove_delay_statements(link.name))
             hint = f"promote another server, or lift the delay there: {lift}"
             yield PromotionObstacle(

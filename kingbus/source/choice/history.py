@@ -8,13 +8,13 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.health.released_texts import derive_divergence_kind
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 from kingbus.servers.errors import MissingTransactionsError
 from kingbus.servers.server_info import SourceInfo, is_current_source
 from kingbus.source.choice.flavors.server_sets import COMPARED_TRANSACTIONS_MAX, Gtid
 from kingbus.state.choice import select_gtids_written_by
 from kingbus.state.divergence import DIVERGENCE_REASON_CHARS_MAX
-from kingbus.texts import without_backticks
+from kingbus.texts import remove_backticks
 
 HISTORY_DIFFERS_PROBLEM_CODE: Final = "history-differs"
 """The code under which `kingbus status` reports a database server that has lost or replaced
@@ -48,14 +48,14 @@ apart.
 """
 
 
-class HistoryDiffersError(MissingTransactionsError):
+class SourceHistoryDivergedError(MissingTransactionsError):
     """Raised when the source has lost or replaced transactions that the relay has already stored.
     Replication stays stopped until an operator decides how to continue.
     """
 
     def __init__(self, differs: HistoryDiffers) -> None:
         super().__init__(
-            differs.reason, hint=without_backticks(describe_divergence_remedies(differs))
+            differs.reason, hint=remove_backticks(describe_divergence_remedies(differs))
         )
         self.differs = differs
 
@@ -78,7 +78,7 @@ def describe_divergence_remedies(differs: HistoryDiffers) -> str:
             "go on, set gtid_mode=ON there, purge its older binary logs, rebuild every replica "
             "from it, and run: `kingbus source start`"
         )
-    lost = decode_lost_gtids(differs) or "SET"
+    lost = decode_diverged_gtids(differs) or "SET"
     other = (
         "Nothing is pulled from it until you decide. Go on with a server that has what the relay "
         "has, such as a replica of the relay: `kingbus source failover --to HOST:PORT`."
@@ -87,7 +87,7 @@ def describe_divergence_remedies(differs: HistoryDiffers) -> str:
         "Or keep what the source has now, once it has written more than the relay has, and rebuild "
         f"every replica from it: `kingbus source accept-gap {lost}`"
     )
-    if only_lacks_transactions(differs):
+    if only_lacks_other_servers_writes(differs):
         return (
             "The server took over as the source without having received all transactions. "
             f"{other} Or see what the missing transactions changed, and keep that only on the "
@@ -101,11 +101,11 @@ def describe_divergence_remedies(differs: HistoryDiffers) -> str:
     )
 
 
-def divergence_to_problem(differs: HistoryDiffers) -> Problem:
+def divergence_to_problem(differs: HistoryDiffers) -> HealthProblem:
     """Convert the stored record that a server's transactions have diverged from the relay's into a
     problem for `kingbus status`, with advice.
     """
-    return Problem(
+    return HealthProblem(
         code=HISTORY_DIFFERS_PROBLEM_CODE,
         subject=differs.source_address,
         text=differs.reason,
@@ -113,16 +113,18 @@ def divergence_to_problem(differs: HistoryDiffers) -> Problem:
     )
 
 
-def only_lacks_transactions(differs: HistoryDiffers) -> bool:
+def only_lacks_other_servers_writes(differs: HistoryDiffers) -> bool:
     """Return whether a diverged server only missed transactions that another server wrote, so that
     an operator can give them up. The result is False if the server lost its own transactions or has
     different ones under the same GTIDs.
     """
     lacks = get_divergence_kind(differs) in {DivergenceKind.PASSED, DivergenceKind.EMPTIED}
-    return lacks and not select_gtids_written_by(differs.source_uuid, decode_lost_gtids(differs))
+    return lacks and not select_gtids_written_by(
+        differs.source_uuid, decode_diverged_gtids(differs)
+    )
 
 
-def decode_lost_gtids(differs: HistoryDiffers) -> GtidSet:
+def decode_diverged_gtids(differs: HistoryDiffers) -> GtidSet:
     """Return the GTIDs about which a database server and the relay disagree, from the stored record
     of their divergence. The set is empty if the transactions had no GTIDs.
     """
@@ -155,7 +157,7 @@ def build_lost_gtids_record(
     )
 
 
-def boundary_gtids(lost: GtidSet) -> list[Gtid]:
+def list_interval_boundary_gtids(lost: GtidSet) -> list[Gtid]:
     """Select the GTIDs whose content is compared to check whether a server has the transactions in
     `lost`: the first and last GTID of each interval, and the GTID just before each interval.
     """

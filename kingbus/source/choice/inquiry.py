@@ -23,9 +23,14 @@ from kingbus.binlog.mariadb_gtid import MARIADB, MariadbGtidPosition
 from kingbus.binlog.mariadb_order import rewind_before_lost_gtids
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, ClusterSecret, Secret, SecretError
-from kingbus.servers.connection import HEARTBEAT_SECONDS, SourceConnection
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.security.secrets import (
+    SOURCE_PASSWORD_CIPHER_CONTEXT,
+    ClusterKeyring,
+    Secret,
+    SecretError,
+)
+from kingbus.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS, SourceConnection
 from kingbus.servers.errors import (
     ER_TOO_MANY_CONNECTIONS,
     ReplicationImpossibleError,
@@ -35,17 +40,21 @@ from kingbus.servers.errors import (
     SourceUnreachableError,
 )
 from kingbus.servers.group import candidate_source_addresses
-from kingbus.servers.server_info import DEFAULT_SOURCE_TIMEOUT_SECONDS, POSITION_MODE, SourceInfo
+from kingbus.servers.server_info import (
+    DEFAULT_SOURCE_TIMEOUT_SECONDS,
+    FILE_POSITION_MODE,
+    SourceInfo,
+)
 from kingbus.servers.session_plan import (
-    flavor_mismatch_problem,
-    mode_change_problem,
-    source_config_problem,
+    describe_invalid_source_config,
+    describe_source_flavor_mismatch,
+    explain_impossible_mode_change,
 )
 from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import (
+    CandidateServerReport,
     HistoryComparison,
     RelaySourceState,
-    ServerReport,
     SourceDecision,
     SourceDecisionContext,
     decide_source_action,
@@ -55,15 +64,15 @@ from kingbus.source.choice.fallback import (
     SpareConnectionFallback,
     SpareConnectionGetter,
 )
-from kingbus.source.choice.flavors import server_gtid_sets
+from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.flavors.mariadb import include_unlogged_applied_gtids
 from kingbus.source.choice.mode_change import check_switch_to_gtid_mode
-from kingbus.source.choice.proof import HistoryComparer
-from kingbus.source.choice.records import SourceRecords
+from kingbus.source.choice.proof import TransactionHistoryComparer
+from kingbus.source.choice.records import SourceSelectionStore
 from kingbus.state.choice import decode_optional_gtid_set
 from kingbus.state.identity import derive_server_identity
 
-LAGGING_SERVER_ATTEMPTS: Final = 3
+LAGGING_SERVER_QUERY_ATTEMPTS: Final = 3
 LAG_PAUSE_SECONDS: Final = 0.3
 """The pause before re-reading the GTID set of a server that seems to lack some of the relay's
 transactions. A source sends a transaction a moment before its `gtid_executed` shows it.
@@ -128,7 +137,7 @@ class SourceLoginParameters:
     """Whether the server may be sent the actual password, if it asks for it, even though its
     address is not a configured source address.
     """
-    fallback: SpareConnectionFallback | None = None
+    spare_connection_fallback: SpareConnectionFallback | None = None
     """If set, this object opens the connections to the server, and falls back to an already
     logged-in spare connection if a new login fails or hangs.
     """
@@ -145,22 +154,24 @@ class ServerExamination:
     """
 
     relay_source_state: RelaySourceState
-    report: ServerReport
-    decision: SourceDecision
+    report: CandidateServerReport
+    source_decision: SourceDecision
 
 
-def temporary_server_id() -> int:
+def generate_temporary_server_id() -> int:
     """Return a random replica `server_id` for a short-lived connection to the source. Using the
     relay's real id would make the source end the relay's running replication.
     """
     return secrets.randbits(31) | 1 << 31
 
 
-async def _register_temporarily(connection: SourceConnection) -> None:
-    await connection.register(server_id=temporary_server_id(), host=socket.gethostname(), port=0)
+async def _register_with_temporary_server_id(connection: SourceConnection) -> None:
+    await connection.register(
+        server_id=generate_temporary_server_id(), host=socket.gethostname(), port=0
+    )
 
 
-async def _release_reserved_connection(connection: SourceConnection) -> int:
+async def _close_if_over_max_connections(connection: SourceConnection) -> int:
     """If the source is over `max_connections`, close this connection and raise SourceBusyError.
     Otherwise return the source's `extra_port` (MariaDB's way around its thread pool), or 0.
 
@@ -191,7 +202,7 @@ async def examine_until_server_ready(
     seen: set[tuple[str, str]] = set()
     while True:
         examined = await examine()
-        info, decision = examined.report.info, examined.decision
+        info, decision = examined.report.info, examined.source_decision
         is_open = decision.action == "wait" and decision.code != SourceDecisionCode.UNCOMPARED
         if (
             not is_open
@@ -212,10 +223,10 @@ class SourceExaminer:
     def __init__(
         self,
         *,
-        relay: ChannelLog,
-        records: SourceRecords,
+        relay: ChannelBinlogReader,
+        records: SourceSelectionStore,
         identity: RelayIdentityProvider,
-        secret: Callable[[], ClusterSecret | None],
+        secret: Callable[[], ClusterKeyring | None],
         attached: Callable[[], Collection[str]],
         connect: SourceConnector,
         attached_now: Callable[[], Awaitable[Collection[str]]] | None = None,
@@ -307,7 +318,7 @@ class SourceExaminer:
             ),
             gtids_before_newest_file=state.mariadb_gtids_before_last_file,
             purged=state.accepted_gap.union(state.executed if drops_files else state.purged),
-            live_domains=self._undeleted_gtid_domains(),
+            undeleted_gtid_domain_ids=self._undeleted_gtid_domains(),
             is_empty=state.is_empty,
             flavor=state.flavor,
             differing=self._records.differing(),
@@ -333,7 +344,7 @@ class SourceExaminer:
         """Whether this node has the cluster key, and so can decrypt the stored password."""
         return self._secret() is not None
 
-    def has_stored_login(self, config: SourceConfig, password: str) -> bool:
+    def matches_stored_credentials(self, config: SourceConfig, password: str) -> bool:
         """Return whether `config.user` and `password` equal the stored credentials for the source,
         and the relay has replicated from a source before.
         """
@@ -360,7 +371,7 @@ class SourceExaminer:
         if secret is None:
             raise SourceUnreachableError("this node does not have the cluster key yet")
         try:
-            return Secret(secret.open(config.password, SOURCE_PASSWORD_PURPOSE))
+            return Secret(secret.open(config.password, SOURCE_PASSWORD_CIPHER_CONTEXT))
         except SecretError as error:
             raise ReplicationImpossibleError(
                 "the stored password cannot be read, so the relay cannot log in at the source: "
@@ -382,7 +393,7 @@ class SourceExaminer:
             if login.password is None
             else login.password,
             tls=config.tls,
-            is_trusted=login.is_trusted or self._is_trusted_address(login),
+            is_trusted=login.is_trusted or self._may_send_password_to_address(login),
             compression=config.compression,
             seconds=config.connect_timeout or DEFAULT_SOURCE_TIMEOUT_SECONDS,
         )
@@ -400,12 +411,12 @@ class SourceExaminer:
             raise
         is_source = login.address == self._records.choice(config).address
         if is_source and config.semi_sync and not login.is_for_dump:
-            self._extra_ports = {login.address: await _release_reserved_connection(connection)}
+            self._extra_ports = {login.address: await _close_if_over_max_connections(connection)}
         if is_chosen:
             self.down_since = None
         return connection
 
-    def _is_trusted_address(self, login: SourceLoginParameters) -> bool:
+    def _may_send_password_to_address(self, login: SourceLoginParameters) -> bool:
         """Return whether the server at `login.address` may be sent the actual password, because it
         is a configured source or a database server recorded in the cluster.
 
@@ -425,8 +436,8 @@ class SourceExaminer:
         """Open a connection, and return it with the server's description of itself. The caller must
         close the connection.
         """
-        if login.fallback is not None:
-            return await login.fallback.open()
+        if login.spare_connection_fallback is not None:
+            return await login.spare_connection_fallback.open_new_or_spare_connection()
         return await self.ask(login, await self.connect(login))
 
     def add_spare_connection_fallback(
@@ -438,7 +449,10 @@ class SourceExaminer:
         login = replace(login, is_for_dump=True)
         log_in, ask = partial(self.connect, login), partial(self.ask, login)
         return replace(
-            login, fallback=SpareConnectionFallback(log_in=log_in, take_spare=take, ask=ask)
+            login,
+            spare_connection_fallback=SpareConnectionFallback(
+                log_in=log_in, take_spare=take, ask=ask
+            ),
         )
 
     async def ask(
@@ -452,12 +466,12 @@ class SourceExaminer:
             # UUID, so a comparison dump under the relay's real UUID would end the relay's running
             # replication.
             info = await connection.ask(
-                replica_uuid=str(uuid4()), heartbeat_seconds=HEARTBEAT_SECONDS
+                replica_uuid=str(uuid4()), heartbeat_seconds=SOURCE_HEARTBEAT_PERIOD_SECONDS
             )
         except BaseException:
             connection.close()
             raise
-        if info.is_galera and login.config.mode == POSITION_MODE:
+        if info.is_galera and login.config.mode == FILE_POSITION_MODE:
             # Identify a Galera node by its server id alone. Otherwise a new host name would make it
             # look like another source, to which a relay without GTIDs cannot switch.
             info = replace(info, server_uuid=derive_server_identity("", info.server_id))
@@ -484,10 +498,10 @@ class SourceExaminer:
             connection.close()
         raise SourceUnreachableError(f"{login.address} became another server")
 
-    async def check_privilege(self, login: SourceLoginParameters) -> None:
+    async def check_replication_privilege(self, login: SourceLoginParameters) -> None:
         """Raise SourcePrivilegeError unless the user may replicate from this node's host."""
         with closing(await self.connect(login)) as connection:
-            await _register_temporarily(connection)
+            await _register_with_temporary_server_id(connection)
 
     async def info(self, login: SourceLoginParameters) -> SourceInfo:
         """Log in at a database server, return its identity, settings and GTID sets, and
@@ -516,7 +530,7 @@ class SourceExaminer:
         lagging server gets a moment to catch up. With `registers`, the replication privilege is
         tested by briefly registering as a replica.
         """
-        examined, connection = await self._query_and_decide(
+        examined, connection = await self._query_server_and_decide_usability(
             login, context, compare_seconds=compare_seconds, waits=waits, registers=registers
         )
         assert connection is None
@@ -532,13 +546,15 @@ class SourceExaminer:
 
         async def examine() -> ServerExamination:
             nonlocal kept
-            examined, kept = await self._query_and_decide(login, context, keeps=True)
+            examined, kept = await self._query_server_and_decide_usability(
+                login, context, keeps=True
+            )
             return examined
 
         examined = await examine_until_server_ready(examine)
         return examined, kept
 
-    async def _query_and_decide(
+    async def _query_server_and_decide_usability(
         self,
         login: SourceLoginParameters,
         context: Callable[[], SourceDecisionContext],
@@ -550,19 +566,19 @@ class SourceExaminer:
     ) -> tuple[ServerExamination, SourceConnection | None]:
         needs = self._required_gtids_and_position()
 
-        def decide_from_report(report: ServerReport) -> ServerExamination:
+        def decide_from_report(report: CandidateServerReport) -> ServerExamination:
             known = self.collect_relay_source_state(login, needs)
             return ServerExamination(
                 relay_source_state=known,
                 report=report,
-                decision=decide_source_action(known, report, context()),
+                source_decision=decide_source_action(known, report, context()),
             )
 
         connection: SourceConnection | None = None
         info: SourceInfo | None = None
         try:
             state, config = self._relay.state, login.config
-            if reason := source_config_problem(config) or flavor_mismatch_problem(
+            if reason := describe_invalid_source_config(config) or describe_source_flavor_mismatch(
                 state.flavor, config
             ):
                 raise ReplicationImpossibleError(reason)
@@ -571,8 +587,8 @@ class SourceExaminer:
                 info, replication=await connection.replication(self._newest_binlog_file_names())
             )
             found = decide_from_report(await self._build_server_report(info))
-            for _ in range(LAGGING_SERVER_ATTEMPTS - 1 if waits else 0):
-                if not self._may_catch_up(found, context()):
+            for _ in range(LAGGING_SERVER_QUERY_ATTEMPTS - 1 if waits else 0):
+                if not self._should_requery_lagging_server(found, context()):
                     break
                 await trio.sleep(LAG_PAUSE_SECONDS)
                 executed, purged, owned = await connection.gtid_sets()
@@ -580,11 +596,13 @@ class SourceExaminer:
                 info = self._include_applied_gtids(info)
                 found = decide_from_report(await self._build_server_report(info))
             if (
-                found.decision.allows_replication
-                or found.decision.code == SourceDecisionCode.UNCOMPARED
+                found.source_decision.allows_replication
+                or found.source_decision.code == SourceDecisionCode.UNCOMPARED
             ):
-                await self._check_login(login, info, connection, registers=registers)
-            if found.decision.code == SourceDecisionCode.UNCOMPARED:
+                await self._check_mode_switch_and_privilege(
+                    login, info, connection, registers=registers
+                )
+            if found.source_decision.code == SourceDecisionCode.UNCOMPARED:
                 unused, connection = connection, None
                 self.comparing += keeps
                 try:
@@ -598,32 +616,34 @@ class SourceExaminer:
                 found = decide_from_report(
                     replace(await self._build_server_report(info), proof=proof)
                 )
-            if keeps and found.decision.allows_replication:
+            if keeps and found.source_decision.allows_replication:
                 kept, connection = connection, None
                 return found, kept
             return found, None
         except KingbusError as error:
             return decide_from_report(
-                ServerReport(address=login.address, info=info, failure=error)
+                CandidateServerReport(address=login.address, info=info, failure=error)
             ), None
         finally:
             if connection is not None:
                 connection.close()
 
-    def _may_catch_up(self, found: ServerExamination, context: SourceDecisionContext) -> bool:
+    def _should_requery_lagging_server(
+        self, found: ServerExamination, context: SourceDecisionContext
+    ) -> bool:
         """Return whether the server lacks some of the relay's transactions, so that it should be
         queried again after a short pause.
 
         If the decision is only that transactions must still be compared, check what the decision
         would be after a successful comparison.
         """
-        if found.decision.code == SourceDecisionCode.UNCOMPARED:
+        if found.source_decision.code == SourceDecisionCode.UNCOMPARED:
             supposed = replace(found.report, proof=HistoryComparison())
             return (
                 decide_source_action(found.relay_source_state, supposed, context).code
                 in _LAGGING_DECISION_CODES
             )
-        return found.decision.code in _LAGGING_DECISION_CODES
+        return found.source_decision.code in _LAGGING_DECISION_CODES
 
     def _newest_binlog_file_names(self) -> list[str]:
         """Return the name of the newest binlog file as the source calls it and as the relay serves
@@ -633,8 +653,8 @@ class SourceExaminer:
             name for row in self._relay.state.files[-1:] for name in (row.name, row.served_name)
         ]
 
-    async def _build_server_report(self, info: SourceInfo) -> ServerReport:
-        return ServerReport(
+    async def _build_server_report(self, info: SourceInfo) -> CandidateServerReport:
+        return CandidateServerReport(
             address=info.address,
             info=info,
             replicates_from_relay=await self._replicates_from_relay(info),
@@ -653,7 +673,9 @@ class SourceExaminer:
             return False
         if info.replication != "unseen" or info.read_only:
             return True
-        if server_gtid_sets(info).find_own_unrelayed_gtids(self._relay.state.executed):
+        if create_server_gtid_comparer(info).find_local_writes_missing_at_relay(
+            self._relay.state.executed
+        ):
             return False
         # The cached list says that this server is a replica of the relay, but the server is
         # writable and may have just been promoted. So ask all nodes for a fresh list of their
@@ -663,7 +685,7 @@ class SourceExaminer:
                 return uuid in map(str.lower, await self._attached_now())
         return True
 
-    async def _check_login(
+    async def _check_mode_switch_and_privilege(
         self,
         login: SourceLoginParameters,
         info: SourceInfo,
@@ -676,10 +698,10 @@ class SourceExaminer:
         """
         state = self._relay.state
         await check_switch_to_gtid_mode(state, login.config, info, connection)
-        if reason := mode_change_problem(state, login.config):
+        if reason := explain_impossible_mode_change(state, login.config):
             raise ReplicationImpossibleError(reason)
         if registers:
-            await _register_temporarily(connection)
+            await _register_with_temporary_server_id(connection)
 
     async def _compare_transactions(
         self,
@@ -701,10 +723,17 @@ class SourceExaminer:
         async def reach() -> tuple[SourceConnection, SourceInfo]:
             return unused.pop() if unused else await again()
 
-        prover = HistoryComparer(self._relay, known, info, reach, server_id=temporary_server_id())
+        prover = TransactionHistoryComparer(
+            self._relay, known, info, reach, server_id=generate_temporary_server_id()
+        )
         try:
             with trio.move_on_after(compare_seconds):
-                await prover.run(lambda: login.fallback is not None and login.fallback.is_short)
+                await prover.run(
+                    lambda: (
+                        login.spare_connection_fallback is not None
+                        and login.spare_connection_fallback.is_short
+                    )
+                )
         finally:
             if unused:
                 connection.close()

@@ -3,8 +3,8 @@ position to replication by GTID. The reverse switch is never allowed.
 
 A change of `gtid_mode` starts a new binlog file, so the newest file of a source with `gtid_mode=ON`
 has only transactions with GTIDs. Once the relay has one of those transactions, its GTID also stands
-for all earlier transactions; see `state.by_position`. `session_plan.mode_change_problem` checks the
-relay's files; this module checks the source and the nodes' versions.
+for all earlier transactions; see `state.by_position`. `session_plan.explain_impossible_mode_change`
+checks the relay's files; this module checks the source and the nodes' versions.
 """
 
 from typing import Final, Protocol
@@ -12,11 +12,11 @@ from typing import Final, Protocol
 from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.pb.command_pb2 import SourceConfig
 from kingbus.servers.errors import ReplicationImpossibleError
-from kingbus.servers.server_info import POSITION_MODE, SourceInfo, is_current_source
+from kingbus.servers.server_info import FILE_POSITION_MODE, SourceInfo, is_current_source
 from kingbus.servers.session_plan import changes_replication_mode
 from kingbus.state.by_position import (
-    GTIDS_BY_POSITION_KEY,
     MIN_VERSION_FOR_GTID_MODE_CHANGE,
+    PRE_GTID_MODE_GTIDS_KEY,
     settings_for_next_connection,
 )
 from kingbus.state.relay_state import RelayState
@@ -26,14 +26,14 @@ _RETURN_TO_POSITION_MODE_HINT: Final = (
 )
 
 
-class PositionChecker(Protocol):
+class BinlogPositionChecker(Protocol):
     """A connection that can ask the source whether a binlog file and position exist."""
 
     async def reaches_position(self, file: str, position: int) -> bool: ...
 
 
 async def check_switch_to_gtid_mode(
-    state: RelayState, config: SourceConfig, info: SourceInfo, source: PositionChecker
+    state: RelayState, config: SourceConfig, info: SourceInfo, source: BinlogPositionChecker
 ) -> None:
     """Raise ReplicationImpossibleError if the relay is configured to switch from file positions to
     GTIDs, but this server is not its current source, or the relay has not reached the source's
@@ -41,7 +41,7 @@ async def check_switch_to_gtid_mode(
 
     The caller has checked that the source's `gtid_mode` is ON.
     """
-    if config.mode == POSITION_MODE or not changes_replication_mode(state, config):
+    if config.mode == FILE_POSITION_MODE or not changes_replication_mode(state, config):
         return
     if not is_current_source(info, state.source):
         raise ReplicationImpossibleError(
@@ -61,7 +61,7 @@ async def check_switch_to_gtid_mode(
         )
 
 
-def settings_for_new_session(
+def build_settings_for_new_session(
     state: RelayState, config: SourceConfig, *, lowest_version: int
 ) -> dict[str, str]:
     """Return the settings to store with a new replication session. When the relay switches from
@@ -78,4 +78,4 @@ def settings_for_new_session(
             hint="until the upgrade is complete, return to position mode: kingbus source "
             f"stop, {_RETURN_TO_POSITION_MODE_HINT}",
         )
-    return {GTIDS_BY_POSITION_KEY: str(state.executed)}
+    return {PRE_GTID_MODE_GTIDS_KEY: str(state.executed)}

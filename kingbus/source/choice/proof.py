@@ -18,12 +18,12 @@ from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.binlog.mariadb_order import last_sequence_by_server
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Fingerprint
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.server_info import SourceInfo, is_current_source
 from kingbus.source.choice.content import (
-    TransactionSample,
-    compute_fingerprint,
+    ComparableTransactionPrefix,
+    compute_transaction_fingerprint,
     is_different_transaction,
     matches_fingerprint,
 )
@@ -32,21 +32,21 @@ from kingbus.source.choice.decision import (
     RelaySourceState,
     find_possibly_errant_gtids,
 )
-from kingbus.source.choice.flavors import server_gtid_sets
+from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.flavors.server_sets import COMPARED_TRANSACTIONS_MAX
-from kingbus.source.choice.history import boundary_gtids, decode_lost_gtids
+from kingbus.source.choice.history import decode_diverged_gtids, list_interval_boundary_gtids
 from kingbus.source.choice.samples import (
     FetchedTransaction,
     StoredTransaction,
-    dump_request_for,
+    build_transaction_fetch_request,
     find_last_stored_transaction,
     find_stored_transaction,
     read_fetched_transaction,
 )
 from kingbus.state.choice import get_gtids_skipped_by_recovery, select_gtids_written_by
-from kingbus.state.gaps import purged_before_first_file
+from kingbus.state.gaps import gtids_purged_before_first_file
 
-SEARCH_SECONDS_MAX: Final = 20.0
+DIVERGENCE_SEARCH_SECONDS_MAX: Final = 20.0
 """After one transaction was found to differ between a server and the relay, the time limit for
 finding the others that differ. If it runs out, the error message lists only those found so far.
 """
@@ -54,7 +54,7 @@ TRANSACTION_FETCH_ATTEMPTS: Final = 2
 """How many times a transaction is requested from a server for comparison before it counts as
 unavailable. A retry is needed because a killed binlog dump can look like an empty one.
 """
-EMPTY_TRANSACTIONS_MAX: Final = 16
+SKIPPED_EMPTY_TRANSACTIONS_MAX: Final = 16
 """When a server's latest transactions are compared with the relay's, heartbeat transactions that
 the server logged as empty prove nothing and are skipped. This is the most that are skipped.
 """
@@ -65,25 +65,27 @@ the relay's, and returns the connection with that server's current identity and 
 """
 
 
-async def fingerprint_lost_transactions(relay: ChannelLog, lost: GtidSet) -> list[Fingerprint]:
+async def fingerprint_lost_transactions(
+    relay: ChannelBinlogReader, lost: GtidSet
+) -> list[Fingerprint]:
     """Return fingerprints (hashes and times) of a few of the `lost` transactions, read from the
     relay's binlog. They let the relay recognize a server that still has those transactions after
     the relay has deleted its own copy.
     """
     found = [
         await find_stored_transaction(relay, *gtid)
-        for gtid in boundary_gtids(lost)
+        for gtid in list_interval_boundary_gtids(lost)
         if lost.contains_gtid(*gtid)
     ]
-    return [compute_fingerprint(stored[0]) for stored in found if stored is not None]
+    return [compute_transaction_fingerprint(stored[0]) for stored in found if stored is not None]
 
 
-class HistoryComparer:
+class TransactionHistoryComparer:
     """Compares one server's transactions with the relay's, and stores the result in `proof`."""
 
     def __init__(
         self,
-        relay: ChannelLog,
+        relay: ChannelBinlogReader,
         known: RelaySourceState,
         info: SourceInfo,
         reach: ServerReconnector,
@@ -97,7 +99,7 @@ class HistoryComparer:
         self._relay = relay
         self._known = known
         self._info = info
-        self._sets = server_gtid_sets(info)
+        self._sets = create_server_gtid_comparer(info)
         self._reach = reach
         self._server_id = server_id
         self._left_out = get_gtids_skipped_by_recovery(known.choice, info.server_uuid)
@@ -119,11 +121,11 @@ class HistoryComparer:
         ):
             self.proof = HistoryComparison()
             with self._limit_time_and_ignore_errors():
-                await self._find_rewritten_transactions(lost)
+                await self._record_reused_gtids_before_loss(lost)
             return
         differs = known.find_recorded_divergence(info.server_uuid)
         if differs is not None and not await self._has_regained_lost_gtids(
-            decode_lost_gtids(differs)
+            decode_diverged_gtids(differs)
         ):
             self.proof = HistoryComparison()
             return
@@ -134,10 +136,10 @@ class HistoryComparer:
         rewritten = [
             gtid
             for differs in known.differing.values()
-            for gtid in boundary_gtids(decode_lost_gtids(differs))
+            for gtid in list_interval_boundary_gtids(decode_diverged_gtids(differs))
         ]
         for gtid in (
-            *self._sets.list_last_own_gtids(known.required_gtids),
+            *self._sets.list_last_locally_written_gtids(known.required_gtids),
             *rewritten[:COMPARED_TRANSACTIONS_MAX],
         ):
             is_enough = found.matching_gtid is not None and is_current_source(info, known.source)
@@ -146,14 +148,14 @@ class HistoryComparer:
             stored = await find_stored_transaction(self._relay, *gtid)
             if (
                 stored is not None
-                and self._is_comparable(stored[0])
+                and self._is_transaction_comparable(stored[0])
                 and gtid != found.matching_gtid
             ):
-                shown = await self._fetch_from_server(stored[0])
+                shown = await self._fetch_transaction_from_server(stored[0])
                 # If the server cannot send this transaction, keep the earlier successful
                 # comparison. A former source that was rebuilt still lists its old GTIDs, but no
                 # longer has them in its binary log.
-                if shown.sample is not None or found.matching_gtid is None:
+                if shown.transaction_sample is not None or found.matching_gtid is None:
                     found = await self._compare_transaction(stored, shown)
         if not found.has_mismatch_or_refusal and not is_current_source(info, known.source):
             errant, abandoned = (
@@ -167,14 +169,14 @@ class HistoryComparer:
         self.proof = replace(found, has_regained_lost_gtids=differs is not None)
 
     async def _has_left_out_transactions(self) -> bool:
-        for gtid in boundary_gtids(self._left_out)[:2]:
+        for gtid in list_interval_boundary_gtids(self._left_out)[:2]:
             stored = await find_stored_transaction(self._relay, *gtid)
             if (
                 stored
                 and self._left_out.contains_gtid(*gtid)
                 and self._sets.has_gtid_in_binlog(gtid)
             ):
-                theirs = (await self._fetch_from_server(stored[0])).sample
+                theirs = (await self._fetch_transaction_from_server(stored[0])).transaction_sample
                 return theirs is not None and not theirs.is_empty
         return False
 
@@ -183,19 +185,19 @@ class HistoryComparer:
         own transactions that the relay received. Its GTID state alone does not reveal them.
         """
         known, found = self._known, GtidSet()
-        hiding = self._sets.list_gtids_masking_errant(known.executed)
+        hiding = self._sets.list_gtids_that_may_hide_errant(known.executed)
         if not hiding:
             return found
         had = known.executed.union(known.accepted_errant_gtids)
-        start = MariadbGtidPosition.from_gtid_set(purged_before_first_file(self._relay.state))
+        start = MariadbGtidPosition.from_gtid_set(gtids_purged_before_first_file(self._relay.state))
         for key, tag, first in hiding:
             stored = await find_stored_transaction(self._relay, key, tag, first)
-            if stored is None or not self._is_comparable(stored[0]):
+            if stored is None or not self._is_transaction_comparable(stored[0]):
                 continue
-            shown = await self._fetch_from_server(stored[0])
+            shown = await self._fetch_transaction_from_server(stored[0])
             last = (
                 last_sequence_by_server(shown.preceding_gtids).get(key, 0)
-                if shown.sample is not None
+                if shown.transaction_sample is not None
                 else 0
             )
             if start.sequence_in_domain(key) < last < first and not had.contains_gtid(
@@ -212,24 +214,24 @@ class HistoryComparer:
         transactions.
         """
         for fingerprint in self._known.choice.abandoned:
-            lost = TransactionSample(event=fingerprint.event)
+            lost = ComparableTransactionPrefix(event=fingerprint.event)
             if self._sets.has_gtid_in_binlog(lost.gtid):
-                theirs = (await self._fetch_from_server(lost)).sample
+                theirs = (await self._fetch_transaction_from_server(lost)).transaction_sample
                 if theirs is not None and matches_fingerprint(theirs, fingerprint):
                     return str(lost)
         return ""
 
     def _limit_time_and_ignore_errors(self) -> contextlib.ExitStack:
-        """Return a context manager that gives up after `SEARCH_SECONDS_MAX` and suppresses
-        KingbusError. It wraps the optional search for further differing transactions, once one
-        difference is certain.
+        """Return a context manager that gives up after `DIVERGENCE_SEARCH_SECONDS_MAX` and
+        suppresses KingbusError. It wraps the optional search for further differing transactions,
+        once one difference is certain.
         """
         stack = contextlib.ExitStack()
-        stack.enter_context(trio.move_on_after(SEARCH_SECONDS_MAX))
+        stack.enter_context(trio.move_on_after(DIVERGENCE_SEARCH_SECONDS_MAX))
         stack.enter_context(contextlib.suppress(KingbusError))
         return stack
 
-    def _is_comparable(self, stored: TransactionSample) -> bool:
+    def _is_transaction_comparable(self, stored: ComparableTransactionPrefix) -> bool:
         """Return whether the relay's transaction `stored` can be compared with the server's copy:
         it is not empty, the server is required to have it, and it is still in the server's binary
         log.
@@ -256,22 +258,28 @@ class HistoryComparer:
         """
         passed: set[tuple[bytes, str, int]] = set()
         suspects = find_possibly_errant_gtids(self._known, self._info)
-        while len(passed) <= EMPTY_TRANSACTIONS_MAX:
+        while len(passed) <= SKIPPED_EMPTY_TRANSACTIONS_MAX:
             stored = await find_last_stored_transaction(
                 self._relay,
-                lambda sample: self._is_comparable(sample) and sample.gtid not in passed,
+                lambda sample: (
+                    self._is_transaction_comparable(sample) and sample.gtid not in passed
+                ),
             )
             if stored is None:
                 break
-            shown = await self._fetch_from_server(stored[0], also=suspects)
+            shown = await self._fetch_transaction_from_server(stored[0], also=suspects)
             self.proof = None
             # Transactions that precede the relay's last transaction in the server's binary log, and
             # that the relay lacks, are errant. This does not hold if the server's copy is an empty
             # transaction, which may have been injected at any later time.
-            is_in_place = shown.sample is not None and not shown.sample.is_empty
+            is_in_place = (
+                shown.transaction_sample is not None and not shown.transaction_sample.is_empty
+            )
             if is_in_place and (errant := self._select_errant_gtids(shown, suspects)):
                 return HistoryComparison(errant=errant)
-            if shown.sample is None or not (shown.sample.is_empty and stored[0].is_housekeeping):
+            if shown.transaction_sample is None or not (
+                shown.transaction_sample.is_empty and stored[0].is_maintenance_or_heartbeat
+            ):
                 return await self._compare_transaction(stored, shown)
             passed.add(stored[0].gtid)
         return HistoryComparison()
@@ -290,13 +298,15 @@ class HistoryComparer:
         also search for the earlier transactions that differ, and include their GTIDs in the result.
         """
         sample = stored[0]
-        if shown.sample is None:
+        if shown.transaction_sample is None:
             return HistoryComparison(refusal=f"{sample} could not be compared: {shown.refusal}")
-        is_harmless = shown.sample.is_empty and sample.is_housekeeping
-        if is_harmless or not self._do_transactions_differ(stored, shown.sample):
+        is_harmless = shown.transaction_sample.is_empty and sample.is_maintenance_or_heartbeat
+        if is_harmless or not self._do_transactions_differ(stored, shown.transaction_sample):
             return HistoryComparison(matching_gtid=sample.gtid)
         uuid, tag, last = sample.gtid
-        self._record_differing_gtids(uuid, tag, last, last, is_emptied=shown.sample.is_empty)
+        self._record_differing_gtids(
+            uuid, tag, last, last, is_emptied=shown.transaction_sample.is_empty
+        )
         with self._limit_time_and_ignore_errors():
             await self._bisect_first_differing_gtid(uuid, tag, last)
         assert self.proof is not None
@@ -308,9 +318,10 @@ class HistoryComparer:
         before = self.proof or HistoryComparison()
         gtids = before.conflicting_gtids.copy()
         gtids.add(uuid, tag, first, last)
-        is_emptied &= before.is_emptied or not before.conflicting_gtids
+        is_emptied &= before.are_conflicting_gtids_empty or not before.conflicting_gtids
         self.proof = HistoryComparison(
-            conflicting_gtids=gtids.intersect(self._known.required_gtids), is_emptied=is_emptied
+            conflicting_gtids=gtids.intersect(self._known.required_gtids),
+            are_conflicting_gtids_empty=is_emptied,
         )
 
     async def _bisect_first_differing_gtid(self, uuid: bytes, tag: str, last: int) -> None:
@@ -320,33 +331,36 @@ class HistoryComparer:
         same, first = 0, last
         while first - same > 1:
             middle = (same + first) // 2
-            other = await self._differing_transaction((uuid, tag, middle))
+            other = await self._fetch_transaction_if_different((uuid, tag, middle))
             if other is None:
                 same = middle
             else:
                 first = middle
                 self._record_differing_gtids(uuid, tag, first, last, is_emptied=other.is_empty)
 
-    async def _find_rewritten_transactions(self, lost: GtidSet) -> None:
+    async def _record_reused_gtids_before_loss(self, lost: GtidSet) -> None:
         """Check whether a server that has lost the transactions `lost` has also reused the GTIDs
         just before them for new transactions, and record such GTIDs in `proof`.
         """
         firsts = {(uuid, tag): first for uuid, tag, first, _ in reversed(list(lost.runs()))}
         for (uuid, tag), first in firsts.items():
-            if first > 1 and await self._differing_transaction((uuid, tag, first - 1)) is not None:
+            if (
+                first > 1
+                and await self._fetch_transaction_if_different((uuid, tag, first - 1)) is not None
+            ):
                 self._record_differing_gtids(uuid, tag, first - 1, first - 1, is_emptied=False)
                 await self._bisect_first_differing_gtid(uuid, tag, first - 1)
 
-    async def _differing_transaction(
+    async def _fetch_transaction_if_different(
         self, gtid: tuple[bytes, str, int]
-    ) -> TransactionSample | None:
+    ) -> ComparableTransactionPrefix | None:
         """Return the server's transaction with this GTID if it is known to differ from the relay's,
         and otherwise None.
         """
         stored = await find_stored_transaction(self._relay, *gtid)
-        if stored is None or not self._is_comparable(stored[0]):
+        if stored is None or not self._is_transaction_comparable(stored[0]):
             return None
-        theirs = (await self._fetch_from_server(stored[0])).sample
+        theirs = (await self._fetch_transaction_from_server(stored[0])).transaction_sample
         return (
             theirs if theirs is not None and self._do_transactions_differ(stored, theirs) else None
         )
@@ -358,7 +372,7 @@ class HistoryComparer:
         Only the first and last GTID of each interval are compared, and the GTID before each
         interval, which the server may have reused for another transaction.
         """
-        for gtid in boundary_gtids(lost):
+        for gtid in list_interval_boundary_gtids(lost):
             stored = await find_stored_transaction(self._relay, *gtid)
             if stored is None and not self._known.executed.contains_gtid(*gtid):
                 # The relay never had this GTID, which only precedes an interval of lost
@@ -366,12 +380,14 @@ class HistoryComparer:
                 continue
             if stored is None or not self._sets.has_gtid_in_binlog(gtid):
                 return False
-            theirs = (await self._fetch_from_server(stored[0])).sample
+            theirs = (await self._fetch_transaction_from_server(stored[0])).transaction_sample
             if theirs is None or self._do_transactions_differ(stored, theirs):
                 return False
         return True
 
-    def _do_transactions_differ(self, stored: StoredTransaction, theirs: TransactionSample) -> bool:
+    def _do_transactions_differ(
+        self, stored: StoredTransaction, theirs: ComparableTransactionPrefix
+    ) -> bool:
         (sample, file), state, info = stored, self._relay.state, self._info
         if sample.is_empty:
             return False
@@ -391,8 +407,8 @@ class HistoryComparer:
         )
         return is_different_transaction(sample, theirs, is_origin=is_origin)
 
-    async def _fetch_from_server(
-        self, stored: TransactionSample, also: GtidSet | None = None
+    async def _fetch_transaction_from_server(
+        self, stored: ComparableTransactionPrefix, also: GtidSet | None = None
     ) -> FetchedTransaction:
         """Fetch the server's copy of a transaction that the relay has stored, through a new binlog
         dump.
@@ -402,7 +418,7 @@ class HistoryComparer:
             shown = FetchedTransaction()
             connection, now = await self._reach()
             try:
-                position, command, body = dump_request_for(
+                position, command, body = build_transaction_fetch_request(
                     stored, now, self._known.executed, server_id=self._server_id, also=also
                 )
                 if position is not None:
@@ -415,6 +431,6 @@ class HistoryComparer:
                     # Save the errant GTIDs found so far in `proof`, so that the caller still gets
                     # them if its timeout cancels this binlog dump.
                     self.proof = HistoryComparison(errant=errant)
-            if shown.sample is not None:
+            if shown.transaction_sample is not None:
                 break
         return shown

@@ -12,13 +12,13 @@ from kingbus.source.choice.fitness import (
 )
 from kingbus.texts import escape_and_truncate
 
-EXPLAINED_SERVERS_MAX: Final = 16
+FAILOVER_EXPLANATION_SERVERS_MAX: Final = 16
 """The explanation of an automatic failover has one sentence for each server that was not promoted,
 up to this many servers. Any further servers share one sentence.
 """
-REASON_CHARACTERS_MAX: Final = 400
+PROMOTION_REASON_CHARACTERS_MAX: Final = 400
 """The maximum length of one sentence that explains why a replica was or was not promoted. The admin
-API's `ExplainChoice` enforces this limit and `EXPLAINED_SERVERS_MAX` too.
+API's `ExplainChoice` enforces this limit and `FAILOVER_EXPLANATION_SERVERS_MAX` too.
 """
 
 
@@ -47,17 +47,17 @@ def explain_candidate_choice(
         state = f"it {_describe_replication_lag(winner)}, and its priority is {winner.priority}"
         reasons = [f"{chosen} is chosen as {rank}: {state}"]
     versions = {each.address: each.version for each in found}
-    for each in others[:EXPLAINED_SERVERS_MAX]:
-        why = excluded.get(each.address) or _why_not_chosen(
+    for each in others[:FAILOVER_EXPLANATION_SERVERS_MAX]:
+        why = excluded.get(each.address) or _explain_why_not_promoted(
             each, winner if is_best else None, versions
         )
         reasons.append(f"{each.address} is not chosen: {why}")
-    if rest := others[EXPLAINED_SERVERS_MAX:]:
+    if rest := others[FAILOVER_EXPLANATION_SERVERS_MAX:]:
         names = ", ".join(each.address for each in rest)
         reasons.append(
             f"further servers that were not chosen either, and ranked last ({len(rest)}): {names}"
         )
-    return [escape_and_truncate(each, REASON_CHARACTERS_MAX) for each in reasons]
+    return [escape_and_truncate(each, PROMOTION_REASON_CHARACTERS_MAX) for each in reasons]
 
 
 def _describe_replication_lag(found: PromotionAssessment) -> str:
@@ -68,7 +68,7 @@ def _describe_replication_lag(found: PromotionAssessment) -> str:
     return "is not known to have caught up with the source"
 
 
-def _why_not_chosen(
+def _explain_why_not_promoted(
     other: PromotionAssessment, winner: PromotionAssessment | None, versions: Mapping[str, str]
 ) -> str:
     """Explain why a server was not chosen for promotion, by naming the criterion that ranks it

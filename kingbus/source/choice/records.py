@@ -10,15 +10,15 @@ from typing import Final
 
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Command, HistoryDiffers, SourceChoice, SourceConfig
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.proposals import Node, propose_and_apply
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.relay.proposals import ProposingRaftNode, propose_and_wait_until_applied
 from kingbus.servers.server_info import is_current_source
 from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import (
+    CandidateServerReport,
     RelaySourceState,
-    ServerReport,
     SourceDecision,
-    awaits_promotion,
+    is_source_awaiting_promotion,
     looks_like_primary,
 )
 from kingbus.state.choice import (
@@ -51,14 +51,14 @@ from kingbus.state.suspects import mark_servers_with_extra_rows
 _CHOICE_UPDATE_ATTEMPTS: Final = 5
 
 
-class ChoiceChangedError(KingbusError):
+class ConcurrentSourceChoiceUpdateError(KingbusError):
     """An update of the Raft log's record of which database server is the source failed, because a
     concurrent update was stored first.
     """
 
 
 def derive_source_choice(
-    known: RelaySourceState, report: ServerReport, decision: SourceDecision
+    known: RelaySourceState, report: CandidateServerReport, decision: SourceDecision
 ) -> SourceChoice:
     """Return the updated record of which server is the source, after a decision to replicate from
     the reported server. If nothing changes, return the current record itself.
@@ -85,7 +85,9 @@ def derive_source_choice(
             # primary that has been made read-only would look like a replica that the operator chose
             # on purpose.
             found.is_replica = choice.is_replica and is_replica
-            found.reason = REASON_FAILOVER if awaits_promotion(choice) else REASON_EQUIVALENT_PEER
+            found.reason = (
+                REASON_FAILOVER if is_source_awaiting_promotion(choice) else REASON_EQUIVALENT_PEER
+            )
         return _add_skipped_gtids_to_choice(found, known, report)
     if choice.server_uuid and choice.number and (is_replica or not choice.is_replica):
         return choice
@@ -101,7 +103,7 @@ def derive_source_choice(
 
 
 def _add_skipped_gtids_to_choice(
-    choice: SourceChoice, known: RelaySourceState, report: ServerReport
+    choice: SourceChoice, known: RelaySourceState, report: CandidateServerReport
 ) -> SourceChoice:
     """When the source changes, record in `choice` the transactions that the new source is allowed
     to lack: those abandoned with `kingbus source give-up`, and those that a point-in-time recovery
@@ -128,12 +130,18 @@ def _add_skipped_gtids_to_choice(
     return choice
 
 
-class SourceRecords:
+class SourceSelectionStore:
     """Reads and updates the Raft log's records about one replication channel's database servers:
     which server is the source, and which servers have diverged from the relay.
     """
 
-    def __init__(self, *, node: Node, relay: ChannelLog, lowest_version: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        *,
+        node: ProposingRaftNode,
+        relay: ChannelBinlogReader,
+        lowest_version: Callable[[], int],
+    ) -> None:
         """Create the access to a channel's records in the Raft log. `lowest_version` returns the
         newest version of log entries that every node understands; records that need a newer version
         stay in memory.
@@ -180,8 +188,9 @@ class SourceRecords:
         )
 
     async def store_source_choice(self, choice: SourceChoice) -> None:
-        """Store in the Raft log which database server is the source. Raises ChoiceChangedError if a
-        concurrent change was stored first, and passes on the errors of the Raft proposal.
+        """Store in the Raft log which database server is the source. Raises
+        ConcurrentSourceChoiceUpdateError if a concurrent change was stored first, and passes on the
+        errors of the Raft proposal.
         """
         state, proposed = self._relay.state, copy_protobuf_message(choice)
         if not self.can_record_source_choice:
@@ -196,9 +205,9 @@ class SourceRecords:
             if self.can_record_row_loss:
                 mark_wiped_servers_suspect(proposed)
                 mark_servers_with_extra_rows(state.choice, proposed)
-        await propose_and_apply(self._node, Command(source_choice=proposed))
+        await propose_and_wait_until_applied(self._node, Command(source_choice=proposed))
         if self._relay.state.choice != proposed:
-            raise ChoiceChangedError(
+            raise ConcurrentSourceChoiceUpdateError(
                 "the change of source was not stored, because another source was chosen meanwhile"
             )
 
@@ -262,13 +271,13 @@ class SourceRecords:
                 if wanted != present:
                     await self.store_source_choice(copy_with_next_revision(wanted))
                 break
-            except ChoiceChangedError:
+            except ConcurrentSourceChoiceUpdateError:
                 if not tries_left:
                     raise
         return wanted
 
     async def record_server_as_source(
-        self, known: RelaySourceState, report: ServerReport, decision: SourceDecision
+        self, known: RelaySourceState, report: CandidateServerReport, decision: SourceDecision
     ) -> None:
         """Record the reported server as the source, after a decision to replicate from it. Raises
         the same errors as `store_source_choice`.
@@ -289,7 +298,7 @@ class SourceRecords:
         if self._choice is not None:
             self._choice[0].is_new = False
 
-    def drop_unlogged_source_choice(self) -> None:
+    def forget_memory_only_source_choice(self) -> None:
         """Forget the selected source if it is recorded only in memory, because another node may
         have been the leader meanwhile.
         """
@@ -328,9 +337,9 @@ class SourceRecords:
     async def _propose(self, differs: HistoryDiffers) -> None:
         command = Command(history_differs=differs)
         command.history_differs.channel = self._relay.state.channel
-        await propose_and_apply(self._node, command)
+        await propose_and_wait_until_applied(self._node, command)
 
-    def forget_differences(self) -> None:
+    def forget_memory_only_divergences(self) -> None:
         """Forget the divergences between servers and the relay that are known only in memory and
         not in the Raft log, so that those servers are compared again after a configuration change.
         """

@@ -13,26 +13,26 @@ from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import (
     FATAL_SERVER_ERROR_CODES,
     TEMPORARY_ERROR_CODES,
+    DuplicateReplicaIdError,
     MalformedEventError,
-    ReplacedAtSourceError,
     exception_for_err_packet,
     parse_err_packet,
 )
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import FormatDescription
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FIRST_EVENT_POSITION, HEADER_BYTES
+from kingbus.binlog.header import EVENT_HEADER_BYTES, FIRST_EVENT_POSITION
 from kingbus.binlog.mariadb import decode_gtid_list
 from kingbus.binlog.mariadb_gtid import (
     MARIADB,
     MariadbGtidPosition,
-    is_mariadb_key,
+    is_mariadb_domain_server_key,
     split_domain_server_key,
 )
 from kingbus.mysql.constants import PACKET_PAYLOAD_MAX, DumpFlag
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.served_batch import PACKET_HEADER_BYTES, ServedBatch
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.relay.served_batch import PACKET_HEADER_BYTES, DecodedEventBatch
 from kingbus.relay.served_rows import (
     IndexedBatchMetadata,
     PurgedWhileReadingError,
@@ -41,41 +41,42 @@ from kingbus.relay.served_rows import (
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.servers.server_info import SourceInfo
-from kingbus.servers.wire.commands import by_position, dump_by_gtid_set_command
+from kingbus.servers.wire.commands import build_dump_by_gtid_set_command, by_position
 from kingbus.source.choice.content import (
-    COMPARED_BYTES_MAX,
-    GTID_EVENTS,
-    TransactionSample,
+    COMPARED_TRANSACTION_BYTES_MAX,
+    GTID_EVENT_TYPES,
+    ComparableTransactionPrefix,
     TransactionSampleBuilder,
 )
 from kingbus.source.choice.flavors.mariadb import binlog_gtid_position
 
 SOCKET_READ_BYTES: Final = 256 << 10
-INDEX_ROWS_PER_READ: Final = 512
-SEARCH_TRANSACTIONS_MAX: Final = 1000
+BATCH_METADATA_ROWS_PER_READ: Final = 512
+BACKWARD_SEARCH_TRANSACTIONS_MAX: Final = 1000
 """The maximum number of transactions that are examined, from the end of the relay's binlog
 backwards, to find one that can be compared with a server's copy.
 """
-_EVENT_BYTES_MAX: Final = 2 * COMPARED_BYTES_MAX
+_EVENT_BYTES_MAX: Final = 2 * COMPARED_TRANSACTION_BYTES_MAX
 _DUMP_REQUEST_ERROR_CODES: Final = frozenset((1236, 1773))
 """The MySQL errors with which a server rejects the range that a binlog dump requests. When a dump
 that fetches one transaction for comparison gets such an error, normal replication from that server
 may still work.
 """
 
-StoredTransaction: TypeAlias = tuple[TransactionSample, FileRow]
+StoredTransaction: TypeAlias = tuple[ComparableTransactionPrefix, FileRow]
 """A transaction from the relay's log, with the binlog file that contains it."""
 
 
 async def find_last_stored_transaction(
-    log: ChannelLog, counts: Callable[[TransactionSample], bool] = lambda _sample: True
+    log: ChannelBinlogReader,
+    counts: Callable[[ComparableTransactionPrefix], bool] = lambda _sample: True,
 ) -> StoredTransaction | None:
     """Return the newest complete transaction in the relay's log that has a GTID and for which the
     predicate `counts` is true, together with its binlog file.
 
-    Return None if there is no such transaction among the last `SEARCH_TRANSACTIONS_MAX`.
+    Return None if there is no such transaction among the last `BACKWARD_SEARCH_TRANSACTIONS_MAX`.
     """
-    left = SEARCH_TRANSACTIONS_MAX
+    left = BACKWARD_SEARCH_TRANSACTIONS_MAX
     for file in reversed(log.state.files):
         position = file.end_position
         while (row := await log.find_row(file, position)) is not None:
@@ -97,7 +98,7 @@ async def find_last_stored_transaction(
 
 
 async def find_stored_transaction(
-    log: ChannelLog, uuid: bytes, tag: str, number: int
+    log: ChannelBinlogReader, uuid: bytes, tag: str, number: int
 ) -> StoredTransaction | None:
     """Find a transaction in the relay's log by its GTID, and return it with its file. Return None
     if it is not stored.
@@ -112,7 +113,7 @@ async def find_stored_transaction(
         return None
     file = state.files[place]
     after = file.first_index - 1
-    while rows := await log.read_rows(after, INDEX_ROWS_PER_READ, join_after=after):
+    while rows := await log.read_rows(after, BATCH_METADATA_ROWS_PER_READ, join_after=after):
         for row in rows:
             if row.batch_row.file != file.ordinal:
                 return None
@@ -124,8 +125,8 @@ async def find_stored_transaction(
 
 
 async def _read_transaction_in_batch(
-    log: ChannelLog, row: IndexedBatchMetadata, file: FileRow, gtid: tuple[bytes, str, int]
-) -> TransactionSample | None:
+    log: ChannelBinlogReader, row: IndexedBatchMetadata, file: FileRow, gtid: tuple[bytes, str, int]
+) -> ComparableTransactionPrefix | None:
     batch = await _read_batch_unless_purged(log, row)
     if batch is None:
         return None
@@ -139,8 +140,8 @@ async def _read_transaction_in_batch(
 
 
 async def _read_batch_unless_purged(
-    log: ChannelLog, row: IndexedBatchMetadata
-) -> ServedBatch | None:
+    log: ChannelBinlogReader, row: IndexedBatchMetadata
+) -> DecodedEventBatch | None:
     try:
         return await log.read_batch(row)
     except PurgedWhileReadingError:
@@ -148,24 +149,25 @@ async def _read_batch_unless_purged(
 
 
 def _read_transaction_at_packet(
-    batch: ServedBatch, first: int, row: IndexedBatchMetadata, file: FileRow
-) -> TransactionSample:
+    batch: DecodedEventBatch, first: int, row: IndexedBatchMetadata, file: FileRow
+) -> ComparableTransactionPrefix:
     """Read the transaction that begins at packet index `first` of a batch of binlog events into a
     sample for comparison. Events that lie in a later batch are not included.
     """
     crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
     reader = TransactionSampleBuilder(
-        _without_checksum(batch.event(first), crc_bytes), server_version=file.start.server_version
+        _strip_checksum_and_truncate(batch.event(first), crc_bytes),
+        server_version=file.start.server_version,
     )
     for packet in range(first + 1, row.batch_row.packets):
         if batch.event_continues_after(packet) or not reader.add_event(
-            _without_checksum(batch.event(packet), crc_bytes)
+            _strip_checksum_and_truncate(batch.event(packet), crc_bytes)
         ):
             break
-    return reader.sample
+    return reader.build_transaction_sample
 
 
-def _without_checksum(event: bytes | memoryview, crc_bytes: int) -> bytes:
+def _strip_checksum_and_truncate(event: bytes | memoryview, crc_bytes: int) -> bytes:
     """Return an event without its checksum, truncated if it is large."""
     return bytes(event[: min(len(event) - crc_bytes, _EVENT_BYTES_MAX)])
 
@@ -176,7 +178,7 @@ class FetchedTransaction:
     with the relay's copy.
     """
 
-    sample: TransactionSample | None = None
+    transaction_sample: ComparableTransactionPrefix | None = None
     """The requested transaction, or None if the server did not send it."""
     preceding_gtids: GtidSet = field(default_factory=GtidSet)
     """The GTIDs that the server's binary log has before the requested transaction, used to find
@@ -187,8 +189,13 @@ class FetchedTransaction:
     """Why the server did not send the transaction."""
 
 
-def dump_request_for(
-    stored: TransactionSample, info: SourceInfo, executed: GtidSet, *, server_id: int, also: GtidSet
+def build_transaction_fetch_request(
+    stored: ComparableTransactionPrefix,
+    info: SourceInfo,
+    executed: GtidSet,
+    *,
+    server_id: int,
+    also: GtidSet,
 ) -> tuple[str | None, int, bytes]:
     """Build a binlog dump request that fetches the server's copy of the transaction `stored`, and
     does not wait for new events.
@@ -205,7 +212,7 @@ def dump_request_for(
     only = also.copy()
     only.add(uuid, tag, number, number)
     had = info.gtid_executed.union(info.gtid_owned).subtract(only)
-    return None, *dump_by_gtid_set_command(had, server_id=server_id, flags=DumpFlag.NON_BLOCK)
+    return None, *build_dump_by_gtid_set_command(had, server_id=server_id, flags=DumpFlag.NON_BLOCK)
 
 
 def _mariadb_position_before_gtid(
@@ -223,7 +230,11 @@ def _mariadb_position_before_gtid(
     # later in the binlog.
     found = [(*MariadbGtidPosition.from_gtid_set(info.gtid_purged).last.get(domain, (0, 0)), True)]
     for key, _, first, end in executed.runs():
-        if is_mariadb_key(key) and split_domain_server_key(key)[0] == domain and first < number:
+        if (
+            is_mariadb_domain_server_key(key)
+            and split_domain_server_key(key)[0] == domain
+            and first < number
+        ):
             found.append((split_domain_server_key(key)[1], min(end, number - 1), key == uuid))
     before = max(found, key=lambda each: each[1:])[:2]
     if before[1]:
@@ -232,7 +243,7 @@ def _mariadb_position_before_gtid(
 
 
 async def read_fetched_transaction(
-    connection: SourceConnection, expected: TransactionSample, shown: FetchedTransaction
+    connection: SourceConnection, expected: ComparableTransactionPrefix, shown: FetchedTransaction
 ) -> None:
     """Read a binlog dump until the transaction with the GTID of `expected` has arrived, and store
     it, or the server's refusal, in `shown`. Partial results remain in `shown` if the task is
@@ -241,11 +252,11 @@ async def read_fetched_transaction(
     Raises SourceUnreachableError if the dump breaks off, and SourceRefusedError if the user may not
     request dumps.
     """
-    packets = _PacketReader(connection, expected)
+    packets = _DumpPacketReader(connection, expected)
     crc_bytes, version = 0, ""
     reader: TransactionSampleBuilder | None = None
-    while (payload := await packets.next())[:1] == b"\0":
-        if len(payload) <= HEADER_BYTES:
+    while (payload := await packets.read_next_packet())[:1] == b"\0":
+        if len(payload) <= EVENT_HEADER_BYTES:
             raise MalformedEventError(
                 f"an event of {len(payload) - 1} bytes, which is shorter than a binlog event header"
             )
@@ -254,12 +265,16 @@ async def read_fetched_transaction(
             described = FormatDescription.decode(event)
             crc_bytes, version = described.crc_bytes, described.server_version
         elif reader is not None:
-            if event[4] in GTID_EVENTS or not reader.add_event(_without_checksum(event, crc_bytes)):
+            if event[4] in GTID_EVENT_TYPES or not reader.add_event(
+                _strip_checksum_and_truncate(event, crc_bytes)
+            ):
                 break
         elif event[4] == EventType.GTID_LIST:
             shown.preceding_gtids.update(decode_gtid_list(event, crc_bytes=crc_bytes))
-        elif event[4] in GTID_EVENTS:
-            found = TransactionSample(event=_without_checksum(event, crc_bytes))
+        elif event[4] in GTID_EVENT_TYPES:
+            found = ComparableTransactionPrefix(
+                event=_strip_checksum_and_truncate(event, crc_bytes)
+            )
             if found.gtid == expected.gtid:
                 reader = TransactionSampleBuilder(found.event, server_version=version)
             elif found.gtid[:2] == expected.gtid[:2] and found.gtid[2] > expected.gtid[2]:
@@ -268,37 +283,37 @@ async def read_fetched_transaction(
             else:
                 shown.preceding_gtids.add(*found.gtid, found.gtid[2])
     if payload[:1] == b"\xff":
-        shown.refusal = _parse_dump_error(payload, connection.address, expected)
+        shown.refusal = _get_refusal_text_or_raise(payload, connection.address, expected)
     elif reader is None:
         shown.refusal = "the server sent no such transaction"
     else:
-        shown.sample = reader.sample
+        shown.transaction_sample = reader.build_transaction_sample
 
 
-class _PacketReader:
+class _DumpPacketReader:
     """Reads the packets of a binlog dump. If an event spans several packets, only the first is
     returned.
     """
 
-    def __init__(self, connection: SourceConnection, expected: TransactionSample) -> None:
+    def __init__(self, connection: SourceConnection, expected: ComparableTransactionPrefix) -> None:
         self._connection = connection
         self._wanted = expected
         self._data = bytearray()
         self._room = memoryview(bytearray(SOCKET_READ_BYTES))
         self._is_inside = False
 
-    async def next(self) -> bytes:
+    async def read_next_packet(self) -> bytes:
         while True:
-            await self._read_at_least(PACKET_HEADER_BYTES)
+            await self._fill_buffer_to_size(PACKET_HEADER_BYTES)
             length = int.from_bytes(self._data[:3], "little")
-            await self._read_at_least(PACKET_HEADER_BYTES + length)
+            await self._fill_buffer_to_size(PACKET_HEADER_BYTES + length)
             payload = bytes(self._data[PACKET_HEADER_BYTES : PACKET_HEADER_BYTES + length])
             del self._data[: PACKET_HEADER_BYTES + length]
             is_first, self._is_inside = not self._is_inside, length == PACKET_PAYLOAD_MAX
             if is_first:
                 return payload
 
-    async def _read_at_least(self, size: int) -> None:
+    async def _fill_buffer_to_size(self, size: int) -> None:
         while len(self._data) < size:
             count = self._connection.read_without_waiting(self._room)
             if count is None:
@@ -312,7 +327,9 @@ class _PacketReader:
             await trio.lowlevel.checkpoint()
 
 
-def _parse_dump_error(packet: bytes, address: str, expected: TransactionSample) -> str:
+def _get_refusal_text_or_raise(
+    packet: bytes, address: str, expected: ComparableTransactionPrefix
+) -> str:
     """Handle an ERR packet in a binlog dump that fetches one transaction for comparison. Return the
     error text if the server merely cannot send that transaction.
 
@@ -322,7 +339,7 @@ def _parse_dump_error(packet: bytes, address: str, expected: TransactionSample) 
     code, state, text = parse_err_packet(packet)
     reason = f"{address}: {expected} could not be compared: {text} (error {code})"
     error = exception_for_err_packet(code, state, text)
-    if code in TEMPORARY_ERROR_CODES or isinstance(error, ReplacedAtSourceError):
+    if code in TEMPORARY_ERROR_CODES or isinstance(error, DuplicateReplicaIdError):
         raise SourceUnreachableError(reason, hint=error.hint)
     if code in FATAL_SERVER_ERROR_CODES - _DUMP_REQUEST_ERROR_CODES:
         raise SourceRefusedError(reason)

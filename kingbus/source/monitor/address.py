@@ -14,18 +14,18 @@ from typing import Final
 import trio
 
 from kingbus import log
-from kingbus.backoff import Backoff
+from kingbus.backoff import ExponentialBackoff
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
-from kingbus.servers.server_info import SourceInfo, SourcePoll
-from kingbus.source.choice.flavors.server_sets import filter_gtids_of_server
+from kingbus.servers.server_info import SourceInfo, SourcePollResult
+from kingbus.source.choice.flavors.server_sets import filter_gtids_originating_on_server
 from kingbus.source.choice.inquiry import ServerExamination
 from kingbus.source.monitor.login_check import PRIVILEGE_CHECK_PAUSE_SECONDS, LoginRetryState
-from kingbus.source.monitor.stalls import POLL_HISTORY_LENGTH
+from kingbus.source.monitor.stalls import SEMI_SYNC_POLL_HISTORY_LENGTH
 
 _log = log.get_logger("receiver")
 
@@ -36,7 +36,7 @@ again. Polling is needed because storing a new password triggers no event.
 
 
 @dataclass(slots=True, kw_only=True)
-class OwnCommitTracker:
+class ServerLocalWriteTracker:
     """Tracks the transactions that a database server commits itself between polls, to detect a
     server other than the source that is accepting writes.
     """
@@ -58,7 +58,7 @@ class OwnCommitTracker:
             )
 
 
-class AddressMonitor:
+class ServerAddressPollState:
     """The results of the leader's latest logins and polls at one database server's address."""
 
     def __init__(
@@ -82,7 +82,7 @@ class AddressMonitor:
         """The retry state of logins at this address, paired with the source configuration that they
         used. A new configuration, which may have a new password, resets the state.
         """
-        self._commits: tuple[str, OwnCommitTracker] | None = None
+        self._commits: tuple[str, ServerLocalWriteTracker] | None = None
         """The UUID of the server at this address, and the tracker of the transactions that it has
         written.
         """
@@ -103,15 +103,15 @@ class AddressMonitor:
         the relay's transaction count at that time, to detect stalled replication. None if the
         server is not ahead.
         """
-        self.pulses: tuple[SourcePoll, ...] = ()
+        self.pulses: tuple[SourcePollResult, ...] = ()
         """The latest polls of the source's semi-sync and read-only state during the current
-        replication connection, oldest first, up to `POLL_HISTORY_LENGTH`.
+        replication connection, oldest first, up to `SEMI_SYNC_POLL_HISTORY_LENGTH`.
         """
         self.read_only = False
         """Whether the source of the current replication session is read-only. The value is False
         without a session.
         """
-        self.lockout: Problem | None = None
+        self.lockout: HealthProblem | None = None
         """The warning to report if the relay's MySQL account could not log in once the source has
         reached `max_connections`, or None.
         """
@@ -131,7 +131,7 @@ class AddressMonitor:
                 0 if was_refused else PRIVILEGE_CHECK_PAUSE_SECONDS
             )
             check = LoginRetryState(
-                retry_seconds=self._refused_seconds, next_privilege_check_time=privilege_at
+                retry_pause_seconds=self._refused_seconds, next_privilege_check_time=privilege_at
             )
             self._login = stored, check
         return self._login[1]
@@ -172,7 +172,7 @@ class AddressMonitor:
         The first retries come sooner, because after a Raft leader change, commits that wait for
         semi-sync briefly occupy all of the source's connections.
         """
-        backoff = Backoff(min(LOGIN_RETRY_POLL_SECONDS, retry_seconds), retry_seconds)
+        backoff = ExponentialBackoff(min(LOGIN_RETRY_POLL_SECONDS, retry_seconds), retry_seconds)
         while True:
             while self.login_retry_state.was_last_login_refused:  # noqa: ASYNC110 - it has no event
                 await trio.sleep(LOGIN_RETRY_POLL_SECONDS)
@@ -190,7 +190,7 @@ class AddressMonitor:
     # The following methods record the results of the periodic polls, each of which uses a new
     # login.
 
-    def record_source_poll(self, seen: ServerExamination) -> None:
+    def record_source_examination(self, seen: ServerExamination) -> None:
         """Store the result of a poll in which the relay's current source answered at this address,
         or in which no server answered at the source's address.
         """
@@ -198,15 +198,15 @@ class AddressMonitor:
         self.source, self.other = seen, None
         self.has_replicated |= info is not None and info.replication == "running"
 
-    def record_server_commits(self, info: SourceInfo, *, delay: float) -> None:
+    def record_locally_written_gtids(self, info: SourceInfo, *, delay: float) -> None:
         """Record which transactions the polled server has written itself. Those older than `delay`
         seconds are expected to have reached the relay by replication.
         """
-        own, now = filter_gtids_of_server(info, info.gtid_executed), trio.current_time()
+        own, now = filter_gtids_originating_on_server(info, info.gtid_executed), trio.current_time()
         if self._commits is None or self._commits[0] != info.server_uuid:
             self._commits = (
                 info.server_uuid,
-                OwnCommitTracker(
+                ServerLocalWriteTracker(
                     gtids_at_first_poll=own, gtids_at_latest_sample=own, latest_sample_time=now
                 ),
             )
@@ -236,11 +236,13 @@ class AddressMonitor:
         """
         self.pulses, self.read_only = (), info.read_only
 
-    def record_poll(self, pulse: SourcePoll | None) -> None:
+    def record_semi_sync_poll(self, pulse: SourcePollResult | None) -> None:
         """Record a poll of the source's semi-sync and read-only state. None means that the polling
         connection was lost.
         """
-        self.pulses = (*self.pulses, pulse)[-POLL_HISTORY_LENGTH:] if pulse is not None else ()
+        self.pulses = (
+            (*self.pulses, pulse)[-SEMI_SYNC_POLL_HISTORY_LENGTH:] if pulse is not None else ()
+        )
         if pulse is not None and pulse.read_only != self.read_only:
             self.read_only = pulse.read_only
             self._changed()
@@ -252,7 +254,7 @@ class AddressMonitor:
         self.read_only = False
         self._changed()
 
-    def session_ended(self) -> None:
+    def clear_replication_session_state(self) -> None:
         """When replication from this address ends, clear the semi-sync polls, the read-only flag
         and the login lockout warning.
         """

@@ -14,16 +14,16 @@ from typing import Final
 
 import trio
 
-from kingbus.backoff import Backoff
+from kingbus.backoff import ExponentialBackoff
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.servers.group import PRIMARY, SECONDARY, ReplicationGroup
-from kingbus.servers.server_info import POSITION_MODE
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.servers.group import GROUP_ROLE_PRIMARY, GROUP_ROLE_SECONDARY, ReplicationGroup
+from kingbus.servers.server_info import FILE_POSITION_MODE
 from kingbus.source.choice.candidates import CHECK_SECONDS_MAX
 from kingbus.source.choice.decision import SourceDecisionContext
 from kingbus.source.choice.inquiry import SourceExaminer, SourceLoginParameters
-from kingbus.source.choice.records import SourceRecords
+from kingbus.source.choice.records import SourceSelectionStore
 
 GROUP_ROLE_VARIABLE_NAME: Final = "replication_group_choice"
 """The name of a pseudo-variable, stored among the source's variables in the Raft log, that says
@@ -60,7 +60,7 @@ def configured_group_role(config: SourceConfig) -> str:
 
     Semi-sync implies the primary, because only the primary's commits wait for acknowledgements.
     """
-    return config.follow or (PRIMARY if config.semi_sync else "")
+    return config.follow or (GROUP_ROLE_PRIMARY if config.semi_sync else "")
 
 
 def group_role_to_follow(config: SourceConfig, source: ReceiverSession | None) -> str:
@@ -91,7 +91,7 @@ def build_group_role_variable(
     if not group.members:
         return {}
     if named != first or not role:
-        role = group.role if address == first else PRIMARY
+        role = group.role if address == first else GROUP_ROLE_PRIMARY
     return {GROUP_ROLE_VARIABLE_NAME: f"{role} {first}"}
 
 
@@ -104,13 +104,16 @@ def list_members_with_role(
     The list is empty if the current source already has that role, or if the relay replicates by
     file position, which is valid on only one server.
     """
-    if group is None or group.role in {"", role} or config.mode == POSITION_MODE:
+    if group is None or group.role in {"", role} or config.mode == FILE_POSITION_MODE:
         return []
-    found = {PRIMARY: group.primaries, SECONDARY: group.secondaries}.get(role, ())
+    found = {
+        GROUP_ROLE_PRIMARY: group.primary_addresses,
+        GROUP_ROLE_SECONDARY: group.secondary_addresses,
+    }.get(role, ())
     return [address for address in dict.fromkeys([*config.addresses, *found]) if address in found]
 
 
-def _no_member_message(role: str, reason: str) -> str:
+def _format_no_usable_member_message(role: str, reason: str) -> str:
     return f"no {role} of the replication group can be pulled from: {reason}"
 
 
@@ -120,7 +123,7 @@ class GroupRoleFollower:
     """
 
     def __init__(
-        self, *, relay: ChannelLog, inquiry: SourceExaminer, records: SourceRecords
+        self, *, relay: ChannelBinlogReader, inquiry: SourceExaminer, records: SourceSelectionStore
     ) -> None:
         self._relay = relay
         self._inquiry = inquiry
@@ -129,7 +132,7 @@ class GroupRoleFollower:
         # Whether the relay has tried to switch to another Group Replication member since its source
         # last had the wanted role (primary or secondary).
         self._has_changed = False
-        self._backoff = Backoff(RETRY_SECONDS, MEMBER_SWITCH_RETRY_SECONDS_MAX)
+        self._backoff = ExponentialBackoff(RETRY_SECONDS, MEMBER_SWITCH_RETRY_SECONDS_MAX)
         self._pause = RETRY_SECONDS
         self.problem = ""
         """Why the relay could not switch to a replication group member with the wanted role
@@ -145,7 +148,9 @@ class GroupRoleFollower:
         self._backoff.reset()
         self._pause = RETRY_SECONDS
 
-    async def check(self, config: SourceConfig, group: ReplicationGroup | None) -> None:
+    async def switch_member_if_role_differs(
+        self, config: SourceConfig, group: ReplicationGroup | None
+    ) -> None:
         """Switch to a replication group member with the wanted role (primary or secondary) if the
         current source lacks that role. Raises SwitchGroupMemberError once such a member is
         selected.
@@ -157,7 +162,7 @@ class GroupRoleFollower:
             return
         if trio.current_time() < self._tries_at:
             if self._has_changed and not self.problem:
-                self.problem = _no_member_message(
+                self.problem = _format_no_usable_member_message(
                     role, "the replication session with it failed; the leader's log says why"
                 )
             return
@@ -175,7 +180,7 @@ class GroupRoleFollower:
             # group member fails, the relay returns to this member and would otherwise switch again
             # at once.
             self._tries_at = trio.current_time() + self._pause
-        self.problem = _no_member_message(role, reasons[0])
+        self.problem = _format_no_usable_member_message(role, reasons[0])
 
     async def _switch_to_group_member(self, config: SourceConfig, address: str, role: str) -> str:
         """Check that the Group Replication member at `address` has `role` and is usable, and record
@@ -193,7 +198,7 @@ class GroupRoleFollower:
             )
         if examined is None:
             return f"{address}: no answer within {CHECK_SECONDS_MAX:.0f} s"
-        info, decision = examined.report.info, examined.decision
+        info, decision = examined.report.info, examined.source_decision
         if info is None or not decision.allows_replication:
             return decision.format_text_with_address(address)
         if info.group is None or info.group.role != role:

@@ -9,18 +9,18 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 from kingbus.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
-from kingbus.servers.server_info import SourcePoll
+from kingbus.servers.server_info import SourcePollResult
 
-ASYNC_COMMIT_REPORT_SECONDS: Final = 10.0
+ASYNC_COMMIT_LOG_INTERVAL_SECONDS: Final = 10.0
 """While the source keeps completing commits without a semi-sync acknowledgement, a warning about
 them is logged at this interval.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class UnacknowledgedCommits:
+class UnacknowledgedCommitIncrease:
     """A rise in the source's count of commits that were confirmed without a semi-sync
     acknowledgement.
 
@@ -49,19 +49,19 @@ class AsyncCommitTracker:
     """
 
     def __init__(self) -> None:
-        self.last: UnacknowledgedCommits | None = None
+        self.last: UnacknowledgedCommitIncrease | None = None
         self._server: tuple[str, str] | None = None
         self._polled = self._reported = 0
         self._steady_at = 0.0
 
     def record_counter_reading(
         self, address: str, uuid: str, counter: int, now: float
-    ) -> UnacknowledgedCommits | None:
+    ) -> UnacknowledgedCommitIncrease | None:
         """Record the current value of the source's `Rpl_semi_sync_source_no_tx`, the number of
         commits without a semi-sync acknowledgement.
 
         Return the increase to report once the counter has stopped rising, or has kept rising for
-        `ASYNC_COMMIT_REPORT_SECONDS`. Otherwise return None.
+        `ASYNC_COMMIT_LOG_INTERVAL_SECONDS`. Otherwise return None.
         """
         is_known = (address, uuid) == self._server
         # Count from zero again for a new server, or after a restart or FLUSH STATUS has reset the
@@ -70,18 +70,20 @@ class AsyncCommitTracker:
             self._reported = 0
         is_rising = is_known and counter > self._polled
         self._server, self._polled = (address, uuid), counter
-        if is_rising and now - self._steady_at < ASYNC_COMMIT_REPORT_SECONDS:
+        if is_rising and now - self._steady_at < ASYNC_COMMIT_LOG_INTERVAL_SECONDS:
             return None
         rise, self._reported, self._steady_at = counter - self._reported, counter, now
         if not rise:
             return None
-        self.last = UnacknowledgedCommits(
+        self.last = UnacknowledgedCommitIncrease(
             address=address, total_commit_count=counter, new_commit_count=rise if is_known else None
         )
         return self.last
 
 
-def missing_replicas_problem(address: str, pulses: Sequence[SourcePoll]) -> Problem | None:
+def find_too_few_ack_replicas_problem(
+    address: str, pulses: Sequence[SourcePollResult]
+) -> HealthProblem | None:
     """Return a health problem if the source has semi-sync enabled, but commits asynchronously
     because too few semi-sync replicas are connected. Otherwise return None.
 
@@ -90,13 +92,15 @@ def missing_replicas_problem(address: str, pulses: Sequence[SourcePoll]) -> Prob
     """
     states = [pulse.semi_sync for pulse in pulses[-2:] if pulse.semi_sync and not pulse.read_only]
     if len(states) < 2 or any(
-        not each.is_enabled or each.holds_commits or each.clients >= each.required_ack_count
+        not each.is_enabled
+        or each.makes_commits_wait_for_ack
+        or each.clients >= each.required_ack_count
         for each in states
     ):
         return None
     last = states[-1]
     is_relay_enough = last.clients + 1 >= last.required_ack_count
-    return Problem(
+    return HealthProblem(
         code="semi-sync-timed-out",
         subject=address,
         text="confirmed commits are not safe: the source has "
@@ -105,5 +109,5 @@ def missing_replicas_problem(address: str, pulses: Sequence[SourcePoll]) -> Prob
         cause="the source's semi-sync replicas are down, or now replicate from the relay",
         action=ENABLE_SEMI_SYNC_COMMAND
         if is_relay_enough
-        else f"at the source: {last.wait_count_statement(last.clients + 1)}",
+        else f"at the source: {last.build_set_ack_count_statement(last.clients + 1)}",
     )

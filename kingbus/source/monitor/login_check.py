@@ -8,7 +8,7 @@ remembers a refusal, and decides when to try again.
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.problems import NEXT_LOGIN_FAILS_TEXT, Problem
+from kingbus.problems import NEXT_LOGIN_FAILS_WARNING_PREFIX, HealthProblem
 from kingbus.servers.errors import SourceLoginError, SourcePrivilegeError, SourceRefusedError
 
 PRIVILEGE_CHECK_PAUSE_SECONDS: Final = 45.0
@@ -27,14 +27,15 @@ class LoginRetryState:
     """Remembers whether a database server has refused the relay's login with the stored password,
     and when to try again.
 
-    A wrong password leads to increasing pauses. Other refusals are retried after `retry_seconds`.
+    A wrong password leads to increasing pauses. Other refusals are retried after
+    `retry_pause_seconds`.
     """
 
-    retry_seconds: float
+    retry_pause_seconds: float
     next_privilege_check_time: float
     """The time at which the replication privilege is checked next."""
     refusal: SourceRefusedError | None = None
-    retry_at: float = float("-inf")
+    next_retry_time: float = float("-inf")
     wrong_password_count: int = 0
     """The number of times that the server has rejected the password since the last successful
     login.
@@ -56,20 +57,20 @@ class LoginRetryState:
 
     def record_successful_login(self, now: float, *, with_privilege: bool) -> None:
         """Record a successful login, which clears any earlier refusal."""
-        self.refusal, self.wrong_password_count, self.retry_at = None, 0, float("-inf")
+        self.refusal, self.wrong_password_count, self.next_retry_time = None, 0, float("-inf")
         if with_privilege:
             self.next_privilege_check_time = now + PRIVILEGE_CHECK_PAUSE_SECONDS
 
     def record_refused_login(self, error: SourceRefusedError, now: float) -> None:
         """Record a refused login, and set the time of the next attempt."""
-        self.refusal, pause = error, self.retry_seconds
+        self.refusal, pause = error, self.retry_pause_seconds
         if self.is_password_rejected:
             pauses = (pause, *WRONG_PASSWORD_BACKOFF_SECONDS)
             pause = pauses[min(self.wrong_password_count, len(pauses) - 1)]
             self.wrong_password_count += 1
-        self.retry_at = now + pause
+        self.next_retry_time = now + pause
 
-    def problem(self, address: str) -> Problem | None:
+    def build_refused_login_problem(self, address: str) -> HealthProblem | None:
         """Return a health problem if the source has refused a new login while the existing
         replication connection still works, because the next reconnect would fail. Otherwise return
         None.
@@ -88,10 +89,10 @@ class LoginRetryState:
         action = ""
         if not isinstance(error, SourceLoginError | SourcePrivilegeError):
             action = "make the source accept the relay's login again"
-        return Problem(
+        return HealthProblem(
             code=error.problem,
             subject=address,
-            text=f"{NEXT_LOGIN_FAILS_TEXT}: {error}",
+            text=f"{NEXT_LOGIN_FAILS_WARNING_PREFIX}: {error}",
             action=action,
             advice=advice,
         )

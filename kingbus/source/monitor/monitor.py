@@ -14,12 +14,12 @@ from typing import Final
 import trio
 
 from kingbus import log
-from kingbus.broadcast import Broadcast
+from kingbus.broadcast import BroadcastNotification
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.problems import Problem
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.servers.group import candidate_source_addresses, known_group_members
+from kingbus.problems import HealthProblem
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.servers.group import candidate_source_addresses, list_stored_group_members
 from kingbus.servers.server_info import SourceInfo, replica_keyword
 from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import (
@@ -27,24 +27,24 @@ from kingbus.source.choice.decision import (
     SourceDecision,
     SourceDecisionContext,
     SourceHealth,
-    awaits_promotion,
+    is_source_awaiting_promotion,
     looks_like_primary,
     wants_replica_as_source,
 )
-from kingbus.source.choice.flavors import server_gtid_sets
-from kingbus.source.choice.flavors.server_sets import filter_gtids_of_server
+from kingbus.source.choice.flavors import create_server_gtid_comparer
+from kingbus.source.choice.flavors.server_sets import filter_gtids_originating_on_server
 from kingbus.source.choice.inquiry import ServerExamination, SourceExaminer, SourceLoginParameters
-from kingbus.source.choice.records import SourceRecords
-from kingbus.source.monitor.address import AddressMonitor
+from kingbus.source.choice.records import SourceSelectionStore
+from kingbus.source.monitor.address import ServerAddressPollState
 from kingbus.state.choice import REASON_FAILOVER
-from kingbus.state.instances import in_maintenance
+from kingbus.state.instances import is_maintenance_in_effect
 from kingbus.state.promotion import get_unfinished_promotion
 from kingbus.state.suspects import describe_data_loss_risk
 from kingbus.texts import quote_shell_word
 
 _log = log.get_logger("receiver")
 
-UNANSWERED_ATTEMPTS_MAX: Final = 3
+UNANSWERED_CONNECT_ATTEMPTS_MAX: Final = 3
 """The number of unanswered connection attempts in a row after which the source counts as lost."""
 
 
@@ -71,7 +71,7 @@ class PollIntervals:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SessionState:
+class ReplicationConnectionState:
     """The state of the relay's replication connection to its source, from which the source's health
     is derived.
     """
@@ -79,7 +79,7 @@ class SessionState:
     is_running: bool = False
     has_recent_idle_heartbeat: bool = False
     """Whether the source has just signalled, by a heartbeat, that it has nothing more to send."""
-    silent_seconds: float = 0.0
+    source_silence_seconds: float = 0.0
     failures: int = 0
     """The number of consecutive connection attempts that did not lead to a replication session."""
     unanswered_attempts: int = 0
@@ -89,11 +89,11 @@ class SessionState:
     """Whether a server answers at the source's address, but the relay refuses to replicate from it,
     for example because its transactions have diverged.
     """
-    has_error: bool = False
+    has_fatal_error: bool = False
     """Whether replication from the source has stopped with an error that an operator must
     resolve.
     """
-    is_refused: bool = False
+    is_login_or_privilege_refused: bool = False
     """Whether the source refuses this node's login or replication privilege."""
 
 
@@ -105,10 +105,10 @@ class SourceMonitor:
     def __init__(
         self,
         *,
-        relay: ChannelLog,
+        relay: ChannelBinlogReader,
         inquiry: SourceExaminer,
-        records: SourceRecords,
-        link: Callable[[], SessionState],
+        records: SourceSelectionStore,
+        link: Callable[[], ReplicationConnectionState],
         is_full: Callable[[], bool],
         changed: Callable[[], None],
         pace: PollIntervals,
@@ -127,24 +127,24 @@ class SourceMonitor:
         self._is_full = is_full
         self._changed = changed
         self._pace = pace
-        self._woken = Broadcast()
+        self._woken = BroadcastNotification()
         self._config: SourceConfig | None = None
-        self._monitors: dict[str, AddressMonitor] = {}
+        self._monitors: dict[str, ServerAddressPollState] = {}
 
-    def get_address_monitor(self, address: str) -> AddressMonitor:
-        """Return the `AddressMonitor` that holds the login and poll results for one database
-        server's address, creating it on first use.
+    def get_address_monitor(self, address: str) -> ServerAddressPollState:
+        """Return the `ServerAddressPollState` that holds the login and poll results for one
+        database server's address, creating it on first use.
         """
         if address not in self._monitors:
-            self._monitors[address] = AddressMonitor(
+            self._monitors[address] = ServerAddressPollState(
                 address,
                 stored=lambda: self._relay.state.source_config,
-                changed=self.wake,
+                changed=self.trigger_immediate_polls,
                 refused_seconds=self._pace.refused,
             )
         return self._monitors[address]
 
-    def _current_source_monitor(self, config: SourceConfig) -> AddressMonitor:
+    def _current_source_monitor(self, config: SourceConfig) -> ServerAddressPollState:
         return self.get_address_monitor(self._records.choice(config).address)
 
     def _polls_of_other_servers(self) -> list[ServerExamination]:
@@ -153,11 +153,11 @@ class SourceMonitor:
         """
         return [monitor.other for monitor in self._monitors.values() if monitor.other is not None]
 
-    def wake(self) -> None:
+    def trigger_immediate_polls(self) -> None:
         """Poll all servers at once instead of waiting for the next interval, because the source's
         state has changed.
         """
-        self._woken.notify()
+        self._woken.notify_all_waiters()
 
     def discard_all_poll_results(self) -> None:
         """Discard the poll results of all database servers, and poll them again at once. The
@@ -165,7 +165,7 @@ class SourceMonitor:
         """
         for monitor in self._monitors.values():
             monitor.discard_poll_results()
-        self.wake()
+        self.trigger_immediate_polls()
 
     def clear_login_refusals(self) -> None:
         """Forget which database servers have refused the relay's login. This is called when
@@ -177,32 +177,36 @@ class SourceMonitor:
     # The following methods derive the source's health and the reported problems from the latest
     # polls.
 
-    def health(self, config: SourceConfig) -> SourceHealth:
+    def assess_source_health(self, config: SourceConfig) -> SourceHealth:
         """Return the health of the relay's source: `working`, `doubtful` (failing, briefly silent
         or unexpectedly read-only), `demoted` (now a replica) or `lost` (unreachable for long).
         """
         link, choice = self._link(), self._records.choice(config)
         if (
-            link.unanswered_attempts >= UNANSWERED_ATTEMPTS_MAX
-            or link.silent_seconds >= self._pace.lost
+            link.unanswered_attempts >= UNANSWERED_CONNECT_ATTEMPTS_MAX
+            or link.source_silence_seconds >= self._pace.lost
         ):
             return "lost"
         seen = self.get_address_monitor(choice.address).source
         info = seen.report.info if seen is not None else None
-        is_member = bool(known_group_members(config, self._relay.state.source))
+        is_member = bool(list_stored_group_members(config, self._relay.state.source))
         has_led = not choice.is_replica and not is_member
-        is_loop = seen is not None and seen.decision.code == SourceDecisionCode.LOOP
+        is_loop = seen is not None and seen.source_decision.code == SourceDecisionCode.LOOP
         if is_loop or (has_led and info is not None and info.replication == "running"):
             return "demoted"
         is_failing = (
-            not link.is_running and seen is not None and not seen.decision.allows_replication
+            not link.is_running and seen is not None and not seen.source_decision.allows_replication
         )
-        if link.failures or is_failing or link.silent_seconds >= self._pace.doubtful_after_seconds:
+        if (
+            link.failures
+            or is_failing
+            or link.source_silence_seconds >= self._pace.doubtful_after_seconds
+        ):
             return "doubtful"
         should_lead = not is_member and (has_led or choice.reason == REASON_FAILOVER)
         return "doubtful" if link.read_only and should_lead else "working"
 
-    def problems(self) -> Iterator[Problem]:
+    def problems(self) -> Iterator[HealthProblem]:
         """Yield the problems that polling has found at the database servers, such as a diverged
         server or a source that has become read-only. Errors that stop replication itself are
         reported separately.
@@ -213,33 +217,33 @@ class SourceMonitor:
         for seen in self._polls_of_other_servers():
             # For a server other than the source, report only diverged transactions or semi-sync
             # left on by a former source. Its other faults matter only at a failover.
-            if seen.decision.is_divergence:
-                yield build_divergence_problem(seen.report.address, seen.decision)
-            elif found := _not_rejoined_problem(seen):
+            if seen.source_decision.is_divergence:
+                yield build_divergence_problem(seen.report.address, seen.source_decision)
+            elif found := _find_former_source_stall_problem(seen):
                 yield found
         # During a promotion the source is expected to be read-only, and the unfinished promotion is
         # already reported, so do not report the read-only source too.
         if get_unfinished_promotion(self._records.choice(config)) is None:
-            yield from self._demotion_problems(config)
+            yield from self._iter_source_demotion_problems(config)
         chosen = self._current_source_monitor(config)
         if self._link().is_running and (
-            refusal := chosen.login_retry_state.problem(chosen.address)
+            refusal := chosen.login_retry_state.build_refused_login_problem(chosen.address)
         ):
             yield refusal
 
-    def _demotion_problems(self, config: SourceConfig) -> Iterator[Problem]:
+    def _iter_source_demotion_problems(self, config: SourceConfig) -> Iterator[HealthProblem]:
         link, choice = self._link(), self._records.choice(config)
         chosen = self.get_address_monitor(choice.address)
         seen = chosen.source
-        if not link.is_running or known_group_members(config, self._relay.state.source):
+        if not link.is_running or list_stored_group_members(config, self._relay.state.source):
             return
         info = seen.report.info if seen is not None else None
         is_attached = seen is not None and seen.report.replicates_from_relay
         is_fed = info is not None and info.replication == "running" and not is_attached
-        is_loop = seen is not None and seen.decision.code == SourceDecisionCode.LOOP
+        is_loop = seen is not None and seen.source_decision.code == SourceDecisionCode.LOOP
         promote = f"kingbus source failover --to {quote_shell_word(choice.address)} --promote USER"
-        if awaits_promotion(choice) and link.read_only and not is_fed:
-            yield Problem(
+        if is_source_awaiting_promotion(choice) and link.read_only and not is_fed:
+            yield HealthProblem(
                 code="not-promoted",
                 subject=choice.address,
                 text=f"the new source {choice.address} is still read-only",
@@ -260,10 +264,10 @@ class SourceMonitor:
             # the source writable.
             elif choice.is_guarded and not is_replica:
                 wait = "wait for a guard to make it writable"
-                if in_maintenance(choice, time.time()):
+                if is_maintenance_in_effect(choice, time.time()):
                     wait = f"run `kingbus source maintenance off` and {wait}"
                 action = f"If only a restart has made it read-only, {wait}. {action}"
-            yield Problem(
+            yield HealthProblem(
                 code="demoted",
                 is_only_warning=is_fed and not config.semi_sync,
                 subject=choice.address,
@@ -271,7 +275,7 @@ class SourceMonitor:
                 action=action,
             )
         elif link.read_only and config.semi_sync:
-            yield Problem(
+            yield HealthProblem(
                 code="semi-sync-off",
                 subject=choice.address,
                 text=f"confirmed commits are not safe: the source {choice.address} is a replica",
@@ -279,7 +283,7 @@ class SourceMonitor:
                 "without semi-sync: `kingbus source set --no-semi-sync`",
             )
         elif link.read_only and info is not None and _has_replication_stopped(info, chosen):
-            yield Problem(
+            yield HealthProblem(
                 code="not-replicating",
                 subject=choice.address,
                 text=f"the source {choice.address} is a replica whose replication is stopped",
@@ -293,8 +297,8 @@ class SourceMonitor:
         does not replicate from that server.
         """
         for seen in self._polls_of_other_servers():
-            if not seen.decision.allows_replication and seen.report.info is not None:
-                yield seen.decision.format_text_with_address(seen.report.address)
+            if not seen.source_decision.allows_replication and seen.report.info is not None:
+                yield seen.source_decision.format_text_with_address(seen.report.address)
 
     # The following methods poll each database server in a task of its own.
 
@@ -326,7 +330,7 @@ class SourceMonitor:
 
     async def _sleep_until_woken(self, seconds: float) -> None:
         with trio.move_on_after(seconds):
-            await self._woken.wait()
+            await self._woken.wait_for_notification()
 
     async def _poll_address_repeatedly(
         self, config: SourceConfig, address: str, watched: set[str]
@@ -347,7 +351,7 @@ class SourceMonitor:
                     if is_refused and address != choice.address:
                         await trio.sleep(pace.refused)
             if (
-                self.health(config) != "working"
+                self.assess_source_health(config) != "working"
                 or self.get_address_monitor(address).ahead_since is not None
             ):
                 await trio.sleep(pace.unhealthy_source_seconds)
@@ -362,14 +366,14 @@ class SourceMonitor:
         self._monitors.pop(address, None)
 
     def _is_poll_due(self, config: SourceConfig, choice: SourceChoice, address: str) -> bool:
-        is_working = self.health(config) == "working"
+        is_working = self.assess_source_health(config) == "working"
         if self._is_full():
             return False
         chosen, monitor = (
             self.get_address_monitor(choice.address),
             self.get_address_monitor(address),
         )
-        is_early = trio.current_time() < monitor.login_retry_state.retry_at
+        is_early = trio.current_time() < monitor.login_retry_state.next_retry_time
         if monitor is chosen:
             # Poll the source only while replication is running. A reconnect attempt shows the
             # source's state anyway, and the MySQL user may be limited to one connection.
@@ -378,7 +382,7 @@ class SourceMonitor:
             # The source has just rejected the stored password. Do not poll this other server, which
             # would reject the same password and might lock the account.
             return False
-        is_member = address in known_group_members(config, self._relay.state.source)
+        is_member = address in list_stored_group_members(config, self._relay.state.source)
         if is_working and is_member:
             # While the source works, the other members of its replication group need no polling.
             # Discard their results from the source's last outage.
@@ -400,13 +404,13 @@ class SourceMonitor:
             waits=False,
             registers=registers,
         )
-        now, decision, info = self._records.choice(config), seen.decision, seen.report.info
+        now, decision, info = self._records.choice(config), seen.source_decision, seen.report.info
         if (now.address, now.server_uuid) != (choice.address, choice.server_uuid):
             return decision
         monitor.record_login_result(check, seen, with_privilege=registers)
         is_other = info is not None and info.server_uuid.lower() != choice.server_uuid
         if address == choice.address and not is_other:
-            monitor.record_source_poll(seen)
+            monitor.record_source_examination(seen)
         else:
             self._record_other_server_poll(monitor, seen)
         if decision.differs is not None and (is_other or address != choice.address):
@@ -420,20 +424,24 @@ class SourceMonitor:
             self._changed()
         return decision
 
-    def _record_other_server_poll(self, monitor: AddressMonitor, seen: ServerExamination) -> None:
+    def _record_other_server_poll(
+        self, monitor: ServerAddressPollState, seen: ServerExamination
+    ) -> None:
         """Store the poll result of a database server other than the source, and note since when
         that server has had transactions that the relay lacks.
         """
-        info, decision, before = seen.report.info, seen.decision, monitor.other
-        if decision.action == "stop" and (before is None or before.decision.code != decision.code):
+        info, decision, before = seen.report.info, seen.source_decision, monitor.other
+        if decision.action == "stop" and (
+            before is None or before.source_decision.code != decision.code
+        ):
             _log.warning(decision.text, code=decision.code.value)
         monitor.other = seen
         if info is not None:
-            monitor.record_server_commits(info, delay=self._pace.doubtful_after_seconds)
+            monitor.record_locally_written_gtids(info, delay=self._pace.doubtful_after_seconds)
         more = None
         if info is not None and self._link().has_recent_idle_heartbeat:
             known = seen.relay_source_state
-            more = server_gtid_sets(info).find_gtids_missing_at_relay(
+            more = create_server_gtid_comparer(info).find_gtids_missing_at_relay(
                 known.executed.union(known.gtids_before_newest_file)
             )
             more = more.subtract(known.accepted_errant_gtids)
@@ -445,7 +453,7 @@ class SourceMonitor:
             ):
                 # Ignore a replica's own errant transactions, which do not mean that it is ahead of
                 # the relay.
-                more = more.subtract(filter_gtids_of_server(info, more))
+                more = more.subtract(filter_gtids_originating_on_server(info, more))
         has = self._relay.state.executed.count()
         if not more or not (
             wants_replica_as_source(seen.relay_source_state) or self._link().read_only
@@ -455,10 +463,10 @@ class SourceMonitor:
             monitor.ahead_since = trio.current_time(), has
 
     def _build_decision_context(
-        self, config: SourceConfig, monitor: AddressMonitor
+        self, config: SourceConfig, monitor: ServerAddressPollState
     ) -> SourceDecisionContext:
         health, source, former = (
-            self.health(config),
+            self.assess_source_health(config),
             self._current_source_monitor(config).source,
             None,
         )
@@ -466,7 +474,7 @@ class SourceMonitor:
             report = source.report
             info = report.info if self._link().is_running else None
             former = OldSourceReport(
-                address=report.address, info=info, is_attached=report.replicates_from_relay
+                address=report.address, info=info, is_replica_of_relay=report.replicates_from_relay
             )
         since, had = monitor.ahead_since or (0.0, -1)
         is_long = trio.current_time() - since >= self._pace.doubtful_after_seconds
@@ -481,7 +489,7 @@ class SourceMonitor:
         )
 
 
-def _has_replication_stopped(info: SourceInfo, monitor: AddressMonitor) -> bool:
+def _has_replication_stopped(info: SourceInfo, monitor: ServerAddressPollState) -> bool:
     """Return whether the server is a replica whose replication is stopped. If the user may not read
     the replica status, this is assumed for a server that has replicated before and shows no sign of
     it now.
@@ -490,7 +498,7 @@ def _has_replication_stopped(info: SourceInfo, monitor: AddressMonitor) -> bool:
     return info.replication == "stopped" or (info.replication == "unseen" and has_replicated)
 
 
-def _not_rejoined_problem(seen: ServerExamination) -> Problem | None:
+def _find_former_source_stall_problem(seen: ServerExamination) -> HealthProblem | None:
     """Return a health problem if a former source now replicates from the relay with source-side
     semi-sync still enabled, or else None. Its SQL thread would wait for acknowledgements without
     showing an error.
@@ -509,7 +517,7 @@ def _not_rejoined_problem(seen: ServerExamination) -> Problem | None:
         for old in seen.relay_source_state.choice.retired
     ):
         return None
-    return Problem(
+    return HealthProblem(
         code="not-rejoined",
         subject=address,
         text=f"{address}, a former source, replicates with semi-sync still on, so its applier "
@@ -518,10 +526,10 @@ def _not_rejoined_problem(seen: ServerExamination) -> Problem | None:
     )
 
 
-def build_divergence_problem(address: str, decision: SourceDecision) -> Problem:
+def build_divergence_problem(address: str, decision: SourceDecision) -> HealthProblem:
     """Build the `kingbus status` problem for a server whose transactions have diverged from the
     relay's. The suggested action lists every remedy, because each may lose data and the operator
     must choose.
     """
     text = decision.format_text_with_address(address)
-    return Problem(code=decision.problem, subject=address, text=text, action=decision.advice)
+    return HealthProblem(code=decision.problem, subject=address, text=text, action=decision.advice)

@@ -9,15 +9,15 @@ checked.
 from dataclasses import dataclass, replace
 from typing import Literal, TypeAlias
 
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.servers.connection import SourceConnection
-from kingbus.servers.server_info import POSITION_MODE
+from kingbus.servers.server_info import FILE_POSITION_MODE
 from kingbus.source.choice.decision import find_missing_gtids
 from kingbus.source.choice.history import DivergenceKind, get_divergence_kind
 from kingbus.source.choice.inquiry import SourceExaminer, SourceLoginParameters
-from kingbus.source.choice.records import SourceRecords
+from kingbus.source.choice.records import SourceSelectionStore
 
-UnverifiedReason: TypeAlias = Literal["restarted", "stranger", "lacking", "unfit-stranger"]
+UnverifiedHistoryReason: TypeAlias = Literal["restarted", "stranger", "lacking", "unfit-stranger"]
 """Why the transactions of the server at the source's address have not been compared with the
 relay's since it started.
 
@@ -28,7 +28,7 @@ relay's GTIDs, but perhaps with other content. `lacking` is the restarted source
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ServerProcess:
+class ServerProcessIdentity:
     """The identity and start time of the server behind one connection. `started` is by the server's
     own clock.
     """
@@ -38,14 +38,14 @@ class ServerProcess:
     lacks_relay_gtids: bool = False
 
 
-class RestartDetector:
+class SourceRestartDetector:
     """Detects that the database server at the source's address has restarted, or is a different
     server, since the relay last compared its transactions. It works on every node, not only on the
     leader.
     """
 
     def __init__(
-        self, *, relay: ChannelLog, records: SourceRecords, inquiry: SourceExaminer
+        self, *, relay: ChannelBinlogReader, records: SourceSelectionStore, inquiry: SourceExaminer
     ) -> None:
         self._relay = relay
         self._records = records
@@ -53,22 +53,26 @@ class RestartDetector:
 
     async def identify_server_process(
         self, login: SourceLoginParameters, connection: SourceConnection
-    ) -> ServerProcess:
+    ) -> ServerProcessIdentity:
         """Return the identity and start time of the server on `connection`. If the server has
         restarted or been replaced since the relay last replicated from it, also check whether it
         lacks any of the relay's transactions. Connection errors are passed on.
         """
-        found = ServerProcess(
+        found = ServerProcessIdentity(
             identity=await connection.server_uuid(), started=await connection.query_start_time()
         )
         if self.find_unverified_reason(found) is None:
             return found
         known = self._inquiry.collect_relay_source_state(login)
         _, info = await self._inquiry.ask(login, connection)
-        is_lacking = login.config.mode != POSITION_MODE and bool(find_missing_gtids(known, info))
+        is_lacking = login.config.mode != FILE_POSITION_MODE and bool(
+            find_missing_gtids(known, info)
+        )
         return replace(found, identity=info.server_uuid.lower(), lacks_relay_gtids=is_lacking)
 
-    def find_unverified_reason(self, process: ServerProcess) -> UnverifiedReason | None:
+    def find_unverified_reason(
+        self, process: ServerProcessIdentity
+    ) -> UnverifiedHistoryReason | None:
         """Return why the server's transactions must be compared with the relay's again: it has
         restarted, or is a different server. Return None if the relay has already replicated from
         this server process, or has no binlog files yet.

@@ -10,15 +10,15 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 from kingbus.servers.semi_sync import (
     ENABLE_SEMI_SYNC_COMMAND,
     SAFE_TIMEOUT_SECONDS_MIN,
-    blocks_commits_at_least,
+    would_block_commits_for_seconds,
 )
-from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF
+from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CANCELLING
 
-UNSAFE_LAG_SECONDS: Final = 5
+COMMIT_LOSS_LAG_SECONDS_MIN: Final = 5
 """Without semi-sync, a relay that lags this many seconds behind the source records that a failover
 would lose commits. A smaller lag is normal, because some commits are always in transit.
 """
@@ -29,7 +29,7 @@ this, the source is not assumed to have kept committing without the relay.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class CommitSafety:
+class FailoverCommitSafety:
     """Whether every commit that the source has completed is stored in the relay (`is_safe`), or
     else the reason why a failover could lose commits (`unsafe`).
 
@@ -40,20 +40,24 @@ class CommitSafety:
     unsafe: str = ""
 
     @classmethod
-    def from_source_choice(cls, choice: SourceChoice) -> "CommitSafety":
+    def from_source_choice(cls, choice: SourceChoice) -> "FailoverCommitSafety":
         return cls(is_safe=choice.is_safe, unsafe=choice.unsafe)
 
 
-def are_commits_held_back(breach: Problem | None) -> bool:
+def does_problem_block_commits(breach: HealthProblem | None) -> bool:
     """Return whether the semi-sync problem `breach` makes the source's commits hang, as opposed to
     letting the source confirm them without an acknowledgement.
     """
     return breach is not None and breach.code == "commits-wait"
 
 
-def assess_safety_with_semi_sync(
-    before: CommitSafety, *, holds: bool | None, breach: Problem | None, has_caught_up: bool
-) -> CommitSafety:
+def assess_semi_sync_commit_safety(
+    before: FailoverCommitSafety,
+    *,
+    holds: bool | None,
+    breach: HealthProblem | None,
+    has_caught_up: bool,
+) -> FailoverCommitSafety:
     """After a poll of a semi-sync source, return whether every commit that the source has confirmed
     is in the relay. `before` is the previous answer, and `breach` is the current semi-sync problem,
     if any.
@@ -64,25 +68,27 @@ def assess_safety_with_semi_sync(
     """
     # If the source's commits hang because acknowledgements do not arrive, no longer record them as
     # safe. Record no loss either, because a hanging commit has not been confirmed to its client.
-    if are_commits_held_back(breach):
-        return CommitSafety(unsafe=before.unsafe)
+    if does_problem_block_commits(breach):
+        return FailoverCommitSafety(unsafe=before.unsafe)
     if breach is not None:
-        return CommitSafety(unsafe=breach.cause)
-    return CommitSafety(is_safe=True) if holds and has_caught_up else before
+        return FailoverCommitSafety(unsafe=breach.cause)
+    return FailoverCommitSafety(is_safe=True) if holds and has_caught_up else before
 
 
-def assess_safety_when_async(before: CommitSafety, *, seconds_behind: int | None) -> CommitSafety:
+def assess_async_commit_safety(
+    before: FailoverCommitSafety, *, seconds_behind: int | None
+) -> FailoverCommitSafety:
     """Return whether a failover is known to lose commits when the relay replicates without
     semi-sync, judging by its lag `seconds_behind`. A small or unknown lag keeps the reason from
     `before`.
     """
-    if seconds_behind is None or 0 < seconds_behind < UNSAFE_LAG_SECONDS:
-        return CommitSafety(unsafe=before.unsafe)
-    lagging = f"the relay was {UNSAFE_LAG_SECONDS} s or more behind, without semi-sync"
-    return CommitSafety(unsafe=lagging if seconds_behind else "")
+    if seconds_behind is None or 0 < seconds_behind < COMMIT_LOSS_LAG_SECONDS_MIN:
+        return FailoverCommitSafety(unsafe=before.unsafe)
+    lagging = f"the relay was {COMMIT_LOSS_LAG_SECONDS_MIN} s or more behind, without semi-sync"
+    return FailoverCommitSafety(unsafe=lagging if seconds_behind else "")
 
 
-def safe_semi_sync_settings(choice: SourceChoice) -> Mapping[str, str]:
+def get_semi_sync_settings_if_lossless(choice: SourceChoice) -> Mapping[str, str]:
     """Return the source's recorded semi-sync settings if the Raft log says that its confirmed
     commits are safe in the relay, and otherwise an empty mapping.
 
@@ -108,15 +114,15 @@ def should_keep_semi_sync_settings(
     return is_read_only and was_enabled and (choice.is_safe or not is_enabled)
 
 
-def assess_safety_after_error(choice: SourceChoice) -> CommitSafety:
+def assess_commit_safety_after_error(choice: SourceChoice) -> FailoverCommitSafety:
     """Return whether a failover could lose commits after replication from a running source has
     stopped with an error. It could, unless semi-sync blocks the source's commits in the meantime.
     """
-    if choice.unsafe or blocks_commits_at_least(
-        safe_semi_sync_settings(choice), SAFE_TIMEOUT_SECONDS_MIN
+    if choice.unsafe or would_block_commits_for_seconds(
+        get_semi_sync_settings_if_lossless(choice), SAFE_TIMEOUT_SECONDS_MIN
     ):
-        return CommitSafety.from_source_choice(choice)
-    return CommitSafety(
+        return FailoverCommitSafety.from_source_choice(choice)
+    return FailoverCommitSafety(
         unsafe="the receiver had stopped with an error, and the source's commits did not "
         "wait for the relay"
     )
@@ -131,7 +137,7 @@ def note_unsafe(choice: SourceChoice, reason: str) -> None:
     """
     choice.is_safe, choice.unsafe = False, choice.unsafe or reason
     if choice.promotion.state == PROMOTION_BEGUN and choice.promotion.is_cut_off:
-        choice.promotion.state = PROMOTION_CALLING_OFF
+        choice.promotion.state = PROMOTION_CANCELLING
 
 
 def known_loss(choice: SourceChoice, config: SourceConfig, *, unseen_seconds: float) -> str:
@@ -141,11 +147,13 @@ def known_loss(choice: SourceChoice, config: SourceConfig, *, unseen_seconds: fl
     `unseen_seconds` is how long the source may have run without contact with the relay. A silent
     source may still be running behind a network partition.
     """
-    if choice.unsafe or blocks_commits_at_least(safe_semi_sync_settings(choice), unseen_seconds):
+    if choice.unsafe or would_block_commits_for_seconds(
+        get_semi_sync_settings_if_lossless(choice), unseen_seconds
+    ):
         return choice.unsafe
     if not config.started:
         return "the receiver was stopped, and the source's commits did not wait for the relay"
-    if safe_semi_sync_settings(choice) and unseen_seconds > CRASH_DETECTION_SECONDS:
+    if get_semi_sync_settings_if_lossless(choice) and unseen_seconds > CRASH_DETECTION_SECONDS:
         return "the source may have run without the relay for longer than its semi-sync timeout"
     return ""
 
@@ -165,7 +173,9 @@ def explain_no_automatic_failover(choice: SourceChoice, config: SourceConfig | N
         return f"confirmed commits are not safe: {choice.unsafe}"
     if not choice.is_safe:
         return "the relay has not seen yet that confirmed commits are safe"
-    if not blocks_commits_at_least(safe_semi_sync_settings(choice), SAFE_TIMEOUT_SECONDS_MIN):
+    if not would_block_commits_for_seconds(
+        get_semi_sync_settings_if_lossless(choice), SAFE_TIMEOUT_SECONDS_MIN
+    ):
         return (
             "after its semi-sync timeout, a source that is cut off from the relay would go on "
             f"confirming commits (`{ENABLE_SEMI_SYNC_COMMAND}`)"

@@ -6,22 +6,22 @@ from collections.abc import Sequence
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.problems import Problem
+from kingbus.problems import HealthProblem
 from kingbus.servers.semi_sync import (
     CONNECT_DIRECTLY_ADVICE,
     ENABLE_RELAY_ACKS_COMMAND,
     ENABLE_SEMI_SYNC_COMMAND,
 )
-from kingbus.servers.server_info import SourcePoll
+from kingbus.servers.server_info import SourcePollResult
 
-POLL_HISTORY_LENGTH: Final = 4
+SEMI_SYNC_POLL_HISTORY_LENGTH: Final = 4
 """How many of the once-a-second polls of the source's semi-sync state are kept to detect stuck
 commits. They span three seconds, longer than the one second for which a Raft leader change blocks
 commits.
 """
 
 
-def are_commits_stuck(pulses: Sequence[SourcePoll]) -> bool:
+def are_commits_stuck_on_semi_sync(pulses: Sequence[SourcePollResult]) -> bool:
     """Return whether the source's commits are stuck on semi-sync: at every poll in `pulses` some
     commits were waiting, and the count of acknowledged commits did not rise.
     """
@@ -31,25 +31,27 @@ def are_commits_stuck(pulses: Sequence[SourcePoll]) -> bool:
     )
 
 
-def detect_lost_acknowledgements(address: str, pulses: Sequence[SourcePoll]) -> Problem | None:
+def detect_lost_acknowledgements(
+    address: str, pulses: Sequence[SourcePollResult]
+) -> HealthProblem | None:
     """Return a problem if the relay has acknowledged every transaction but the source behaves as if
     no acknowledgement had arrived, for example because a proxy drops them. Otherwise return None.
 
     The symptoms are commits that keep waiting, or a source that stays in asynchronous mode.
     """
     states = [pulse.semi_sync for pulse in pulses if pulse.semi_sync and not pulse.read_only]
-    if len(states) < POLL_HISTORY_LENGTH or not all(
+    if len(states) < SEMI_SYNC_POLL_HISTORY_LENGTH or not all(
         state.is_enabled and state.required_ack_count == 1 and state.clients for state in states
     ):
         return None
     cause = "the relay's acknowledgements do not arrive at the source"
-    if are_commits_stuck(pulses) and states[-1].holds_commits:
+    if are_commits_stuck_on_semi_sync(pulses) and states[-1].makes_commits_wait_for_ack:
         code, effect = "commits-wait", f"commits wait at the source {address}"
     elif not any(state.is_waiting for state in states):
         code, effect = "semi-sync-timed-out", "confirmed commits are not safe"
     else:
         return None
-    return Problem(
+    return HealthProblem(
         code=code,
         subject=address,
         text=f"{effect}: {cause}",
@@ -63,8 +65,8 @@ def detect_lost_acknowledgements(address: str, pulses: Sequence[SourcePoll]) -> 
 
 
 def diagnose_waiting_commits(
-    address: str, pulses: Sequence[SourcePoll], *, acknowledges: bool, unsent: GtidSet
-) -> Problem | None:
+    address: str, pulses: Sequence[SourcePollResult], *, acknowledges: bool, unsent: GtidSet
+) -> HealthProblem | None:
     """Return a health problem that explains why commits are blocked at the source, judging by the
     recent polls `pulses`, or None if they are not blocked.
 
@@ -73,9 +75,9 @@ def diagnose_waiting_commits(
     reports having nothing more to send.
     """
 
-    def problem(text: str, action: str, advice: str = "") -> Problem:
+    def problem(text: str, action: str, advice: str = "") -> HealthProblem:
         text = f"commits wait at the source {address}: {text}"
-        return Problem(
+        return HealthProblem(
             code="commits-wait", subject=address, text=text, action=action, advice=advice
         )
 
@@ -99,7 +101,7 @@ def diagnose_waiting_commits(
             "start the source's other semi-sync replicas, or lower "
             f"{last.variable_name_for('wait_for_replica_count')} at the source, but not below 1",
         )
-    if len(pulses) < POLL_HISTORY_LENGTH:
+    if len(pulses) < SEMI_SYNC_POLL_HISTORY_LENGTH:
         return None
     if unsent and all(pulse.logging.contains(unsent) for pulse in pulses):
         return problem(
@@ -107,7 +109,7 @@ def diagnose_waiting_commits(
             "free space on the disk of the source's binary log; the source's error log has the "
             "cause",
         )
-    if are_commits_stuck(pulses) and states[-1].holds_commits:
+    if are_commits_stuck_on_semi_sync(pulses) and states[-1].makes_commits_wait_for_ack:
         return problem(
             "no commit has been acknowledged by the relay for several seconds",
             "check the members' disks in the relay cluster, and the network from the source to "

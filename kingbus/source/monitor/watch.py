@@ -19,22 +19,27 @@ from kingbus import log
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Command
 from kingbus.pb.command_pb2 import SourceSettings as SettingsCommand
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.proposals import Node, propose_and_apply
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.relay.proposals import ProposingRaftNode, propose_and_wait_until_applied
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceUnreachableError
 from kingbus.servers.group import (
-    GROUP_MEMBERS_KEY,
+    GROUP_MEMBERS_VARIABLE_NAME,
     ReplicationGroup,
-    add_group_to_variables,
-    reason_to_leave_member,
+    add_group_members_to_variables,
+    explain_need_to_switch_member,
 )
-from kingbus.servers.server_info import POSITION_MODE, SourceInfo, SourcePoll, SourceSettings
-from kingbus.source.choice.flavors import server_gtid_sets
+from kingbus.servers.server_info import (
+    FILE_POSITION_MODE,
+    SourceInfo,
+    SourcePollResult,
+    SourceSettings,
+)
+from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.flavors.mariadb import include_unlogged_applied_gtids
-from kingbus.source.monitor.address import AddressMonitor
+from kingbus.source.monitor.address import ServerAddressPollState
 from kingbus.source.monitor.group_role import SwitchGroupMemberError, build_group_role_variable
-from kingbus.source.monitor.stalls import are_commits_stuck
+from kingbus.source.monitor.stalls import are_commits_stuck_on_semi_sync
 from kingbus.state.by_position import settings_for_next_connection
 from kingbus.state.command import version_needed
 
@@ -56,13 +61,13 @@ intervals in its GTID set, because each check transfers the whole set.
 _log = log.get_logger("receiver")
 
 
-class LeftGroupError(SourceUnreachableError):
+class SourceLeftReplicationGroupError(SourceUnreachableError):
     """The source answers, but has left its replication group, so it will not deliver the other
     members' transactions.
     """
 
 
-class LogResetError(SourceUnreachableError):
+class SourceBinlogResetError(SourceUnreachableError):
     """Raised when the source no longer has transactions that it has sent to the relay, for example
     after RESET MASTER. The next replication session determines which ones.
 
@@ -71,7 +76,7 @@ class LogResetError(SourceUnreachableError):
     """
 
 
-class SemiSyncInstalledError(KingbusError):
+class SemiSyncPluginAddedError(KingbusError):
     """Raised to end a replication session when the semi-sync plugin was installed at the source
     after the session began. Semi-sync can only be requested for a new binlog dump.
     """
@@ -86,14 +91,14 @@ class SourceSettingsWatcher:
         self,
         connect: Callable[[], Awaitable[SourceConnection]],
         *,
-        monitor: AddressMonitor,
-        node: Node,
-        relay: ChannelLog,
+        monitor: ServerAddressPollState,
+        node: ProposingRaftNode,
+        relay: ChannelBinlogReader,
         session: int,
         info: SourceInfo,
         lowest_version: Callable[[], int],
         changed: Callable[[SourceSettings], None],
-        pulsed: Callable[[SourcePoll], Awaitable[None]],
+        pulsed: Callable[[SourcePollResult], Awaitable[None]],
         asked: Callable[[], int],
         follow: Callable[[ReplicationGroup | None], Awaitable[None]],
         identity: tuple[int, str],
@@ -145,8 +150,8 @@ class SourceSettingsWatcher:
     async def run(self) -> None:
         """Poll the source until cancelled, reconnecting after errors of the source.
 
-        Raises LeftGroupError, LogResetError, SwitchGroupMemberError or SemiSyncInstalledError to
-        end the replication session.
+        Raises SourceLeftReplicationGroupError, SourceBinlogResetError, SwitchGroupMemberError or
+        SemiSyncPluginAddedError to end the replication session.
         """
         # Wait before opening the polling connection, so that a binlog dump that fails immediately
         # does not cause a useless second login at the source.
@@ -157,13 +162,18 @@ class SourceSettingsWatcher:
             )
             try:
                 await self._poll_settings_forever(connection)
-            except (SemiSyncInstalledError, LeftGroupError, LogResetError, SwitchGroupMemberError):
+            except (
+                SemiSyncPluginAddedError,
+                SourceLeftReplicationGroupError,
+                SourceBinlogResetError,
+                SwitchGroupMemberError,
+            ):
                 raise
             except KingbusError as error:
                 _log.info("querying the source's settings again", reason=str(error))
             finally:
                 connection.close()
-            self._monitor.record_poll(None)
+            self._monitor.record_semi_sync_poll(None)
             if self._tells:
                 self._registered, self._tells = None, False
             await trio.sleep(min(POLL_SECONDS, ASK_SECONDS))
@@ -179,20 +189,20 @@ class SourceSettingsWatcher:
         )
         while True:
             pulse = await connection.pulse()
-            self._monitor.record_poll(pulse)
-            await self._check_privilege(connection)
+            self._monitor.record_semi_sync_poll(pulse)
+            await self._check_reserved_login_privilege(connection)
             await self._pulsed(pulse)
             is_installed = pulse.semi_sync is not None and not self._info.has_semi_sync
             if is_installed and self._is_semi_sync_configured():
-                raise SemiSyncInstalledError(f"{self._info.address} has semi-sync now")
-            if self._reported() != self._registered or self._has_new_file():
+                raise SemiSyncPluginAddedError(f"{self._info.address} has semi-sync now")
+            if self._reported() != self._registered or self._has_source_rotated_binlog():
                 return
             with trio.move_on_at(min(due_at, trio.current_time() + POLL_SECONDS)):
                 await self._wait_for_ack_request(pulse)
             if trio.current_time() >= due_at:
                 return
 
-    async def _check_privilege(self, connection: SourceConnection) -> None:
+    async def _check_reserved_login_privilege(self, connection: SourceConnection) -> None:
         """Check whether the relay's account could still log in if commits waiting for semi-sync
         used up the source's `max_connections`, and store any warning.
 
@@ -202,17 +212,25 @@ class SourceSettingsWatcher:
         """
         pulses, now = self._monitor.pulses, trio.current_time()
         is_used = self._is_semi_sync_configured() and pulses and pulses[-1].semi_sync is not None
-        if is_used and now >= self._privilege_at and not are_commits_stuck(pulses[-2:]):
+        if (
+            is_used
+            and now >= self._privilege_at
+            and not are_commits_stuck_on_semi_sync(pulses[-2:])
+        ):
             self._monitor.lockout = await connection.find_login_lockout_problem()
             self._privilege_at = now if self._monitor.lockout else now + ASK_SECONDS
 
-    async def _wait_for_ack_request(self, pulse: SourcePoll) -> None:
+    async def _wait_for_ack_request(self, pulse: SourcePollResult) -> None:
         """If semi-sync was not in effect at the last poll, wait until the source requests an
         acknowledgement, so that the caller can poll again at once. In all other cases wait until
         cancelled.
         """
         semi_sync, asked = pulse.semi_sync, self._asked()
-        if semi_sync is None or semi_sync.holds_commits or not self._is_semi_sync_configured():
+        if (
+            semi_sync is None
+            or semi_sync.makes_commits_wait_for_ack
+            or not self._is_semi_sync_configured()
+        ):
             await trio.sleep_forever()
         while self._asked() == asked:  # noqa: ASYNC110 - an event would cost on each commit
             await trio.sleep(ACK_REQUEST_POLL_SECONDS)
@@ -221,7 +239,7 @@ class SourceSettingsWatcher:
         config = self._relay.state.source_config
         return config is not None and config.semi_sync
 
-    def _has_new_file(self) -> bool:
+    def _has_source_rotated_binlog(self) -> bool:
         """Whether the source has started a new file since the last check."""
         files = self._relay.state.files
         if not files or files[-1].ordinal == self._file:
@@ -240,7 +258,7 @@ class SourceSettingsWatcher:
             self._changed(settings)
             self._check_still_in_group(settings.group)
             await self._check_binlog_not_reset(connection)
-            await self._propose_settings(settings)
+            await self._propose_settings_if_changed(settings)
             await self._follow(settings.group)
 
     async def _register_replica_address(self, connection: SourceConnection) -> None:
@@ -258,22 +276,26 @@ class SourceSettingsWatcher:
         self._registered, self._tells = now, True
 
     def _check_still_in_group(self, group: ReplicationGroup | None) -> None:
-        """Raise LeftGroupError if the replication group goes on without the source."""
+        """Raise SourceLeftReplicationGroupError if the replication group goes on without the
+        source.
+        """
         source = self._relay.state.source
         if source is None:
             return
-        reason = reason_to_leave_member(
-            group, source.variables.get(GROUP_MEMBERS_KEY, "").split(",")
+        reason = explain_need_to_switch_member(
+            group, source.variables.get(GROUP_MEMBERS_VARIABLE_NAME, "").split(",")
         )
         if reason:
-            raise LeftGroupError(f"{source.source_address}: {reason}")
+            raise SourceLeftReplicationGroupError(f"{source.source_address}: {reason}")
 
     async def _check_binlog_not_reset(self, connection: SourceConnection) -> None:
-        """Raise LogResetError if the source lacks transactions that it had at the last check."""
+        """Raise SourceBinlogResetError if the source lacks transactions that it had at the last
+        check.
+        """
         state, now = self._relay.state, trio.current_time()
         if state.source is None or now < self._checks_at:
             return
-        if state.source.mode == POSITION_MODE:
+        if state.source.mode == FILE_POSITION_MODE:
             await self._check_binlog_end_position(connection)
             return
         had, self._had = self._had, state.executed.subtract(state.accepted_lost_gtids)
@@ -284,25 +306,31 @@ class SourceSettingsWatcher:
         info = include_unlogged_applied_gtids(info, state.executed, state.source)
         if had and (
             not info.gtid_executed
-            or server_gtid_sets(info).find_irrecoverable_gtids(had, state.source, position)
+            or create_server_gtid_comparer(info).find_irrecoverable_gtids(
+                had, state.source, position
+            )
         ):
-            raise LogResetError(f"{info.address}: its binary log was reset, or its end was lost")
+            raise SourceBinlogResetError(
+                f"{info.address}: its binary log was reset, or its end was lost"
+            )
 
     async def _check_binlog_end_position(self, connection: SourceConnection) -> None:
-        """Raise LogResetError if the source's binary log ends before the relay's copy does."""
+        """Raise SourceBinlogResetError if the source's binary log ends before the relay's copy
+        does.
+        """
         files = self._relay.state.files
         if not files or files[-1].epoch != self._relay.state.epoch:
             return
         name, position = files[-1].name, files[-1].end_position
         if not await connection.reaches_position(name, position):
-            raise LogResetError(f"{self._info.address}: its binary log was reset")
+            raise SourceBinlogResetError(f"{self._info.address}: its binary log was reset")
 
-    async def _propose_settings(self, settings: SourceSettings) -> None:
+    async def _propose_settings_if_changed(self, settings: SourceSettings) -> None:
         """Propose the source's settings to the Raft log if they differ from the stored settings."""
         known, config = self._relay.state.source, self._relay.state.source_config
         if known is None or config is None:
             return
-        variables = add_group_to_variables(
+        variables = add_group_members_to_variables(
             settings.variables, settings.group, known.variables, found_by=config.addresses[0]
         )
         variables |= build_group_role_variable(
@@ -321,7 +349,7 @@ class SourceSettingsWatcher:
         )
         if self._lowest_version() < version_needed(command):
             return
-        await propose_and_apply(self._node, command)
+        await propose_and_wait_until_applied(self._node, command)
         _log.info("the source's settings changed", gtid_mode=settings.gtid_mode)
 
 

@@ -14,12 +14,12 @@ import trio
 
 from kingbus import metrics
 from kingbus.binlog.ingest import BinlogStreamParser
-from kingbus.binlog.semi_sync import SemiSyncStream, build_ack_packet
-from kingbus.relay.channel_log import ChannelLog
+from kingbus.binlog.semi_sync import SemiSyncHeaderStripper, build_ack_packet
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.servers.connection import SourceConnection
 
 
-class Acknowledger:
+class SemiSyncAckSender:
     """Sends semi-sync acknowledgements to the source during one binlog dump. `run` must be running
     for the whole dump.
 
@@ -30,8 +30,8 @@ class Acknowledger:
     def __init__(
         self,
         connection: SourceConnection,
-        relay: ChannelLog,
-        stream: SemiSyncStream,
+        relay: ChannelBinlogReader,
+        stream: SemiSyncHeaderStripper,
         plain: BinlogStreamParser,
         *,
         session: int,
@@ -46,8 +46,8 @@ class Acknowledger:
         """
         self.counts_later = False
         """Whether updates of the semi-sync metrics are deferred. The loop that reads the binlog
-        dump sets this flag and then calls `write_metrics` periodically, which is cheaper than an
-        update for each acknowledgement.
+        dump sets this flag and then calls `update_semi_sync_metrics` periodically, which is cheaper
+        than an update for each acknowledgement.
         """
         self._scope = trio.CancelScope()
         self._is_stopped = False
@@ -89,7 +89,7 @@ class Acknowledger:
         return self._stream.asked
 
     @property
-    def is_acknowledgement_wanted(self) -> bool:
+    def may_source_await_ack(self) -> bool:
         """Whether the source may be waiting for a semi-sync acknowledgement that the relay has not
         scheduled yet.
 
@@ -110,9 +110,9 @@ class Acknowledger:
         once. That happens when the source waits for transactions that the relay already has.
         """
         stream = self._stream
-        self.write_metrics()
+        self.update_semi_sync_metrics()
         is_requested, self._skipped = (
-            self.is_acknowledgement_wanted,
+            self.may_source_await_ack,
             self._plain.trailing_skipped_range,
         )
         if is_applied and self.has_semi_sync_headers and not self._has_begun:
@@ -124,7 +124,7 @@ class Acknowledger:
         if is_requested and is_applied:
             self.acknowledge_applied_position()
 
-    def write_metrics(self) -> None:
+    def update_semi_sync_metrics(self) -> None:
         """Bring the semi-sync metrics up to date."""
         if self._stream.asked != self._asked_counted:
             self._metrics.semi_sync_asked.inc(self._stream.asked - self._asked_counted)
@@ -144,7 +144,7 @@ class Acknowledger:
             self._is_due = True
             return
         state = self._relay.state
-        if state.session != self._session or not state.has_file_of_current_source:
+        if state.session != self._session or not state.is_newest_file_of_current_source:
             # Send no acknowledgement if this session is over or has stored no binlog file yet. The
             # relay's position might then belong to another source, whose files may have the same
             # names.
@@ -163,7 +163,7 @@ class Acknowledger:
         self.file_name, self.position = file_name, position
         self._uncounted += 1
         if not self.counts_later:
-            self.write_metrics()
+            self.update_semi_sync_metrics()
 
     def stop(self) -> None:
         """Stop sending acknowledgements, and make `run` return."""

@@ -9,14 +9,14 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from kingbus.binlog.ingest import BinlogStreamParser, IngestedBatch
-from kingbus.binlog.semi_sync import SemiSyncStream
+from kingbus.binlog.semi_sync import SemiSyncHeaderStripper
 from kingbus.binlog.steady_parser import FastPathBatch
 
 CAUGHT_UP_VALID_SECONDS: Final = 2.5
 """For how long the relay counts as caught up with the source after a heartbeat, or after an event
 with a current timestamp. An idle source sends a heartbeat every second.
 """
-FRESH_EVENT_AGE_SECONDS: Final = 2.0
+CAUGHT_UP_EVENT_AGE_SECONDS_MAX: Final = 2.0
 """A binlog event whose timestamp is at most this old shows that the relay is caught up with the
 source. The limit allows for timestamps being rounded down to whole seconds.
 """
@@ -24,7 +24,7 @@ CLOCK_JUMP_THRESHOLD_SECONDS: Final = 5.0
 """The jump in the age of binlog events that is attributed to a changed clock, because real
 replication lag grows gradually.
 """
-VERSION_CHECK_INTERVAL_SECONDS: Final = 0.1
+NODE_VERSION_CHECK_SECONDS: Final = 0.1
 """How often the low-latency code path for small transactions checks whether every node's kingbus
 version can read the time of receipt in a Raft log entry.
 """
@@ -42,17 +42,21 @@ class CaughtUpTracker:
     def is_caught_up(self, now: float) -> bool:
         return self._seen_at is not None and 0 <= now - self._seen_at <= CAUGHT_UP_VALID_SECONDS
 
-    def note_heartbeat(self, now: float) -> None:
+    def record_source_heartbeat(self, now: float) -> None:
         self._seen_at = now
 
     def record_event_timestamp(self, now: float, stamped: int) -> None:
         """Record that the newest event read at time `now` has the timestamp `stamped`."""
         age = now - stamped
-        if -FRESH_EVENT_AGE_SECONDS <= age - self._usual_age <= FRESH_EVENT_AGE_SECONDS:
+        if (
+            -CAUGHT_UP_EVENT_AGE_SECONDS_MAX
+            <= age - self._usual_age
+            <= CAUGHT_UP_EVENT_AGE_SECONDS_MAX
+        ):
             self._seen_at = now
             return
         off = min(abs(age - self._usual_age), abs(age - self._stepped_age))
-        if off <= FRESH_EVENT_AGE_SECONDS:
+        if off <= CAUGHT_UP_EVENT_AGE_SECONDS_MAX:
             self._seen_at = now
         elif off > CLOCK_JUMP_THRESHOLD_SECONDS and self.is_caught_up(now):
             self._stepped_age = age
@@ -89,17 +93,17 @@ class TimestampedIngestStream(BinlogStreamParser):
         """
         batches = super().take(idle=idle)
         if batches:
-            self._stamp_receive_time(batches, self._received_time())
+            self._stamp_receive_time(batches, self._receive_timestamp_or_zero())
             # A heartbeat that was read together with binlog events may have waited in the socket
             # for a long time, so do not take it as proof that the relay is caught up.
             self._heartbeats_noted = self.idle_heartbeat_count
         elif idle and self.idle_heartbeat_count > self._heartbeats_noted:
             self._heartbeats_noted = self.idle_heartbeat_count
-            self._catching_up.note_heartbeat(self._received_time())
+            self._catching_up.record_source_heartbeat(self._receive_timestamp_or_zero())
         return batches
 
     def parse_on_fast_path(
-        self, data: bytes, semi_sync: SemiSyncStream | None, unasked_bytes_max: int
+        self, data: bytes, semi_sync: SemiSyncHeaderStripper | None, unasked_bytes_max: int
     ) -> FastPathBatch | None:
         """Parse `data` into a batch of binlog events on the fast path for small transactions, and
         stamp the batch with its time of receipt.
@@ -107,12 +111,12 @@ class TimestampedIngestStream(BinlogStreamParser):
         batch = super().parse_on_fast_path(data, semi_sync, unasked_bytes_max)
         if batch is not None and batch.consumed_bytes:
             now = self._clock()
-            if not 0 <= now - self._asked_at < VERSION_CHECK_INTERVAL_SECONDS:
+            if not 0 <= now - self._asked_at < NODE_VERSION_CHECK_SECONDS:
                 self._is_dated, self._asked_at = self._is_understood(), now
             self._stamp_receive_time((batch,), now if self._is_dated else 0)
         return batch
 
-    def _received_time(self) -> float:
+    def _receive_timestamp_or_zero(self) -> float:
         """Return the Unix time to store as a batch's time of receipt, or 0 while any node runs a
         version that does not know that field of the Raft log entry.
         """

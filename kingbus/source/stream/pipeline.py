@@ -10,14 +10,14 @@ from collections import deque
 
 import trio
 
-from kingbus.broadcast import Broadcast
+from kingbus.broadcast import BroadcastNotification
 from kingbus.errors import KingbusError
-from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.proposals import Node, Proposal
-from kingbus.source.stream.acknowledger import Acknowledger
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.relay.proposals import Proposal, ProposingRaftNode
+from kingbus.source.stream.acknowledger import SemiSyncAckSender
 
 
-class SessionOverError(KingbusError):
+class ReplicationSessionEndedError(KingbusError):
     """Raised when a replication session must end, because the Raft log has started a newer session
     or has rejected one of this session's batches of binlog events.
     """
@@ -30,13 +30,17 @@ class BatchProposalPipeline:
     """
 
     def __init__(
-        self, node: Node, relay: ChannelLog, session: int, acknowledger: Acknowledger | None
+        self,
+        node: ProposingRaftNode,
+        relay: ChannelBinlogReader,
+        session: int,
+        acknowledger: SemiSyncAckSender | None,
     ) -> None:
         self.under_way = 0
         """The number of batches of binlog events that were proposed to the Raft log but are not
         applied yet.
         """
-        self.moved = Broadcast()
+        self.moved = BroadcastNotification()
         """Wakes its waiters whenever a batch of binlog events has been applied."""
         self._node = node
         self._relay = relay
@@ -77,7 +81,7 @@ class BatchProposalPipeline:
         """
         if self._acknowledger is None:
             return
-        if self._acknowledger.is_acknowledgement_wanted and self._waiting:
+        if self._acknowledger.may_source_await_ack and self._waiting:
             self._waiting[-1] = self._waiting[-1][0], True
         self._acknowledger.record_transactions_proposed(is_applied=not self._waiting)
 
@@ -93,10 +97,12 @@ class BatchProposalPipeline:
         if proposal.error is not None:
             self._record_session_failure(proposal.error)
         elif state.session != self._session:
-            self._record_session_failure(SessionOverError("the receiver's session is over"))
+            self._record_session_failure(
+                ReplicationSessionEndedError("the receiver's session is over")
+            )
         elif state.next_sequence <= sequence:
             self._record_session_failure(
-                SessionOverError(
+                ReplicationSessionEndedError(
                     f"the log refused batch {sequence} of binlog events from the current "
                     "replication session"
                 )
@@ -106,7 +112,7 @@ class BatchProposalPipeline:
                 self._acknowledger.acknowledge_applied_position()
             del self._waiting[0]
             self.under_way -= 1
-            self.moved.notify()
+            self.moved.notify_all_waiters()
 
     def _record_session_failure(self, error: Exception) -> None:
         self._failure = error
@@ -123,4 +129,4 @@ class BatchProposalPipeline:
     async def drained(self) -> None:
         """Wait until every proposed batch of binlog events has been applied."""
         while self._waiting:
-            await self.moved.wait()
+            await self.moved.wait_for_notification()

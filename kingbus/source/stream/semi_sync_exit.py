@@ -16,12 +16,12 @@ from kingbus.binlog.semi_sync import build_ack_packet
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceUnreachableError
 
-WAKE_UP_INTERVAL_SECONDS: Final = 0.05
+EMPTY_ACK_INTERVAL_SECONDS: Final = 0.05
 """The pause between the empty acknowledgements with which a former leader keeps MySQL's semi-sync
 ack thread awake. Do not shorten it: a wake-up just before the new leader's dump is registered would
 be the last one, and the thread would then sleep for a second.
 """
-HANDOFF_SECONDS_MAX: Final = 1.5
+NEW_LEADER_WAIT_SECONDS_MAX: Final = 1.5
 """The longest time for which a former Raft leader keeps its semi-sync connection to the source open
 while it waits for the new leader to connect. The limit is needed because no new leader may be
 elected.
@@ -32,7 +32,7 @@ transaction.
 """
 
 
-class SemiSyncHandoff:
+class SemiSyncConnectionCloser:
     """Closes a former leader's semi-sync connections without delaying the source's commits. Its
     tasks run in `nursery`.
     """
@@ -58,9 +58,9 @@ class SemiSyncHandoff:
 
 async def _send_empty_acks_until_closed(connection: SourceConnection, ended: trio.Event) -> None:
     try:
-        with trio.move_on_after(HANDOFF_SECONDS_MAX), suppress(SourceUnreachableError):
+        with trio.move_on_after(NEW_LEADER_WAIT_SECONDS_MAX), suppress(SourceUnreachableError):
             while True:
-                await trio.sleep(WAKE_UP_INTERVAL_SECONDS)
+                await trio.sleep(EMPTY_ACK_INTERVAL_SECONDS)
                 await connection.send(EMPTY_ACKNOWLEDGEMENT)
     finally:
         connection.close()

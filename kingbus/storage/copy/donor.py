@@ -26,8 +26,8 @@ from kingbus.storage.copy.offer import (
 from kingbus.storage.directory import read_identity_file
 from kingbus.storage.errors import DamagedDatabaseError, StorageError
 from kingbus.storage.layout import CHECKPOINT_DIRECTORY, IDENTITY_FILE
-from kingbus.storage.log import LogStore
-from kingbus.storage.snapshot_files import read_start_file
+from kingbus.storage.log import RaftLogStore
+from kingbus.storage.snapshot_files import read_log_start_file_bytes
 from kingbus.storage.state_store import StateStore
 
 SST_FINGERPRINT_BYTES: Final = 4096
@@ -44,7 +44,7 @@ class FileCopyDonor:
     its RocksDB database. All methods block and are thread-safe.
     """
 
-    def __init__(self, data_dir: Path, log: LogStore, database: StateStore) -> None:
+    def __init__(self, data_dir: Path, log: RaftLogStore, database: StateStore) -> None:
         """Prepare for another node to copy this node's data: take a RocksDB checkpoint, and list
         its files and the Raft log's segment files in the attribute `offer`.
 
@@ -64,16 +64,16 @@ class FileCopyDonor:
         self._pieces: dict[str, OfferedSegment] = {}
         try:
             with translate_os_errors("offer a copy"):
-                self.offer = self._make_offer()
+                self.offer = self._build_copy_manifest()
         except BaseException:
             self.close()
             raise
 
-    def _make_offer(self) -> CopyManifest:
+    def _build_copy_manifest(self) -> CopyManifest:
         log, identity = self._log, read_identity_file(self._data_dir)
         if identity is None:
             raise StorageError(f"{self._data_dir / IDENTITY_FILE} is missing")
-        first, start_file = log.first_index(), read_start_file(self._data_dir, identity)
+        first, start_file = log.first_index(), read_log_start_file_bytes(self._data_dir, identity)
         written = self._database.applied()
         with self._open_database_checkpoint() as copy:
             if copy.installing() is not None:
@@ -138,7 +138,7 @@ class FileCopyDonor:
                 # Create the checkpoint's parent directory first, because RocksDB builds the
                 # checkpoint in a temporary directory next to `path`.
                 path.parent.mkdir(exist_ok=True)
-                with self._database.copy_to(path) as copy:
+                with self._database.create_and_open_checkpoint(path) as copy:
                     yield copy
             finally:
                 shutil.rmtree(path.parent, ignore_errors=True)
@@ -160,7 +160,7 @@ class FileCopyDonor:
             )
         self._held[name] = fd
 
-    def read(self, name: str, offset: int, length: int) -> bytes:
+    def read_file_range(self, name: str, offset: int, length: int) -> bytes:
         """Read a byte range of a Raft log segment file or RocksDB file, for another node that is
         copying the file. The receiving node verifies the data.
 
@@ -196,7 +196,7 @@ class FileCopyDonor:
                 translate_os_errors("check the database"),
                 self._open_database_checkpoint() as copy,
             ):
-                copy.verify()
+                copy.verify_all_checksums()
             return
         for piece in self.offer.segments:
             # Ask the repair task to check the whole segment file, because the reported damage may

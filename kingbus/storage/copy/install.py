@@ -10,8 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from kingbus.raft.types import HardState
-from kingbus.storage.appender import encode_segment_head
-from kingbus.storage.at_rest import Keyring
+from kingbus.storage.appender import encode_segment_initial_records
+from kingbus.storage.at_rest import LogEncryptionKeyring
 from kingbus.storage.copy.errors import (
     StaleCopyManifestError,
     UnusableDonorError,
@@ -19,11 +19,11 @@ from kingbus.storage.copy.errors import (
 )
 from kingbus.storage.copy.offer import CopyManifest
 from kingbus.storage.copy.plan import plan_segment_copy
-from kingbus.storage.copy.staged import StagedFiles, read_offer_file
+from kingbus.storage.copy.staged import StagingDirectoryPaths, read_copy_manifest_file
 from kingbus.storage.crash_scan import (
     ScannedLogDirectory,
     check_for_torn_write,
-    find_log,
+    find_log_segment_chain,
     rewrite_unsynced_tail,
 )
 from kingbus.storage.directory import DataDirectory
@@ -33,11 +33,16 @@ from kingbus.storage.files import (
     open_descriptor,
     write_and_sync_new_file,
 )
-from kingbus.storage.layout import LOG_START_FILE
-from kingbus.storage.record import HEADER_BYTES, RECORD_HEADER_STRUCT
+from kingbus.storage.layout import LOG_START_SNAPSHOT_FILE
+from kingbus.storage.record import RECORD_HEADER_BYTES, RECORD_HEADER_STRUCT
 from kingbus.storage.replay import SegmentScanner
-from kingbus.storage.segment import SegmentHeader, pack_footer, read_footer, segment_name
-from kingbus.storage.snapshot_files import decode_start_file
+from kingbus.storage.segment import (
+    SegmentHeader,
+    encode_segment_footer,
+    format_segment_file_name,
+    read_segment_footer,
+)
+from kingbus.storage.snapshot_files import decode_log_start_snapshot
 from kingbus.storage.stored_entries import RaftLogReader
 from kingbus.storage.switch import AtomicFileChanges
 
@@ -52,12 +57,12 @@ def install_copied_files(
     data directory either finds the old files or completes the installation.
     """
     files = files or LocalFileSystem()
-    staged = StagedFiles(files, directory.path, offer)
+    staged = StagingDirectoryPaths(files, directory.path, offer)
     with translate_os_errors("install the copy"):
-        if read_offer_file(staged.complete) != offer:
+        if read_copy_manifest_file(staged.complete) != offer:
             raise StaleCopyManifestError("the copy of the donor node's files is not complete")
-        switch = _plan_file_operations(files, directory, offer, staged)
-        switch.move(staged.state, directory.state_path)
+        switch = _plan_install_file_operations(files, directory, offer, staged)
+        switch.add_rename(staged.state, directory.rocksdb_path)
         switch.remove(staged.path)
         switch.apply_changes(files)
 
@@ -74,29 +79,29 @@ def free_space_for_copy(
     files, start, kept = (
         files or LocalFileSystem(),
         offer.start,
-        decode_start_file(offer.start_file),
+        decode_log_start_snapshot(offer.start_file),
     )
     if kept is None or kept.index != start.index:
         raise UnusableDonorError(
             "the donor node lacks the saved relay state for the start of its Raft log"
         )
-    staged = StagedFiles(files, directory.path, offer)
+    staged = StagingDirectoryPaths(files, directory.path, offer)
     with translate_os_errors("free disk space for the files to be copied from the donor node"):
         empty = staged.path / "empty"
         files.make_directory(empty)
         at_start = replace(offer, applied=start.index, applied_term=start.term)
-        switch = _plan_file_operations(files, directory, at_start, staged)
-        switch.move(empty, directory.state_path)
+        switch = _plan_install_file_operations(files, directory, at_start, staged)
+        switch.add_rename(empty, directory.rocksdb_path)
         switch.apply_changes(files)
 
 
-class _ClosedLog(RaftLogReader):
+class _StoppedNodeLogView(RaftLogReader):
     """A view of a stopped node's Raft log, for planning which segment files to keep. Opening the
     view syncs the log to its end. No entry's data is read, so no encryption keys are needed.
     """
 
     def __init__(self, files: FileSystem, found: ScannedLogDirectory) -> None:
-        super().__init__(files=files, cache_bytes=0, keys=Keyring())
+        super().__init__(files=files, cache_bytes=0, keys=LogEncryptionKeyring())
         active, replay = found.segments[-1], found.last_segment_scan
         with open_descriptor(files, active.path, write=True) as fd:
             check_for_torn_write(files, fd, active, replay)
@@ -110,8 +115,8 @@ class _ClosedLog(RaftLogReader):
         self._pool.close()
 
 
-def _plan_file_operations(
-    files: FileSystem, directory: DataDirectory, offer: CopyManifest, staged: StagedFiles
+def _plan_install_file_operations(
+    files: FileSystem, directory: DataDirectory, offer: CopyManifest, staged: StagingDirectoryPaths
 ) -> AtomicFileChanges:
     """Plan the renames, writes and removals that combine this node's Raft log with the segment
     files copied from another node.
@@ -120,13 +125,13 @@ def _plan_file_operations(
     directory.
     """
     log_path, identity = directory.log_path, directory.identity
-    found = find_log(files, log_path)
+    found = find_log_segment_chain(files, log_path)
     if found is None or identity is None or identity.cluster_id != offer.cluster_id:
         raise UnusableDonorError(
             f"the data directory {directory.path} has no log that belongs to the donor node's "
             "cluster"
         )
-    log, state = _ClosedLog(files, found), found.last_segment_scan.hard_state
+    log, state = _StoppedNodeLogView(files, found), found.last_segment_scan.hard_state
     plan = plan_segment_copy(offer, log, state.commit, staged.list_verified_segments())
     active = found.segments[-1].header
     fresh = replace(
@@ -172,21 +177,25 @@ def _plan_file_operations(
             write_and_sync_new_file(
                 files,
                 source,
-                encode_segment_head(before, start, _hard_state_after_copy(state, offer))[0],
+                encode_segment_initial_records(before, start, _hard_state_after_copy(state, offer))[
+                    0
+                ],
             )
-        switch.move(source, _get_segment_path(log_path, before))
+        switch.add_rename(source, _get_segment_path(log_path, before))
     kept = {piece.name for piece in plan.kept_local_segments}
     for segment in found.segments:
         if segment.path.name not in kept:
             switch.remove(segment.path)
     if offer.start_file:
-        write_and_sync_new_file(files, staged.path / LOG_START_FILE, offer.start_file)
-        switch.move(staged.path / LOG_START_FILE, directory.path / LOG_START_FILE)
+        write_and_sync_new_file(files, staged.path / LOG_START_SNAPSHOT_FILE, offer.start_file)
+        switch.add_rename(
+            staged.path / LOG_START_SNAPSHOT_FILE, directory.path / LOG_START_SNAPSHOT_FILE
+        )
     return switch
 
 
 def _get_segment_path(log_path: Path, header: SegmentHeader) -> Path:
-    return log_path / segment_name(header.sequence, header.first_index)
+    return log_path / format_segment_file_name(header.sequence, header.first_index)
 
 
 def _hard_state_after_copy(own: HardState, offer: CopyManifest) -> HardState:
@@ -217,7 +226,7 @@ def _segment_end_and_footer(
     """
     with open_descriptor(files, path) as fd:
         is_active = path == own.segments[-1].path
-        if not is_active and (closed := read_footer(files, fd)) is not None:
+        if not is_active and (closed := read_segment_footer(files, fd)) is not None:
             (index, end), footer = closed, b""
         else:
             replay = (
@@ -226,7 +235,7 @@ def _segment_end_and_footer(
                 else SegmentScanner(files, fd, path, header).run()
             )
             index, end = replay.index, replay.end
-            footer = pack_footer(index, end, replay.previous)
+            footer = encode_segment_footer(index, end, replay.previous)
         last = after.first_index - 1
         if index.last_index < last or index.term(last) != after.previous_term:
             raise UnusableDonorError(
@@ -234,7 +243,9 @@ def _segment_end_and_footer(
             )
         if (shorter := index.find_truncation_point(after.first_index)) is not None:
             index, end = shorter
-            footer = pack_footer(
-                index, end, RECORD_HEADER_STRUCT.unpack(files.pread(fd, HEADER_BYTES, end))[1]
+            footer = encode_segment_footer(
+                index,
+                end,
+                RECORD_HEADER_STRUCT.unpack(files.pread(fd, RECORD_HEADER_BYTES, end))[1],
             )
     return end, footer

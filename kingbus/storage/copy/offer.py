@@ -14,15 +14,15 @@ from google.protobuf.message import DecodeError
 
 from kingbus.storage.copy.errors import UnusableDonorError
 from kingbus.storage.record import LogStart
-from kingbus.storage.segment import SegmentHeader, segment_name
+from kingbus.storage.segment import SegmentHeader, format_segment_file_name
 
 ROCKSDB_FILE_PATTERN: Final = re.compile(r"CURRENT|MANIFEST-[0-9]+|[0-9]+\.(sst|log)")
 """Matches the names of the RocksDB files that one node copies from another. The OPTIONS file is
 excluded, because the receiving node uses its own options.
 """
-DECODED_OFFER_BYTES_MAX: Final = 32 << 20
+DECODED_MANIFEST_BYTES_MAX: Final = 32 << 20
 _UINT64_RANGE: Final = range(1 << 64)
-_OFFER_DECODING_ERRORS: Final = (
+_MANIFEST_DECODING_ERRORS: Final = (
     *(ValueError, TypeError, KeyError, RecursionError),
     *(zlib.error, struct.error, DecodeError),
 )
@@ -46,7 +46,7 @@ class OfferedSegment:
     @property
     def name(self) -> str:
         """The name of this Raft log segment file on the node where the file was written."""
-        return segment_name(self.header.sequence, self.first_index)
+        return format_segment_file_name(self.header.sequence, self.first_index)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,7 +117,7 @@ class CopyManifest:
         version.
         """
         try:
-            fields = json.loads(zlib.decompressobj().decompress(data, DECODED_OFFER_BYTES_MAX))
+            fields = json.loads(zlib.decompressobj().decompress(data, DECODED_MANIFEST_BYTES_MAX))
             fields |= {
                 "start": LogStart.unpack(bytes.fromhex(fields["start"])),
                 "start_file": bytes.fromhex(fields["start_file"]),
@@ -127,14 +127,14 @@ class CopyManifest:
             offer = cls(**fields)
             headers = [each.header for each in offer.segments]
             for each in (offer, *offer.segments, *headers, *offer.index_files):
-                _check_fields(each)
+                _validate_scalar_field_types(each)
             for header in headers:
                 # Encode each segment header once as a test, so that an invalid header is refused
                 # now and not in the middle of installing the copy.
                 header.pack()
             if not all(ROCKSDB_FILE_PATTERN.fullmatch(each.name) for each in offer.index_files):
                 raise ValueError("one of the listed database files is not a RocksDB file")
-        except _OFFER_DECODING_ERRORS as error:
+        except _MANIFEST_DECODING_ERRORS as error:
             raise UnusableDonorError(
                 f"the donor node's list of files to copy cannot be read: {error}"
             ) from None
@@ -146,7 +146,7 @@ def _decode_offered_segment(header: dict[str, Any], stop: int, size: int) -> Off
     return OfferedSegment(header=SegmentHeader(**header), stop=stop, size=size)
 
 
-def _check_fields(record: object) -> None:
+def _validate_scalar_field_types(record: object) -> None:
     """Raise ValueError unless each scalar field of the dataclass `record`, built from another
     node's JSON, has its declared type, with integers in the unsigned 64-bit range.
 

@@ -40,7 +40,7 @@ def plan_segment_copy(
     """
     start, segments = log.describe_segments()
     first = offer.start.index + 1
-    matches = _has_entry(log, offer.applied, offer.applied_term)
+    matches = _has_entry_with_term(log, offer.applied, offer.applied_term)
     last = max(offer.applied, segments[-1][1] - 1) if matches else offer.applied
     if start.index >= first and max(last, start.index) > offer.applied:
         raise UnusableDonorError(
@@ -77,7 +77,7 @@ def plan_segment_copy(
     return SegmentCopyPlan(kept_local_segments=own, copied_segments=copied, last_index=last)
 
 
-def _has_entry(log: RaftLogReader, index: int, term: int) -> bool:
+def _has_entry_with_term(log: RaftLogReader, index: int, term: int) -> bool:
     try:
         return log.term(index) == term
     except (CompactedError, UnavailableError):

@@ -17,13 +17,13 @@ from typing import Final
 from kingbus.storage.copy.offer import CopyManifest, OfferedSegment
 from kingbus.storage.errors import StorageError
 from kingbus.storage.files import FileSystem, open_descriptor
-from kingbus.storage.layout import COPY_DIRECTORY, STATE_DIRECTORY
-from kingbus.storage.segment import read_footer, read_header
+from kingbus.storage.layout import COPY_STAGING_DIRECTORY, ROCKSDB_DIRECTORY
+from kingbus.storage.segment import read_segment_footer, read_segment_header
 
 PARTIAL_FILE_SUFFIX: Final = ".part"
 
 
-class StagedFiles:
+class StagingDirectoryPaths:
     """Builds the paths in the staging directory, where files copied from another node wait until
     they are installed.
     """
@@ -31,8 +31,8 @@ class StagedFiles:
     def __init__(self, files: FileSystem, data_dir: Path, offer: CopyManifest) -> None:
         self._files = files
         self._cluster_id = offer.cluster_id
-        self.path = data_dir / COPY_DIRECTORY
-        self.state = self.path / STATE_DIRECTORY
+        self.path = data_dir / COPY_STAGING_DIRECTORY
+        self.state = self.path / ROCKSDB_DIRECTORY
         self.offer = self.path / "offer"
         self.complete = self.path / "complete"
 
@@ -60,14 +60,17 @@ class StagedFiles:
         for path in self.path.glob("*.*.*.segment"):
             _, stop, name = path.name.split(".", 2)
             with suppress(StorageError, ValueError), open_descriptor(files, path) as fd:
-                header = read_header(files, fd, Path(name))
+                header = read_segment_header(files, fd, Path(name))
                 piece = OfferedSegment(header=header, stop=int(stop), size=files.size(fd))
-                if self.verified_segment_path(piece) == path and read_footer(files, fd) is not None:
+                if (
+                    self.verified_segment_path(piece) == path
+                    and read_segment_footer(files, fd) is not None
+                ):
                     found.append(piece)
         return sorted(found, key=lambda piece: (-piece.stop, piece.size))
 
 
-def read_offer_file(path: Path) -> CopyManifest | None:
+def read_copy_manifest_file(path: Path) -> CopyManifest | None:
     """Read a saved list of the files that another node offered for copying, or return None if the
     saved file is missing or incomplete. This call blocks.
     """

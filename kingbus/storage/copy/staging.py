@@ -13,24 +13,37 @@ from pathlib import Path
 from typing import Final
 
 from kingbus.inputs.units import format_size
-from kingbus.storage.at_rest import Keyring
+from kingbus.storage.at_rest import LogEncryptionKeyring
 from kingbus.storage.copy.errors import DamagedCopyError, UnusableDonorError, translate_os_errors
 from kingbus.storage.copy.offer import CopyManifest, OfferedDatabaseFile, OfferedSegment
 from kingbus.storage.copy.plan import SegmentCopyPlan, plan_segment_copy
-from kingbus.storage.copy.staged import PARTIAL_FILE_SUFFIX, StagedFiles, read_offer_file
-from kingbus.storage.database import directory_bytes
+from kingbus.storage.copy.staged import (
+    PARTIAL_FILE_SUFFIX,
+    StagingDirectoryPaths,
+    read_copy_manifest_file,
+)
+from kingbus.storage.database import measure_directory_bytes
 from kingbus.storage.directory import read_identity_file
 from kingbus.storage.errors import (
     CorruptRecordError,
     DamagedDatabaseError,
-    NewerFormatError,
+    NewerDataFormatError,
 )
-from kingbus.storage.files import LocalFileSystem, remove_tree, write_all, write_and_sync_new_file
-from kingbus.storage.layout import COPY_DIRECTORY, PENDING_OPERATIONS_FILE, STATE_DIRECTORY
-from kingbus.storage.log import LogStore
+from kingbus.storage.files import (
+    LocalFileSystem,
+    remove_tree,
+    write_all_buffers,
+    write_and_sync_new_file,
+)
+from kingbus.storage.layout import (
+    COPY_STAGING_DIRECTORY,
+    PENDING_FILE_OPERATIONS_FILE,
+    ROCKSDB_DIRECTORY,
+)
+from kingbus.storage.log import RaftLogStore
 from kingbus.storage.replay import SegmentScanner
-from kingbus.storage.segment import pack_footer, read_footer
-from kingbus.storage.snapshot_files import decode_start_file
+from kingbus.storage.segment import encode_segment_footer, read_segment_footer
+from kingbus.storage.snapshot_files import decode_log_start_snapshot
 from kingbus.storage.state_store import StateStore
 
 FSYNC_INTERVAL_BYTES: Final = 4 << 20
@@ -57,7 +70,12 @@ class Staging:
     """
 
     def __init__(
-        self, data_dir: Path, offer: CopyManifest, log: LogStore, *, keys: Keyring | None = None
+        self,
+        data_dir: Path,
+        offer: CopyManifest,
+        log: RaftLogStore,
+        *,
+        keys: LogEncryptionKeyring | None = None,
     ) -> None:
         """Plan which of the files in another node's `offer` must be fetched, reusing any files from
         an earlier, interrupted copy.
@@ -70,14 +88,14 @@ class Staging:
         self._offer = offer
         self._log = log
         self._files = log.files
-        self._staged = StagedFiles(log.files, data_dir, offer)
+        self._staged = StagingDirectoryPaths(log.files, data_dir, offer)
         self._missing: deque[OfferedSegment | OfferedDatabaseFile] = deque()
         self._fd: int | None = None
         self._offset = self._synced = 0
         self._is_resumed = self._is_complete = False
         self.done_bytes = 0
         with translate_os_errors("prepare the copy"):
-            verified, commit = self._reusable_segments(), log.initial_state()[0].commit
+            verified, commit = self._list_reusable_staged_segments(), log.initial_state()[0].commit
             plan = plan_segment_copy(offer, log, commit, verified, offer.segments)
             can_trim = self._can_free_space_for_copy()
             if self._estimate_peak_disk_bytes(plan) > log.reserve_bytes and not can_trim:
@@ -92,7 +110,7 @@ class Staging:
             self.total_bytes = offer.database_bytes + sum(
                 each.size for each in plan.copied_segments
             )
-            self._check_usable(plan, log.keys if keys is None else keys)
+            self._require_compatible_donor(plan, log.keys if keys is None else keys)
             self.needs_trim = can_trim and bool(self._describe_space_shortage(plan))
             """Whether this node must first delete its database and its oldest Raft log entries
             (`install.free_space_for_copy`), to make room for the copied files.
@@ -107,7 +125,7 @@ class Staging:
                     self._missing.append(newest)
                 log.reserve_temporary_space(self.total_bytes)
 
-    def _check_usable(self, plan: SegmentCopyPlan, keys: Keyring) -> None:
+    def _require_compatible_donor(self, plan: SegmentCopyPlan, keys: LogEncryptionKeyring) -> None:
         offer, identity = self._offer, read_identity_file(self._data_dir)
         if identity is None or identity.cluster_id != offer.cluster_id:
             raise UnusableDonorError(
@@ -128,7 +146,7 @@ class Staging:
                 "this node encrypts its Raft log, but the donor node has plain segments that are "
                 "not encrypted"
             )
-        places = (self._data_dir, self._log.directory, self._data_dir / STATE_DIRECTORY)
+        places = (self._data_dir, self._log.directory, self._data_dir / ROCKSDB_DIRECTORY)
         if len({each.stat().st_dev for each in places if each.exists()}) > 1:
             raise UnusableDonorError(
                 f"the data directory {self._data_dir} is spread over several file systems, so "
@@ -136,7 +154,7 @@ class Staging:
             )
 
     def _can_free_space_for_copy(self) -> bool:
-        offer, log, kept = self._offer, self._log, decode_start_file(self._offer.start_file)
+        offer, log, kept = self._offer, self._log, decode_log_start_snapshot(self._offer.start_file)
         could_fit = offer.total_bytes + log.segment_bytes <= log.reserve_bytes
         return (
             could_fit and kept is not None and log.first_index() <= kept.index == offer.start.index
@@ -147,7 +165,7 @@ class Staging:
         files copied from another node take together, before or after the copy is installed.
         """
         own = sum(self._log.segment_sizes()[1][:-1])
-        own += directory_bytes(self._data_dir / STATE_DIRECTORY)
+        own += measure_directory_bytes(self._data_dir / ROCKSDB_DIRECTORY)
         own = max(own, sum(each.size for each in plan.kept_local_segments))
         copied = self._offer.database_bytes + sum(each.size for each in plan.copied_segments)
         return own + self._log.segment_bytes + copied
@@ -160,19 +178,24 @@ class Staging:
                 f"reserve is {format_size(reserve)} (reserve-data-size)"
             )
         free = self._files.free_bytes(self._data_dir)
-        free += directory_bytes(self._staged.path) + directory_bytes(self._staged.state)
+        free += measure_directory_bytes(self._staged.path) + measure_directory_bytes(
+            self._staged.state
+        )
         if self.total_bytes > free:
             return f"the copy has {format_size(self.total_bytes)}, and {format_size(free)} is free"
         return ""
 
-    def _reusable_segments(self) -> list[OfferedSegment]:
+    def _list_reusable_staged_segments(self) -> list[OfferedSegment]:
         """Return the Raft log segment files that an earlier, interrupted copy has fetched and
         verified, and that this copy can reuse.
 
         A repair may have blanked the entries that the earlier sending node had already purged. So a
         segment that contains such entries is left out if the current copy needs them.
         """
-        pieces, before = self._staged.list_verified_segments(), read_offer_file(self._staged.offer)
+        pieces, before = (
+            self._staged.list_verified_segments(),
+            read_copy_manifest_file(self._staged.offer),
+        )
         if before is not None and before.start.index > self._offer.start.index:
             return [each for each in pieces if each.first_index > before.start.index]
         return pieces
@@ -198,7 +221,7 @@ class Staging:
 
     def _reuse_staged_database(self) -> None:
         files, staged, wanted = self._files, self._staged, self._offer.index_files
-        before = read_offer_file(staged.offer)
+        before = read_copy_manifest_file(staged.offer)
         self._remove_staged_database_files(
             keep=set(before.index_files if before else ()) & set(wanted)
         )
@@ -246,7 +269,9 @@ class Staging:
         """
         following = islice(self._missing, 1, 1 + files_max)
         with translate_os_errors("store the copy"):
-            untouched = takewhile(lambda file: not self._get_partial_path(file).exists(), following)
+            untouched = takewhile(
+                lambda file: not self._get_partial_file_path(file).exists(), following
+            )
             return [FileRangeToFetch(file.name, 0, file.size) for file in untouched]
 
     def write(self, name: str, offset: int, data: bytes) -> None:
@@ -263,34 +288,34 @@ class Staging:
                 offset=offset,
             )
         with translate_os_errors("store the copy"):
-            self._offset = write_all(self._files, self._fd, [data], offset)
+            self._offset = write_all_buffers(self._files, self._fd, [data], offset)
             self.done_bytes += len(data)
             if self._offset - self._synced >= FSYNC_INTERVAL_BYTES:
-                self._sync(file, self._fd)
+                self._fsync_or_delete_partial_file(file, self._fd)
 
     def close(self) -> None:
         """Stop copying from the other node, but keep the received files so that a later copy can
         resume. Calling this method again is harmless.
         """
-        self._close_file()
+        self._close_partial_file()
         self._log.reserve_temporary_space(0)
 
-    def _close_file(self) -> None:
+    def _close_partial_file(self) -> None:
         fd, self._fd = self._fd, None
         if fd is not None:
             self._files.close(fd)
 
-    def _get_partial_path(self, file: OfferedSegment | OfferedDatabaseFile) -> Path:
+    def _get_partial_file_path(self, file: OfferedSegment | OfferedDatabaseFile) -> Path:
         if isinstance(file, OfferedSegment):
             return self._staged.partial_segment_path(file)
         return self._staged.state / f"{file.name}{PARTIAL_FILE_SUFFIX}"
 
     def _open_partial_file(self, file: OfferedSegment | OfferedDatabaseFile) -> int:
-        files, path = self._files, self._get_partial_path(file)
+        files, path = self._files, self._get_partial_file_path(file)
         fd = self._fd = files.open(path, create=not path.exists(), write=True)
         # If an earlier copy attempt appended an index (footer) to this segment file, resume before
         # that footer, because the sending node may have added entries there since.
-        footer = read_footer(files, fd)
+        footer = read_segment_footer(files, fd)
         self._offset = self._synced = min(footer[1] if footer else files.size(fd), file.size)
         self._is_resumed = self._offset > 0
         if self._is_resumed:
@@ -298,14 +323,16 @@ class Staging:
         self.done_bytes += self._offset
         return fd
 
-    def _sync(self, file: OfferedSegment | OfferedDatabaseFile, fd: int) -> None:
+    def _fsync_or_delete_partial_file(
+        self, file: OfferedSegment | OfferedDatabaseFile, fd: int
+    ) -> None:
         try:
             self._files.fsync(fd)
         except OSError:
             # Delete the partly copied file. After a failed fsync, Linux keeps the data readable in
             # the page cache but never writes it, so a resumed copy would trust bytes that are not
             # on disk.
-            self._files.unlink(self._get_partial_path(file))
+            self._files.unlink(self._get_partial_file_path(file))
             raise
         self._synced = self._offset
 
@@ -314,29 +341,29 @@ class Staging:
         if isinstance(file, OfferedSegment):
             target = self._staged.verified_segment_path(file)
             try:
-                self._close_segment(file, fd)
+                self._verify_segment_and_add_footer(file, fd)
             except DamagedCopyError:
-                self._close_file()
-                self._files.unlink(self._get_partial_path(file))
+                self._close_partial_file()
+                self._files.unlink(self._get_partial_file_path(file))
                 self.done_bytes -= file.size
                 # This file was resumed from an earlier attempt, so a crash on this node may have
                 # damaged it. Fetch the file again instead of blaming the sending node.
                 if self._is_resumed:
                     return
                 raise
-        self._sync(file, fd)
-        self._close_file()
-        self._files.rename(self._get_partial_path(file), target)
+        self._fsync_or_delete_partial_file(file, fd)
+        self._close_partial_file()
+        self._files.rename(self._get_partial_file_path(file), target)
         self._files.sync_directory(target.parent)
         self._missing.popleft()
 
-    def _close_segment(self, piece: OfferedSegment, fd: int) -> None:
+    def _verify_segment_and_add_footer(self, piece: OfferedSegment, fd: int) -> None:
         """Verify every record of a Raft log segment file that was copied from another node, and
         append the index of entry offsets so that the file need not be scanned again. Raises
         DamagedCopyError if the file is damaged or incomplete.
         """
         files, last = self._files, piece.stop - 1
-        replay = SegmentScanner(files, fd, self._get_partial_path(piece), piece.header).run()
+        replay = SegmentScanner(files, fd, self._get_partial_file_path(piece), piece.header).run()
         index = replay.index
         # Check that the received segment file has both its last entry and its full length. The last
         # entry alone is no proof, because a repaired segment is padded with records that have the
@@ -349,9 +376,9 @@ class Staging:
                 offset=replay.end,
                 index=min(index.last_index + 1, last),
             )
-        write_all(files, fd, [piece.header.pack()[0]], 0)
-        footer = pack_footer(index, replay.end, replay.previous)
-        files.truncate(fd, write_all(files, fd, [footer], replay.end))
+        write_all_buffers(files, fd, [piece.header.pack()[0]], 0)
+        footer = encode_segment_footer(index, replay.end, replay.previous)
+        files.truncate(fd, write_all_buffers(files, fd, [footer], replay.end))
 
     def _find_records_end_offset(self, piece: OfferedSegment, fd: int) -> int:
         """Return the file offset at which the records of a copied Raft log segment should end,
@@ -361,7 +388,7 @@ class Staging:
         for after in () if piece.header.packed else self._offer.segments:
             if after.header.previous_sequence == piece.header.sequence:
                 return after.header.previous_end
-        footer = read_footer(self._files, fd)
+        footer = read_segment_footer(self._files, fd)
         return footer[1] if footer else 0
 
     def _verify_staged_database(self) -> None:
@@ -369,7 +396,7 @@ class Staging:
         try:
             database = StateStore.open_for_reading(state)
             try:
-                database.verify()
+                database.verify_all_checksums()
                 if (applied := database.applied()) != self._offer.applied:
                     raise DamagedDatabaseError(
                         state,
@@ -379,10 +406,10 @@ class Staging:
             finally:
                 database.close()
             keep = set(self._offer.index_files)
-        except NewerFormatError as error:
+        except NewerDataFormatError as error:
             raise UnusableDonorError(str(error)) from error
         except (DamagedDatabaseError, CorruptRecordError) as error:
-            raise DamagedCopyError(STATE_DIRECTORY, str(error)) from error
+            raise DamagedCopyError(ROCKSDB_DIRECTORY, str(error)) from error
         finally:
             self._remove_staged_database_files(
                 keep=keep
@@ -395,6 +422,6 @@ def remove_staged_copy(data_dir: Path) -> None:
     """Delete the directory in which files copied from another node are collected, unless the
     installation of those files has begun. This call blocks.
     """
-    if not (data_dir / PENDING_OPERATIONS_FILE).exists():
+    if not (data_dir / PENDING_FILE_OPERATIONS_FILE).exists():
         with translate_os_errors("remove the copy"):
-            remove_tree(LocalFileSystem(), data_dir / COPY_DIRECTORY)
+            remove_tree(LocalFileSystem(), data_dir / COPY_STAGING_DIRECTORY)

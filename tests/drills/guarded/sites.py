@@ -70,7 +70,7 @@ class Site:
         promotion_rights.REQUIRED_PROMOTION_PRIVILEGES
         + promotion_rights.OPTIONAL_PROMOTION_PRIVILEGES
         + rejoin_rights.REQUIRED_PRIVILEGES
-        + rejoin_rights.OPTIONAL_PRIVILEGES
+        + rejoin_rights.OPTIONAL_REJOIN_PRIVILEGES
     )
 
     def __init__(self, flavor: str, directory: Path, layout: Layout = TIDY) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from tests.support import backups, workload
 from tests.support.installations import Installation
 from tests.support.problem_drills import Operator, Seen, drills
@@ -131,7 +131,7 @@ def test_an_unencrypted_archive_can_be_switched_to_encryption(
     world: World, modern: Installation
 ) -> None:
     (archive := world.directory / "archive").mkdir()
-    ClusterSecret.generate().store(cluster_key := world.directory / "cluster.key")
+    ClusterKeyring.generate_random_key().store(cluster_key := world.directory / "cluster.key")
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
     clear = {"to": str(archive), "open-every": "1s"}
@@ -160,7 +160,7 @@ def test_an_unencrypted_archive_can_be_switched_to_encryption(
 
     wait_archived(cluster, write_file())
     operator.was_told(operator.sees("archive-clear"), "set archive.encrypt.key-file on every")
-    (key := ClusterSecret.generate()).store(key_file := world.directory / "archive.key")
+    (key := ClusterKeyring.generate_random_key()).store(key_file := world.directory / "archive.key")
     restart(encrypted := {**clear, "encrypt": {"key-file": str(key_file)}})
     operator.is_ok()
     wait_archived(cluster, write_file())
@@ -169,11 +169,13 @@ def test_an_unencrypted_archive_can_be_switched_to_encryption(
     before = set(archive.rglob("*"))
     write_file()
     assert "archive.encrypt.key-file is not set" in operator.sees("archive-key").text
-    ClusterSecret.generate().store(key_file)
+    ClusterKeyring.generate_random_key().store(key_file)
     restart(encrypted)
     operator.was_told(operator.sees("archive-key"), "copy the file in archive.encrypt.key-file")
     assert set(archive.rglob("*")) == before
-    key.with_successor(ClusterSecret.generate()).store(key_file)  # rotated meanwhile
+    key.with_new_encryption_key(ClusterKeyring.generate_random_key()).store(
+        key_file
+    )  # rotated meanwhile
     operator.is_ok(seconds=150)
 
     wait_archived(cluster, write_file())

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from kingbus.daemon.measures import LATENCY_WRITES_MIN
+from kingbus.daemon.measures import WRITES_FOR_LATENCY_QUANTILE_MIN
 from tests.support import workload
 from tests.support.cluster import KingbusCluster
 from tests.support.installations import Installation
@@ -78,7 +78,7 @@ def test_clock_skew_a_low_open_files_limit_and_a_slow_disk_are_reported(world: W
     operator.is_ok()
 
     with slow_disk(node.pid, seconds=0.6):
-        for _ in range(LATENCY_WRITES_MIN + 1):
+        for _ in range(WRITES_FOR_LATENCY_QUANTILE_MIN + 1):
             assert node.command("token", "create").returncode == 0
         seen = operator.sees("disk-slow")
     operator.was_told(seen, "give data-dir its own disk")

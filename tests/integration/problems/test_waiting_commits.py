@@ -8,7 +8,7 @@ import pymysql
 import pytest
 
 from kingbus.cli.common.any_member import ClusterConnection
-from kingbus.procedures.semi_sync_off import switch_off
+from kingbus.procedures.semi_sync_off import disable_semi_sync_replication
 from kingbus.security.secrets import Secret
 from kingbus.servers.server import OperatorAccount
 from tests.support.problem_drills import Operator, drills
@@ -143,7 +143,7 @@ def test_semi_sync_can_be_disabled_while_the_raft_leader_steps_down(world: World
     with contextlib.ExitStack() as stack:
         member = ClusterConnection(stack, leader.admin_url, None)
         account = OperatorAccount(ADMIN_USER, Secret(ADMIN_PASSWORD))
-        notes = switch_off(member, "", account, "", lose_majority)
+        notes = disable_semi_sync_replication(member, "", account, "", lose_majority)
     assert "until you have repeated this command" in notes[-1]
     assert spelling.of_source(source, "status") == "OFF"
 

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from kingbus.daemon.copy.donating import DonorService
+from kingbus.daemon.copy.donating import DataFileDonorService
 from kingbus.daemon.copy.recipient import Recipient
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.raft.types import Entry
 from kingbus.state.command import MIN_VERSION_FOR_SEGMENT_COPY, head_bytes
-from kingbus.storage.log import LogStore
-from kingbus.storage.packing import Packing
+from kingbus.storage.log import RaftLogStore
+from kingbus.storage.packing import SegmentCompactor
 from kingbus.storage.state_store import StateStore
 from tests.simulation.nodes.disks import VirtualRunner
 
@@ -43,7 +43,7 @@ class Copies:
             "store": member.store,
             "runner": self._runner,
         }
-        donating = DonorService(
+        donating = DataFileDonorService(
             member.disk.path,
             **parts,
             database=database,
@@ -58,7 +58,7 @@ class Copies:
         )
 
         async def close_when_staged() -> None:
-            await self._reopening.watch_lag(recipient)
+            await self._reopening.restart_after_peer_file_download(recipient)
             member.cut_off()
             nursery.cancel_scope.cancel()
 
@@ -72,7 +72,7 @@ class Copies:
 
     def _slow_down_replay(self) -> None:
         """Applying takes no simulated time, so it would be over before any donor has answered."""
-        member, wait = self._member, self._member.node.gate.wait_to_apply
+        member, wait = self._member, self._member.node.gate.wait_until_file_copy_ends
 
         async def wait_longer() -> None:
             if member.applied == began_at:
@@ -80,7 +80,7 @@ class Copies:
             await wait()
 
         began_at = member.applied
-        member.node.gate.wait_to_apply = wait_longer
+        member.node.gate.wait_until_file_copy_ends = wait_longer
 
     async def _interrupt(self, recipient: Recipient) -> None:
         """Faults at random times would miss most copies, which are short."""
@@ -88,20 +88,20 @@ class Copies:
         rng = world.rng("interruptions")
         while world.options.interrupts:
             await trio.sleep(rng.expovariate(2))
-            progress = recipient.progress()
+            progress = recipient.download_progress()
             if progress is not None and not world.is_calm:
                 victim = rng.choice((member, world.members.get(progress.donor, member)))
                 world.note("ends copying" if victim is member else "ends giving", victim.name)
                 world.nursery.start_soon(victim.kill)
 
     async def _pack(self) -> None:
-        packing = Packing(self._member.store, head_bytes, block_bytes=BLOCK_BYTES)
+        packing = SegmentCompactor(self._member.store, head_bytes, block_bytes=BLOCK_BYTES)
         try:
             while True:
                 await trio.sleep(0.2)
                 packing.step(self._member.applied)
         finally:
-            packing.discard()
+            packing.abort_current_compaction()
 
     def replace_data_files(self) -> None:
         """Install what is staged, and compare the log with what the member had made durable."""
@@ -112,7 +112,7 @@ class Copies:
         with closing(disk.read_log()) as log:
             self._check(log)
 
-    def _check(self, log: LogStore) -> None:
+    def _check(self, log: RaftLogStore) -> None:
         member, checks = self._member, self._member.world.checks
         durable, first, last = member.disk.durable, log.first_index(), log.last_index()
         before, state = durable.hard_state, log.initial_state()[0]

@@ -20,26 +20,26 @@ from typing import Any
 import trio
 
 from kingbus.raft.types import Entry, HardState
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from kingbus.storage.at_rest import (
     PLAIN_LOG_ENCODING,
-    Keyring,
     LogEncodingSettings,
     LogEncryptionKey,
+    LogEncryptionKeyring,
 )
 from kingbus.storage.crash_scan import discard_torn, has_incomplete_first_write, log_has_raft_state
 from kingbus.storage.database import Database
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.layout import LOG_DIRECTORY, STATE_DIRECTORY
-from kingbus.storage.log import LogStore, LogWrite
+from kingbus.storage.layout import RAFT_LOG_DIRECTORY, ROCKSDB_DIRECTORY
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.storage.state_store import StateStore
 from tests.simulation.storage import CheckedLog
 from tests.support.storage.simulated_disk import PowerLostError, SimulatedDisk
 
 SEGMENT_BYTES = 16 << 10
 RESERVE_BYTES = 1 << 30
-KEY = LogEncryptionKey.of(ClusterSecret.from_key_bytes(bytes(range(32))))
+KEY = LogEncryptionKey.of(ClusterKeyring.from_key_bytes(bytes(range(32))))
 FORMS = (
     LogEncodingSettings(level=1, key=KEY),
     LogEncodingSettings(level=1),
@@ -128,11 +128,11 @@ class Durable(CheckedLog):
 
     def __init__(self) -> None:
         super().__init__()
-        self.under_way: LogWrite | None = None
+        self.under_way: RaftLogWriteRequest | None = None
         self.cutting = 0
         """The first entry to keep, while the log is being cut."""
 
-    def take(self, write: LogWrite) -> None:
+    def take(self, write: RaftLogWriteRequest) -> None:
         state = write.hard_state or self._hard_state
         if write.snapshot is not None:
             self.apply_snapshot(write.snapshot)
@@ -144,7 +144,7 @@ class Durable(CheckedLog):
         if index > self.first_index():
             self.compact(index - 1)
 
-    def resume(self, store: LogStore) -> None:
+    def resume(self, store: RaftLogStore) -> None:
         """A process begins with what the disk has: not less than was durable."""
         write, self.under_way = self.under_way, None
         cutting, self.cutting = self.cutting, 0
@@ -172,23 +172,23 @@ class Durable(CheckedLog):
         self._entries = [Entry(index=first - 1, term=term), *entries]
 
 
-class WatchedLog(LogStore):
+class WatchedLog(RaftLogStore):
     """The real log; tells what it has made durable, and not unless it was synced."""
 
     errors: dict[str, int]
     """What its files are about to refuse."""
     durable: Durable
-    wrote: Callable[[LogWrite], None]
+    wrote: Callable[[RaftLogWriteRequest], None]
     was_cut: Callable[[int], None]
 
-    def write(self, write: LogWrite) -> None:
+    def write(self, write: RaftLogWriteRequest) -> None:
         self._watch(write, partial(super().write, write))
 
     def write_single_entry(self, entry: Entry, hard_state: HardState) -> None:
-        write = LogWrite(entries=[entry], hard_state=hard_state)
+        write = RaftLogWriteRequest(entries=[entry], hard_state=hard_state)
         self._watch(write, partial(super().write_single_entry, entry, hard_state))
 
-    def _watch(self, write: LogWrite, perform: Callable[[], None]) -> None:
+    def _watch(self, write: RaftLogWriteRequest, perform: Callable[[], None]) -> None:
         self.durable.under_way = write
         was_to_fail = "fdatasync" in self.errors
         perform()
@@ -273,7 +273,7 @@ class Disk(ABC):
 
     def open_database(self) -> StateStore:
         assert self._opened.directory is not None
-        self._opened.database = self._database(self._opened.directory.state_path)
+        self._opened.database = self._database(self._opened.directory.rocksdb_path)
         return self._opened.database
 
     def open_log(self, *, cluster_id: int, member_id: int) -> WatchedLog:
@@ -288,18 +288,20 @@ class Disk(ABC):
             member_id=member_id,
             files=self._files,
             at_rest=form,
-            keys=Keyring([KEY]),
+            keys=LogEncryptionKeyring([KEY]),
         )
         store.errors = self._files.errors
         store.durable, store.wrote, store.was_cut = self.durable, lambda _: None, lambda _: None
         self.durable.resume(store)
         return store
 
-    def read_log(self) -> LogStore:
-        return LogStore.open_for_reading(self.path / LOG_DIRECTORY, keys=Keyring([KEY]))
+    def read_log(self) -> RaftLogStore:
+        return RaftLogStore.open_for_reading(
+            self.path / RAFT_LOG_DIRECTORY, keys=LogEncryptionKeyring([KEY])
+        )
 
     def lose_index(self) -> None:
-        shutil.rmtree(self.path / STATE_DIRECTORY)
+        shutil.rmtree(self.path / ROCKSDB_DIRECTORY)
 
     def discard_torn(self) -> None:
         """As a start does that begins anew."""
@@ -458,7 +460,7 @@ class VolatileDatabase(Database):
     def get(self, key: bytes) -> bytes | None:
         return self._image.pairs.get(key)
 
-    def scan(self, start: bytes, stop: bytes, *, limit: int) -> list[tuple[bytes, bytes]]:
+    def scan_key_range(self, start: bytes, stop: bytes, *, limit: int) -> list[tuple[bytes, bytes]]:
         keys, pairs = self._image.keys, self._image.pairs
         low, high = bisect_left(keys, start), bisect_left(keys, stop)
         return [(key, pairs[key]) for key in keys[low : min(high, low + limit)]]

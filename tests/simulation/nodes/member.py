@@ -15,25 +15,25 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from kingbus.membership.cluster import Cluster
-from kingbus.node.bootstrap import BootstrapConfig, mark_removed, prepare_node_start
+from kingbus.node.bootstrap import BootstrapConfig, prepare_node_start, write_member_removed_marker
 from kingbus.node.core import to_raft_conf_state
-from kingbus.node.discovery import ask_cluster, register_discovery_calls
+from kingbus.node.discovery import fetch_cluster_info, register_discovery_rpc_handlers
 from kingbus.node.errors import BootstrapError, MemberRemovedError
-from kingbus.node.machine import AppliedBatch, FastPathComponents
+from kingbus.node.machine import CommittedEntryBatch, FastPathComponents
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.raft.raw_node import RawNode
 from kingbus.raft.ready import Role
 from kingbus.raft.types import ConfState, Entry, EntryType, Message
-from kingbus.relay.noting import SpanSummaryBuilder
+from kingbus.relay.noting import EntryGroupSummaryBuilder
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import FatalStorageError
 from kingbus.storage.snapshot_files import (
-    finish_interrupted_snapshot,
-    rebuild_database,
-    write_start_file,
+    resume_snapshot_install,
+    seed_empty_database_from_snapshot,
+    write_log_start_snapshot_file,
 )
 from kingbus.storage.state_store import StateStore
 from kingbus.transport.transport import Transport
@@ -97,7 +97,7 @@ class WatchedMachine:
         ):
             return False
         self._check_before([entry])
-        self._check_after(AppliedBatch(entries=[entry]))
+        self._check_after(CommittedEntryBatch(entries=[entry]))
         return True
 
     def deliver_fast_path_batches(self) -> None:
@@ -109,7 +109,7 @@ class WatchedMachine:
     def has_readers(self) -> bool:
         return self._member.relay.has_readers()
 
-    def apply(self, batch: AppliedBatch) -> None:
+    def apply(self, batch: CommittedEntryBatch) -> None:
         self._check_before(batch.entries)
         self._member.relay.apply(batch)
         self._check_after(batch)
@@ -121,7 +121,7 @@ class WatchedMachine:
             for entry in entries:
                 member.world.checks.note_applied(member, entry)
 
-    def _check_after(self, batch: AppliedBatch) -> None:
+    def _check_after(self, batch: CommittedEntryBatch) -> None:
         member = self._member
         checks = member.world.checks
         with member.world.watching():
@@ -142,7 +142,7 @@ class _Rows:
 
     @property
     def rows(self) -> dict[int, Any]:
-        return dict(self._database.batch_rows(0, 0, 1 << 30))
+        return dict(self._database.read_batch_metadata_rows(0, 0, 1 << 30))
 
 
 class Member:
@@ -320,14 +320,14 @@ class Member:
             await runner(self._finish_install, directory, database)
         if world.options.copy_entries and directory.has_log:
             with closing(disk.read_log()) as log:
-                rebuild_database(directory, database, log)
+                seed_empty_database_from_snapshot(directory, database, log)
         config = BootstrapConfig(
             name=self.name,
             peer_url=self.url,
             initial_cluster=self.initial,
             is_new=self.is_new,
         )
-        ask = partial(ask_cluster, dial=dial)
+        ask = partial(fetch_cluster_info, dial=dial)
         prepared = await prepare_node_start(
             config, directory, members=database.members(), runner=runner, ask=ask
         )
@@ -343,10 +343,14 @@ class Member:
         )
         self.id = identity.member_id
         self.relay, self.database = relay, _Rows(database)
-        self._noter = SpanSummaryBuilder(
+        self._noter = EntryGroupSummaryBuilder(
             relay.channels, database=database, log=store, may_write=lambda: True
         )
-        kept = {"keep": partial(write_start_file, directory)} if world.options.copy_entries else {}
+        kept = (
+            {"keep": partial(write_log_start_snapshot_file, directory)}
+            if world.options.copy_entries
+            else {}
+        )
         self.snapshots = RelaySnapshots(relays=relay, database=database, runner=runner, **kept)
         store.wrote = self._note_written
         store.was_cut = partial(world.note, "cut", self.name)
@@ -373,7 +377,7 @@ class Member:
             steady=FastPathComponents(WatchedMachine(self), runner),
         )
         self.transport.attach(self.node)
-        register_discovery_calls(self.transport, self.node)
+        register_discovery_rpc_handlers(self.transport, self.node)
         self._watch_core()
         world.note("up", self.name, f"{prepared.path} {self.id:x} applied {relay.applied_index}")
         await self._serve(directory, database)
@@ -383,7 +387,7 @@ class Member:
         assert identity is not None
         store = self.disk.open_log(cluster_id=identity.cluster_id, member_id=identity.member_id)
         try:
-            finish_interrupted_snapshot(directory, database, store)
+            resume_snapshot_install(directory, database, store)
         finally:
             store.abandon()
 
@@ -413,7 +417,9 @@ class Member:
             removed = await self.node.run()
             self.is_removed = True
             self.world.note("removed", self.name, f"told by {removed.told_by:x}")
-            await self._runner(partial(mark_removed, directory, told_by=removed.told_by))
+            await self._runner(
+                partial(write_member_removed_marker, directory, told_by=removed.told_by)
+            )
             nursery.cancel_scope.cancel()
 
     async def _note_spans(self) -> None:

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 import trio
 
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import Heartbeat, Rotate
+from kingbus.binlog.events import HeartbeatEvent, RotateEvent
 from kingbus.binlog.header import FIRST_EVENT_POSITION, EventHeader
 from kingbus.mysql import errors
-from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.dump import run_binlog_dump
 from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
 from tests.simulation.nodes.member import Identity
 from tests.simulation.replica import CRC_BYTES, Place
@@ -108,7 +108,7 @@ class Reader:
         stream = Stream(self, member, self._rng)
         reading = {self.place.file_name}
         try:
-            await run_dump(
+            await run_binlog_dump(
                 member.relay.default,
                 self._request(),
                 sink=stream,
@@ -182,14 +182,14 @@ class Stream:
         assert header.size == len(event)
         if header.type == EventType.ROTATE and header.is_artificial:
             assert not self._in_transaction, "a file ends inside a transaction"
-            rotate = Rotate.decode(event, crc_bytes=CRC_BYTES)
+            rotate = RotateEvent.decode(event, crc_bytes=CRC_BYTES)
             self.file, self._position = rotate.file_name, rotate.position
         elif header.type == EventType.FORMAT_DESCRIPTION:
             assert not self._in_transaction, "a file begins inside a transaction"
             self._created = header.timestamp
         elif header.type in HEARTBEATS:
             assert not self._in_transaction, "a heartbeat inside a transaction"
-            beat = Heartbeat.decode(event, crc_bytes=CRC_BYTES)
+            beat = HeartbeatEvent.decode(event, crc_bytes=CRC_BYTES)
             assert beat.file_name == self.file, (beat.file_name, self.file)
         else:
             self._take_stored(header, event)
@@ -205,7 +205,7 @@ class Stream:
             last = source.events[-1]
             assert last.event[4] == EventType.ROTATE
             assert last.start == header.log_pos - header.size, f"a ROTATE at {header.log_pos}"
-            self.file = Rotate.decode(event, crc_bytes=CRC_BYTES).file_name
+            self.file = RotateEvent.decode(event, crc_bytes=CRC_BYTES).file_name
             return
         known = history.event_ending(source, header.log_pos)
         assert known.event == event, f"{self.file} at {known.start}: not the source's bytes"

@@ -12,13 +12,13 @@ import trio
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.resume import ResumePoint
-from kingbus.mysql.commands import BinlogDump, BinlogDumpGtid, decode_command
+from kingbus.mysql.commands import BinlogDumpCommand, BinlogDumpGtidCommand, decode_command
 from kingbus.mysql.constants import Capability
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
-from kingbus.servers.connection import DUMP_SILENCE_SECONDS_MAX, HEARTBEAT_SECONDS
+from kingbus.servers.connection import DUMP_SILENCE_SECONDS_MAX, SOURCE_HEARTBEAT_PERIOD_SECONDS
 from kingbus.servers.errors import SourceUnreachableError
-from kingbus.servers.server_info import SourceInfo, SourcePoll, SourceSettings
+from kingbus.servers.server_info import SourceInfo, SourcePollResult, SourceSettings
 from tests.simulation.source import Connection
 
 if TYPE_CHECKING:
@@ -87,9 +87,9 @@ class SourceLink:
         await self.wait()
         return "unseen"
 
-    async def pulse(self) -> SourcePoll:
+    async def pulse(self) -> SourcePollResult:
         await self.wait()
-        return SourcePoll(read_only=False)
+        return SourcePollResult(read_only=False)
 
     async def newest_binlog_end(self) -> tuple[str, int]:
         raise AssertionError("it has GTIDs")
@@ -167,7 +167,7 @@ class SourceLink:
                 connection._advance()
                 if connection._pending:
                     return
-                with trio.move_on_after(HEARTBEAT_SECONDS) as silence:
+                with trio.move_on_after(SOURCE_HEARTBEAT_PERIOD_SECONDS) as silence:
                     await world.wait_source()
                 file = connection.file
                 if silence.cancelled_caught and file is not None and world.source_is_up:
@@ -189,9 +189,9 @@ def _point(command: int, body: bytes) -> Any:
     """What the dump command asks for, as the source takes it."""
     payload = bytes((command,)) + body
     found = decode_command(payload, capabilities=Capability(0), charset=45)
-    assert isinstance(found, BinlogDump | BinlogDumpGtid), found
-    by_position = isinstance(found, BinlogDump)
-    executed = GtidSet() if isinstance(found, BinlogDump) else GtidSet.decode(found.gtid_set)
+    assert isinstance(found, BinlogDumpCommand | BinlogDumpGtidCommand), found
+    by_position = isinstance(found, BinlogDumpCommand)
+    executed = GtidSet() if isinstance(found, BinlogDumpCommand) else GtidSet.decode(found.gtid_set)
     return ResumePoint(
         channel=0,
         epoch=0,

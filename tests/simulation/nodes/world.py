@@ -21,7 +21,7 @@ from kingbus.node.core import to_raft_conf_state
 from kingbus.pb.command_pb2 import Command, MemberAttributes, Purge, SourceConfig
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.raft.types import ConfState, Entry, Message
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.simulation.checks import Checks
 from tests.simulation.nodes.disks import RealDisk, VolatileDisk
 from tests.simulation.nodes.member import Member, first_of
@@ -271,7 +271,7 @@ class World:
 
     def _propose(self, leader: Member, command: Command) -> None:
         async def propose() -> None:
-            proposal = await leader.node.propose(encode(command))
+            proposal = await leader.node.propose(encode_command(command))
             await proposal.applied()
 
         self._ask(leader, f"a proposal of {command.WhichOneof('kind')}", propose)
@@ -458,7 +458,7 @@ class World:
             index = await member.node.read_index()
             with self.watching():
                 assert index >= floor, f"a read gives {index}, {floor} was committed before it"
-            await member.node.wait_applied(index)
+            await member.node.wait_until_index_applied(index)
 
         self._ask(member, "a read", read)
 
@@ -669,7 +669,7 @@ class _Marker:
             command = Command(member_attributes=MemberAttributes(member_id=99, version="well"))
 
             async def propose() -> None:
-                proposal = await leader.node.propose(encode(command))
+                proposal = await leader.node.propose(encode_command(command))
                 await proposal.applied()
                 self._done = True
 

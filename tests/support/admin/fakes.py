@@ -16,36 +16,36 @@ from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.failover.reach import PROBE_RPC_METHOD as REACH_METHOD
 from kingbus.admin.keys.announcements import KeyAndCertificateAnnouncer
 from kingbus.admin.keys.rotation import KeyRotationOperations
-from kingbus.admin.service.operations import NodeServices, Operations
+from kingbus.admin.service.operations import AdminOperationRegistry, NodeServices
 from kingbus.admin.status.cluster_status import STATUS_RPC_METHOD as STATUS_METHOD
 from kingbus.admin.status.history import HISTORY_RPC_METHOD as HISTORY_METHOD
-from kingbus.admin.status.node_health import NodeHealth
-from kingbus.archive.errors import ArchiveKeyError
+from kingbus.admin.status.node_health import NodeHealthCallbacks
+from kingbus.archive.errors import ArchiveEncryptionKeyError
 from kingbus.binlog.gtid import GtidSet
 from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.membership.member import Member, derive_member_id
 from kingbus.metrics import ReceiverMetrics
 from kingbus.mysql.errors import MySQLError
-from kingbus.node.errors import DialBackError, NotLeaderError
+from kingbus.node.errors import JoiningNodeUnreachableError, NotLeaderError
 from kingbus.node.lag import MemberLag
-from kingbus.node.status import CatchUpProgress, NodeStatus, PeerStatus
+from kingbus.node.status import NodeStatus, PeerStatus, SnapshotCatchUpProgress
 from kingbus.pb.command_pb2 import ServerConfig, SourceConfig, User
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.problems import Problem
-from kingbus.relay.file_content import PastEndError
+from kingbus.problems import HealthProblem
+from kingbus.relay.file_content import OffsetPastFileEndError
 from kingbus.replicas.connections import ReplicaStatus
-from kingbus.retention.purger import SeenReplica, UnknownFileError
+from kingbus.retention.purger import ReplicaPurgeForecast, UnknownBinlogFileError
 from kingbus.security.authority import AuthorityLineage, TrustedAuthorities
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.servers.server_info import SourceInfo
 from kingbus.source.choice.candidates import SourceCandidateChecker
 from kingbus.source.choice.decision import SourceDecisionContext
 from kingbus.source.choice.fitness import PromotionAssessment
 from kingbus.source.choice.inquiry import SourceExaminer, SourceLoginParameters
-from kingbus.source.choice.records import SourceRecords
-from kingbus.source.monitor.monitor import SessionState
-from kingbus.source.spare import SpareConnections
+from kingbus.source.choice.records import SourceSelectionStore
+from kingbus.source.monitor.monitor import ReplicationConnectionState
+from kingbus.source.spare import SpareSourceConnectionPool
 from kingbus.state import command as codec
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.at_rest import LogEncodingStatus
@@ -65,7 +65,7 @@ class FakeStatus:
     applied: int
     term: int = 3
     first_index: int = 1
-    catch_up: CatchUpProgress | None = None
+    catch_up: SnapshotCatchUpProgress | None = None
 
     up: frozenset[int] = frozenset()
     peers: dict[int, PeerStatus] = field(default_factory=dict)
@@ -119,7 +119,7 @@ class FakeNode:
         member = shared.cluster.named(name)
         assert member is not None
         self.id = member.id
-        self.catch_up: CatchUpProgress | None = None
+        self.catch_up: SnapshotCatchUpProgress | None = None
         self.peers: dict[int, PeerStatus] = {}
         self.membership = FakeMembership(self)
         self.handover = FakeHandover(self)
@@ -169,7 +169,7 @@ class FakeNode:
     async def propose(self, data: bytes) -> Applied:
         self.must_lead()
         self.shared.index += 1
-        command, _ = codec.decode(data)
+        command, _ = codec.decode_command(data)
         self.shared.changes += command.WhichOneof("kind") != "audit"
         self.shared.state.apply(self.shared.index, command)
         return Applied(self.shared.index)
@@ -179,7 +179,7 @@ class FakeNode:
             raise NotLeaderError(0)
         return self.shared.index
 
-    async def wait_applied(self, index: int) -> None:
+    async def wait_until_index_applied(self, index: int) -> None:
         assert index <= self.shared.index
 
     def change(self, kind: ChangeKind, member: Member) -> None:
@@ -352,12 +352,12 @@ class FakeConnection:
 class FakeReceiver:
     """It pulls nothing, but asks and decides as the real one does."""
 
-    def __init__(self, node: FakeNode, secret: ClusterSecret | None = None) -> None:
+    def __init__(self, node: FakeNode, secret: ClusterKeyring | None = None) -> None:
         self._node = node
-        self.session = SessionState(failures=1)
+        self.session = ReplicationConnectionState(failures=1)
         self.connects = True
         """Whether a session with a chosen source begins at once."""
-        self.records = SourceRecords(
+        self.records = SourceSelectionStore(
             node=node,
             relay=node,
             lowest_version=lambda: node.state.highest_common_format_version(node.state.members),
@@ -371,7 +371,7 @@ class FakeReceiver:
             attached=lambda: self.attached,
             connect=self._connect,
         )
-        self.spare = SpareConnections(
+        self.spare = SpareSourceConnectionPool(
             relay=node, records=self.records, inquiry=self.inquiry, counts=ReceiverMetrics("")
         )
         self.candidates = self.comparison = FakeComparison(
@@ -426,7 +426,7 @@ class FakeReceiver:
     def last_poll(self, _address: str) -> None:
         return None
 
-    def get_session_state(self) -> SessionState:
+    def get_session_state(self) -> ReplicationConnectionState:
         return self.session
 
     def reconnect_if_source_was_down(self) -> None:
@@ -456,15 +456,17 @@ class FakePurger:
         self._attached = attached
         self.asked: list[str | float] = []
         self.held: set[str] = set()
-        self.lost: list[SeenReplica] = []
+        self.lost: list[ReplicaPurgeForecast] = []
 
-    def seen(self) -> list[SeenReplica]:
+    def seen(self) -> list[ReplicaPurgeForecast]:
         return self.lost
 
     async def fetch_attached_replicas(self, channel: int) -> list[str]:
         return self._attached.get(channel, [])
 
-    async def would_cut_off(self, _wanted: str | float, *, channel: int = 0) -> list[SeenReplica]:
+    async def would_cut_off(
+        self, _wanted: str | float, *, channel: int = 0
+    ) -> list[ReplicaPurgeForecast]:
         return [each for each in self.lost if each.retention_need.channel == channel]
 
     @property
@@ -473,7 +475,7 @@ class FakePurger:
 
     async def purge_to(self, name: str, *, channel: int = 0) -> None:
         if name not in self.held:
-            raise UnknownFileError(f"no such file: {name}")
+            raise UnknownBinlogFileError(f"no such file: {name}")
         self.asked.append(name)
 
     async def purge_before(self, seconds: float, *, channel: int = 0) -> None:
@@ -487,7 +489,7 @@ class FakeListener:
 
     def __init__(self, node: FakeNode) -> None:
         self._node = node
-        self.operations: Operations | None = None
+        self.operations: AdminOperationRegistry | None = None
         self.is_running = False
         self.is_moving_replicas_away = False
         self.attached: list[ReplicaStatus] = []
@@ -589,7 +591,7 @@ async def fake_content(file: str, offset: int, size_max: int) -> FakeChunk | Non
     if file != "binlog.000001":
         return None
     if offset > len(FAKE_CONTENT):
-        raise PastEndError(f"{file} has {len(FAKE_CONTENT)} bytes")
+        raise OffsetPastFileEndError(f"{file} has {len(FAKE_CONTENT)} bytes")
     data = FAKE_CONTENT[offset : offset + size_max]
     return FakeChunk(data, len(FAKE_CONTENT), closed=True)
 
@@ -644,7 +646,7 @@ class FakeArchive:
 
     def require_key(self) -> None:
         if self.key_error:
-            raise ArchiveKeyError(self.key_error)
+            raise ArchiveEncryptionKeyError(self.key_error)
 
     def files(self) -> list[FakeArchivedFile]:
         return [FakeArchivedFile()]
@@ -680,9 +682,9 @@ class FakeChannel:
 
 @dataclass
 class FakeKeys:
-    secret: ClusterSecret | None
+    secret: ClusterKeyring | None
 
-    async def wait_for_cluster_key(self) -> ClusterSecret:
+    async def wait_for_cluster_key(self) -> ClusterKeyring:
         if self.secret is None:
             raise UnavailableError("this node does not have the cluster key yet")
         return self.secret
@@ -690,7 +692,7 @@ class FakeKeys:
     @property
     def client_ca_history(self) -> AuthorityLineage | None:
         return (
-            AuthorityLineage(trust=TrustedAuthorities(secret=self.secret))
+            AuthorityLineage(trusted_authorities=TrustedAuthorities(secret=self.secret))
             if self.secret is not None
             else None
         )
@@ -706,7 +708,7 @@ class Member1:
     node: FakeNode
     receiver: FakeReceiver
     listener: FakeListener
-    operations: Operations
+    operations: AdminOperationRegistry
     purger: FakePurger
     channel: FakeChannel
     announcements: KeyAndCertificateAnnouncer
@@ -722,10 +724,10 @@ class Pair:
         self.shared = Shared(cluster=cluster, leader_id=leader.id)
         self.transport = FakeTransport()
         self.joiners: set[tuple[str, str, str]] = set()  # (URL, name, token) of who would answer
-        self.secret = ClusterSecret.generate() if with_key else None
+        self.secret = ClusterKeyring.generate_random_key() if with_key else None
         self.at_rest: LogEncodingStatus | None = None
         self.attached: dict[int, list[str]] = {}
-        self.problems: dict[str, list[Problem]] = {}  # by member, as its measures
+        self.problems: dict[str, list[HealthProblem]] = {}  # by member, as its measures
         self.measures: dict[str, MeasuresData] = {}
         self.drained: list[str] = []
         """Members that were asked to send their replicas away while they were members."""
@@ -737,7 +739,7 @@ class Pair:
 
     async def _dial_back(self, url: str, /, *, name: str, token: str) -> None:
         if (url, name, token) not in self.joiners:
-            raise DialBackError(f"{name} cannot be reached from here: {url}")
+            raise JoiningNodeUnreachableError(f"{name} cannot be reached from here: {url}")
 
     def _member(self, name: str) -> Member1:
         node = FakeNode(self.shared, name)
@@ -755,7 +757,7 @@ class Pair:
             ask_member=lambda *asked: operations.reach.ask("", *asked),
         )
         channel = FakeChannel(relay=node, listener=listener, source=source)
-        operations = Operations(
+        operations = AdminOperationRegistry(
             name=name,
             version="1.2.3",
             node=node,
@@ -767,7 +769,7 @@ class Pair:
                 node=node, relays=node, keys=keys, reseal_passwords=source.stored.reencrypt_password
             ),
             election_timeout=ELECTION_SECONDS,
-            health=NodeHealth(
+            health=NodeHealthCallbacks(
                 problems=lambda: self.problems.get(name, ()),
                 measures=lambda: self.measures.get(name),
                 get_storage_encoding=lambda: self.at_rest,
@@ -779,6 +781,6 @@ class Pair:
         announcements = KeyAndCertificateAnnouncer(node=node, relays=node)
         listener.operations = operations
         self.transport.handlers[node.id] = operations.handle_call
-        self.transport.status[node.id] = operations.cluster_status.handle_call
-        self.transport.reach[node.id] = operations.reach.handle_call
+        self.transport.status[node.id] = operations.cluster_status.handle_status_request
+        self.transport.reach[node.id] = operations.reach.handle_probe_request
         return Member1(node, receiver, listener, operations, purger, channel, announcements)

@@ -6,11 +6,11 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from kingbus.admin.http.access import AsgiApp, AsgiReceive, AsgiScope, AsgiSend, Message
+from kingbus.admin.http.access import AsgiApp, AsgiMessage, AsgiReceive, AsgiScope, AsgiSend
 from kingbus.admin.http.server import serve_http
 from kingbus.inputs.addresses import Address
 from kingbus.net.connection_limits import ConnectionLimiter
-from kingbus.net.sockets import bound_address, listen
+from kingbus.net.sockets import bound_address, open_listening_socket
 
 
 async def echo(scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:
@@ -21,7 +21,7 @@ async def echo(scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:
     if scope["path"] != "/unread":
         more = True
         while more:
-            message: Message = await receive()
+            message: AsgiMessage = await receive()
             if message["type"] == "http.disconnect":
                 return
             body += message["body"]
@@ -40,7 +40,10 @@ async def serving(
     limiter: ConnectionLimiter | None = None, app: AsgiApp = echo
 ) -> AsyncIterator[Address]:
     """Stops in the end, and in time."""
-    opened, stop = listen(Address(host="127.0.0.1", port=0), what="admin-url"), trio.Event()
+    opened, stop = (
+        open_listening_socket(Address(host="127.0.0.1", port=0), what="admin-url"),
+        trio.Event(),
+    )
     address = bound_address(opened)
     with trio.fail_after(200):
         async with trio.open_nursery() as nursery:

@@ -10,11 +10,11 @@ import trio.testing
 
 from kingbus.admin.http.access import AsgiApp
 from kingbus.admin.http.server import create_metrics_app, serve_http
-from kingbus.admin.http.tls import PortTls
+from kingbus.admin.http.tls import HttpPortTlsConfig
 from kingbus.inputs.addresses import Address
 from kingbus.net.connection_limits import ConnectionLimiter
-from kingbus.net.sockets import bound_address, listen
-from kingbus.security.revocations import Revocations
+from kingbus.net.sockets import bound_address, open_listening_socket
+from kingbus.security.revocations import RevokedClientCertificates
 
 
 async def _fine() -> bytes:
@@ -28,12 +28,15 @@ async def serving(
     plain: bool = False,
     limiter: ConnectionLimiter | None = None,
     app: AsgiApp | None = None,
-    revoked: Callable[[], Revocations] = Revocations,
+    revoked: Callable[[], RevokedClientCertificates] = RevokedClientCertificates,
 ) -> AsyncIterator[Address]:
     """An application behind TLS; stops in the end, and in time."""
-    opened, stop = listen(Address(host="127.0.0.1", port=0), what="admin-url"), trio.Event()
-    tls = PortTls(
-        context=lambda: context, get_revoked_certificates=revoked, allows_plain_http=plain
+    opened, stop = (
+        open_listening_socket(Address(host="127.0.0.1", port=0), what="admin-url"),
+        trio.Event(),
+    )
+    tls = HttpPortTlsConfig(
+        get_ssl_context=lambda: context, get_revoked_certificates=revoked, allows_plain_http=plain
     )
     app = app or create_metrics_app(_fine)
     with trio.fail_after(60):

@@ -9,9 +9,9 @@ import trio
 from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.http.app import create_app
 from kingbus.admin.http.server import serve_http
-from kingbus.admin.http.tls import PortTls
+from kingbus.admin.http.tls import HttpPortTlsConfig
 from kingbus.inputs.addresses import Address
-from kingbus.net.sockets import bound_address, listen
+from kingbus.net.sockets import bound_address, open_listening_socket
 from kingbus.security.authority import ClusterCertificateAuthority
 from kingbus.security.certificate_files import read_certificate_and_key
 from kingbus.security.secrets import Secret
@@ -27,15 +27,15 @@ class RunningApi:
         self.pair = Pair()
         access = AccessSettings(token=Secret(token)) if token else AccessSettings()
         self._app = create_app(self.pair.n2.operations, version="1.2.3", access=access)
-        self._socket = listen(Address(host="127.0.0.1", port=0), what="admin-url")
+        self._socket = open_listening_socket(Address(host="127.0.0.1", port=0), what="admin-url")
         self.url = f"http://{bound_address(self._socket)}"
         self._tls = None
         if directory is not None:
             authority = ClusterCertificateAuthority.derive_from_cluster_key(self.pair.secret)
             context = read_certificate_and_key(
                 *issue(directory, authority=authority)
-            ).server_context()
-            self._tls = PortTls(context=lambda: context)
+            ).build_server_tls_context()
+            self._tls = HttpPortTlsConfig(get_ssl_context=lambda: context)
             self.url = f"https://localhost:{bound_address(self._socket).port}"
         self._started = threading.Event()
         self._thread = threading.Thread(target=trio.run, args=(self._run,))

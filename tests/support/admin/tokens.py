@@ -3,4 +3,4 @@
 from kingbus.admin.http.access import AccessSettings
 from kingbus.security.secrets import Secret
 
-TOKENS = AccessSettings(token=Secret("admin-token"), read_token=Secret("read-token"))
+TOKENS = AccessSettings(token=Secret("admin-token"), read_only_token=Secret("read-token"))

@@ -6,13 +6,13 @@ from pathlib import Path
 import pytest
 
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.catalogue import Catalogue
+from kingbus.archive.catalogue import ArchivedFileCatalogue
 from kingbus.archive.restore_plan import RestorePlan, plan_restore
 from kingbus.archive.restored_log import RestoredLogWriter
 from kingbus.membership.cluster import Cluster
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.storage.directory import DataDirectory
-from kingbus.storage.log import LogStore
+from kingbus.storage.log import RaftLogStore
 from kingbus.storage.state_store import StateStore
 from tests.support.archive.files import files_of
 from tests.support.archived_node import ArchivedNode, small_chunks
@@ -24,7 +24,7 @@ SEGMENT_BYTES = 1 << 20
 
 
 def planned(store: MemoryStore, *, room: int = 1 << 30, **asked: str) -> RestorePlan:
-    catalogue = Catalogue(store)
+    catalogue = ArchivedFileCatalogue(store)
     catalogue.update_cache(catalogue.load())
     return plan_restore(catalogue, room=room, **asked)
 
@@ -47,7 +47,7 @@ class Restored:
         self.directory = DataDirectory.open_or_create(path)
         for attempt in ("write", "read"):
             self.database = StateStore.open(path / "state")
-            self.log = LogStore.open(
+            self.log = RaftLogStore.open(
                 path / "log", segment_bytes=SEGMENT_BYTES, reserve_bytes=1 << 28, cluster_id=1
             )
             if attempt == "write":

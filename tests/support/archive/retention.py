@@ -1,10 +1,10 @@
 """An archive with a `keep` setting."""
 
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.backup_mirror import BackupMirror
+from kingbus.archive.backup_mirror import BackupListArchiver
 from kingbus.archive.cleanup import ArchiveCleaner
 from kingbus.archive.keep_policy import RetentionLimits
-from kingbus.state.command import COMMAND_VERSION
+from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX
 from tests.support.archive.files import archived
 from tests.support.archived_node import ArchivedNode
 from tests.support.relay_node import run_inline
@@ -32,8 +32,8 @@ class Kept:
     def __init__(self, node: ArchivedNode, keep: RetentionLimits) -> None:
         self.node = node
         self.read: set[str] | None = set()
-        self.version = COMMAND_VERSION
-        self.mirror = BackupMirror(
+        self.version = COMMAND_FORMAT_VERSION_MAX
+        self.mirror = BackupListArchiver(
             log=node.node.relay,
             store=node.store,
             runner=run_inline,
@@ -45,7 +45,7 @@ class Kept:
             catalogue=node.catalogue,
             runner=run_inline,
             leads=lambda: node.leads,
-            refresh=node.archiver.refresh,
+            refresh=node.archiver.reload_catalogue,
             read=self._reads,
             require_own=self.mirror.require_list_from_this_cluster,
             keep=keep,
@@ -63,5 +63,5 @@ class Kept:
 
 async def kept_archive() -> Kept:
     node, _ = await archive()
-    await node.archiver.refresh()
+    await node.archiver.reload_catalogue()
     return Kept(node, RetentionLimits(age_seconds_max=13.5 * DAY))

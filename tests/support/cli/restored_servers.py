@@ -1,12 +1,12 @@
 """The status of restored servers."""
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.recovery.target_status import TargetStatus
+from kingbus.procedures.recovery.target_status import RestoredServerStatus
 
 SOURCE = "aaaaaaaa-0000-0000-0000-000000000001"
 OWN = "bbbbbbbb-0000-0000-0000-000000000002"
 
-RESTORED = TargetStatus(
+RESTORED = RestoredServerStatus(
     flavor="mysql",
     version="8.4.6",
     server_id=7,

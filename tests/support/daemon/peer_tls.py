@@ -7,18 +7,18 @@ from types import MappingProxyType
 
 import trio
 
-from kingbus.daemon.tls.peer_tls import PeerTls
+from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.membership.cluster import Cluster
 from kingbus.raft.types import Entry, Message, MessageType
-from kingbus.security.authority import MEMBER_ROLE, MemberCertificateIdentity
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.authority import MEMBER_ORGANIZATIONAL_UNIT, MemberCertificateIdentity
+from kingbus.security.secrets import ClusterKeyring
 from kingbus.transport.connection import open_listener
 from kingbus.transport.peer import SilentEvents, Timings
 from kingbus.transport.transport import Transport
 from tests.support.memory_node import eventually
 
-KEY = ClusterSecret.from_key_bytes(b"k" * 32)
-OTHER_KEY = ClusterSecret.from_key_bytes(b"o" * 32)
+KEY = ClusterKeyring.from_key_bytes(b"k" * 32)
+OTHER_KEY = ClusterKeyring.from_key_bytes(b"o" * 32)
 TIMINGS = Timings(dial=2, hello=3, read=2, write=2, probe=0.1, back_off_max=0.1)
 
 
@@ -44,9 +44,9 @@ class Member:
         security = None
         if secret != "plain":
             identity = MemberCertificateIdentity(
-                cluster_id=cluster.cluster_id, member_id=self.id, role=MEMBER_ROLE
+                cluster_id=cluster.cluster_id, member_id=self.id, role=MEMBER_ORGANIZATIONAL_UNIT
             )
-            security = PeerTls(
+            security = PeerTlsConnector(
                 identity,
                 secret=lambda: self.secret,
                 is_required=lambda: self.is_required,

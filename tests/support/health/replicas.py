@@ -1,8 +1,8 @@
 """Replicas as `kingbus status` gets them from the API."""
 
 from kingbus.replicas.connections import ReplicaStatus
-from kingbus.retention.purger import SeenReplica
-from kingbus.state.retention import ReplicaRetentionNeed
+from kingbus.retention.purger import ReplicaPurgeForecast
+from kingbus.state.retention import OldestBinlogNeededByReplica
 
 
 def attached(uuid: str, *, lag_bytes: int = 0, seen_as: str = "") -> ReplicaStatus:
@@ -26,9 +26,11 @@ def attached(uuid: str, *, lag_bytes: int = 0, seen_as: str = "") -> ReplicaStat
     )
 
 
-def seen(uuid: str, seconds: float | None, *, is_cut_off: bool = False) -> SeenReplica:
-    need = ReplicaRetentionNeed(replica=uuid, index=1, seen_seconds_ago=5, host=f"host-of-{uuid}")
-    return SeenReplica(
+def seen(uuid: str, seconds: float | None, *, is_cut_off: bool = False) -> ReplicaPurgeForecast:
+    need = OldestBinlogNeededByReplica(
+        replica=uuid, index=1, seen_seconds_ago=5, host=f"host-of-{uuid}"
+    )
+    return ReplicaPurgeForecast(
         retention_need=need,
         bytes_until_file_purged=1,
         seconds_until_file_purged=seconds,

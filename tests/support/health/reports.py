@@ -8,7 +8,7 @@ import pytest
 
 from kingbus.admin.api.replies import MeasuresData
 from kingbus.admin.status import cluster_status
-from kingbus.cli.status import fetch_report
+from kingbus.cli.status import fetch_cluster_health_report
 from kingbus.pb.command_pb2 import ServerConfig, SourceConfig
 from tests.support.admin.fakes import FakeArchive, FakeReceiverStatus, Pair
 from tests.support.admin.running_api import RunningApi
@@ -56,7 +56,7 @@ def healthy_report() -> Facts:
             member.channel.archive = FakeArchive(until=NOW)
             listener = ServerConfig(started=True, address="10.0.0.1:3390")
             pair.shared.state.servers[member.node.id] = listener
-        report = fetch_report(api.url, None)
+        report = fetch_cluster_health_report(api.url, None)
     for members in (report["cluster"], report["cluster_status"]["members"]):
         members.append(copy.deepcopy(members[1]) | {"name": "n3"})
     return report

@@ -3,10 +3,10 @@
 from kingbus.mysql import auth
 from kingbus.mysql.constants import Capability
 from kingbus.mysql.errors import (
-    access_denied,
+    access_denied_error,
 )
 from kingbus.mysql.messages import HandshakeResponse
-from kingbus.mysql.packet import encode_payload
+from kingbus.mysql.packet import frame_payload_as_packets
 from kingbus.mysql.server import (
     ConnectionPhase,
     LoginAccepted,
@@ -20,10 +20,14 @@ from kingbus.mysql.server import (
 from tests.support.scrambles import sha2_scramble
 
 PASSWORD = b"hunter2"
-SALT = auth.make_salt(bytes(range(100, 120)))
-KEY = auth.PrivateKey.generate()
-VERIFIER = auth.make_verifier(PASSWORD, salt=SALT)
-CACHED = auth.Account(user="repl", verifier=VERIFIER, fast_digest=auth.sha2_fast_digest(PASSWORD))
+SALT = auth.make_handshake_salt(bytes(range(100, 120)))
+KEY = auth.RsaPrivateKey.generate()
+VERIFIER = auth.hash_password_for_storage(PASSWORD, salt=SALT)
+CACHED = auth.LoginAccount(
+    user="repl",
+    password_hashes=VERIFIER,
+    cached_fast_auth_digest=auth.caching_sha2_fast_auth_digest(PASSWORD),
+)
 FLAGS = (
     Capability.PROTOCOL_41
     | Capability.SECURE_CONNECTION
@@ -47,10 +51,12 @@ def answer(scramble: bytes, plugin: str = SHA2, flags: Capability = FLAGS) -> by
 
 
 def packet(payload: bytes, sequence: int = 0) -> bytes:
-    return encode_payload(payload, sequence)[0]
+    return frame_payload_as_packets(payload, sequence)[0]
 
 
-def login(conn: ServerConnection, account: auth.Account, *payloads: bytes) -> tuple[list, list]:
+def login(
+    conn: ServerConnection, account: auth.LoginAccount, *payloads: bytes
+) -> tuple[list, list]:
     """Play a client that sends these payloads; what came out as events, and what was sent."""
     events, sent, sequence, pending = [], [], 1, list(payloads)
     while True:
@@ -62,14 +68,18 @@ def login(conn: ServerConnection, account: auth.Account, *payloads: bytes) -> tu
             case NoEventReason():
                 return events, sent
             case LoginRequest():
-                conn.set_account(account)
+                conn.authenticate_against_account(account)
             case PasswordCheckRequest(password=password):
-                verifier = account.verifier or VERIFIER
-                conn.password_checked(matches=verifier.check_password(password))
+                verifier = account.password_hashes or VERIFIER
+                conn.report_password_check_result(matches=verifier.matches_password(password))
             case LoginAccepted():
                 sent.append(conn.accept_login())
             case LoginRefused(using_password=using):
-                sent.append(conn.send_error(access_denied("repl", "h", using_password=using)))
+                sent.append(
+                    conn.build_error_response(
+                        access_denied_error("repl", "h", using_password=using)
+                    )
+                )
             case SendToClient(data=data):
                 sent.append(data)
                 sequence = data[3] + 1

@@ -19,7 +19,7 @@ async def found(
     while (part := await looking.step()) is not None:
         every += part
     if len(every) < limit:
-        assert looking.progress.read == looking.progress.size
+        assert looking.scan_progress.read == looking.scan_progress.size
     return every
 
 

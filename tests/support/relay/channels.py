@@ -5,7 +5,7 @@ from pathlib import Path
 from kingbus.pb.record_pb2 import Members
 from kingbus.raft.types import ConfState, Snapshot
 from kingbus.relay.snapshots import RelaySnapshots
-from kingbus.storage.snapshot_files import pack_snapshot
+from kingbus.storage.snapshot_files import encode_snapshot_payload
 from kingbus.storage.state_store import StateStore
 from tests.support.relay_node import (
     RelayNode,
@@ -36,7 +36,7 @@ async def transferred(old: Inert, new: Inert) -> int:
         index=index,
         term=1,
         conf_state=ConfState(voters=(1,)),
-        data=pack_snapshot(Members(cluster_id=1, index=index), state),
+        data=encode_snapshot_payload(Members(cluster_id=1, index=index), state),
         conf_index=index,
     )
     new.snapshots.check_snapshot(snapshot)
@@ -53,9 +53,9 @@ def assert_no_trace(node: RelayNode) -> None:
     state, database = node.relay.state, node.database
     assert isinstance(database, StateStore)
     assert set(node.machine.channels) == {0, *state.channels.values()}
-    assert set(database.named_channels()) <= set(state.channels.values())
+    assert set(database.list_non_default_channel_numbers()) <= set(state.channels.values())
     for number in range(1, state.highest_channel_number + 1):
         if state.is_channel_removed(number):
             assert not database.file_rows(number)
-            assert not database.batch_rows(number, 0, 1)
+            assert not database.read_batch_metadata_rows(number, 0, 1)
             assert database.start(number, 1) is None

@@ -9,10 +9,10 @@ import trio
 
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.retention.departures import ReplicaDisconnect
-from kingbus.retention.protocols import Channel
-from kingbus.retention.purger import Purger
+from kingbus.retention.protocols import PurgeableChannel
+from kingbus.retention.purger import BinlogPurger
 from kingbus.state.changes import ReadableBinlogEnd
-from kingbus.state.retention import NodeDiskUsage, RetentionPolicy, compute_database_budget
+from kingbus.state.retention import NodeDiskUsage, RetentionPolicy, compute_rocksdb_disk_budget
 from tests.support.relay_logs import binlog
 from tests.support.solo_node import SoloNode
 
@@ -27,17 +27,17 @@ class FixedDisk:
     reserve: int = 1 << 30
     measured: int = 0
 
-    def usage(self) -> NodeDiskUsage:
+    def get_disk_usage(self) -> NodeDiskUsage:
         last = len(self.node.held.log.entries)
         return NodeDiskUsage(
             segment_first_indexes=range(1, last + 1),
             sizes=[100] * last,
             segment_bytes=100,
             reserve_bytes=self.reserve,
-            index_bytes=compute_database_budget(self.reserve),
+            index_bytes=compute_rocksdb_disk_budget(self.reserve),
         )
 
-    async def measure(self) -> None:
+    async def measure_index_database_size(self) -> None:
         self.measured += 1
         await trio.lowlevel.checkpoint()
 
@@ -108,7 +108,7 @@ class Rig:
         self.overtaken: list[Callable[[str], bool]] = []
         self.left: list[ReplicaDisconnect] = []
         self.now = 0.0
-        self.purger = Purger(
+        self.purger = BinlogPurger(
             node=self.node,
             relay=self.node.relay,
             disk=self.disk,
@@ -121,7 +121,7 @@ class Rig:
         )
         self.all = self.files
 
-    def channels(self) -> list[Channel]:
+    def channels(self) -> list[PurgeableChannel]:
         """The default one alone."""
         return [DefaultChannel(self)]
 
@@ -139,7 +139,9 @@ class Rig:
             size
             for size in range(100, 1 << 20, 4)
             if replace(
-                self.disk.usage(), reserve_bytes=size, index_bytes=compute_database_budget(size)
+                self.disk.get_disk_usage(),
+                reserve_bytes=size,
+                index_bytes=compute_rocksdb_disk_budget(size),
             ).target
             >= 100 * segments
         )

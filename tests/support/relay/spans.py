@@ -8,29 +8,29 @@ import pytest
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.recovery.dependents import find_dependents
+from kingbus.recovery.dependents import find_dependent_transactions
 from kingbus.recovery.filter_survey import predict_filter_effects
 from kingbus.recovery.plan_start import gtids_before_position
 from kingbus.relay.file_content import read_chunk
-from kingbus.relay.noting import SpanSummaryBuilder
+from kingbus.relay.noting import EntryGroupSummaryBuilder
 from kingbus.relay.spans import runs
-from kingbus.search.ends import find_end_at_time, find_recovery_end
+from kingbus.search.ends import find_end_at_time, find_recovery_stop_position
 from kingbus.search.ranges import read_file_ranges
-from kingbus.search.search import find_transactions_around
+from kingbus.search.search import find_transactions_around_time
 from kingbus.search.table_log import read_table_transactions
 from kingbus.search.xa_outcomes import resolve_xa_outcomes
 from kingbus.sql.binlog_events import read_binlog_events
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from tests.support.recovery.searches import found
 from tests.support.relay_logs import BinlogFile, packets_of
 from tests.support.relay_node import RelayNode, Replica
 
-ORDERS, USERS = Table("shop", "orders"), Table("Shop", "USERS")
+ORDERS, USERS = QualifiedTableName("shop", "orders"), QualifiedTableName("Shop", "USERS")
 SEARCHES = (
     {"tables": (ORDERS,)},
     {"tables": (ORDERS, USERS), "kind": "update"},
     {"tables": (USERS,), "kind": "delete"},
-    {"tables": (Table("other", "*"),)},
+    {"tables": (QualifiedTableName("other", "*"),)},
     {"kind": "ddl"},
     {"kind": "update", "min_rows": 2},
     {"text": "drop table users"},
@@ -48,14 +48,14 @@ def hold_as_committed(node: RelayNode, *files: BinlogFile) -> None:
                 node.batch(file, packets_of(file.events[first:stop]))
 
 
-def noter_of(node: RelayNode, *, may_write=lambda: True) -> SpanSummaryBuilder:
+def noter_of(node: RelayNode, *, may_write=lambda: True) -> EntryGroupSummaryBuilder:
     database, log = getattr(node, "rows", node.database), getattr(node, "store", node.log)
-    return SpanSummaryBuilder(
+    return EntryGroupSummaryBuilder(
         node.machine.channels, database=database, log=log, may_write=may_write
     )
 
 
-async def note_all(noter: SpanSummaryBuilder) -> None:
+async def note_all(noter: EntryGroupSummaryBuilder) -> None:
     while await noter.step(rows_min=1):
         pass
 
@@ -140,10 +140,10 @@ async def what_is_read(node: RelayNode, pick: int) -> dict[str, object]:
     calls = {
         "by gtid": found(log, gtids=gtids),
         "from": found(log, since=chosen.time),
-        "beside": find_transactions_around(log, chosen.time),
+        "beside": find_transactions_around_time(log, chosen.time),
         "until": find_end_at_time(log, chosen.time / 1e6),
-        "before": find_recovery_end(log, before=gtids),
-        "after": find_recovery_end(log, after=gtids),
+        "before": find_recovery_stop_position(log, before=gtids),
+        "after": find_recovery_stop_position(log, after=gtids),
         "backup": gtids_before_position(log, chosen.file, position),
         "later log": collected(read_table_transactions, log, file, position, [USERS]),
         "range": collected(read_file_ranges, log, file, [(position, position + chosen.size)]),
@@ -153,7 +153,7 @@ async def what_is_read(node: RelayNode, pick: int) -> dict[str, object]:
     answers |= {name: await outcome(call) for name, call in calls.items()}
     end = await outcome(find_end_at_time(log, max(each.time for each in every) / 1e6 + 10))
     if not isinstance(end, str):
-        answers["without"] = await find_dependents(log, gtids, end.end, listed_max=9)
+        answers["without"] = await find_dependent_transactions(log, gtids, end.end, listed_max=9)
         patterns = TablePatterns.parse("shop.orders")
         answers["survey"] = await predict_filter_effects(log, patterns, end.end.executed, end.end)
     return answers

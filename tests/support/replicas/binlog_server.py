@@ -8,34 +8,36 @@ from dataclasses import dataclass, field, replace
 import trio
 import trio.testing
 
-from kingbus.accounts.users import ServerUser, new_user, user_from_stored_record
+from kingbus.accounts.users import RelayUserAccount, build_user_record, user_from_stored_record
 from kingbus.inputs.addresses import Address
 from kingbus.mysql import auth
 from kingbus.mysql.commands import (
-    BinlogDumpGtid,
-    encode_dump_gtid,
+    BinlogDumpGtidCommand,
+    encode_binlog_dump_gtid_command,
 )
 from kingbus.mysql.constants import DumpFlag
-from kingbus.mysql.packet import encode_payload
+from kingbus.mysql.packet import frame_payload_as_packets
 from kingbus.replicas.dump.request import DumpProgress, DumpRequest
 from kingbus.replicas.server.binlog_server import BinlogServer
-from kingbus.replicas.wire.streams import SendingSink
+from kingbus.replicas.wire.streams import ReplicaStreamWriter
 from tests.support.replicas.raw_client import RawClient
 from tests.support.replicas.served_properties import UUID, MemorySource
 
-KEY = auth.PrivateKey.generate()
+KEY = auth.RsaPrivateKey.generate()
 PASSWORD = "hunter2"
 
 
-def without_digest(name: str, password: str) -> ServerUser:
+def without_digest(name: str, password: str) -> RelayUserAccount:
     """One that has to log in in full first, as those of earlier versions."""
-    return replace(user_from_stored_record(new_user(name, password)), fast_digest=None)
+    return replace(
+        user_from_stored_record(build_user_record(name, password)), sha2_fast_auth_digest=None
+    )
 
 
 USERS = [
     without_digest("repl", PASSWORD),
-    user_from_stored_record(new_user("reader", PASSWORD, ())),
-    user_from_stored_record(new_user("root", PASSWORD, ("replication", "admin"))),
+    user_from_stored_record(build_user_record("reader", PASSWORD, ())),
+    user_from_stored_record(build_user_record("root", PASSWORD, ("replication", "admin"))),
 ]
 LOCAL = Address(host="127.0.0.1", port=0)
 REPLICA = "51e89af9-e4f4-11f1-8609-02fc00000001"
@@ -51,14 +53,16 @@ class MemoryDumper:
     requests: list[DumpRequest] = field(default_factory=list)
 
     async def __call__(
-        self, request: DumpRequest, *, sink: SendingSink, progress: DumpProgress
+        self, request: DumpRequest, *, sink: ReplicaStreamWriter, progress: DumpProgress
     ) -> None:
         self.requests.append(request)
         progress.file, progress.position = "binlog.000003", 700
         progress.last_transaction = (uuids.UUID(UUID).bytes, "", 28)
         progress.oldest_unsent_event_time = 940
         for event in self.events:
-            data, progress.next_sequence = encode_payload(b"\0" + event, progress.next_sequence)
+            data, progress.next_sequence = frame_payload_as_packets(
+                b"\0" + event, progress.next_sequence
+            )
             await sink.send(data)
         if self.failure is not None:
             raise self.failure
@@ -101,8 +105,8 @@ async def until(condition) -> None:
 
 
 def dump_gtid(gtid_set: bytes = bytes(8), *, flags: int = 2, server_id: int = 71) -> bytes:
-    return encode_dump_gtid(
-        BinlogDumpGtid(
+    return encode_binlog_dump_gtid_command(
+        BinlogDumpGtidCommand(
             file="", position=4, flags=DumpFlag(flags), server_id=server_id, gtid_set=gtid_set
         )
     )

@@ -25,7 +25,7 @@ class Cluster:
             raise KingbusError("no leader")
         return len(self.node.log.entries) + len(self.waiting)
 
-    async def wait_applied(self, index: int) -> None:
+    async def wait_until_index_applied(self, index: int) -> None:
         await trio.sleep(1)
         self.node.commit(*self.waiting)
         self.waiting.clear()

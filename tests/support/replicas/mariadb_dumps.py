@@ -7,7 +7,7 @@ from kingbus.binlog.ingest import BinlogStreamParser
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.command_pb2 import Command, ReceiverSession
 from kingbus.replicas.dump.request import DumpRequest
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.support.events import packets_of
 from tests.support.mariadb_events import MariaDBFile
 from tests.support.relay_node import RelayNode
@@ -23,14 +23,16 @@ def holding(*files: MariaDBFile, batch_bytes: int = 300, start: str = "") -> Rel
         start_set=GtidSet.parse(start).encode(),
     )
     node.command(Command(receiver_session=wanted))
-    stream = BinlogStreamParser(node.relay.state.resume_point(), batch_bytes=batch_bytes)
+    stream = BinlogStreamParser(
+        node.relay.state.get_replication_resume_position(), batch_bytes=batch_bytes
+    )
     events = [event for file in files for event in file.sent_from(4)]
     for packet in packets_of(events):
         stream.receive(packet)
         for batch in stream.take(idle=False):
-            node.commit(encode(Command(event_batch=batch.meta), batch.packets))
+            node.commit(encode_command(Command(event_batch=batch.meta), batch.packets))
     for batch in stream.take(idle=True):
-        node.commit(encode(Command(event_batch=batch.meta), batch.packets))
+        node.commit(encode_command(Command(event_batch=batch.meta), batch.packets))
     assert node.relay.state.visible.position == files[-1].position
     return node
 

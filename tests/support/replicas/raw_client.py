@@ -10,13 +10,13 @@ import zstandard
 from kingbus.mysql.constants import Capability
 from kingbus.mysql.errors import MySQLError
 from kingbus.mysql.messages import (
-    Greeting,
     HandshakeResponse,
+    InitialHandshakePacket,
     SslRequest,
-    decode_err,
+    decode_err_packet,
     encode_auth_switch,
 )
-from kingbus.mysql.packet import Packet, PacketReader, encode_payload
+from kingbus.mysql.packet import Packet, PacketReader, frame_payload_as_packets
 from tests.support.scrambles import native_scramble, sha2_scramble
 
 FLAGS = Capability.PROTOCOL_41 | Capability.SECURE_CONNECTION | Capability.PLUGIN_AUTH
@@ -76,7 +76,7 @@ class RawClient:
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self.stream: trio.SocketStream | trio.SSLStream | Framed = stream
-        self._greeting: Greeting | None = None
+        self._greeting: InitialHandshakePacket | None = None
         self._login_sequence = 1
         self.reader = PacketReader(payload_bytes_max=1 << 26)
         self.thread_id = 0
@@ -99,12 +99,12 @@ class RawClient:
     async def error(self) -> MySQLError:
         payload = await self.payload()
         assert payload[:1] == b"\xff", payload
-        return decode_err(payload)
+        return decode_err_packet(payload)
 
-    async def greeting(self) -> Greeting:
+    async def greeting(self) -> InitialHandshakePacket:
         """The server's first packet; asked for once, kept."""
         if self._greeting is None:
-            self._greeting = Greeting.decode(await self.payload())
+            self._greeting = InitialHandshakePacket.decode(await self.payload())
             self.thread_id = self._greeting.thread_id
         return self._greeting
 
@@ -122,7 +122,7 @@ class RawClient:
 
     async def _say(self, payload: bytes) -> None:
         """A packet within the login."""
-        data, self._login_sequence = encode_payload(payload, self._login_sequence)
+        data, self._login_sequence = frame_payload_as_packets(payload, self._login_sequence)
         await self.stream.send_all(data)
         self.reader.expected_sequence = self._login_sequence
 
@@ -168,7 +168,7 @@ class RawClient:
 
     async def send(self, payload: bytes) -> None:
         """Send a command; answers begin with number 1."""
-        await self.stream.send_all(encode_payload(payload, 0)[0])
+        await self.stream.send_all(frame_payload_as_packets(payload, 0)[0])
         self.reader.expected_sequence = 1
 
     async def execute(self, sql: str) -> bytes:

@@ -5,18 +5,18 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from kingbus.accounts.hosts import parse_account_host
-from kingbus.accounts.users import ServerUser
+from kingbus.accounts.users import RelayUserAccount
 from kingbus.mysql import auth
 from kingbus.mysql.errors import (
     MySQLError,
-    receiver_running_error,
-    unknown_log_file,
+    io_thread_running_error,
+    unknown_binlog_file_error,
     unknown_thread_error,
 )
-from kingbus.mysql.resultset import Value
-from kingbus.relay.log_end import LogEnd
+from kingbus.mysql.resultset import CellValue
+from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.sql.admin_statements import UserStatement
-from kingbus.sql.administration import SourceChange, SqlWarningNote
+from kingbus.sql.administration import SourceSettingsChange, SqlWarningNote
 from kingbus.sql.queries import BinlogEventRow, ProcessRow, RegisteredReplica, Session
 from kingbus.sql.replica_status import ReplicaStatusValues
 from kingbus.sql.source_list import ReplicaFailoverNode
@@ -24,11 +24,15 @@ from kingbus.sql.source_list import ReplicaFailoverNode
 UUID = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
 
 
-def listed(name: str, rights: Collection[str], host: str = "%", **more: Any) -> ServerUser:
+def listed(name: str, rights: Collection[str], host: str = "%", **more: Any) -> RelayUserAccount:
     """A user that is only shown."""
     nobody = auth.Verifier(salt=b"", scrypt_digest=b"", native=None)
-    return ServerUser(
-        name=name, verifier=nobody, rights=frozenset(rights), host=parse_account_host(host), **more
+    return RelayUserAccount(
+        name=name,
+        password_verifier=nobody,
+        rights=frozenset(rights),
+        host=parse_account_host(host),
+        **more,
     )
 
 
@@ -40,13 +44,13 @@ class MemoryAdministration:
     noted: list[tuple[str, str]] = field(default_factory=list)
     is_started: bool = False
     known: dict[str, Collection[str]] = field(default_factory=dict)
-    others: list[ServerUser] = field(default_factory=list)
+    others: list[RelayUserAccount] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
     named: dict[str, "MemoryAdministration"] = field(default_factory=dict)
 
-    async def change_source(self, change: SourceChange, *, is_admin: bool = True) -> None:
+    async def change_source(self, change: SourceSettingsChange, *, is_admin: bool = True) -> None:
         if self.is_started:
-            raise receiver_running_error()
+            raise io_thread_running_error()
         self.asked.append(change)
 
     def for_channel(self, name: str) -> "MemoryAdministration | None":
@@ -78,7 +82,7 @@ class MemoryAdministration:
     ) -> None:
         self.noted.append((change, refusal))
 
-    def users(self) -> Sequence[ServerUser]:
+    def users(self) -> Sequence[RelayUserAccount]:
         return [listed(name, rights) for name, rights in self.known.items()] + self.others
 
 
@@ -102,7 +106,7 @@ class MemorySource:
         default_factory=lambda: [("binlog.000002", 181), ("binlog.000003", 774)]
     )
     source: ReplicaStatusValues | None = None
-    known: dict[str, Value] = field(default_factory=dict)
+    known: dict[str, CellValue] = field(default_factory=dict)
     purges: list[str | float | None] = field(default_factory=list)
     administration: MemoryAdministration = field(default_factory=MemoryAdministration)
     name: str = ""
@@ -143,7 +147,7 @@ class MemorySource:
     def gtid_purged(self) -> str:
         return self.purged
 
-    def variable(self, name: str) -> Value:
+    def variable(self, name: str) -> CellValue:
         return self.known.get(name)
 
     def binlog_files(self) -> Sequence[tuple[str, int]]:
@@ -158,7 +162,7 @@ class MemorySource:
     def bytes_until_purge(self, file: str) -> int | None:
         return {"binlog.000003": 5000}.get(file)
 
-    def as_of_recovery_end(self, end: LogEnd) -> "MemorySource":
+    def as_of_recovery_end(self, end: BinlogStopPosition) -> "MemorySource":
         return replace(
             self, executed=str(end.executed), files=[(end.file, end.position)], semi_sync=False
         )
@@ -167,7 +171,7 @@ class MemorySource:
         self, *, to: str = "", before: float | None = None
     ) -> Sequence[SqlWarningNote]:
         if to and to not in [name for name, _ in self.files]:
-            raise unknown_log_file()
+            raise unknown_binlog_file_error()
         self.purges.append(to or before)
         return ()
 

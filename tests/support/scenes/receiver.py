@@ -8,8 +8,8 @@ import trio
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.replicas.server.served_properties import ClusterIdentity
-from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, ClusterSecret
+from kingbus.replicas.server.served_properties import ClusterServerIdentity
+from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, ClusterKeyring
 from kingbus.source.receiver import BinlogReceiver
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, MySQLServer
 from tests.support.solo_node import SoloNode
@@ -23,11 +23,11 @@ class Pull:
 
     def __init__(self):
         self.node = SoloNode()
-        self.key = ClusterSecret.generate()
+        self.key = ClusterKeyring.generate_random_key()
         self.receiver = BinlogReceiver(
             node=self.node,
             relay=self.node.relay,
-            identity=ClusterIdentity(1234, lambda: self.node.state),
+            identity=ClusterServerIdentity(1234, lambda: self.node.state),
             secret=lambda: self.key,
             changed=lambda: self.node.changed,
             random=random.Random(1),
@@ -44,7 +44,9 @@ class Pull:
         }
         config = SourceConfig(**{**facts, **changed})
         config.tls.mode = tls
-        config.password.CopyFrom(self.key.seal(REPLICATION_PASSWORD, SOURCE_PASSWORD_PURPOSE))
+        config.password.CopyFrom(
+            self.key.encrypt_text(REPLICATION_PASSWORD, SOURCE_PASSWORD_CIPHER_CONTEXT)
+        )
         return config
 
     async def has_all_of(self, source: MySQLServer) -> None:

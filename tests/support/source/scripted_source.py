@@ -8,21 +8,21 @@ from dataclasses import dataclass, field
 import trio
 import trio.testing
 
-from kingbus.accounts.users import new_user, user_from_stored_record
+from kingbus.accounts.users import build_user_record, user_from_stored_record
 from kingbus.admin.api import schema
 from kingbus.admin.failover.source_switch import SourceFailover
 from kingbus.inputs.addresses import Address
 from kingbus.mysql import auth
-from kingbus.mysql.packet import encode_payload
+from kingbus.mysql.packet import frame_payload_as_packets
 from kingbus.pb.command_pb2 import (
     SourceConfig,
 )
-from kingbus.relay.proposals import propose_and_apply
+from kingbus.relay.proposals import propose_and_wait_until_applied
 from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
 from kingbus.replicas.server.binlog_server import BinlogServer
-from kingbus.replicas.server.served_properties import ClusterIdentity
-from kingbus.replicas.wire.streams import SendingSink
-from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, ClusterSecret
+from kingbus.replicas.server.served_properties import ClusterServerIdentity
+from kingbus.replicas.wire.streams import ReplicaStreamWriter
+from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, ClusterKeyring
 from kingbus.source.monitor.monitor import PollIntervals
 from kingbus.source.receiver import BinlogReceiver, ReceiverTimings
 from tests.support.events import BinlogFile, query
@@ -33,7 +33,7 @@ PASSWORD = "hunter2-correct"
 A = bytes(range(16))
 A_TEXT = "00010203-0405-0607-0809-0a0b0c0d0e0f"
 SOURCE_UUID = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
-RSA_KEY = auth.PrivateKey.generate()
+RSA_KEY = auth.RsaPrivateKey.generate()
 SHORT = ReceiverTimings(
     retry_delay_min_seconds=0.02,
     retry_delay_max_seconds=0.05,
@@ -76,7 +76,7 @@ class ScriptedSource:
     address: str = ""
 
     async def __call__(
-        self, request: DumpRequest, *, sink: SendingSink, progress: DumpProgress
+        self, request: DumpRequest, *, sink: ReplicaStreamWriter, progress: DumpProgress
     ) -> None:
         if request.non_blocking:  # a comparison, which takes no script's turn
             script = self.shows or self.scripts[min(len(self.requests), len(self.scripts) - 1)]
@@ -103,7 +103,7 @@ class ScriptedSource:
         for event in events:
             asks = self.asks is not None and self.asks(event)
             mark = b"" if self.asks is None else bytes((0xEF, asks))
-            data, number = encode_payload(b"\0" + mark + event, progress.next_sequence)
+            data, number = frame_payload_as_packets(b"\0" + mark + event, progress.next_sequence)
             progress.next_sequence = 1 if asks else number + self.skipped_numbers
             pieces.append(data)
         for piece in [b"".join(pieces)] if self.at_once else pieces:
@@ -122,7 +122,7 @@ class ScriptedSource:
 @asynccontextmanager
 async def serving(source: ScriptedSource) -> AsyncIterator[ScriptedSource]:
     server = BinlogServer(properties=source.properties, dumper=source, rsa_key=RSA_KEY)
-    server.set_users([user_from_stored_record(new_user("repl", PASSWORD))])
+    server.set_users([user_from_stored_record(build_user_record("repl", PASSWORD))])
     async with trio.open_nursery() as nursery:
         await nursery.start(server.run)
         await server.start(Address(host="127.0.0.1", port=0))
@@ -143,8 +143,8 @@ class Pull:
         channel_name="",
     ):
         self.node = SoloNode()
-        self.key = ClusterSecret.generate()
-        self.identity = ClusterIdentity(1234, lambda: self.node.state)
+        self.key = ClusterKeyring.generate_random_key()
+        self.identity = ClusterServerIdentity(1234, lambda: self.node.state)
         self.receiver = BinlogReceiver(
             node=self.node,
             relay=self.node.relay,
@@ -163,14 +163,14 @@ class Pull:
     def config(self, *addresses, password=PASSWORD, **changed):
         facts = {"started": True, "addresses": addresses, "user": "repl", "mode": "gtid"}
         config = SourceConfig(**{**facts, **changed})
-        config.password.CopyFrom(self.key.seal(password, SOURCE_PASSWORD_PURPOSE))
+        config.password.CopyFrom(self.key.encrypt_text(password, SOURCE_PASSWORD_CIPHER_CONTEXT))
         return config
 
     async def fail_over(self, address, **accepted):
         """As `kingbus source failover` does."""
 
         async def propose(command):
-            await propose_and_apply(self.node, command)
+            await propose_and_wait_until_applied(self.node, command)
             self.node.notify()
 
         failover = SourceFailover(relay=self.node.relay, receiver=self.receiver, propose=propose)

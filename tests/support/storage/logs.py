@@ -5,7 +5,7 @@ from pathlib import Path
 
 from kingbus.crc import crc32
 from kingbus.raft.types import Entry, EntryType, HardState
-from kingbus.storage.log import LogStore, LogWrite
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from tests.support.storage.simulated_disk import SimulatedDisk
 
 
@@ -17,7 +17,7 @@ class Logs:
         self.directory = Path("/log")
 
     def open(self, *, segment_bytes=4096, reserve_bytes=1 << 30, **options):
-        return LogStore.open(
+        return RaftLogStore.open(
             self.directory,
             segment_bytes=segment_bytes,
             reserve_bytes=reserve_bytes,
@@ -33,7 +33,7 @@ class Logs:
 
 
 def append(store, *entries, hard_state=None, **options):
-    write = LogWrite(entries=entries, hard_state=hard_state, **options)
+    write = RaftLogWriteRequest(entries=entries, hard_state=hard_state, **options)
     store.write(write)
     store.publish(write)
 

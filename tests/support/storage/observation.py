@@ -3,11 +3,11 @@
 from dataclasses import dataclass, field, replace
 
 from kingbus.raft.types import ConfState, HardState
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, LogEncodingSettings, LogEncryptionKey
 
 NO_LIMIT = 1 << 62
-KEY = LogEncryptionKey.of(ClusterSecret.from_key_bytes(bytes(range(32))))
+KEY = LogEncryptionKey.of(ClusterKeyring.from_key_bytes(bytes(range(32))))
 FORMS = (
     PLAIN_LOG_ENCODING,
     LogEncodingSettings(level=1),

@@ -4,9 +4,9 @@ import pytest
 
 from kingbus.accounts.users import (
     FAILED_LOGIN_HOSTS_MAX,
+    LOGIN_FAILURES_BEFORE_DELAY,
     REFUSED_LOGIN_CACHE_SECONDS,
-    UNDELAYED_LOGIN_FAILURES,
-    FailedLogins,
+    FailedLoginThrottle,
 )
 
 
@@ -21,10 +21,10 @@ def test_failed_login_delay_applies_only_to_the_offending_client_address(
     guesser: str, same: str, other: str
 ) -> None:
     """An IPv6 client can take another address for each guess."""
-    logins = FailedLogins()
-    assert [logins.record_failure_get_delay(guesser) for _ in range(UNDELAYED_LOGIN_FAILURES)] == [
-        0.0
-    ] * UNDELAYED_LOGIN_FAILURES
+    logins = FailedLoginThrottle()
+    assert [
+        logins.record_failure_get_delay(guesser) for _ in range(LOGIN_FAILURES_BEFORE_DELAY)
+    ] == [0.0] * LOGIN_FAILURES_BEFORE_DELAY
     assert logins.record_failure_get_delay(same) > 0
     assert logins.record_failure_get_delay(other) == 0
     assert logins.record_success_get_delay(same) > 0
@@ -32,7 +32,7 @@ def test_failed_login_delay_applies_only_to_the_offending_client_address(
 
 
 def test_failed_login_is_a_retry_only_if_host_user_and_client_process_match() -> None:
-    logins = FailedLogins()
+    logins = FailedLoginThrottle()
     logins.remember_refused_process("10.0.0.1", "dba", "pt-heartbeat 7", now=0)
     assert logins.repeats_refused_login("10.0.0.1", "dba", "pt-heartbeat 7", now=1)
     assert not logins.repeats_refused_login("10.0.0.2", "dba", "pt-heartbeat 7", now=1)
@@ -44,7 +44,7 @@ def test_failed_login_is_a_retry_only_if_host_user_and_client_process_match() ->
 
 
 def test_failed_login_cache_evicts_its_oldest_entry_when_full() -> None:
-    logins = FailedLogins()
+    logins = FailedLoginThrottle()
     for pid in range(FAILED_LOGIN_HOSTS_MAX + 1):
         logins.remember_refused_process("10.0.0.1", "dba", f"pt-heartbeat {pid}", now=0)
     assert not logins.repeats_refused_login("10.0.0.1", "dba", "pt-heartbeat 0", now=0)

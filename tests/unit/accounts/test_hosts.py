@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.accounts.hosts import HostError, parse_account_host
+from kingbus.accounts.hosts import InvalidAccountHostError, parse_account_host
 
 # What a MySQL 9.7 server took for a client from 127.0.0.1, most specific first.
 ORDER = [
@@ -31,9 +31,10 @@ ORDER = [
 def test_account_hosts_sort_from_most_to_least_specific(hosts: list[str]) -> None:
     """In whatever order they were created; each of them fits."""
     assert [
-        host.text for host in sorted(map(parse_account_host, hosts), key=lambda host: host.rank)
+        host.text
+        for host in sorted(map(parse_account_host, hosts), key=lambda host: host.specificity_rank)
     ] == ORDER
-    assert all(parse_account_host(text).matches("127.0.0.1") for text in hosts)
+    assert all(parse_account_host(text).matches_ip_address("127.0.0.1") for text in hosts)
 
 
 @pytest.mark.parametrize(
@@ -52,8 +53,8 @@ def test_account_hosts_sort_from_most_to_least_specific(hosts: list[str]) -> Non
     ],
 )
 def test_host_patterns_match_client_addresses(host: str, fits: str, fits_not: str | None) -> None:
-    assert parse_account_host(host).matches(fits)
-    assert fits_not is None or not parse_account_host(host).matches(fits_not)
+    assert parse_account_host(host).matches_ip_address(fits)
+    assert fits_not is None or not parse_account_host(host).matches_ip_address(fits_not)
 
 
 @pytest.mark.parametrize(
@@ -71,7 +72,7 @@ def test_host_patterns_match_client_addresses(host: str, fits: str, fits_not: st
 )
 def test_host_patterns_that_no_client_can_match_are_refused(host: str, said: str) -> None:
     """MySQL takes some of them, and nobody can log in."""
-    with pytest.raises(HostError, match=said):
+    with pytest.raises(InvalidAccountHostError, match=said):
         parse_account_host(host)
 
 
@@ -89,4 +90,4 @@ def test_host_wildcard_matching_agrees_with_a_reference_implementation(
             ends = [rows[end] and sign in {"_", text[end]} for end in range(len(text))]
             rows = [False, *ends]
     if "%" in pattern or "_" in pattern:
-        assert parse_account_host(pattern).matches(text) == rows[-1]
+        assert parse_account_host(pattern).matches_ip_address(text) == rows[-1]

@@ -16,12 +16,12 @@ from kingbus.binlog.ingest import BinlogStreamParser
 from kingbus.health.released_texts import derive_search_warning_codes
 from kingbus.pb.command_pb2 import AcceptGap, Command, Purge, ReceiverSession, SourceChoice
 from kingbus.recovery.plan import plan_recovery
-from kingbus.relay.check import check_state
-from kingbus.search.ends import LogEndNotFoundError, find_recovery_end
+from kingbus.relay.check import verify_state_against_raft_log
+from kingbus.search.ends import RecoveryStopPointNotFoundError, find_recovery_stop_position
 from kingbus.search.limits import SearchWarningCode, join_search_warnings
-from kingbus.search.question import SearchRequest, warn_outside_log
+from kingbus.search.question import SearchRequest, build_uncovered_range_warnings
 from kingbus.search.whole_log import open_log_with_archive
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.support.archive.restore import Restored, planned
 from tests.support.archive.stray_transactions import (
     Dump,
@@ -72,7 +72,7 @@ async def dump(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
     if request.param == "restored":
         restored = Restored(tmp_path / "data", planned(archive.store), archive.store)
         assert restored.relay.state.purged == gtids(GAP)
-        assert list(check_state(restored.database, restored.log))
+        assert list(verify_state_against_raft_log(restored.database, restored.log))
         yield dumps_of(restored)
         restored.close()
     elif request.param.startswith("archived"):
@@ -141,11 +141,11 @@ def go_on_with(node: RelayNode, file: MariaDBFile) -> None:
     session = ReceiverSession(epoch=2, source_uuid="mariadb-server-2", flavor="mariadb")
     session.source_address = "b:3306"
     node.command(Command(receiver_session=session))
-    stream = BinlogStreamParser(node.relay.state.resume_point())
+    stream = BinlogStreamParser(node.relay.state.get_replication_resume_position())
     for packet in packets_of(list(file.sent_from(4))):
         stream.receive(packet)
     for batch in stream.take(idle=True):
-        node.commit(encode(Command(event_batch=batch.meta), batch.packets))
+        node.commit(encode_command(Command(event_batch=batch.meta), batch.packets))
 
 
 async def test_mariadb_dump_must_start_after_an_accepted_gap_to_get_later_events() -> None:
@@ -177,7 +177,7 @@ async def test_archive_stores_all_binlogs_and_records_the_accepted_gap(tmp_path:
     await archive.archiver.pieces.step()
     read = ArchivedNode(node, store=archive.store)
     for _ in ("in pieces", "as a whole"):
-        await read.archiver.refresh()
+        await read.archiver.reload_catalogue()
         assert not list(find_catalogue_faults(read.catalogue))
         assert list_accepted_gaps(read.catalogue.files()) == [(AFTER, str(gtids(GAP)))]
         await archive.archive_all()
@@ -199,14 +199,16 @@ async def test_search_and_recovery_report_the_gtids_of_an_accepted_gap_as_missin
 
     async def missing(backup: str, **end: object) -> GtidSet:
         log = await open_log_with_archive(node.relay, archive.archiver)
-        return plan_recovery(log.state, gtids(backup), await find_recovery_end(log, **end)).missing
+        return plan_recovery(
+            log.state, gtids(backup), await find_recovery_stop_position(log, **end)
+        ).missing
 
     assert not await missing("a:1", after=gtids("a:4"))
     assert not await missing("a:1", until=START + 3.5)
     assert not await missing("a:1,a:5-6", after=gtids("a:9"))
     for end in ({"after": gtids("a:7")}, {"before": gtids("a:7")}, {"until": START + 5.5}):
         assert await missing("a:1", **end) == gtids(GAP)
-    with pytest.raises(LogEndNotFoundError, match="accepted gap"):
+    with pytest.raises(RecoveryStopPointNotFoundError, match="accepted gap"):
         await missing("a:1", after=gtids("a:5"))
     log = await open_log_with_archive(node.relay, archive.archiver)
     for given, is_told in (
@@ -215,7 +217,7 @@ async def test_search_and_recovery_report_the_gtids_of_an_accepted_gap_as_missin
         ({"gtid": str(gtids("a:1-4"))}, False),
         ({"from": "2024-01-01 00:00:00"}, False),
     ):
-        limits = await warn_outside_log(log, SearchRequest(given, limit=9))
+        limits = await build_uncovered_range_warnings(log, SearchRequest(given, limit=9))
         told = join_search_warnings(limits)
         assert told == limits[SearchWarningCode.GAP]
         assert (
@@ -296,5 +298,5 @@ async def test_recovery_includes_discarded_transactions_only_when_targeting_the_
 ):
     node = with_stray()
     for last, rest in (("a:4", [3, 4]), ("b:11", [3, 11])):
-        end = await find_recovery_end(node.relay, after=gtids(last))
+        end = await find_recovery_stop_position(node.relay, after=gtids(last))
         assert sent(await node.dump(by_gtid("a:1-2", end=end))) == rest

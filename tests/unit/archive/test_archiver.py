@@ -13,9 +13,13 @@ import zstandard
 
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.archiver import Archiver
-from kingbus.archive.errors import ConflictError, DamagedObjectError, StoreError
+from kingbus.archive.errors import (
+    ArchiveObjectConflictError,
+    ArchiveStorageError,
+    DamagedObjectError,
+)
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FILE_MAGIC
+from kingbus.binlog.header import BINLOG_FILE_MAGIC
 from tests.support.archive.files import archived, files_of
 from tests.support.archived_node import ArchivedNode, small_chunks
 from tests.support.memory_store import MemoryStore
@@ -34,7 +38,7 @@ async def test_closed_binlog_files_are_archived_byte_for_byte() -> None:
         "catalogue/0000000002-binlog.000002.json",
     ]
     for file in files[:2]:
-        assert node.store.objects[f"files/{file.name}"] == FILE_MAGIC + file.bytes()
+        assert node.store.objects[f"files/{file.name}"] == BINLOG_FILE_MAGIC + file.bytes()
     status = node.archiver.status()
     assert (status.files, status.files_behind, status.newest_file_name) == (2, 0, "binlog.000002")
 
@@ -45,7 +49,7 @@ async def test_catalogue_entry_records_name_size_checksum_and_gtids_of_its_binlo
     await node.archive_all()
     key = "catalogue/0000000002-binlog.000002.json"
     entry = json.loads(node.store.objects[key])
-    content = FILE_MAGIC + files[1].bytes()
+    content = BINLOG_FILE_MAGIC + files[1].bytes()
     assert entry["name"] == "binlog.000002"
     assert (entry["epoch"], entry["ordinal"], entry["complete"]) == (1, 2, True)
     assert entry["size"] == len(content)
@@ -54,7 +58,7 @@ async def test_catalogue_entry_records_name_size_checksum_and_gtids_of_its_binlo
     assert GtidSet.parse(entry["gtids"]) == gtids("a:6-10")
     assert 0 < entry["first_time"] < entry["last_time"]
     other = ArchivedNode(node.node, store=node.store)
-    await other.archiver.refresh()
+    await other.archiver.reload_catalogue()
     assert other.catalogue.files() == node.catalogue.files()
     assert other.catalogue.files()[1].row.start.server_version == files[1].version
 
@@ -78,16 +82,16 @@ async def test_concurrent_archive_refreshes_share_one_read_of_the_catalogue(
     key = "catalogue/0000000002-binlog.000002.json"
     entry = node.store.objects.pop(key)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(other.archiver.refresh)
+        nursery.start_soon(other.archiver.reload_catalogue)
         await trio.sleep(0.5)
         node.store.objects[key] = entry
         for _ in range(3):
-            nursery.start_soon(other.archiver.refresh)
+            nursery.start_soon(other.archiver.reload_catalogue)
     assert readings == 2
     assert other.catalogue.files() == node.catalogue.files()
     node.store.calls_left = 0
-    with pytest.raises(StoreError):
-        await other.archiver.refresh()
+    with pytest.raises(ArchiveStorageError):
+        await other.archiver.reload_catalogue()
 
 
 async def test_compressed_archive_files_can_be_unpacked_without_kingbus(
@@ -97,7 +101,7 @@ async def test_compressed_archive_files_can_be_unpacked_without_kingbus(
     small_chunks(monkeypatch, 500)
     node, files = archived(compression="zstd")
     await node.archive_all()
-    content = FILE_MAGIC + files[0].bytes()
+    content = BINLOG_FILE_MAGIC + files[0].bytes()
     stored = node.store.objects["files/binlog.000001.zst"]
     assert len(stored) < len(content)
     reader = zstandard.ZstdDecompressor().stream_reader(stored, read_across_frames=True)
@@ -117,7 +121,7 @@ async def test_archiving_resumes_consistently_after_a_store_outage_at_any_point(
     small_chunks(monkeypatch, 500)
     node, files = archived(compression=compression)
     node.store.calls_left = cut_after
-    with pytest.raises(StoreError):
+    with pytest.raises(ArchiveStorageError):
         await node.archive_all()
     entries = [key for key in node.store.objects if key.startswith("catalogue/")]
     for key in entries:
@@ -131,7 +135,7 @@ async def test_archiving_resumes_consistently_after_a_store_outage_at_any_point(
     ]
     for file, source in zip(again.catalogue.files(), files, strict=False):
         read = [file.read_chunk(node.store, at) for at in range(len(file.stored_chunk_sizes))]
-        assert b"".join(read) == FILE_MAGIC + source.bytes()
+        assert b"".join(read) == BINLOG_FILE_MAGIC + source.bytes()
     for key, before in parts.items():
         assert node.store.objects[key].startswith(b"".join(before))
 
@@ -141,11 +145,13 @@ async def test_an_existing_object_with_different_content_is_never_replaced(is_lo
     """The file of another cluster, or one that was damaged, stays as it is and is named, also
     where it has the same size."""
     node, files = archived()
-    other = bytearray(FILE_MAGIC + files[0].bytes()) if is_long else bytearray(b"something else")
+    other = (
+        bytearray(BINLOG_FILE_MAGIC + files[0].bytes()) if is_long else bytearray(b"something else")
+    )
     other[-5] ^= 1
     node.store.objects["files/binlog.000001"] = bytes(other)
     for _ in range(2):
-        with pytest.raises(ConflictError, match=r"files/binlog\.000001"):
+        with pytest.raises(ArchiveObjectConflictError, match=r"files/binlog\.000001"):
             await node.archiver.step()
     assert node.store.objects["files/binlog.000001"] == bytes(other)
     assert not node.store.names("catalogue/")
@@ -156,7 +162,7 @@ async def test_binlog_uploaded_but_not_in_the_catalogue_is_indexed_without_a_sec
 ):
     """A crash between the two leaves it so; a longer one is another."""
     node, files = archived()
-    content = FILE_MAGIC + files[0].bytes()
+    content = BINLOG_FILE_MAGIC + files[0].bytes()
     node.store.objects["files/binlog.000001"] = content
     await node.archive_all()
     assert len(node.catalogue) == 2
@@ -164,7 +170,7 @@ async def test_binlog_uploaded_but_not_in_the_catalogue_is_indexed_without_a_sec
 
     node, _ = archived()
     node.store.objects["files/binlog.000001"] = content + b"x"
-    with pytest.raises(ConflictError):
+    with pytest.raises(ArchiveObjectConflictError):
         await node.archiver.step()
 
 
@@ -177,7 +183,7 @@ async def test_archiving_over_another_clusters_catalogue_entry_raises_conflict_e
     other.hold(*files, size=4)
     second = ArchivedNode(other, store=node.store)
     before = dict(node.store.objects)
-    with pytest.raises(ConflictError, match="000001"):
+    with pytest.raises(ArchiveObjectConflictError, match="000001"):
         await second.archiver.step()
     assert node.store.objects == before
 
@@ -191,7 +197,7 @@ async def test_only_the_leader_uploads_binlogs_to_the_archive() -> None:
     assert node.archiver.status().files_behind == 2
     other = ArchivedNode(node.node, store=node.store)
     await other.archive_all()
-    await node.archiver.refresh()
+    await node.archiver.reload_catalogue()
     assert node.archiver.status().files_behind == 0
 
 
@@ -222,7 +228,7 @@ async def is_overtaken(calls: int, compression: str) -> bool:
 
     node = ArchivedNode(other.node, store=other.store, compression=compression, runner=runner)
     await node.archive_all()
-    await other.archiver.refresh()
+    await other.archiver.reload_catalogue()
     assert len(node.catalogue) == 2
     assert node.catalogue.entries() == other.catalogue.entries()
     return next(made) > calls
@@ -239,7 +245,7 @@ async def test_deposed_leaders_archiver_reports_no_conflict_with_the_new_leaders
 
 async def test_different_object_written_during_the_upload_raises_conflict_error() -> None:
     other, files = archived()
-    foreign = bytearray(FILE_MAGIC + files[0].bytes())
+    foreign = bytearray(BINLOG_FILE_MAGIC + files[0].bytes())
     foreign[-5] ^= 1
 
     async def runner(call: Any, *arguments: Any) -> Any:
@@ -247,7 +253,7 @@ async def test_different_object_written_during_the_upload_raises_conflict_error(
             other.store.objects["files/binlog.000001"] = bytes(foreign)
         return call(*arguments)
 
-    with pytest.raises(ConflictError):
+    with pytest.raises(ArchiveObjectConflictError):
         await ArchivedNode(other.node, store=other.store, runner=runner).archiver.step()
     assert not other.store.names("catalogue/")
 
@@ -259,12 +265,12 @@ async def test_damaged_catalogue_entry_is_reported_and_not_used() -> None:
     key = "catalogue/0000000001-binlog.000001.json"
     whole, node.store.objects[key] = node.store.objects[key], b"{}"
     other = ArchivedNode(node.node, store=node.store)
-    await other.archiver.refresh()
+    await other.archiver.reload_catalogue()
     assert [file.row.ordinal for file in other.catalogue.files()] == [2]
     (told,) = other.archiver.status().damage_messages
     assert key in told
     node.store.objects[key] = whole
-    await other.archiver.refresh()
+    await other.archiver.reload_catalogue()
     assert [file.row.ordinal for file in other.catalogue.files()] == [1, 2]
     assert other.archiver.status().damage_messages == []
 

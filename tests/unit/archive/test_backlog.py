@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from kingbus.archive.errors import StoreError
+from kingbus.archive.errors import ArchiveStorageError
 from tests.support.archive.files import archived
 from tests.support.archived_node import ArchivedNode
 
@@ -39,7 +39,7 @@ async def test_archiver_raises_store_error_if_the_archive_suddenly_becomes_empty
     await node.archiver.step()
     await node.archiver.step()
     node.store.objects.clear()
-    with pytest.raises(StoreError, match="is empty"):
+    with pytest.raises(ArchiveStorageError, match="is empty"):
         await node.archiver.step()
     assert not node.store.objects
 
@@ -49,7 +49,7 @@ async def test_archiver_restores_a_deleted_catalogue_entry_before_archiving_newe
     for _ in range(3):
         await node.archiver.step()
     del node.store.objects["catalogue/0000000001-binlog.000001.json"]
-    await node.archiver.refresh()
+    await node.archiver.reload_catalogue()
     await node.archiver.step()
     assert [file.row.ordinal for file in node.catalogue.entries()] == [1, 2, 3]
 

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, BackupList, find_backup_list_keys
-from kingbus.archive.errors import ConflictError, StoreError
+from kingbus.archive.backup_lists import PLACEHOLDER_BACKUP_NAME, BackupList, find_backup_list_keys
+from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
 from kingbus.archive.restore_plan import RestorePlan, plan_restore
 from kingbus.archive.verify import find_catalogue_faults
 from kingbus.pb.command_pb2 import (
@@ -16,7 +16,7 @@ from kingbus.pb.command_pb2 import (
     SourceChoice,
     SourceConfig,
 )
-from kingbus.state.backups import Backup
+from kingbus.state.backups import RegisteredBackup
 from kingbus.state.choice import derive_source_record, update_source_for_new_config
 from tests.support.archive.restore import Restored
 from tests.support.archive.retention import Kept, kept_archive
@@ -35,7 +35,7 @@ def planned(kept: Kept) -> RestorePlan:
 async def test_archive_restore_recovers_the_recorded_backups(tmp_path: Path) -> None:
     kept = await kept_archive()
     await kept.mirror.sync_list_if_due()
-    assert not planned(kept).backups
+    assert not planned(kept).registered_backups
     note(kept, "monthly")
     assert await kept.mirror.sync_list_after_change() == ""
     assert len(find_backup_list_keys(kept.node.store)) == 1
@@ -43,7 +43,7 @@ async def test_archive_restore_recovers_the_recorded_backups(tmp_path: Path) -> 
     restored = Restored(tmp_path, planned(kept), kept.node.store)
     restored.close()
     restored.directory.close()
-    assert restored.relay.state.backups == {"monthly": Backup(gtids("a:1-5"), 1)}
+    assert restored.relay.state.backups == {"monthly": RegisteredBackup(gtids("a:1-5"), 1)}
 
 
 async def test_archive_restore_recovers_the_list_of_filtered_replicas(tmp_path: Path) -> None:
@@ -84,14 +84,14 @@ async def test_forgotten_backup_is_not_restored_even_if_the_store_denies_deletes
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def refuse(_key: str) -> None:
-        raise StoreError("access denied")
+        raise ArchiveStorageError("access denied")
 
     kept = await kept_archive()
     monkeypatch.setattr(kept.node.store, "delete", refuse)
     for forgotten in (False, True):
         note(kept, "monthly", forgotten=forgotten)
         assert await kept.mirror.sync_list_after_change() == ""
-    assert not planned(kept).backups
+    assert not planned(kept).registered_backups
 
 
 async def test_backup_list_is_uploaded_to_the_archive_after_an_object_store_outage_ends() -> None:
@@ -102,34 +102,34 @@ async def test_backup_list_is_uploaded_to_the_archive_after_an_object_store_outa
     assert "the store is away" in await kept.mirror.sync_list_after_change()
     kept.node.store.calls_left = 1000
     await kept.mirror.sync_list_if_due()
-    assert set(planned(kept).backups) == {"monthly"}
+    assert set(planned(kept).registered_backups) == {"monthly"}
 
 
 async def test_a_restore_marks_backups_as_unknown_if_the_list_is_missing_stale_or_damaged() -> None:
     """Without a list, with one that an older leader may have outdated, and with a damaged one."""
     kept = await kept_archive()
     note(kept, "monthly")
-    assert set(planned(kept).backups) == {UNKNOWN_BACKUPS_NAME}
+    assert set(planned(kept).registered_backups) == {PLACEHOLDER_BACKUP_NAME}
     newest, kept.version = kept.version, 10
     await kept.mirror.sync_list_if_due()
-    assert set(planned(kept).backups) == {UNKNOWN_BACKUPS_NAME, "monthly"}
+    assert set(planned(kept).registered_backups) == {PLACEHOLDER_BACKUP_NAME, "monthly"}
     kept.version = newest
     await kept.mirror.sync_list_if_due()
-    assert set(planned(kept).backups) == {"monthly"}
+    assert set(planned(kept).registered_backups) == {"monthly"}
     objects, (key,) = kept.node.store.objects, find_backup_list_keys(kept.node.store)
     objects[key] = objects[key].replace(b":1-5", b":1-9")
-    assert set(planned(kept).backups) == {UNKNOWN_BACKUPS_NAME}
+    assert set(planned(kept).registered_backups) == {PLACEHOLDER_BACKUP_NAME}
     assert [key in each.problem for each in find_catalogue_faults(kept.node.catalogue)] == [True]
     await kept.mirror.step()
-    assert set(planned(kept).backups) == {"monthly"}
+    assert set(planned(kept).registered_backups) == {"monthly"}
 
 
 async def test_archive_retention_deletes_nothing_while_the_backup_list_is_unknown() -> None:
     kept = await kept_archive()
-    note(kept, UNKNOWN_BACKUPS_NAME)
+    note(kept, PLACEHOLDER_BACKUP_NAME)
     await kept.keeper.step()
     assert kept.left() == (5, 5)
-    note(kept, UNKNOWN_BACKUPS_NAME, forgotten=True)
+    note(kept, PLACEHOLDER_BACKUP_NAME, forgotten=True)
     await kept.keeper.step()
     assert kept.left() == (3, 5)
 
@@ -146,7 +146,7 @@ async def test_stale_backup_list_uploaded_by_a_former_leader_is_overwritten(
         put(
             key,
             BackupList(
-                backups={}, writer_cluster_identity=identity, all_members_update_list=True
+                backups_by_name={}, writer_cluster_identity=identity, all_members_update_list=True
             ).encode(),
         )
         put(key, data)
@@ -154,15 +154,17 @@ async def test_stale_backup_list_uploaded_by_a_former_leader_is_overwritten(
     monkeypatch.setattr(store, "put", overtaken)
     note(kept, "monthly")
     assert await kept.mirror.sync_list_after_change() == ""
-    assert set(planned(kept).backups) == {"monthly"}
+    assert set(planned(kept).registered_backups) == {"monthly"}
 
 
 async def test_backup_list_from_another_cluster_blocks_archive_deletions() -> None:
     kept = await kept_archive()
-    foreign = BackupList(backups={}, writer_cluster_identity=7, all_members_update_list=True)
+    foreign = BackupList(
+        backups_by_name={}, writer_cluster_identity=7, all_members_update_list=True
+    )
     kept.node.store.put("backups/0000000001.json", foreign.encode())
     for step in (kept.mirror.sync_list_if_due, kept.keeper.step):
-        with pytest.raises(ConflictError, match="another cluster"):
+        with pytest.raises(ArchiveObjectConflictError, match="another cluster"):
             await step()
     assert kept.left() == (5, 5)
-    assert set(planned(kept).backups) == {UNKNOWN_BACKUPS_NAME}
+    assert set(planned(kept).registered_backups) == {PLACEHOLDER_BACKUP_NAME}

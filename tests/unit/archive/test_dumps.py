@@ -6,10 +6,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.archive import archived_file, file_upload
-from kingbus.archive.errors import StoreError
+from kingbus.archive.errors import ArchiveStorageError
 from kingbus.binlog.gtid import GtidSet
 from kingbus.relay import served_rows
-from kingbus.relay.log_end import LogEnd
+from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.replicas.dump import dump
 from kingbus.replicas.dump.request import DumpRequest
 from tests.support.archive.files import archived, files_of
@@ -65,7 +65,7 @@ def test_dump_from_the_archive_equals_the_dump_before_the_purge(
     assert after.kinds == before.kinds
 
 
-def some_request(feed: Feed, data: st.DataObject, end: LogEnd | None) -> DumpRequest:
+def some_request(feed: Feed, data: st.DataObject, end: BinlogStopPosition | None) -> DumpRequest:
     """By a set, or by a file and a place in it where an event begins; nothing after the end."""
     if data.draw(st.booleans()):
         known = GtidSet()
@@ -149,13 +149,13 @@ async def test_dump_of_a_binlog_deleted_from_the_archive_gets_error_1236() -> No
     keys = sorted(key for key in node.store.objects if key.endswith("000001.json"))
     kept = node.store.objects.pop(keys[0])
     node.store.objects.pop("files/binlog.000001")
-    await node.archiver.refresh()
+    await node.archiver.reload_catalogue()
     assert [row.served_name for row in node.dumper.files()] == ["binlog.000002", "binlog.000003"]
     refusal = (await node.dump(by_gtid(""))).refusal
     assert refusal is not None and refusal.code == 1236, refusal
     assert (await node.dump(by_gtid("a:1-5"))).finished
     node.store.objects[keys[0]] = kept
-    await node.archiver.refresh()
+    await node.archiver.reload_catalogue()
     assert len(node.dumper.files()) == 3
 
 
@@ -167,7 +167,7 @@ async def test_an_incomplete_store_listing_does_not_remove_archived_files(
     await node.archive_all()
     node.purge(3)
     monkeypatch.setattr(node.store, "names", lambda *_: [])
-    await node.archiver.refresh()
+    await node.archiver.reload_catalogue()
     assert len(node.dumper.files()) == 3
 
 
@@ -177,12 +177,12 @@ async def test_suddenly_empty_archive_bucket_is_treated_as_an_outage() -> None:
     await node.archive_all()
     node.purge(3)
     objects, node.store.objects = node.store.objects, {}
-    with pytest.raises(StoreError, match="memory is empty, but it had 3 files"):
-        await node.archiver.refresh()
+    with pytest.raises(ArchiveStorageError, match="memory is empty, but it had 3 files"):
+        await node.archiver.reload_catalogue()
     refusal = (await node.dump(by_gtid())).refusal
     assert refusal is not None and refusal.code == 1105, refusal
     node.store.objects = objects
-    await node.archiver.refresh()
+    await node.archiver.reload_catalogue()
     assert (await node.dump(by_gtid())).finished
 
 

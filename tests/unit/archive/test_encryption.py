@@ -10,29 +10,33 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from pydantic import ValidationError
 
-from kingbus.archive.catalogue import Catalogue
+from kingbus.archive.catalogue import ArchivedFileCatalogue
 from kingbus.archive.cipher import (
+    ENCRYPTED_BLOCK_BYTES,
     ENCRYPTION_HEADER_BYTES,
     PLAINTEXT_BLOCK_BYTES,
-    STORED_BLOCK_BYTES,
 )
 from kingbus.archive.directory import DirectoryStore
 from kingbus.archive.encrypting_store import EncryptingStore
-from kingbus.archive.errors import ArchiveKeyError, DamagedObjectError, StoreError
+from kingbus.archive.errors import (
+    ArchiveEncryptionKeyError,
+    ArchiveStorageError,
+    DamagedObjectError,
+)
 from kingbus.archive.file_upload import PART_BYTES
-from kingbus.cli.archive.encryption import key_uses
+from kingbus.cli.archive.encryption import count_objects_per_encryption_key
 from kingbus.config import ArchiveSection
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 
-OLD, NEW = ClusterSecret.from_key_bytes(b"o" * 32), ClusterSecret.from_key_bytes(b"n" * 32)
+OLD, NEW = ClusterKeyring.from_key_bytes(b"o" * 32), ClusterKeyring.from_key_bytes(b"n" * 32)
 NAME = "files/binlog.000001"
 CONTENT = random.Random(1).randbytes(3 * PLAINTEXT_BLOCK_BYTES)
 SECOND, THIRD, LAST = (
-    ENCRYPTION_HEADER_BYTES + number * STORED_BLOCK_BYTES for number in (1, 2, 3)
+    ENCRYPTION_HEADER_BYTES + number * ENCRYPTED_BLOCK_BYTES for number in (1, 2, 3)
 )
 
 
-def opened(place: Path, keys: ClusterSecret | None = OLD, **options: bool) -> EncryptingStore:
+def opened(place: Path, keys: ClusterKeyring | None = OLD, **options: bool) -> EncryptingStore:
     return EncryptingStore(DirectoryStore(place, owner="n1"), keys, origin="the file", **options)
 
 
@@ -41,7 +45,7 @@ def opened(place: Path, keys: ClusterSecret | None = OLD, **options: bool) -> En
     "size", [0, 1, PLAINTEXT_BLOCK_BYTES - 1, PLAINTEXT_BLOCK_BYTES, 2 * PLAINTEXT_BLOCK_BYTES + 1]
 )
 def test_every_byte_range_of_an_encrypted_object_can_be_read(
-    tmp_path: Path, size: int, keys: ClusterSecret | None
+    tmp_path: Path, size: int, keys: ClusterKeyring | None
 ) -> None:
     opened(tmp_path, keys).put(NAME, content := CONTENT[:size])
     store = opened(tmp_path)
@@ -104,8 +108,8 @@ def test_truncated_reordered_or_swapped_blocks_are_detected_as_damage(
 
 
 def test_interrupted_encrypted_upload_resumes_without_resending_parts(tmp_path: Path) -> None:
-    assert opened(tmp_path).upload(NAME).put(bytes(PART_BYTES))
-    upload = opened(tmp_path).upload(NAME)
+    assert opened(tmp_path).start_upload(NAME).put(bytes(PART_BYTES))
+    upload = opened(tmp_path).start_upload(NAME)
     assert [upload.put(bytes(PART_BYTES)), upload.put(b"end")] == [False, True]
     upload.finish()
     assert opened(tmp_path).get(NAME, PART_BYTES - 1, 9) == b"\0end"
@@ -113,66 +117,83 @@ def test_interrupted_encrypted_upload_resumes_without_resending_parts(tmp_path: 
 
 @pytest.mark.parametrize("keys", [NEW, None])
 def test_an_encrypted_archive_cannot_be_read_or_written_without_its_key(
-    tmp_path: Path, keys: ClusterSecret | None
+    tmp_path: Path, keys: ClusterKeyring | None
 ) -> None:
     opened(tmp_path).put("catalogue/0000000001-binlog.000001.json", b"{}")
     store, before = opened(tmp_path, keys), set(tmp_path.rglob("*"))
-    calls: list[Callable[[], object]] = [store.check_keys, Catalogue(store).load]
-    for call in (*calls, lambda: store.put(NAME, b"rows"), lambda: store.upload(NAME)):
-        with pytest.raises(ArchiveKeyError, match=f"is encrypted with key {OLD.key_id}, but"):
+    calls: list[Callable[[], object]] = [
+        store.require_needed_encryption_keys,
+        ArchivedFileCatalogue(store).load,
+    ]
+    for call in (*calls, lambda: store.put(NAME, b"rows"), lambda: store.start_upload(NAME)):
+        with pytest.raises(
+            ArchiveEncryptionKeyError, match=f"is encrypted with key {OLD.key_id}, but"
+        ):
             call()
     assert set(tmp_path.rglob("*")) == before
 
 
 def test_key_rotation_tracks_which_archive_keys_are_still_needed(tmp_path: Path) -> None:
     late, rotated = (
-        opened(tmp_path, OLD.with_other_key(NEW)),
-        opened(tmp_path, NEW.with_other_key(OLD)),
+        opened(tmp_path, OLD.with_decrypt_only_key(NEW)),
+        opened(tmp_path, NEW.with_decrypt_only_key(OLD)),
     )
     late.put(NAME, b"old")
-    unfinished = late.upload("files/unfinished")
-    assert [each["state"] for each in key_uses(late)] == ["current", "not used yet"]
+    unfinished = late.start_upload("files/unfinished")
+    assert [each["state"] for each in count_objects_per_encryption_key(late)] == [
+        "current",
+        "not used yet",
+    ]
     rotated.put("files/second", b"new")
     late.put("files/third", b"new")
-    assert [each["state"] for each in key_uses(rotated)] == ["current", "needed"]
-    assert [each["state"] for each in key_uses(opened(tmp_path, NEW))] == ["current", "missing"]
+    assert [each["state"] for each in count_objects_per_encryption_key(rotated)] == [
+        "current",
+        "needed",
+    ]
+    assert [each["state"] for each in count_objects_per_encryption_key(opened(tmp_path, NEW))] == [
+        "current",
+        "missing",
+    ]
     late.delete(NAME)
-    with pytest.raises(StoreError, match="key has changed"):
+    with pytest.raises(ArchiveStorageError, match="key has changed"):
         unfinished.finish()
-    assert [each["state"] for each in key_uses(rotated)] == ["current", "not needed"]
+    assert [each["state"] for each in count_objects_per_encryption_key(rotated)] == [
+        "current",
+        "not needed",
+    ]
 
 
 def test_removing_a_key_that_objects_still_need_is_an_error(tmp_path: Path) -> None:
-    for number, keys in enumerate((None, OLD, NEW.with_other_key(OLD))):
+    for number, keys in enumerate((None, OLD, NEW.with_decrypt_only_key(OLD))):
         opened(tmp_path, keys).put(f"catalogue/{number}", b"{}")
-    with pytest.raises(ArchiveKeyError, match=OLD.key_id):
-        opened(tmp_path, NEW).check_keys()
+    with pytest.raises(ArchiveEncryptionKeyError, match=OLD.key_id):
+        opened(tmp_path, NEW).require_needed_encryption_keys()
     (tmp_path / "catalogue/1").unlink()
-    opened(tmp_path, NEW).check_keys()
+    opened(tmp_path, NEW).require_needed_encryption_keys()
 
 
 def test_plaintext_upload_cannot_finish_once_the_archive_is_encrypted(tmp_path: Path) -> None:
-    (upload := opened(tmp_path, None).upload(NAME)).put(b"rows")
-    opened(tmp_path).key_for_writing()
-    with pytest.raises(ArchiveKeyError):
+    (upload := opened(tmp_path, None).start_upload(NAME)).put(b"rows")
+    opened(tmp_path).encryption_key_for_new_objects()
+    with pytest.raises(ArchiveEncryptionKeyError):
         upload.finish()
 
 
 def test_reading_a_plaintext_object_fails_when_plaintext_reads_are_disabled(tmp_path: Path) -> None:
     opened(tmp_path, None).put(NAME, b"rows")
-    with pytest.raises(ArchiveKeyError, match="is not encrypted"):
+    with pytest.raises(ArchiveEncryptionKeyError, match="is not encrypted"):
         opened(tmp_path, reads_clear=False).get(NAME, 0, 4)
 
 
 def test_archive_encrypted_from_the_start_rejects_plaintext_objects(tmp_path: Path) -> None:
     (store := opened(tmp_path)).put(NAME, b"rows")
-    store.check_keys()
+    store.require_needed_encryption_keys()
     (tmp_path / NAME).write_bytes(b"fake")
-    with pytest.raises(ArchiveKeyError, match="from its start"):
+    with pytest.raises(ArchiveEncryptionKeyError, match="from its start"):
         opened(tmp_path).get(NAME, 0, 4)
     assert opened(tmp_path, reads_clear=True).get(NAME, 0, 4) == b"fake"
     (tmp_path / "keys/never-clear").unlink()
-    with pytest.raises(ArchiveKeyError, match="from its start"):
+    with pytest.raises(ArchiveEncryptionKeyError, match="from its start"):
         store.get(NAME, 0, 4)
 
 

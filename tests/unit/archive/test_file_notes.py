@@ -4,10 +4,13 @@ import json
 
 import pytest
 
-from kingbus.archive.archived_file import CATALOGUE_KEY_PREFIX, FILES_KEY_PREFIX
-from kingbus.cli.archive.verify import ArchiveInStore, verified
+from kingbus.archive.archived_file import (
+    BINLOG_FILES_OBJECT_KEY_PREFIX,
+    CATALOGUE_OBJECT_KEY_PREFIX,
+)
+from kingbus.cli.archive.verify import DirectArchiveVerifier, verify_all_archived_files
 from kingbus.search.whole_log import open_log_with_archive
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from tests.support import changes
 from tests.support.archived_node import ArchivedNode
 from tests.support.recovery.searches import found, new_file, numbers
@@ -40,7 +43,7 @@ async def searched(node: ArchivedNode, **criteria) -> tuple[list[int], list[int]
     node.store.read.clear()
     every = await found(await open_log_with_archive(node.node.relay, node.archiver), **criteria)
     return numbers(every), sorted(
-        int(key[-1]) for key in node.store.read if key.startswith(FILES_KEY_PREFIX)
+        int(key[-1]) for key in node.store.read if key.startswith(BINLOG_FILES_OBJECT_KEY_PREFIX)
     )
 
 
@@ -48,10 +51,13 @@ async def searched(node: ArchivedNode, **criteria) -> tuple[list[int], list[int]
 async def test_archive_search_downloads_only_binlogs_whose_table_index_matches_the_query(
     is_noted: bool, size: int
 ) -> None:
-    node, users = await archive_of(is_noted=is_noted, size=size), Table("shop", "users")
+    node, users = (
+        await archive_of(is_noted=is_noted, size=size),
+        QualifiedTableName("shop", "users"),
+    )
     assert await searched(node, tables=(users,)) == ([30, 50], [2, 3])
     assert await searched(node, text="drop table shop.users") == ([50], [3])
-    assert await searched(node, tables=(Table("shop", "items"),)) == ([], [])
+    assert await searched(node, tables=(QualifiedTableName("shop", "items"),)) == ([], [])
     assert (await searched(node, tables=(users,), kind="delete"))[0] == [30]
 
 
@@ -60,14 +66,17 @@ async def test_archive_search_scans_binlogs_whose_table_index_is_missing_or_inva
     notes: str | None,
 ) -> None:
     node = await archive_of(is_noted=True)
-    read_before = ArchiveInStore(node.store)
-    assert not verified(read_before)["faults"]
-    for key in node.store.names(CATALOGUE_KEY_PREFIX):
+    read_before = DirectArchiveVerifier(node.store)
+    assert not verify_all_archived_files(read_before)["faults"]
+    for key in node.store.names(CATALOGUE_OBJECT_KEY_PREFIX):
         fields = json.loads(node.store.objects[key])
         del fields["notes"]
         node.store.objects[key] = json.dumps(fields | ({"notes": notes} if notes else {})).encode()
     again = ArchivedNode(node.node, store=node.store)
-    assert await searched(again, tables=(Table("shop", "users"),)) == ([30, 50], [1, 2, 3, 4])
-    for archive in (read_before, ArchiveInStore(node.store)):
-        problems = [fault["problem"] for fault in verified(archive)["faults"]]
+    assert await searched(again, tables=(QualifiedTableName("shop", "users"),)) == (
+        [30, 50],
+        [1, 2, 3, 4],
+    )
+    for archive in (read_before, DirectArchiveVerifier(node.store)):
+        problems = [fault["problem"] for fault in verify_all_archived_files(archive)["faults"]]
         assert ["notes" in each for each in problems] == ([True] * 4 if notes else [])

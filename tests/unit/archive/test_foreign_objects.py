@@ -28,7 +28,7 @@ async def test_a_foreign_object_in_the_catalogue_is_reported_and_ignored(
     await node.archive_all()
     node.store.objects |= {"catalogue/": b"", "catalogue/0000000000-x.json": content}
     other = ArchivedNode(node.node, store=node.store)
-    await other.archiver.refresh()
+    await other.archiver.reload_catalogue()
     assert [file.row.ordinal for file in other.catalogue.files()] == [1, 2]
     (told,) = other.archiver.status().damage_messages
     assert told == f"catalogue/0000000000-x.json is not a catalogue entry: {why}"

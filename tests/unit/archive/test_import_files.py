@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.archive.imports.files import FoundBinlogFile, find_files
+from kingbus.archive.imports.files import FoundBinlogFile, find_binlog_files
 
 
 @pytest.mark.parametrize(
@@ -27,5 +27,5 @@ def test_imported_binlog_name_is_cut_after_its_numeric_suffix(name: str, rest: s
 def test_import_reports_tar_and_zip_files_in_a_note(tmp_path: Path) -> None:
     for name in ("monday.tar.gz", "tuesday.ZIP", "shop.sql.gz"):
         (tmp_path / name).touch()
-    (note,) = find_files(tmp_path).notes
+    (note,) = find_binlog_files(tmp_path).notes
     assert "monday.tar.gz and 1 more" in note

@@ -11,18 +11,18 @@ from kingbus.archive.cleanup import (
     CLEANUP_POLL_SECONDS,
     OBJECT_DELETION_DELAY_SECONDS,
     ORPHAN_SEARCH_PAUSE_SECONDS,
-    OVER_LIMIT_REPORT_SECONDS,
+    OVER_LIMIT_REPORT_DELAY_SECONDS,
 )
-from kingbus.archive.errors import StoreError
+from kingbus.archive.errors import ArchiveStorageError
 from kingbus.archive.keep_policy import (
     RetentionLimits,
-    explain_over_limit,
+    explain_undeletable_excess_files,
     select_files_to_delete,
     stored_bytes,
 )
 from kingbus.archive.over_limit import build_over_limit_problem
 from kingbus.pb.command_pb2 import BackupNote, Command, LogEnd, User, UserChanges
-from kingbus.state.backups import Backup
+from kingbus.state.backups import RegisteredBackup
 from tests.support.archive.retention import DAY, NOW, Kept, archive, kept_archive
 from tests.support.archived_node import ArchivedNode
 from tests.support.printed_commands import assert_complete
@@ -82,7 +82,7 @@ async def test_retention_keeps_archived_binlogs_that_are_being_read_or_needed_by
     keep = RetentionLimits(age_seconds_max=1)
 
     def gone(*had: str, read: set[str] | None = None) -> list[int]:
-        backups = [Backup(gtids(each), 1) for each in had]
+        backups = [RegisteredBackup(gtids(each), 1) for each in had]
         found = select_files_to_delete(
             files, keep, first_held=9, read=read or set(), backups=backups, now=NOW
         )
@@ -98,13 +98,15 @@ async def test_retention_keeps_archived_binlogs_that_are_being_read_or_needed_by
 async def test_retention_report_names_the_backup_that_blocks_deleting_the_oldest_file() -> None:
     """Such as one of a server that is gone, which nobody remembers."""
     _, files = await archive()
-    backups = {name: Backup(gtids(had), 1) for name, had in (("new", "a:1-30"), ("old", "b:1-9"))}
-    found = explain_over_limit(
+    backups = {
+        name: RegisteredBackup(gtids(had), 1) for name, had in (("new", "a:1-30"), ("old", "b:1-9"))
+    }
+    found = explain_undeletable_excess_files(
         files, RetentionLimits(age_seconds_max=DAY), first_held=9, backups=backups, now=NOW
     )
     assert found is not None and (found.reason, found.name) == ("backup", "old")
     assert (
-        explain_over_limit(
+        explain_undeletable_excess_files(
             files,
             RetentionLimits(age_seconds_max=100 * DAY),
             first_held=9,
@@ -115,7 +117,7 @@ async def test_retention_report_names_the_backup_that_blocks_deleting_the_oldest
     )
     del backups["old"]
     assert (
-        explain_over_limit(
+        explain_undeletable_excess_files(
             files, RetentionLimits(age_seconds_max=DAY), first_held=9, backups=backups, now=NOW
         )
         is None
@@ -128,7 +130,7 @@ async def test_grace_period_of_an_expired_binlog_is_not_extended_by_later_deleti
 ) -> None:
     """A file is purged every 10 s. Each object stays for its own grace period, and little more."""
     node, _ = await archive(40, held=40)
-    await node.archiver.refresh()
+    await node.archiver.reload_catalogue()
     kept = Kept(node, RetentionLimits(size=1))
     unlisted_at: dict[str, float] = {}
     stayed: dict[str, float] = {}
@@ -165,7 +167,7 @@ async def test_archive_that_retention_cannot_shrink_to_its_limit_is_reported_wit
     autojump_clock: object, keep: RetentionLimits, reason: str, words: str
 ) -> None:
     node, _ = await archive(held=4 if reason == "log" else 2)
-    await node.archiver.refresh()
+    await node.archiver.reload_catalogue()
     kept = Kept(node, keep)
     if reason == "backup":
         note = BackupNote(name="one", gtids=gtids("a:1-5").encode(), time=1)
@@ -176,7 +178,7 @@ async def test_archive_that_retention_cannot_shrink_to_its_limit_is_reported_wit
     kept.read = {"reader": {"binlog.000002"}, "member": None}.get(reason, set())
     await kept.keeper.step()
     assert not kept.keeper.persistent_over_limit_report, "it may pass"
-    await trio.sleep(OVER_LIMIT_REPORT_SECONDS)
+    await trio.sleep(OVER_LIMIT_REPORT_DELAY_SECONDS)
     await kept.keeper.step()
     found = kept.keeper.persistent_over_limit_report
     assert found is not None and found.reason == reason
@@ -286,7 +288,7 @@ async def test_retention_keeps_a_file_whose_catalogue_entry_is_damaged(
     kept = await kept_archive()
     kept.node.store.objects["catalogue/0000000001-binlog.000001.json"] = b"{}"
     other = ArchivedNode(kept.node.node, store=kept.node.store)
-    await other.archiver.refresh()
+    await other.archiver.reload_catalogue()
     keeper = Kept(other, RetentionLimits(age_seconds_max=100 * DAY))
     for _ in range(2):
         await keeper.keeper.step()
@@ -308,7 +310,7 @@ async def test_retention_keeps_a_file_whose_catalogue_entry_is_missing_from_a_li
 
     monkeypatch.setattr(store, "names", names)
     keeper = Kept(other, RetentionLimits(age_seconds_max=100 * DAY))
-    await other.archiver.refresh()
+    await other.archiver.reload_catalogue()
     for _ in range(2):
         await keeper.keeper.step()
         await trio.sleep(OBJECT_DELETION_DELAY_SECONDS)
@@ -324,7 +326,7 @@ async def test_interrupted_deletion_never_leaves_a_catalogue_entry_without_its_b
     kept = await kept_archive()
     kept.node.store.calls_left = calls
     for _ in range(4):
-        with contextlib.suppress(StoreError):
+        with contextlib.suppress(ArchiveStorageError):
             await kept.keeper.step()
         kept.node.store.calls_left = 1 << 30
         entries, files = kept.left()
@@ -352,10 +354,10 @@ async def test_archive_status_shows_an_error_while_the_store_denies_deletes(
     kept = await kept_archive()
 
     def refuse(_key: str) -> None:
-        raise StoreError("DELETE: AccessDenied")
+        raise ArchiveStorageError("DELETE: AccessDenied")
 
     kept.node.store.delete = refuse  # type: ignore[method-assign]
-    kept.node.archiver.also["housekeeping"] = kept.keeper.poll
+    kept.node.archiver.also["housekeeping"] = kept.keeper.delete_expired_files_if_due
     async with trio.open_nursery() as nursery:
         nursery.start_soon(kept.node.archiver.run)
         await trio.sleep(100)

@@ -12,14 +12,14 @@ from hypothesis import strategies as st
 
 from kingbus.archive import archiver
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.errors import ConflictError, StoreError
-from kingbus.archive.file_stream import FileStream
-from kingbus.archive.piece_writer import SUPERSEDED_PIECE_KEEP_SECONDS
+from kingbus.archive.catalogue import ArchivedFileCatalogue
+from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
+from kingbus.archive.file_stream import ArchivedFileBatchParser
+from kingbus.archive.piece_writer import REPLACED_UPLOAD_KEEP_SECONDS
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FILE_MAGIC
-from kingbus.cli.archive.verify import ArchiveInStore, verified
-from kingbus.daemon.startup.archive import WRITING_THREADS
+from kingbus.binlog.header import BINLOG_FILE_MAGIC
+from kingbus.cli.archive.verify import DirectArchiveVerifier, verify_all_archived_files
+from kingbus.daemon.startup.archive import ARCHIVE_UPLOAD_THREAD_COUNT
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.relay.file_content import read_chunk
 from kingbus.threads import BlockingCallRunner
@@ -33,7 +33,7 @@ from tests.support.relay_logs import BinlogFile, gtids, packets_of
 
 def found_in(store: MemoryStore) -> list[ArchivedFile]:
     """What somebody finds who has only the archive."""
-    catalogue = Catalogue(store)
+    catalogue = ArchivedFileCatalogue(store)
     catalogue.update_cache(catalogue.load())
     assert not catalogue.damaged
     return catalogue.files()
@@ -57,12 +57,14 @@ async def test_transactions_of_the_active_binlog_are_restorable_once_their_chunk
         (found,) = found_in(growing.node.store)
         state = growing.relay.relay.state
         assert (found.size, found.row.closed) == (state.visible.position, False)
-        assert content(found, growing.node.store) == (FILE_MAGIC + file.bytes())[: found.size]
+        assert (
+            content(found, growing.node.store) == (BINLOG_FILE_MAGIC + file.bytes())[: found.size]
+        )
         assert found.after == state.executed
-        end = growing.node.catalogue.recoverable_until()
+        end = growing.node.catalogue.last_archived_position()
         assert end is not None
         assert (end.file, end.position, end.executed) == (file.name, found.size, state.executed)
-        stream = FileStream(found)
+        stream = ArchivedFileBatchParser(found)
         batches = stream.feed(content(found, growing.node.store)) + stream.finish()
         assert batches[-1][0].batch_row.end_position == found.size
         seen.add(found.size)
@@ -112,7 +114,7 @@ async def live(happenings: list[tuple[str, object]], compression: str) -> None:
                 ):
                     check_end(store, everything, feed)
             case ("archive", int(at)):
-                await members[at].archiver.refresh()
+                await members[at].archiver.reload_catalogue()
                 await members[at].archiver.step()
             case ("purge", _) if len(state.files) > 1 and members[0].archiver.is_file_archived(
                 state.files[0]
@@ -199,11 +201,11 @@ async def test_archive_verify_detects_corruption_in_uploaded_chunks_of_the_activ
     await growing.write()
     store = growing.node.store
     assert [file.row.closed for file in found_in(store)] == [True, False]
-    found = verified(ArchiveInStore(store))
+    found = verify_all_archived_files(DirectArchiveVerifier(store))
     assert (found["files"], found["faults"]) == (2, [])
     key = store.names("open/")[0]
     store.objects[key] = store.objects[key][:-1] + b"?"
-    (fault,) = verified(ArchiveInStore(store))["faults"]
+    (fault,) = verify_all_archived_files(DirectArchiveVerifier(store))["faults"]
     assert fault["file"] == files[0].name
     assert key in fault["problem"]
 
@@ -284,13 +286,13 @@ async def test_archiving_a_closed_binlog_replaces_its_partial_uploads(
     assert not growing.left
     assert [file.row.closed for file in found] == [True, True, False]
     assert store.names("open/open/") == []
-    await trio.sleep(SUPERSEDED_PIECE_KEEP_SECONDS)
+    await trio.sleep(REPLACED_UPLOAD_KEEP_SECONDS)
     await growing.write()
-    await trio.sleep(SUPERSEDED_PIECE_KEEP_SECONDS)
+    await trio.sleep(REPLACED_UPLOAD_KEEP_SECONDS)
     await growing.write()
     assert {key.split("-")[1] for key in store.names("open/")} == {files[2].name}
     for file, source in zip(found_in(store), files, strict=True):
-        assert content(file, store) == FILE_MAGIC + source.bytes()
+        assert content(file, store) == BINLOG_FILE_MAGIC + source.bytes()
 
 
 async def test_new_binlog_is_uploaded_while_the_previous_binlog_is_still_being_archived(
@@ -307,7 +309,7 @@ async def test_new_binlog_is_uploaded_while_the_previous_binlog_is_still_being_a
     await growing.write()
     found = found_in(growing.node.store)
     assert [file.row.closed for file in found] == [True, False]
-    assert content(found[0], growing.node.store) == FILE_MAGIC + files[0].bytes()
+    assert content(found[0], growing.node.store) == BINLOG_FILE_MAGIC + files[0].bytes()
     assert found[0].after == found[1].gtids_before
     assert found[1].after == growing.relay.relay.state.executed
     assert growing.node.archiver.status().files_behind == 1
@@ -322,7 +324,7 @@ async def test_new_binlog_is_uploaded_while_the_previous_binlog_is_still_being_a
         assert len(replica.stored) == sum(len(file.events) for file in files)
         await growing.node.archive_all()
     stored = growing.node.store.objects[f"files/{files[0].name}"]
-    assert stored == FILE_MAGIC + files[0].bytes(), "also of a file that only the pieces had"
+    assert stored == BINLOG_FILE_MAGIC + files[0].bytes(), "also of a file that only the pieces had"
     assert [file.row.ordinal for file in growing.node.catalogue.entries()] == [1, 2]
 
 
@@ -333,10 +335,10 @@ class SlowStore(MemoryStore):
         super().__init__()
         self.began, self.goes_on = threading.Event(), threading.Event()
 
-    def upload(self, key: str) -> MemoryUpload:
+    def start_upload(self, key: str) -> MemoryUpload:
         self.began.set()
         assert self.goes_on.wait(30)
-        return super().upload(key)
+        return super().start_upload(key)
 
 
 async def test_open_binlog_is_archived_while_a_slow_upload_is_still_running(
@@ -345,7 +347,7 @@ async def test_open_binlog_is_archived_while_a_slow_upload_is_still_running(
     """The threads of a node are enough for both."""
     monkeypatch.setattr(archiver, "POLL_SECONDS", 0.01)
     growing, store = Growing(files_of(2)), SlowStore()
-    worker = BlockingCallRunner(WRITING_THREADS)
+    worker = BlockingCallRunner(ARCHIVE_UPLOAD_THREAD_COUNT)
     node = ArchivedNode(growing.relay, store=store, open_every=0.01, runner=worker)
 
     async def until(condition: Callable[[], bool]) -> None:
@@ -421,7 +423,7 @@ async def test_purged_active_binlog_is_archived_only_if_its_first_chunk_was_uplo
     found = found_in(growing.node.store)
     assert [file.row.ordinal for file in found] == ([1, 2] if is_archived else [2])
     for file, source in zip(found[::-1], files[::-1], strict=False):
-        assert content(file, growing.node.store) == FILE_MAGIC + source.bytes()
+        assert content(file, growing.node.store) == BINLOG_FILE_MAGIC + source.bytes()
     assert found[-1].after == state.executed
     assert found[0].gtids_before == (GtidSet() if is_archived else files[1].previous)
 
@@ -443,7 +445,7 @@ async def test_large_transaction_is_uploaded_in_parts_and_visible_only_when_comp
     growing.receive(1000)
     await trio.sleep(EVERY)
     growing.node.store.calls_left = 7
-    with pytest.raises(StoreError):
+    with pytest.raises(ArchiveStorageError):
         await growing.write()
     growing.node.store.calls_left = 1 << 30
     sent = dict(growing.node.store.objects)
@@ -453,7 +455,7 @@ async def test_large_transaction_is_uploaded_in_parts_and_visible_only_when_comp
     await growing.write(growing.other())
     (after,) = found_in(growing.node.store)
     assert after.after == gtids("a:1-2")
-    assert content(after, growing.node.store) == FILE_MAGIC + file.bytes()
+    assert content(after, growing.node.store) == BINLOG_FILE_MAGIC + file.bytes()
     assert sum(piece.size for piece in after.open_file_pieces.all) == after.size  # type: ignore[union-attr]
     assert sent.items() <= growing.node.store.objects.items()
 
@@ -477,7 +479,7 @@ async def test_two_leaders_uploading_the_same_open_binlog_keep_the_archive_consi
     await growing.write(other)
     (found,) = found_in(growing.node.store)
     assert found.after == growing.relay.relay.state.executed
-    assert content(found, growing.node.store) == (FILE_MAGIC + file.bytes())[: found.size]
+    assert content(found, growing.node.store) == (BINLOG_FILE_MAGIC + file.bytes())[: found.size]
 
 
 async def test_archived_chunks_of_a_different_binlog_with_the_same_name_are_a_conflict(
@@ -490,7 +492,7 @@ async def test_archived_chunks_of_a_different_binlog_with_the_same_name_are_a_co
     others = Growing(files_of(2, size=700), store=growing.node.store)
     others.receive(1000)
     before = dict(growing.node.store.objects)
-    with pytest.raises(ConflictError, match="open/0000000001-binlog"):
+    with pytest.raises(ArchiveObjectConflictError, match="open/0000000001-binlog"):
         await others.write()
     assert growing.node.store.objects == before
     assert await others.node.archiver.step()
@@ -513,7 +515,7 @@ async def test_lagging_node_uploads_nothing_until_it_catches_up_with_the_archive
     await trio.sleep(EVERY)
     await survivor.write()
     (found,) = found_in(growing.node.store)
-    assert content(found, growing.node.store) == FILE_MAGIC + files[0].bytes()
+    assert content(found, growing.node.store) == BINLOG_FILE_MAGIC + files[0].bytes()
 
 
 async def test_small_uploaded_chunks_of_the_active_binlog_are_merged(
@@ -526,13 +528,13 @@ async def test_small_uploaded_chunks_of_the_active_binlog_are_merged(
         growing.receive(5)
         await growing.write()
         await trio.sleep(EVERY)
-    await trio.sleep(2 * SUPERSEDED_PIECE_KEEP_SECONDS)
+    await trio.sleep(2 * REPLACED_UPLOAD_KEEP_SECONDS)
     await growing.write()
-    await trio.sleep(SUPERSEDED_PIECE_KEEP_SECONDS)
+    await trio.sleep(REPLACED_UPLOAD_KEEP_SECONDS)
     await growing.write()
     assert len(growing.node.store.names("open/")) < 20
     (found,) = found_in(growing.node.store)
-    assert content(found, growing.node.store) == FILE_MAGIC + file.bytes()
+    assert content(found, growing.node.store) == BINLOG_FILE_MAGIC + file.bytes()
 
 
 async def test_binlog_chunks_deleted_from_the_object_store_are_uploaded_again(
@@ -547,10 +549,10 @@ async def test_binlog_chunks_deleted_from_the_object_store_are_uploaded_again(
         await trio.sleep(EVERY)
     for key in growing.node.store.names("open/")[:2]:
         growing.node.store.delete(key)
-    await growing.node.archiver.refresh()
+    await growing.node.archiver.reload_catalogue()
     await growing.write()
     (found,) = found_in(growing.node.store)
-    assert content(found, growing.node.store) == FILE_MAGIC + file.bytes()
+    assert content(found, growing.node.store) == BINLOG_FILE_MAGIC + file.bytes()
 
 
 async def test_archiving_an_open_binlog_continues_if_the_store_denies_deletes(
@@ -559,7 +561,7 @@ async def test_archiving_an_open_binlog_continues_if_the_store_denies_deletes(
     """A policy or a lock may forbid it."""
 
     def refuse(_: str) -> None:
-        raise StoreError("AccessDenied")
+        raise ArchiveStorageError("AccessDenied")
 
     growing = Growing(files_of(3))
     monkeypatch.setattr(growing.node.store, "delete", refuse)
@@ -567,7 +569,7 @@ async def test_archiving_an_open_binlog_continues_if_the_store_denies_deletes(
         growing.receive(6)
         await growing.write()
         await growing.node.archive_all()
-        await trio.sleep(SUPERSEDED_PIECE_KEEP_SECONDS)
+        await trio.sleep(REPLACED_UPLOAD_KEEP_SECONDS)
     assert [file.row.ordinal for file in found_in(growing.node.store)] == [1, 2, 3]
 
 
@@ -581,7 +583,7 @@ async def test_uploaded_binlog_chunk_is_a_json_header_line_followed_by_raw_binlo
     await growing.write()
     (key,) = growing.node.store.names("open/")
     line, _, data = growing.node.store.objects[key].partition(b"\n")
-    assert (FILE_MAGIC + file.bytes()).startswith(data)
+    assert (BINLOG_FILE_MAGIC + file.bytes()).startswith(data)
     fields = json.loads(line)
     assert (fields["name"], fields["start"], fields["closed"]) == (file.name, 0, False)
     assert fields["end_position"] == len(data)

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.archiver import Archiver
 from kingbus.archive.errors import DamagedObjectError
-from kingbus.archive.origin import expand_file_name_ranges, pack_name_runs
+from kingbus.archive.origin import compress_file_names_to_ranges, expand_file_name_ranges
 from tests.support.archive.files import files_of
 from tests.support.archived_node import ArchivedNode
 from tests.support.relay_logs import UUID_B
@@ -88,12 +88,14 @@ NAMES = st.lists(
 @given(NAMES)
 def test_binlog_names_round_trip_through_range_encoding(names: list[tuple[str, int]]) -> None:
     """In their order and with their epochs, however they were numbered."""
-    assert expand_file_name_ranges(pack_name_runs(names)) == names
+    assert expand_file_name_ranges(compress_file_names_to_ranges(names)) == names
     for cut in range(len(names)):
-        assert pack_name_runs(names[cut:], pack_name_runs(names[:cut])) == pack_name_runs(names)
+        assert compress_file_names_to_ranges(
+            names[cut:], compress_file_names_to_ranges(names[:cut])
+        ) == compress_file_names_to_ranges(names)
 
 
 def test_consecutive_file_names_are_stored_as_one_range() -> None:
     """A relay may have held a hundred thousand files."""
     names = [(f"binlog.{number:06}", 3) for number in range(999_000, 1_001_000)]
-    assert pack_name_runs(names) == (("binlog.999000", 2000, 3),)
+    assert compress_file_names_to_ranges(names) == (("binlog.999000", 2000, 3),)

@@ -7,11 +7,11 @@ from hypothesis import strategies as st
 
 from kingbus.archive.pieces import (
     MID_TRANSACTION_MERGE_LEVEL,
-    PIECES_PER_JOIN,
+    PARTIAL_UPLOADS_PER_MERGE,
     BinlogPiece,
     BinlogPieceSet,
-    find_pieces,
-    key_after_file_pieces,
+    group_partial_uploads_by_file,
+    key_after_partial_uploads,
 )
 
 ENDS = (0, 3, 10, 11, 20, 35, 36, 50, 64, 80)
@@ -90,8 +90,13 @@ def test_binlog_chunk_ranges_are_parsed_from_archive_object_names() -> None:
         BinlogPieceSet(10, "e2-3-my-binlog.000001", {BinlogPiece(0, 123_456, 2)}),
     ]
     keys = [file.object_key(piece) for file in files for piece in file.all]
-    assert find_pieces([*keys, "open/readme", "open/1-a-2-3-0", "open/"]) == files
-    assert [key > key_after_file_pieces(9) for key in sorted(keys)] == [False, False, False, True]
+    assert group_partial_uploads_by_file([*keys, "open/readme", "open/1-a-2-3-0", "open/"]) == files
+    assert [key > key_after_partial_uploads(9) for key in sorted(keys)] == [
+        False,
+        False,
+        False,
+        True,
+    ]
 
 
 def test_empty_final_chunk_marks_the_end_of_an_archived_binlog() -> None:
@@ -106,12 +111,12 @@ def test_merging_small_binlog_chunks_uploads_each_byte_only_a_few_times() -> Non
     """A thousand pieces leave a few dozen, and no byte was in more than three of them."""
     pieces, sent = BinlogPieceSet(1, "f"), 0
     for at in range(1000):
-        pieces = pieces.with_piece(BinlogPiece(at, at + 1))
+        pieces = pieces.copy_with_partial_upload(BinlogPiece(at, at + 1))
         sent += 1
-        while (joined := pieces.plan_merged_piece(1 << 20)) is not None:
-            pieces = pieces.with_piece(joined)
+        while (joined := pieces.plan_merge_of_partial_uploads(1 << 20)) is not None:
+            pieces = pieces.copy_with_partial_upload(joined)
             sent += joined.size
-        assert len(pieces.parts) <= 3 * PIECES_PER_JOIN
+        assert len(pieces.parts) <= 3 * PARTIAL_UPLOADS_PER_MERGE
     assert sent <= 3 * 1000
     assert len(pieces.all.difference(pieces.list_superseded_pieces())) == len(pieces.parts)
 
@@ -119,14 +124,17 @@ def test_merging_small_binlog_chunks_uploads_each_byte_only_a_few_times() -> Non
 def test_large_or_mid_transaction_binlog_chunks_are_not_merged() -> None:
     """Nor those that end inside a transaction."""
     pieces = BinlogPieceSet(
-        1, "f", {BinlogPiece(at * 10, at * 10 + 10) for at in range(PIECES_PER_JOIN)}
+        1, "f", {BinlogPiece(at * 10, at * 10 + 10) for at in range(PARTIAL_UPLOADS_PER_MERGE)}
     )
-    assert pieces.plan_merged_piece(159) is None
-    assert pieces.plan_merged_piece(160) == BinlogPiece(0, 160, 1)
+    assert pieces.plan_merge_of_partial_uploads(159) is None
+    assert pieces.plan_merge_of_partial_uploads(160) == BinlogPiece(0, 160, 1)
     parts = BinlogPieceSet(
         1,
         "f",
-        {BinlogPiece(at, at + 1, MID_TRANSACTION_MERGE_LEVEL) for at in range(PIECES_PER_JOIN)}
+        {
+            BinlogPiece(at, at + 1, MID_TRANSACTION_MERGE_LEVEL)
+            for at in range(PARTIAL_UPLOADS_PER_MERGE)
+        }
         | {BinlogPiece(16, 17)},
     )
-    assert parts.plan_merged_piece(1 << 20) is None
+    assert parts.plan_merge_of_partial_uploads(1 << 20) is None

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 import trio
 
 from kingbus.archive.reads import (
-    MEMBER_SILENCE_SECONDS,
-    RECENT_READ_SECONDS,
+    READ_FILE_PROTECTION_SECONDS,
+    SILENT_MEMBER_TIMEOUT_SECONDS,
     ArchiveReaderTracker,
     ReadTrackingStore,
 )
@@ -35,7 +35,7 @@ class Members:
             return self.answer()
         if target not in self.handlers:
             raise PeerUnreachableError("no answer", is_down=self.are_down)
-        return Reply(await self.handlers[int(target)].handle_call(0, body))
+        return Reply(await self.handlers[int(target)].report_files_being_read(0, body))
 
 
 def test_archive_tracks_recent_binlog_reads_but_not_catalogue_reads() -> None:
@@ -46,7 +46,7 @@ def test_archive_tracks_recent_binlog_reads_but_not_catalogue_reads() -> None:
     assert store.get("files/one", 1, 1) == b"n"
     store.get("catalogue/1", 0, 1)
     assert store.read() == ["files/one"]
-    now[0] = RECENT_READ_SECONDS + 1
+    now[0] = READ_FILE_PROTECTION_SECONDS + 1
     assert store.read() == []
 
 
@@ -73,9 +73,9 @@ async def test_archived_binlogs_being_read_are_collected_from_all_members(
     members.are_down = True
     assert await asking.fetch_files_read_in_cluster() == {"binlog.000003", "binlog.000009"}
     members.are_down = False
-    await trio.sleep(MEMBER_SILENCE_SECONDS / 2)
+    await trio.sleep(SILENT_MEMBER_TIMEOUT_SECONDS / 2)
     assert await asking.fetch_files_read_in_cluster() is None
-    await trio.sleep(MEMBER_SILENCE_SECONDS / 2 + 1)
+    await trio.sleep(SILENT_MEMBER_TIMEOUT_SECONDS / 2 + 1)
     assert await asking.fetch_files_read_in_cluster() == {"binlog.000003", "binlog.000009"}
 
 

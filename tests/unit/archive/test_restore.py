@@ -8,16 +8,16 @@ import trio
 
 from kingbus.admin.channels.source_report import has_source
 from kingbus.archive import restored_log
-from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.errors import StoreError
+from kingbus.archive.catalogue import ArchivedFileCatalogue
+from kingbus.archive.errors import ArchiveStorageError
 from kingbus.archive.restore_plan import (
-    LOG_SIZE_OVERHEAD_FACTOR,
+    RAFT_LOG_SIZE_OVERHEAD_FACTOR,
     RestoreError,
     plan_restore,
     reload_file_description,
 )
 from kingbus.pb.command_pb2 import Command, SourceSkip
-from kingbus.relay.check import check_state
+from kingbus.relay.check import verify_state_against_raft_log
 from tests.support.archive.files import files_of
 from tests.support.archive.restore import Restored, archive_of, planned
 from tests.support.archived_node import ArchivedNode, small_chunks
@@ -58,7 +58,7 @@ async def test_restored_relay_serves_the_same_dumps_as_the_original_relay(
         if request.file_name:
             assert again.stored == stored
         assert again.stored[-1] == wanted[-1].data
-    assert list(check_state(restored.database, restored.log))
+    assert list(verify_state_against_raft_log(restored.database, restored.log))
     restored.close()
 
 
@@ -68,7 +68,7 @@ async def test_restore_loads_only_the_newest_binlogs_that_fit_the_reserved_disk_
     """The others stay in the archive, which goes on with them and with what is new."""
     archive, _ = await archive_of(5)
     files = archive.catalogue.files()
-    room = int(sum(file.size for file in files[-2:]) * LOG_SIZE_OVERHEAD_FACTOR) + 10
+    room = int(sum(file.size for file in files[-2:]) * RAFT_LOG_SIZE_OVERHEAD_FACTOR) + 10
     plan = planned(archive.store, room=room)
     assert [file.row.ordinal for file in plan.files_to_restore] == [4, 5]
     assert [file.row.ordinal for file in plan.files_left_in_archive] == [1, 2, 3]
@@ -148,14 +148,14 @@ async def test_a_restore_retries_during_a_brief_store_outage(tmp_path: Path) -> 
         def get(self, key: str, start: int, size_max: int) -> bytes:
             if self.failures:
                 self.failures -= 1
-                raise StoreError("the store is away")
+                raise ArchiveStorageError("the store is away")
             return super().get(key, start, size_max)
 
     store = Flaky()
     store.objects = archive.store.objects
     Restored(tmp_path / "one", plan, store).close()
     store.failures = 1000
-    with pytest.raises(StoreError, match="away"):
+    with pytest.raises(ArchiveStorageError, match="away"):
         Restored(tmp_path / "two", plan, store)
 
 
@@ -169,7 +169,7 @@ async def test_a_failed_restore_does_not_wait_for_pending_retries(
     class Away(MemoryStore):
         def get(self, key: str, start: int, size_max: int) -> bytes:
             if key != damaged:
-                raise StoreError("the store is away")
+                raise ArchiveStorageError("the store is away")
             return super().get(key, start, size_max)
 
     store = Away()
@@ -289,7 +289,7 @@ async def test_restore_includes_the_open_binlog_up_to_its_last_archived_transact
     assert state.executed == plan.files_to_restore[-1].after == before.executed
     assert state.visible.position == before.visible.position
     assert not state.files[-1].closed
-    point = state.resume_point()
+    point = state.get_replication_resume_position()
     assert (point.by_position, point.file_name) == (True, last.name)
     assert point.last_transaction is not None and before.last_transaction is not None
     assert point.last_transaction.end_position == before.last_transaction.end_position
@@ -307,7 +307,7 @@ async def test_restore_succeeds_if_the_active_binlog_is_fully_archived_in_the_me
     node.batch(last, packets[:9])
     await archive.archive_all()
     await archive.archiver.pieces.step()
-    catalogue = Catalogue(archive.store)
+    catalogue = ArchivedFileCatalogue(archive.store)
     catalogue.update_cache(catalogue.load())
     plan = plan_restore(catalogue, room=1 << 30)
     assert [file.row.closed for file in plan.files_to_restore] == [True, False]

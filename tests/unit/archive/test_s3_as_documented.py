@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from kingbus.archive import s3, s3_connection
-from kingbus.archive.errors import ConflictError, StoreError
+from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
 from kingbus.archive.s3 import S3Store
 from kingbus.security.secrets import Secret
 from tests.support.s3_proxy import CONFLICT, DENIED, Asked, Refusal, S3Proxy
@@ -46,7 +46,7 @@ def store_at(proxy: S3Proxy, prefix: str) -> S3Store:
 
 def send(store: S3Store, key: str, *parts: bytes) -> list[bool]:
     """Upload an object; which of its parts were sent."""
-    upload = store.upload(key)
+    upload = store.start_upload(key)
     sent = [upload.put(part) for part in parts]
     upload.finish()
     return sent
@@ -70,11 +70,11 @@ def test_uploads_resume_when_etags_are_not_checksums(proxy: S3Proxy, prefix: str
     that does not take a part twice makes it begin again."""
     proxy.kms = True
     store = store_at(proxy, prefix)
-    store.upload("files/large").put(b"a" * PART)
+    store.start_upload("files/large").put(b"a" * PART)
     assert send(store, "files/large", b"a" * PART, b"end") == [False, True]
     assert store.get("files/large", PART - 1, 10) == b"aend"
 
-    store.upload("files/other").put(b"a" * PART)
+    store.start_upload("files/other").put(b"a" * PART)
     later = store_at(proxy, prefix)
     assert send(later, "files/other", b"a" * PART, b"end") == [True, True]
     assert later.get("files/other", PART - 1, 10) == b"aend"
@@ -88,7 +88,7 @@ def test_uploads_work_without_permission_to_list_multipart_uploads(
         lambda asked: DENIED if "uploads" in asked.query and asked.method == "GET" else None
     )
     store = store_at(proxy, prefix)
-    store.upload("files/large").put(b"a" * PART)
+    store.start_upload("files/large").put(b"a" * PART)
     assert send(store, "files/large", b"a" * PART, b"end") == [False, True]
     assert send(store, "files/other", b"b") == [True]
     assert store.abort_stale_uploads("files/", 0) == 0
@@ -102,7 +102,7 @@ def test_s3_403_on_head_falls_back_to_listing_to_detect_a_missing_object(
     store = store_at(proxy, prefix)
     assert store.size("files/one") is None
     store.put("files/one", b"one")
-    with pytest.raises(StoreError, match="403"):
+    with pytest.raises(ArchiveStorageError, match="403"):
         store.size("files/one")
 
 
@@ -116,7 +116,7 @@ def test_interrupted_s3_download_is_resumed(proxy: S3Proxy, prefix: str) -> None
     asked = [each.headers["range"] for each in proxy.asked if "range" in each.headers]
     assert asked == ["bytes=10-200009", "bytes=1010-200009", "bytes=51010-200009"]
     proxy.cuts += [0] * s3.READ_ATTEMPTS_MAX
-    with pytest.raises(StoreError, match="files/one"):
+    with pytest.raises(ArchiveStorageError, match="files/one"):
         store.get("files/one", 0, 100)
     assert store.get("files/one", 0, 100) == content[:100]
 
@@ -144,9 +144,9 @@ def test_a_409_response_restarts_the_upload(
     assert store.get("catalogue/1.json", 0, 10) == b"one"
 
     proxy.refuse_once(CONFLICT, completes)
-    with pytest.raises(StoreError, match="restarting the upload") as caught:
+    with pytest.raises(ArchiveStorageError, match="restarting the upload") as caught:
         send(store, "files/large", b"a" * PART, b"end")
-    assert not isinstance(caught.value, ConflictError)
+    assert not isinstance(caught.value, ArchiveObjectConflictError)
     assert send(store, "files/large", b"a" * PART, b"end") == [True, True]
 
 
@@ -155,10 +155,10 @@ def test_a_412_response_is_a_conflict_and_aborts_the_upload(proxy: S3Proxy, pref
     store = store_at(proxy, prefix)
     exists = Refusal(status=412, code="PreconditionFailed")
     proxy.refuse_once(exists, lambda asked: asked.method == "PUT")
-    with pytest.raises(ConflictError, match=r"catalogue/1\.json"):
+    with pytest.raises(ArchiveObjectConflictError, match=r"catalogue/1\.json"):
         store.put("catalogue/1.json", b"one")
     proxy.refuse_once(exists, completes)
-    with pytest.raises(ConflictError, match="files/large"):
+    with pytest.raises(ArchiveObjectConflictError, match="files/large"):
         send(store, "files/large", b"a")
     assert proxy.asked[-1].method == "DELETE"
 
@@ -166,10 +166,10 @@ def test_a_412_response_is_a_conflict_and_aborts_the_upload(proxy: S3Proxy, pref
 def test_an_upload_aborted_by_a_lifecycle_rule_is_restarted(proxy: S3Proxy, prefix: str) -> None:
     """By a lifecycle rule, while the store was away: the next attempt begins again."""
     store = store_at(proxy, prefix)
-    upload = store.upload("files/large")
+    upload = store.start_upload("files/large")
     upload.put(b"a" * PART)
     assert store_at(proxy, prefix).abort_stale_uploads("files/", -60) == 1
-    with pytest.raises(StoreError, match="restarting the upload"):
+    with pytest.raises(ArchiveStorageError, match="restarting the upload"):
         upload.put(b"end")
     assert send(store, "files/large", b"a" * PART, b"end") == [True, True]
 
@@ -177,8 +177,8 @@ def test_an_upload_aborted_by_a_lifecycle_rule_is_restarted(proxy: S3Proxy, pref
 def test_cleanup_aborts_only_old_multipart_uploads(proxy: S3Proxy, prefix: str) -> None:
     """And only those in the folder that was named."""
     store = store_at(proxy, prefix)
-    store.upload("files/large").put(b"a" * PART)
-    store.upload("other/large").put(b"a" * PART)
+    store.start_upload("files/large").put(b"a" * PART)
+    store.start_upload("other/large").put(b"a" * PART)
     assert store.abort_stale_uploads("files/", 3600) == 0
     assert store.abort_stale_uploads("files/", -60) == 1
     assert store.abort_stale_uploads("files/", -60) == 0

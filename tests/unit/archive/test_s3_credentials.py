@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kingbus.archive import s3_connection
-from kingbus.archive.errors import StoreError
+from kingbus.archive.errors import ArchiveStorageError
 from kingbus.archive.s3 import S3Store
 from kingbus.security.secrets import Secret
 from tests.support.role_credentials import SESSION_TOKEN, RoleCredentials
@@ -64,7 +64,7 @@ def test_an_iam_role_attached_after_startup_is_picked_up(
         monkeypatch.setenv(name, value)
     role.has_role = False
     store = store_at(proxy)
-    with pytest.raises(StoreError, match="no credentials") as caught:
+    with pytest.raises(ArchiveStorageError, match="no credentials") as caught:
         store.size("files/one")
     assert "access-key-file" in caught.value.explain()
     role.has_role = True
@@ -82,7 +82,7 @@ def test_expired_credentials_raise_a_store_error_until_renewed(
     monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "nothing"))
     issued.write_text(json.dumps(keys | {"Expiration": "2001-01-01T00:00:00Z"}))
     store = store_at(proxy)
-    with pytest.raises(StoreError, match=r"files/one: .*expired") as caught:
+    with pytest.raises(ArchiveStorageError, match=r"files/one: .*expired") as caught:
         store.get("files/one", 0, 10)
     assert "clock" in caught.value.explain()
     issued.write_text(json.dumps(keys | {"Expiration": "2101-01-01T00:00:00Z"}))
@@ -108,7 +108,7 @@ def test_a_renewed_credentials_file_is_used_for_the_next_request(
 
     file.write_text(f"{keys}aws_session_token = one\n")
     store = store_at(proxy)
-    upload = store.upload("files/one")
+    upload = store.start_upload("files/one")
     upload.put(b"data")
     assert tokens() == {"one"}
     file.write_text(f"{keys}aws_session_token = two\n")

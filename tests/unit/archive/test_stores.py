@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kingbus.archive.directory import DirectoryStore
-from kingbus.archive.errors import ConflictError, StoreError
+from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
 from kingbus.archive.s3 import S3Store
 from kingbus.archive.store import Store
 from kingbus.security.secrets import Secret
@@ -55,7 +55,7 @@ def test_small_objects_can_be_written_listed_and_read_by_range(store: Store) -> 
     assert store.get("catalogue/1.json", 1, 3) == b"irs"
     assert store.get("catalogue/1.json", 3, 100) == b"st"
     assert store.names("catalogue/") == ["catalogue/1.json", "catalogue/2.json"]
-    with pytest.raises(StoreError, match=r"catalogue/9\.json"):
+    with pytest.raises(ArchiveStorageError, match=r"catalogue/9\.json"):
         store.get("catalogue/9.json", 0, 10)
 
 
@@ -74,11 +74,11 @@ def test_store_delete_is_idempotent_and_removes_the_object_from_listings(store: 
 def test_store_never_overwrites_an_existing_object(store: Store) -> None:
     """Neither a small one nor a large one."""
     store.put("files/one", b"first")
-    with pytest.raises(ConflictError, match="files/one"):
+    with pytest.raises(ArchiveObjectConflictError, match="files/one"):
         store.put("files/one", b"second")
-    upload = store.upload("files/one")
+    upload = store.start_upload("files/one")
     upload.put(b"third")
-    with pytest.raises(ConflictError, match="files/one"):
+    with pytest.raises(ArchiveObjectConflictError, match="files/one"):
         upload.finish()
     assert store.get("files/one", 0, 100) == b"first"
 
@@ -86,7 +86,7 @@ def test_store_never_overwrites_an_existing_object(store: Store) -> None:
 def test_multipart_upload_becomes_visible_atomically(store: Store) -> None:
     """Not before its end; its parts are in order."""
     parts = [b"a" * PART, b"b" * PART, b"the rest"]
-    upload = store.upload("files/large")
+    upload = store.start_upload("files/large")
     for part in parts:
         assert store.size("files/large") is None
         assert store.names("files/") == []
@@ -100,10 +100,10 @@ def test_multipart_upload_becomes_visible_atomically(store: Store) -> None:
 
 def test_interrupted_multipart_upload_is_resumed(store: Store) -> None:
     """Parts that are there are not sent again."""
-    first = store.upload("files/large")
+    first = store.start_upload("files/large")
     assert first.put(b"a" * PART)
     assert first.put(b"b" * PART)
-    second = store.upload("files/large")
+    second = store.start_upload("files/large")
     assert not second.put(b"a" * PART)
     assert not second.put(b"b" * PART)
     assert second.put(b"end")
@@ -114,7 +114,7 @@ def test_interrupted_multipart_upload_is_resumed(store: Store) -> None:
 
 def test_cleanup_removes_only_old_incomplete_uploads(store: Store) -> None:
     """If it is old enough; what is complete stays."""
-    store.upload("files/large").put(b"a" * PART)
+    store.start_upload("files/large").put(b"a" * PART)
     store.put("files/one", b"one")
     assert store.abort_stale_uploads("files/", 60) == 0
     assert store.abort_stale_uploads("files/", -60) == 1
@@ -124,13 +124,13 @@ def test_cleanup_removes_only_old_incomplete_uploads(store: Store) -> None:
 
 def test_resumed_upload_does_not_reuse_parts_with_different_content(store: Store) -> None:
     """What is right in the end is what came last, at the latest with the next try."""
-    first = store.upload("files/large")
+    first = store.start_upload("files/large")
     first.put(b"a" * PART)
     first.put(b"b" * PART)
     parts = [b"a" * PART, b"c" * PART, b"end"]
 
     def send() -> None:
-        second = store.upload("files/large")
+        second = store.start_upload("files/large")
         for part in parts:
             second.put(part)
         second.finish()
@@ -138,7 +138,7 @@ def test_resumed_upload_does_not_reuse_parts_with_different_content(store: Store
     refusal = ""
     try:
         send()
-    except StoreError as error:  # a store need not take a part twice
+    except ArchiveStorageError as error:  # a store need not take a part twice
         refusal = str(error)
     if refusal:
         assert "begins again" in refusal
@@ -152,9 +152,9 @@ def test_directory_store_does_not_create_a_missing_root_directory(tmp_path: Path
     for call in (
         lambda: store.names("catalogue/"),
         lambda: store.put("files/one", b"x"),
-        lambda: store.upload("files/one"),
+        lambda: store.start_upload("files/one"),
     ):
-        with pytest.raises(StoreError, match="archive does not exist"):
+        with pytest.raises(ArchiveStorageError, match="archive does not exist"):
             call()
     assert not (tmp_path / "archive").exists()
 
@@ -172,7 +172,7 @@ def test_directory_store_raises_store_error_after_its_volume_is_unmounted(tmp_pa
         lambda: store.size("catalogue/1.json"),
         lambda: store.put("files/2", b"two"),
     ):
-        with pytest.raises(StoreError, match="no longer there"):
+        with pytest.raises(ArchiveStorageError, match="no longer there"):
             call()
     assert list((tmp_path / "mounted").iterdir()) == []
     (tmp_path / "mounted").rmdir()
@@ -195,14 +195,14 @@ def test_directory_store_rewrites_an_upload_part_after_its_fsync_failed(
         synced.append(os.fstat(fd).st_size)
 
     store = DirectoryStore(tmp_path, owner="n1")
-    store.upload("files/one").put(b"first")
-    upload = store.upload("files/one")
+    store.start_upload("files/one").put(b"first")
+    upload = store.start_upload("files/one")
     upload.put(b"first")
     monkeypatch.setattr(os, "fsync", failing)
-    with pytest.raises(StoreError, match="Input/output error"):
+    with pytest.raises(ArchiveStorageError, match="Input/output error"):
         upload.put(b"other")
     monkeypatch.setattr(os, "fsync", noting)
-    upload = store.upload("files/one")
+    upload = store.start_upload("files/one")
     assert not upload.put(b"first")
     assert synced == []
     assert not upload.put(b"other")
@@ -211,12 +211,12 @@ def test_directory_store_rewrites_an_upload_part_after_its_fsync_failed(
 
 def test_concurrent_uploads_of_one_file_by_two_nodes_do_not_mix_their_data(tmp_path: Path) -> None:
     """A deposed leader may go on for a moment; who is first wins, and nothing is mixed."""
-    one = DirectoryStore(tmp_path, owner="n1").upload("files/one")
-    other = DirectoryStore(tmp_path, owner="n2").upload("files/one")
+    one = DirectoryStore(tmp_path, owner="n1").start_upload("files/one")
+    other = DirectoryStore(tmp_path, owner="n2").start_upload("files/one")
     one.put(b"same")
     other.put(b"same")
     one.finish()
-    with pytest.raises(ConflictError):
+    with pytest.raises(ArchiveObjectConflictError):
         other.finish()
     assert [path.name for path in (tmp_path / "files").iterdir()] == ["one"]
 
@@ -225,16 +225,16 @@ def test_concurrent_uploads_of_one_file_by_two_nodes_do_not_mix_their_data(tmp_p
 def test_wrong_store_credentials_are_reported_without_revealing_the_key(server: S3Server) -> None:
     """In the store's own words, with the object; and so is a bucket that is not there."""
     wrong = "wrong-secret-8kJ"
-    with pytest.raises(StoreError) as caught:
+    with pytest.raises(ArchiveStorageError) as caught:
         s3_store(server, secret=wrong).put("files/one", b"x")
     assert "files/one" in str(caught.value)
     assert wrong not in caught.value.explain()
-    with pytest.raises(StoreError, match="nowhere"):
+    with pytest.raises(ArchiveStorageError, match="nowhere"):
         s3_store(server, bucket="nowhere").names("catalogue/")
 
 
 def test_an_unreachable_store_raises_an_error_naming_the_object(tmp_path: Path) -> None:
     """An error that names it, after a few seconds at most."""
     gone = S3Server(tmp_path)
-    with pytest.raises(StoreError, match=r"s3://binlogs/cluster/one/files/one"):
+    with pytest.raises(ArchiveStorageError, match=r"s3://binlogs/cluster/one/files/one"):
         s3_store(gone).size("files/one")

@@ -12,7 +12,7 @@ import pytest
 
 from kingbus.archive import s3_connection
 from kingbus.archive.chunks import read_with_retry_on_damage
-from kingbus.archive.errors import DamagedObjectError, StoreError
+from kingbus.archive.errors import ArchiveStorageError, DamagedObjectError
 from kingbus.archive.s3 import S3Store
 from kingbus.security.secrets import Secret
 
@@ -102,7 +102,7 @@ def store() -> Iterator[S3Store]:
 def test_a_truncated_response_is_a_store_error(store: S3Store, how: str) -> None:
     """With the object's name, so that it is asked again; a whole answer is what was asked for."""
     Answers.how = how
-    with pytest.raises(StoreError, match="GET s3://b/files/one: "):
+    with pytest.raises(ArchiveStorageError, match="GET s3://b/files/one: "):
         store.get("files/one", 1000, 50_000)
     Answers.how = ""
     assert store.get("files/one", 1000, 50_000) == CONTENT[1000:51_000]
@@ -115,7 +115,7 @@ def test_upload_survives_a_pause_longer_than_the_connect_timeout(
     monkeypatch.setattr(s3_connection, "CONNECT_SECONDS_MAX", PAUSE_SECONDS / 2)
     more_than_the_buffers = bytes(16 << 20)
     store.put("open/one", more_than_the_buffers)
-    assert store.upload("files/one").put(more_than_the_buffers)
+    assert store.start_upload("files/one").put(more_than_the_buffers)
 
 
 def readings(*given: bytes) -> Callable[[], bytes]:
@@ -135,5 +135,5 @@ def test_archived_object_is_reported_corrupt_only_after_two_identical_bad_downlo
     assert read_with_retry_on_damage(readings(b"go", b"good"), only_good) == b"good"
     with pytest.raises(DamagedObjectError):
         read_with_retry_on_damage(readings(b"bad", b"bad"), only_good)
-    with pytest.raises(StoreError, match="two readings"):
+    with pytest.raises(ArchiveStorageError, match="two readings"):
         read_with_retry_on_damage(readings(b"bad", b"worse"), only_good)

@@ -8,13 +8,13 @@ import trio
 
 from kingbus.archive import checks as checking
 from kingbus.archive import verify
-from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.checks import ArchiveChecks, ChunkVerificationResult
+from kingbus.archive.catalogue import ArchivedFileCatalogue
+from kingbus.archive.checks import ArchiveVerifier, ChunkVerificationResult
 from kingbus.archive.directory import DirectoryStore
-from kingbus.archive.errors import StoreError
+from kingbus.archive.errors import ArchiveStorageError
 from kingbus.archive.verify import find_catalogue_faults
-from kingbus.cli.archive.verify import ArchiveInStore, verified
-from kingbus.cli.main import invoke
+from kingbus.cli.archive.verify import DirectArchiveVerifier, verify_all_archived_files
+from kingbus.cli.main import run_cli_command
 from tests.support.archive.files import archived, files_of
 from tests.support.archive.open_file import EVERY, Growing
 from tests.support.archived_node import ArchivedNode, small_chunks
@@ -31,7 +31,10 @@ async def whole(monkeypatch: pytest.MonkeyPatch, count: int = 4) -> ArchivedNode
 
 
 def problems(store: MemoryStore) -> list[tuple[str, str]]:
-    return [(each["file"], each["problem"]) for each in verified(ArchiveInStore(store))["faults"]]
+    return [
+        (each["file"], each["problem"])
+        for each in verify_all_archived_files(DirectArchiveVerifier(store))["faults"]
+    ]
 
 
 async def test_verify_reports_no_faults_for_an_intact_archive(
@@ -39,7 +42,7 @@ async def test_verify_reports_no_faults_for_an_intact_archive(
 ) -> None:
     """Every byte was read, a chunk at a time."""
     node = await whole(monkeypatch)
-    found = verified(ArchiveInStore(node.store))
+    found = verify_all_archived_files(DirectArchiveVerifier(node.store))
     assert (found["files"], found["faults"]) == (3, [])
     sizes = [len(data) for key, data in node.store.objects.items() if key.startswith("files/")]
     assert found["bytes"] == sum(sizes)
@@ -102,7 +105,7 @@ async def test_verify_reports_a_catalogue_entry_of_another_cluster(
 ) -> None:
     """Its numbers fit, but not its transactions."""
     node = await whole(monkeypatch)
-    catalogue = Catalogue(node.store)
+    catalogue = ArchivedFileCatalogue(node.store)
     catalogue.update_cache(catalogue.load())
     catalogue.files()[1].gtids_before.add(b"x" * 16, "", 1, 2)
     (fault,) = find_catalogue_faults(catalogue)
@@ -115,7 +118,7 @@ async def test_file_deleted_during_verify_is_not_reported_as_a_fault(
 ) -> None:
     """Housekeeping goes on while an archive is checked."""
     node = await whole(monkeypatch)
-    archive = ArchiveInStore(node.store)
+    archive = DirectArchiveVerifier(node.store)
     assert len(archive.files().files) == 3
     del node.store.objects["catalogue/0000000001-binlog.000001.json"]
     del node.store.objects["files/binlog.000001"]
@@ -124,10 +127,10 @@ async def test_file_deleted_during_verify_is_not_reported_as_a_fault(
 
 async def test_a_store_outage_is_not_reported_as_damage(monkeypatch: pytest.MonkeyPatch) -> None:
     node = await whole(monkeypatch)
-    archive = ArchiveInStore(node.store)
+    archive = DirectArchiveVerifier(node.store)
     archive.files()
     node.store.calls_left = 0
-    with pytest.raises(StoreError):
+    with pytest.raises(ArchiveStorageError):
         archive.check("binlog.000001", lambda _size: None)
 
 
@@ -137,11 +140,11 @@ async def test_incremental_verify_on_a_node_detects_a_wrong_file_checksum(
     """And finds a wrong sum of the whole file also over several questions."""
     monkeypatch.setattr(checking, "PART_SECONDS", 0)
     node = await whole(monkeypatch)
-    checks = ArchiveChecks(
+    checks = ArchiveVerifier(
         log=node.node.relay,
         catalogue=node.catalogue,
         runner=run_inline,
-        refresh=node.archiver.refresh,
+        refresh=node.archiver.reload_catalogue,
     )
     files, faults = await checks.files()
     assert (len(files), faults) == (3, [])
@@ -185,14 +188,14 @@ def test_archive_verify_works_without_a_running_node(
         "server: {addr: '127.0.0.1:3390', user: u, password-file: /nonexistent/password}\n"
     )
     command = ["archive", "verify", "--from", str(place), "--config", str(config)]
-    assert invoke(command) == 0
+    assert run_cli_command(command) == 0
     assert "checked 3 files" in capsys.readouterr().out
     (place / "files/binlog.000001").write_bytes(b"")
-    assert invoke(command) == 1
+    assert run_cli_command(command) == 1
     assert "binlog.000001" in capsys.readouterr().err
-    assert invoke(["archive", "verify", "--config", str(config)]) == 2
+    assert run_cli_command(["archive", "verify", "--config", str(config)]) == 2
     assert "has no archive section" in capsys.readouterr().err
-    assert invoke(command[:4]) == 2
+    assert run_cli_command(command[:4]) == 2
     assert "--config" in capsys.readouterr().err
 
 
@@ -206,10 +209,10 @@ async def test_verify_continues_after_an_unreadable_object(
 
     def get(key: str, start: int, size_max: int) -> bytes:
         if key == "files/binlog.000001":
-            raise StoreError("GET: InvalidObjectState")
+            raise ArchiveStorageError("GET: InvalidObjectState")
         if key == "files/binlog.000002" and len(refused) < 2:
             refused.append(key)
-            raise StoreError("GET: SlowDown")
+            raise ArchiveStorageError("GET: SlowDown")
         return read(key, start, size_max)
 
     monkeypatch.setattr(node.store, "get", get)
@@ -229,7 +232,7 @@ async def test_verify_detects_corruption_in_partially_uploaded_binlogs(
         await trio.sleep(EVERY)
     store = growing.node.store
     assert not store.names("files/")
-    found = verified(ArchiveInStore(store))
+    found = verify_all_archived_files(DirectArchiveVerifier(store))
     assert (found["files"], found["faults"]) == (2, [])
     assert found["bytes"] > 3000
     for key in store.names("open/"):

@@ -89,10 +89,10 @@ def test_repeated_log_messages_are_rate_limited_per_minute(
     monkeypatch.setattr(log.time, "monotonic", lambda: now)
     log.configure_logging(level="info", directory=tmp_path)
     logger = log.get_logger("test")
-    for number in range(log.REPEATS_PER_MINUTE_MAX + 5):
+    for number in range(log.SAME_MESSAGE_PER_MINUTE_MAX + 5):
         logger.info("refused again", number=number)
     logger.info("something else")
-    assert log_file.read_text().count("refused again") == log.REPEATS_PER_MINUTE_MAX
+    assert log_file.read_text().count("refused again") == log.SAME_MESSAGE_PER_MINUTE_MAX
     assert "something else" in log_file.read_text()
     now = 61.0
     logger.info("refused again", number=-1)

@@ -24,7 +24,7 @@ def compressible(seed: int) -> bytes:
 def test_zstd_compress_and_decompress_are_thread_safe() -> None:
     def round_trips(seed: int) -> bool:
         data = compressible(seed)
-        return all(zstd.decompress(zstd.compress(data, 1)) == data for _ in range(50))
+        return all(zstd.decompress(zstd.compress_to_zstd_frame(data, 1)) == data for _ in range(50))
 
     with ThreadPoolExecutor(THREADS) as threads:
         assert all(threads.map(round_trips, range(THREADS)))
@@ -32,7 +32,7 @@ def test_zstd_compress_and_decompress_are_thread_safe() -> None:
 
 def test_corrupt_zstd_frame_does_not_break_the_next_decompression() -> None:
     data = compressible(0)
-    frame = zstd.compress(data, 1)
+    frame = zstd.compress_to_zstd_frame(data, 1)
     with pytest.raises(zstandard.ZstdError):
         zstd.decompress(frame[:-9])
     assert zstd.decompress(frame) == data

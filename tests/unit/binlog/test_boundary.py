@@ -8,18 +8,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus.binlog.boundary import (
-    EventClass,
+    EventBoundaryRole,
     OpenTransaction,
     TransactionBoundaryParser,
     TransactionPhase,
-    classify_query,
-    split_event_by_event,
+    classify_query_boundary_role,
+    find_boundaries_event_by_event,
     split_transactions_by_length,
     split_transactions_by_rules,
 )
 from kingbus.binlog.errors import InconsistentTransactionError
 
-C = EventClass
+C = EventBoundaryRole
 
 # Shapes of transactions as servers before 8.0.2 write them, behind their GTID event.
 SHAPES = [
@@ -110,7 +110,7 @@ def test_all_boundary_detectors_find_the_same_transactions_in_any_batch_split(st
         return split_transactions_by_rules(codes[low:high], carried=carried)
 
     def one_by_one(low, high, carried):
-        return split_event_by_event(codes[low:high], carried=carried)
+        return find_boundaries_event_by_event(codes[low:high], carried=carried)
 
     for split in (by_length, by_rules, one_by_one):
         got_starts, got_stops, opens = split_all(codes, cuts, split)
@@ -204,7 +204,7 @@ def test_transaction_spanning_two_batches_must_end_at_its_declared_length():
 )
 def test_statements_are_classified_like_mysqls_transaction_boundary_parser(text, code):
     """The texts that begin and end transactions, and those that look alike."""
-    assert classify_query(text) is code
+    assert classify_query_boundary_role(text) is code
 
 
 def test_transaction_boundary_parser_keeps_its_state_across_batches():

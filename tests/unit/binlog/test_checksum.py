@@ -4,7 +4,7 @@ import hypothesis.strategies as st
 import numpy as np
 from hypothesis import given
 
-from kingbus.binlog.checksum import all_have_valid_crc, append_crc, has_valid_crc
+from kingbus.binlog.checksum import all_events_have_valid_crc, append_crc, has_valid_crc
 
 PACKET_HEADER = 5
 
@@ -22,7 +22,7 @@ def run_of(bodies: list[bytes], first_sequence: int, before: bytes) -> tuple[byt
 
 def intact(data: bytearray, places: list[int]) -> bool:
     words = np.ndarray((len(data) - 3,), "<u4", data, 0, (1,))
-    return all_have_valid_crc(memoryview(data), words, np.array(places), len(data))
+    return all_events_have_valid_crc(memoryview(data), words, np.array(places), len(data))
 
 
 events = st.lists(st.binary(min_size=4, max_size=80), min_size=1, max_size=20) | st.lists(

@@ -64,7 +64,7 @@ def at_once(made, *, allow_anonymous=False):
 def one_by_one(made, *, allow_anonymous=False):
     reader, places, stops, types = reader_of(made)
     try:
-        lengths, runs = reader._gtids_one_by_one(
+        lengths, runs = reader._read_gtids_one_by_one(
             places, stops - len(CRC), types, allow_anonymous=allow_anonymous
         )
     except (MalformedEventError, AnonymousTransactionError) as error:
@@ -83,7 +83,7 @@ def test_valid_tagged_gtid_events_use_the_fast_path(made):
     """It is taken wherever there is a tag, as otherwise nothing here would test it."""
     reader, places, stops, types = reader_of(made)
 
-    assert reader._gtids_with_tags(places, stops - len(CRC), types) is not None
+    assert reader._read_plain_and_tagged_gtids(places, stops - len(CRC), types) is not None
 
 
 @given(events(), st.data())

@@ -8,25 +8,25 @@ from kingbus.binlog import artificial
 from kingbus.binlog.checksum import ChecksumAlgorithm, append_crc, has_valid_crc
 from kingbus.binlog.errors import (
     AnonymousTransactionError,
-    BrokenFileError,
-    DifferentFileError,
+    BinlogFileNameReusedError,
+    BinlogFileNotOnSourceError,
+    DamagedSourceBinlogError,
+    DuplicateReplicaIdError,
     FatalSourceErrorPacket,
     MalformedEventError,
-    ReplacedAtSourceError,
     SourceErrorPacket,
-    SourceLostTailError,
-    UnknownFileError,
+    SourceLostStoredEventsError,
     exception_for_err_packet,
 )
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import (
     FormatDescription,
-    Gtid,
-    Heartbeat,
-    QueryHead,
-    Rotate,
+    GtidEvent,
+    HeartbeatEvent,
+    QueryEventContext,
+    RotateEvent,
     decode_previous_gtids,
-    query_text,
+    read_query_text,
 )
 from kingbus.binlog.header import EventHeader
 
@@ -90,36 +90,39 @@ def test_format_description_of_an_old_server_without_checksums_is_parsed():
 
     described = FormatDescription.decode(event)
     assert (described.event_types, described.checksum) == (27, ChecksumAlgorithm.NONE)
-    assert artificial.format_description_for_dump(event, from_start=True) == event
+    assert artificial.rewrite_format_description_for_dump(event, from_start=True) == event
 
 
 def test_format_description_for_a_mid_file_dump_matches_a_real_servers_bytes():
     """log_pos and created become 0 and the CRC is right, byte for byte as a 9.7 server does it."""
     assert (
-        artificial.format_description_for_dump(FDE_97_SAME_FROM_START, from_start=False)
+        artificial.rewrite_format_description_for_dump(FDE_97_SAME_FROM_START, from_start=False)
         == FDE_97_FROM_MIDDLE
     )
-    assert artificial.format_description_for_dump(FDE_97_START, from_start=True) == FDE_97_START
+    assert (
+        artificial.rewrite_format_description_for_dump(FDE_97_START, from_start=True)
+        == FDE_97_START
+    )
     in_use = bytearray(FDE_97_START)
     in_use[17] |= 1
-    assert artificial.format_description_for_dump(in_use, from_start=True) == FDE_97_START
+    assert artificial.rewrite_format_description_for_dump(in_use, from_start=True) == FDE_97_START
 
 
 def test_fake_rotate_and_heartbeat_events_match_bytes_captured_from_real_servers():
     """A fake rotate and both heartbeats are built byte for byte as captured."""
-    rotate = Rotate.decode(ROTATE_97, crc_bytes=4)
+    rotate = RotateEvent.decode(ROTATE_97, crc_bytes=4)
     assert (rotate.position, rotate.file_name) == (4, "binlog.000002")
     assert (
         artificial.build_fake_rotate_event("binlog.000002", 4, server_id=11, crc=True) == ROTATE_97
     )
 
-    assert Heartbeat.decode(HEARTBEAT_56, crc_bytes=4) == Heartbeat(
+    assert HeartbeatEvent.decode(HEARTBEAT_56, crc_bytes=4) == HeartbeatEvent(
         file_name="mysql-bin.000002", position=1633, has_64_bit_position=False
     )
     assert artificial.build_heartbeat_v1_event(
         "mysql-bin.000002", 1633, server_id=561, crc=True
     ) == (HEARTBEAT_56)
-    assert Heartbeat.decode(HEARTBEAT_97, crc_bytes=4) == Heartbeat(
+    assert HeartbeatEvent.decode(HEARTBEAT_97, crc_bytes=4) == HeartbeatEvent(
         file_name="binlog.000015", position=570, has_64_bit_position=True
     )
     assert (
@@ -136,17 +139,19 @@ def test_heartbeat_and_rotate_events_round_trip(position, name, crc):
     v2 = artificial.build_heartbeat_v2_event(name, position, server_id=1, crc=crc)
     rotate = artificial.build_fake_rotate_event(name, position, server_id=1, crc=crc)
 
-    assert Heartbeat.decode(v1, crc_bytes=crc_bytes).position == position & 0xFFFFFFFF
+    assert HeartbeatEvent.decode(v1, crc_bytes=crc_bytes).position == position & 0xFFFFFFFF
     # MariaDB's has the whole position before the name where the header has no room for it.
     whole = artificial.build_event(
         EventType.HEARTBEAT, position.to_bytes(8, "little") + name.encode(), server_id=1, crc=crc
     )
-    assert Heartbeat.decode(whole, crc_bytes=crc_bytes) == Heartbeat(
+    assert HeartbeatEvent.decode(whole, crc_bytes=crc_bytes) == HeartbeatEvent(
         file_name=name, position=position, has_64_bit_position=True
     )
-    assert Heartbeat.decode(v2, crc_bytes=crc_bytes).position == position
-    assert Heartbeat.decode(v2, crc_bytes=crc_bytes).file_name == name
-    assert Rotate.decode(rotate, crc_bytes=crc_bytes) == Rotate(position=position, file_name=name)
+    assert HeartbeatEvent.decode(v2, crc_bytes=crc_bytes).position == position
+    assert HeartbeatEvent.decode(v2, crc_bytes=crc_bytes).file_name == name
+    assert RotateEvent.decode(rotate, crc_bytes=crc_bytes) == RotateEvent(
+        position=position, file_name=name
+    )
     for event in (v1, v2, rotate):
         assert EventHeader.decode(event).size == len(event)
         assert has_valid_crc(event) == crc
@@ -154,13 +159,13 @@ def test_heartbeat_and_rotate_events_round_trip(position, name, crc):
 
 def test_gtid_events_of_real_servers_are_read():
     """The short form of 5.6 and the tagged form of 9.7 give identity and length."""
-    assert Gtid.decode(GTID_56, crc_bytes=4) == Gtid(
+    assert GtidEvent.decode(GTID_56, crc_bytes=4) == GtidEvent(
         uuid=bytes.fromhex("d0f4d74ae4f711f1a29502fc00000001"),
         tag="",
         number=15,
         transaction_length=0,
     )
-    assert Gtid.decode(TAGGED_97, crc_bytes=4) == Gtid(
+    assert GtidEvent.decode(TAGGED_97, crc_bytes=4) == GtidEvent(
         uuid=bytes.fromhex("50b5308fe4f411f1a9f202fc00000001"),
         tag="mytag",
         number=1,
@@ -168,7 +173,7 @@ def test_gtid_events_of_real_servers_are_read():
         original_commit_microseconds=1_795_187_521_763_176,
         immediate_commit_microseconds=1_795_187_521_763_176,
     )
-    assert Gtid.decode(LONG_TAG_97, crc_bytes=4).tag == "a_much_longer_tag_name_of_32_ch"
+    assert GtidEvent.decode(LONG_TAG_97, crc_bytes=4).tag == "a_much_longer_tag_name_of_32_ch"
 
 
 @pytest.mark.parametrize("length", [250, 251, 0xFFFF, 0x10000, 0xFFFFFF, 0x1000000, 1 << 40])
@@ -185,7 +190,7 @@ def test_transaction_lengths_of_all_widths_are_read(length, original):
         EventType.GTID, body + (90704).to_bytes(4, "little"), server_id=1, crc=True
     )
 
-    assert Gtid.decode(event, crc_bytes=4).transaction_length == length
+    assert GtidEvent.decode(event, crc_bytes=4).transaction_length == length
 
 
 def test_previous_gtids_of_an_empty_server_are_the_empty_set():
@@ -198,8 +203,8 @@ def test_sql_text_is_extracted_from_a_query_event():
     body = bytes(8) + b"\4" + bytes(2) + b"\3\0" + b"abc" + b"test\0" + b"INSERT INTO t VALUES (1)"
     event = artificial.build_event(EventType.QUERY, body, server_id=1, crc=True)
 
-    assert query_text(event, crc_bytes=4) == b"INSERT INTO t VALUES (1)"
-    assert query_text(event[:50], crc_bytes=4, size=len(event)) == b"INSERT INT"
+    assert read_query_text(event, crc_bytes=4) == b"INSERT INTO t VALUES (1)"
+    assert read_query_text(event[:50], crc_bytes=4, size=len(event)) == b"INSERT INT"
 
 
 @given(st.sampled_from(list(EventType)), st.binary(max_size=90), st.booleans())
@@ -209,11 +214,11 @@ def test_decoding_random_event_bodies_raises_only_malformed_event_error(type_, b
     crc_bytes = 4 if crc else 0
     readers = [
         lambda: FormatDescription.decode(event),
-        lambda: Rotate.decode(event, crc_bytes=crc_bytes),
-        lambda: Gtid.decode(event, crc_bytes=crc_bytes),
+        lambda: RotateEvent.decode(event, crc_bytes=crc_bytes),
+        lambda: GtidEvent.decode(event, crc_bytes=crc_bytes),
         lambda: decode_previous_gtids(event, crc_bytes=crc_bytes),
-        lambda: query_text(event, crc_bytes=crc_bytes),
-        lambda: Heartbeat.decode(event, crc_bytes=crc_bytes),
+        lambda: read_query_text(event, crc_bytes=crc_bytes),
+        lambda: HeartbeatEvent.decode(event, crc_bytes=crc_bytes),
     ]
     for read in readers:
         try:
@@ -246,12 +251,12 @@ def test_error_packets_are_classified_by_their_error_number_and_text():
         exception_for_err_packet(1045, "28000", "Access denied"), FatalSourceErrorPacket
     )
     replaced = "A replica with the same server_uuid/server_id as this replica has connected"
-    assert isinstance(exception_for_err_packet(1236, "HY000", replaced), ReplacedAtSourceError)
+    assert isinstance(exception_for_err_packet(1236, "HY000", replaced), DuplicateReplicaIdError)
     tail = "Client requested source to start replication from position > file size"
-    assert isinstance(exception_for_err_packet(1236, "HY000", tail), SourceLostTailError)
+    assert isinstance(exception_for_err_packet(1236, "HY000", tail), SourceLostStoredEventsError)
     unknown = "Could not find first log file name in binary log index file"
-    assert isinstance(exception_for_err_packet(1236, "HY000", unknown), UnknownFileError)
-    assert not DifferentFileError.fatal
+    assert isinstance(exception_for_err_packet(1236, "HY000", unknown), BinlogFileNotOnSourceError)
+    assert not BinlogFileNameReusedError.fatal
 
 
 @pytest.mark.parametrize(
@@ -264,7 +269,7 @@ def test_error_packets_are_classified_by_their_error_number_and_text():
     ],
 )
 def test_a_source_error_about_an_unreadable_event_is_classified_as_a_broken_file(text: str) -> None:
-    assert type(exception_for_err_packet(1236, "HY000", text)) is BrokenFileError
+    assert type(exception_for_err_packet(1236, "HY000", text)) is DamagedSourceBinlogError
 
 
 _VARIABLES = [
@@ -301,7 +306,9 @@ def test_ddl_xid_is_parsed_from_query_event_status_variables(
     without = b"".join(variables)
     wanted = b"\x11" + xid.to_bytes(8, "little")
     event = query(b"".join([*variables[:at], wanted, *variables[at:]]))
-    found, missed = (QueryHead.decode(each, crc_bytes=0) for each in (event, query(without, b"")))
+    found, missed = (
+        QueryEventContext.decode(each, crc_bytes=0) for each in (event, query(without, b""))
+    )
     assert (found.schema, found.ddl_xid) == (b"shop", xid)
     assert (missed.schema, missed.ddl_xid) == (b"", None)
 
@@ -309,13 +316,13 @@ def test_ddl_xid_is_parsed_from_query_event_status_variables(
 def test_collation_is_extracted_from_a_query_event() -> None:
     """Behind other variables; 0 where it is not told, or not whole."""
     told = b"\x00" + bytes(4) + b"\x04" + (8).to_bytes(2, "little") + bytes(4)
-    assert QueryHead.decode(query(told), crc_bytes=0).collation == 8
-    assert QueryHead.decode(query(told[:-1]), crc_bytes=0).collation == 0
-    assert QueryHead.decode(query(b""), crc_bytes=0).collation == 0
+    assert QueryEventContext.decode(query(told), crc_bytes=0).collation == 8
+    assert QueryEventContext.decode(query(told[:-1]), crc_bytes=0).collation == 0
+    assert QueryEventContext.decode(query(b""), crc_bytes=0).collation == 0
 
 
 @given(st.binary(max_size=40))
 def test_query_event_with_unknown_status_variables_is_still_parsed(variables: bytes) -> None:
     """Whatever stands there, the schema is right, and nothing is read behind the event."""
-    assert QueryHead.decode(query(variables), crc_bytes=0).schema == b"shop"
-    assert query_text(query(variables), crc_bytes=0) == b"CREATE TABLE t (a INT)"
+    assert QueryEventContext.decode(query(variables), crc_bytes=0).schema == b"shop"
+    assert read_query_text(query(variables), crc_bytes=0) == b"CREATE TABLE t (a INT)"

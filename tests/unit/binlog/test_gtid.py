@@ -293,7 +293,7 @@ def test_bulk_gtid_set_parser_agrees_with_the_regular_parser(numbers, is_sorted)
         numbers.sort(key=lambda each: int("0" + each.partition("-")[0].strip("tag")))
     text = f"{UUID(bytes=A)}:{':'.join(numbers)}"
     in_bulk = GtidSet()
-    if in_bulk._parse_bulk(text):
+    if in_bulk._parse_server_gtids_with_numpy(text):
         assert in_bulk == GtidSet.parse(text)
     else:
         assert not in_bulk
@@ -302,7 +302,7 @@ def test_bulk_gtid_set_parser_agrees_with_the_regular_parser(numbers, is_sorted)
 def test_gtid_set_with_many_intervals_is_parsed_by_the_bulk_parser():
     """The form in which servers tell it, and text with white space gives the same."""
     text = f"{UUID(bytes=A)}:" + ":".join(f"{at}-{at + 1}" for at in range(1, 4000, 4))
-    assert GtidSet()._parse_bulk(text)
+    assert GtidSet()._parse_server_gtids_with_numpy(text)
     read = GtidSet.parse(text)
     assert str(read) == text
     assert GtidSet.parse(text.replace(":", " : ")) == read

@@ -13,20 +13,20 @@ from hypothesis import strategies as st
 from kingbus.binlog import artificial
 from kingbus.binlog.errors import (
     AnonymousTransactionError,
+    BinlogFileNameReusedError,
     ChecksumMismatchError,
-    DifferentFileError,
     EventTooLargeError,
     FatalSourceErrorPacket,
     InconsistentTransactionError,
     MalformedStreamError,
     PurgedTransactionsError,
-    SourceError,
-    SourceLostTailError,
-    StreamEndedError,
+    ReplicationStreamEndedError,
+    SourceLostStoredEventsError,
+    SourceStreamError,
 )
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.ingest import ENTRY_BYTES_MAX, BinlogStreamParser, ResumePoint
+from kingbus.binlog.ingest import RAFT_ENTRY_BYTES_MAX, BinlogStreamParser, ResumePoint
 from kingbus.pb.command_pb2 import Command, ReceiverSession
 from kingbus.state.relay_state import RelayState
 from tests.support.events import MODERN, OLD, BinlogFile, packets_of, query
@@ -105,7 +105,7 @@ def failure_of(stream, packets):
     for _ in range(1000):
         try:
             batches += stream.take(idle=True)
-        except SourceError as error:
+        except SourceStreamError as error:
             return batches, error
     raise AssertionError("the stream goes on")
 
@@ -311,7 +311,7 @@ def test_corrupt_binlog_bytes_are_never_exposed_to_readers(log, data):
         stream.receive(bytes(whole))
         for _ in range(100):
             batches += stream.take(idle=True)
-    except SourceError:
+    except SourceStreamError:
         failed = True
 
     place = 0
@@ -330,7 +330,7 @@ def test_garbage_in_the_binlog_stream_raises_only_source_error(garbage, where):
     packets = packets_of(file.sent_from(4))[:where]
     stream = BinlogStreamParser(fresh())
     stream.receive(b"".join(packets) + garbage)
-    with contextlib.suppress(SourceError):
+    with contextlib.suppress(SourceStreamError):
         for _ in range(5):
             stream.take(idle=True)
 
@@ -399,8 +399,8 @@ def test_events_near_the_16_mib_packet_limit_are_ingested_with_bounded_memory(si
         held = max(held, len(stream._buffer.data))
     batches += take_all(stream)
 
-    assert max(len(batch.packets) for batch in batches) <= ENTRY_BYTES_MAX
-    assert held <= (1 << 20) + ENTRY_BYTES_MAX + (1 << 20)
+    assert max(len(batch.packets) for batch in batches) <= RAFT_ENTRY_BYTES_MAX
+    assert held <= (1 << 20) + RAFT_ENTRY_BYTES_MAX + (1 << 20)
     events = events_of(batches)
     assert [len(event) for event in events] == [len(e.event) for e in file.events]
     assert events == [e.event for e in file.events]
@@ -518,7 +518,7 @@ def test_resume_detects_that_the_source_lost_the_end_of_its_binlog():
     ):
         stream = BinlogStreamParser(point)
         batches, error = failure_of(stream, packets_of(sent))
-        assert isinstance(error, SourceLostTailError) and error.fatal
+        assert isinstance(error, SourceLostStoredEventsError) and error.fatal
         assert not batches
 
 
@@ -531,11 +531,11 @@ def test_binlog_with_a_known_name_but_a_different_creation_time_raises():
     _, error = failure_of(
         BinlogStreamParser(point), packets_of(other.sent_from(point.dump_position))
     )
-    assert isinstance(error, DifferentFileError) and not error.fatal
+    assert isinstance(error, BinlogFileNameReusedError) and not error.fatal
 
     point = fresh(creation_time_by_stored_file={"bin.7": file.created})
     _, error = failure_of(BinlogStreamParser(point), packets_of(other.sent_from(4)))
-    assert isinstance(error, DifferentFileError)
+    assert isinstance(error, BinlogFileNameReusedError)
     _, error = failure_of(BinlogStreamParser(point), packets_of(file.sent_from(4)))
     assert isinstance(error, MalformedStreamError)
 
@@ -651,7 +651,7 @@ def test_eof_and_error_packets_end_the_stream_after_all_complete_events():
     packets = packets_of(file.sent_from(4))
     eof = bytes((5, 0, 0, len(packets) + 1)) + b"\xfe\0\0\2\0"
     batches, error = failure_of(BinlogStreamParser(fresh()), [*packets, eof])
-    assert isinstance(error, StreamEndedError) and not error.fatal
+    assert isinstance(error, ReplicationStreamEndedError) and not error.fatal
     assert events_of(batches) == [e.event for e in file.events]
 
     text = b"\xff\xd4\x04#HY000the source purged required binary logs"
@@ -874,4 +874,4 @@ def test_resume_compares_a_resent_multi_packet_transaction_with_the_stored_copy(
         if is_same:
             assert len(events_of(ingest(stream, packets))) == 5
         else:
-            assert isinstance(failure_of(stream, packets)[1], SourceLostTailError)
+            assert isinstance(failure_of(stream, packets)[1], SourceLostStoredEventsError)

@@ -7,27 +7,27 @@ from hypothesis import strategies as st
 from kingbus.binlog import artificial
 from kingbus.binlog.checksum import has_valid_crc
 from kingbus.binlog.errors import (
-    DifferentFileError,
+    BinlogFileNameReusedError,
     DumpStartsMidFileError,
+    DuplicateReplicaIdError,
     FatalSourceErrorPacket,
     FirstEventsReceivedError,
+    GtidSequenceOutOfOrderError,
     InconsistentTransactionError,
     MalformedEventError,
     MalformedStreamError,
     PurgedTransactionsError,
-    ReplacedAtSourceError,
-    SequenceOutOfOrderError,
-    SourceLostTailError,
+    SourceLostStoredEventsError,
     exception_for_err_packet,
 )
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import query_text
+from kingbus.binlog.events import read_query_text
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid
 from kingbus.binlog.ingest import BinlogStreamParser, ResumePoint
 from kingbus.binlog.mariadb import MariaDBGtid, build_artificial_gtid_list, decode_gtid_list
-from kingbus.binlog.mariadb_compat import build_replacement_event, unsupported_event_types
+from kingbus.binlog.mariadb_compat import build_replacement_event, build_unsupported_event_lookup
 from kingbus.binlog.mariadb_gtid import (
-    MalformedPositionError,
+    MalformedGtidPositionError,
     MariadbGtidPosition,
     make_domain_server_key,
     split_domain_server_key,
@@ -74,8 +74,8 @@ def test_mariadb_gtid_position_holds_the_last_gtid_of_each_domain(last):
     assert MariadbGtidPosition.from_gtid_set(made) == position
     assert position.contains(made)
     beyond = {domain: (1, number + 1) for domain, (_, number) in last.items()}
-    assert MariadbGtidPosition(beyond).covers(position)
-    assert not last or not position.covers(MariadbGtidPosition(beyond))
+    assert MariadbGtidPosition(beyond).is_at_or_past(position)
+    assert not last or not position.is_at_or_past(MariadbGtidPosition(beyond))
     assert MariadbGtidPosition(beyond).domains_ahead_of(position) == MariadbGtidPosition(beyond)
 
 
@@ -84,7 +84,7 @@ def test_malformed_mariadb_gtid_is_quoted_in_the_error(text):
     """Both where a set and where a position is read."""
     with pytest.raises(MalformedGtidSetError, match=r"0-1|4294967296"):
         gtids(text)
-    with pytest.raises(MalformedPositionError, match="domain-server-sequence"):
+    with pytest.raises(MalformedGtidPositionError, match="domain-server-sequence"):
         MariadbGtidPosition.parse(text)
 
 
@@ -124,7 +124,7 @@ def test_events_captured_from_mariadb_are_parsed() -> None:
     position = MariadbGtidPosition.parse("0-2101-9")
     assert build_artificial_gtid_list(position, 552, server_id=2101, crc=True) == FAKE_LIST_CAPTURED
     begin = build_replacement_event(GTID_CAPTURED, 0, crc=True)
-    assert begin is not None and query_text(begin, crc_bytes=4) == b"BEGIN"
+    assert begin is not None and read_query_text(begin, crc_bytes=4) == b"BEGIN"
     for size in range(len(EMPTY_LIST_CAPTURED) - 4):
         with pytest.raises(MalformedEventError):
             decode_gtid_list(FAKE_LIST_CAPTURED[:size], crc_bytes=0)
@@ -137,7 +137,7 @@ def test_dummy_events_for_older_replicas_have_the_same_length_as_the_replaced_ev
     crc, capability, annotate
 ):
     """And an intact checksum; what is left out is so only for who tolerates holes."""
-    table = unsupported_event_types(capability, annotate=annotate)
+    table = build_unsupported_event_lookup(capability, annotate=annotate)
     for stored in some_of_everything(crc=crc).events:
         if not table[stored.event[4]]:
             continue
@@ -151,11 +151,11 @@ def test_dummy_events_for_older_replicas_have_the_same_length_as_the_replaced_ev
         # Size, position and time stay; who reads on finds the next event where it is.
         assert made[:4] + made[5:17] == stored.event[:4] + stored.event[5:17]
         if made[4] == EventType.QUERY:
-            text = query_text(made, crc_bytes=4 if crc else 0)
+            text = read_query_text(made, crc_bytes=4 if crc else 0)
             assert text == b"BEGIN" or b"# Dummy event".startswith(text[:13])
             is_group = stored.event[4] == EventType.GTID_MARIADB and not stored.event[31] & 1
             assert (text == b"BEGIN") == is_group
-    assert not unsupported_event_types(4, annotate=True).any()
+    assert not build_unsupported_event_lookup(4, annotate=True).any()
 
 
 # Streams ----------------------------------------------------------------------------------------
@@ -250,7 +250,7 @@ def test_resume_by_position_continues_the_file_without_losing_or_repeating_event
         state = applied(ingest(fresh(), [rotate, *whole]))
         session = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
         assert state.apply(state.index + 1, Command(receiver_session=session)).is_accepted
-        point = state.resume_point()
+        point = state.get_replication_resume_position()
         assert point.by_position
         batches = ingest(point, file.sent_from(point.dump_position))
         state = applied(batches, state=state)
@@ -260,7 +260,7 @@ def test_resume_by_position_continues_the_file_without_losing_or_repeating_event
 def resumed(file):
     """Where a relay that holds this file resumes."""
     state = applied(ingest(fresh(), file.sent_from(4)))
-    return applied([], state=state).resume_point()
+    return applied([], state=state).get_replication_resume_position()
 
 
 def padded(*sizes, gtids_before=None):
@@ -283,7 +283,7 @@ def test_binlog_of_another_server_with_the_same_file_name_is_never_appended(leng
         for sent in (other.sent_to(point.executed), other.sent_from(4)):
             stream = BinlogStreamParser(point, packet_length_max=length_max)
             stream.receive(b"".join(packets_of(sent, length_max=length_max)))
-            with pytest.raises(DifferentFileError):
+            with pytest.raises(BinlogFileNameReusedError):
                 stream.take(idle=True)
     assert padded(40, 404, 400).position == held.position, (
         "one of them ends exactly at the stored end"
@@ -300,10 +300,10 @@ def test_binlog_of_another_server_with_the_same_file_name_is_detected():
         list(other_head.sent_to(point.executed))[:3],
         [*closed.sent_to(point.executed), *following(point.executed)],
     ):
-        with pytest.raises(DifferentFileError):
+        with pytest.raises(BinlogFileNameReusedError):
             ingest(to_gtid_resume_point(point), sent)
     *head, event = list(padded(40, 900).sent_from(point.dump_position))[:3]
-    with pytest.raises(SourceLostTailError):
+    with pytest.raises(SourceLostStoredEventsError):
         ingest(point, [*head, event[2:]])
 
 
@@ -322,7 +322,7 @@ def test_mariadb_gtid_dump_that_starts_mid_file_records_the_skipped_range_as_a_g
     state = applied(batches, start_set=had)
     assert [(gap.start, gap.end) for gap in state.files[0].gaps] == [(file.events[2].end, skipped)]
     assert str(state.executed) == "0-1-7"
-    assert not state.resume_point().by_position
+    assert not state.get_replication_resume_position().by_position
     # Once more from there: all is known, and the file grows on.
     more = [MariaDBFile(file.name)]
     more[0].position, more[0].events = file.position, []
@@ -333,7 +333,7 @@ def test_mariadb_gtid_dump_that_starts_mid_file_records_the_skipped_range_as_a_g
     session = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
     assert state.apply(state.index + 1, Command(receiver_session=session)).is_accepted
     grown = [event.event for event in more[0].events]
-    batches = ingest(state.resume_point(), [rotate, *head, told, *grown])
+    batches = ingest(state.get_replication_resume_position(), [rotate, *head, told, *grown])
     state = applied(batches, state=state)
     assert (str(state.executed), state.visible.position) == ("0-1-8", more[0].position)
 
@@ -372,7 +372,7 @@ def test_dump_from_any_multi_domain_gtid_position_is_stored_and_can_be_resumed(
     assert state.apply(state.index + 1, Command(receiver_session=session)).is_accepted
     executed = state.executed.copy()
     file.insert(numbers[0] + 1, domain=0)
-    point = state.resume_point()
+    point = state.get_replication_resume_position()
     sent = file.sent_from(point.dump_position) if point.by_position else file.sent_to(executed)
     state = applied(ingest(point, sent), state=state)
     assert MariadbGtidPosition.from_gtid_set(state.executed).last[0] == (1, numbers[0] + 1)
@@ -391,7 +391,7 @@ def test_dump_of_an_encrypted_binlog_is_stored_with_its_start_encryption_event(c
     # From a later position there are copies of both events at first, which have no position.
     session = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
     assert state.apply(state.index + 1, Command(receiver_session=session)).is_accepted
-    point = state.resume_point()
+    point = state.get_replication_resume_position()
     file.insert(3)
     sent = list(file.sent_from(point.dump_position))
     copy = bytearray(file.events[1].event)
@@ -407,7 +407,7 @@ def test_a_missing_transaction_in_a_dump_by_position_is_an_error():
     state = applied(ingest(fresh(), file.sent_from(4)))
     session = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
     assert state.apply(state.index + 1, Command(receiver_session=session)).is_accepted
-    point = state.resume_point()
+    point = state.get_replication_resume_position()
     assert point.by_position
     later = MariaDBFile("mdb-bin.000002").begin(gtids("0-1-1")).insert(2).insert(3)
     sent = [
@@ -462,7 +462,7 @@ def test_binlog_header_is_fetched_separately_when_a_dump_starts_mid_file():
 
         session = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
         assert state.apply(state.index + 1, Command(receiver_session=session)).is_accepted
-        point = state.resume_point()
+        point = state.get_replication_resume_position()
         sent = file.sent_from(head) if point.by_position else file.begun_inside(begins, had)
         assert point.by_position == (not had)
         state = applied(ingest(point, sent), state=state)
@@ -482,7 +482,7 @@ def test_decreasing_sequence_numbers_and_purged_transactions_are_refused():
     with pytest.raises(InconsistentTransactionError, match="0-1-4 after 0-1-5"):
         ingest(fresh(), file.sent_from(4))
     file = MariaDBFile().begin().insert(5, server=1).insert(4, server=2)
-    with pytest.raises(SequenceOutOfOrderError, match="0-2-4 after sequence number 5"):
+    with pytest.raises(GtidSequenceOutOfOrderError, match="0-2-4 after sequence number 5"):
         ingest(fresh(allows_out_of_order_sequences=False), file.sent_from(4))
     with pytest.raises(PurgedTransactionsError, match="0-2-4"):
         ingest(fresh(), [*list(file.sent_from(4))[:-5], *following([(0, 1, 5), (0, 2, 4)])])
@@ -499,8 +499,12 @@ def test_decreasing_sequence_numbers_and_purged_transactions_are_refused():
 @pytest.mark.parametrize(
     ("code", "text", "kind"),
     [
-        (4052, "A slave with the same server_uuid/server_id is already", ReplacedAtSourceError),
-        (1236, "start replication from impossible position; the first", SourceLostTailError),
+        (4052, "A slave with the same server_uuid/server_id is already", DuplicateReplicaIdError),
+        (
+            1236,
+            "start replication from impossible position; the first",
+            SourceLostStoredEventsError,
+        ),
         (1236, "Could not find GTID state requested by slave in any", FatalSourceErrorPacket),
     ],
 )

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from kingbus.binlog import semi_sync
 from kingbus.binlog.errors import MalformedStreamError
-from kingbus.binlog.semi_sync import SemiSyncStream, build_ack_packet
+from kingbus.binlog.semi_sync import SemiSyncHeaderStripper, build_ack_packet
 
 SHORT = 60  # instead of 16 MiB - 1
 
@@ -69,7 +69,7 @@ def marked(events, length_max=SHORT):
 
 def converted(data, cuts=(), length_max=SHORT):
     sink = Collected()
-    stream = SemiSyncStream(sink, packet_length_max=length_max)
+    stream = SemiSyncHeaderStripper(sink, packet_length_max=length_max)
     for start, stop in zip((0, *cuts), (*cuts, len(data)), strict=True):
         rest = data[start:stop]
         while rest:

@@ -9,14 +9,14 @@ from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from kingbus.binlog.checksum import append_crc
-from kingbus.binlog.errors import SourceError
+from kingbus.binlog.errors import SourceStreamError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.ingest import BinlogStreamParser, ResumePoint
-from kingbus.binlog.semi_sync import SemiSyncStream
-from kingbus.binlog.steady_parser import FAST_PATH_BYTES_MAX, INCOMPLETE_TRANSACTION
+from kingbus.binlog.semi_sync import SemiSyncHeaderStripper
+from kingbus.binlog.steady_parser import FAST_PATH_INPUT_BYTES_MAX, INCOMPLETE_TRANSACTION_RESULT
 from kingbus.pb.command_pb2 import Command
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.support.events import MODERN, OLD, BinlogFile, frame, query
 from tests.support.mariadb_events import DDL, TRANSACTIONAL, MariaDBFile
 
@@ -138,7 +138,7 @@ class Reader:
         )
         self.semi_sync = None
         if kind.marks is not None:
-            self.semi_sync = SemiSyncStream(self.stream, packet_length_max=LENGTH_MAX)
+            self.semi_sync = SemiSyncHeaderStripper(self.stream, packet_length_max=LENGTH_MAX)
         self.entries, self.error, self.held, self.steady_batches = [], None, b"", 0
 
     def general(self, data):
@@ -150,16 +150,16 @@ class Reader:
         try:
             while batches := self.stream.take(idle=True):
                 self.entries += map(entry_of, batches)
-        except SourceError as error:
+        except SourceStreamError as error:
             # An error in a run of events names its start, which depends on how it was read.
             self.error = type(error), re.sub(r"(between positions|at position) \d+", "", str(error))
 
     def steady(self, data):
         before = self.state()
         batch = self.stream.parse_on_fast_path(
-            self.held + data, self.semi_sync, FAST_PATH_BYTES_MAX
+            self.held + data, self.semi_sync, FAST_PATH_INPUT_BYTES_MAX
         )
-        if batch is None or batch is INCOMPLETE_TRANSACTION:
+        if batch is None or batch is INCOMPLETE_TRANSACTION_RESULT:
             assert self.state() == before
         if batch is None:
             self.general(data)
@@ -194,7 +194,7 @@ def entry_of(batch):
         if not runs[at].uuid and not runs[at - 1].uuid:
             runs[at - 1].last += runs[at].last - runs[at].first + 1
             del runs[at]
-    return encode(Command(event_batch=batch.meta), batch.packets), batch.events
+    return encode_command(Command(event_batch=batch.meta), batch.packets), batch.events
 
 
 def assert_same(kind, pieces):

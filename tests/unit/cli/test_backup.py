@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from tests.support.admin.running_api import RunningApi
 
 SET = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-100"
@@ -17,21 +17,21 @@ def test_backups_can_be_recorded_listed_and_forgotten(
 ) -> None:
     """Noted, listed and forgotten; one that is not there is named."""
     api.pair.shared.state.executed = GtidSet.parse(SET)
-    assert invoke(["backup", "note", "sunday", "--gtids", SET]) == 0
+    assert run_cli_command(["backup", "note", "sunday", "--gtids", SET]) == 0
     heading, row = capsys.readouterr().out.splitlines()
     assert heading.split() == ["BACKUP", "NOTED", "COMPLETE", "GTIDS"]
     assert row.split()[0] == "sunday"
     assert row.endswith(SET)
-    assert invoke(["backup", "list", "--json"]) == 0
+    assert run_cli_command(["backup", "list", "--json"]) == 0
     assert [each["gtids"] for each in json.loads(capsys.readouterr().out)] == [SET]
     info = tmp_path / "xtrabackup_binlog_info"
     info.write_text(f"binlog.000003\t157\t{SET}\n")
-    assert invoke(["backup", "note", "monday", "--backup", str(tmp_path)]) == 0
+    assert run_cli_command(["backup", "note", "monday", "--backup", str(tmp_path)]) == 0
     assert capsys.readouterr().out.splitlines()[1].startswith("monday")
     info.write_text("binlog.000003\t157\n")
-    assert invoke(["backup", "note", "monday", "--backup", str(tmp_path)]) == 2
+    assert run_cli_command(["backup", "note", "monday", "--backup", str(tmp_path)]) == 2
     assert "binlog.000003:157" in capsys.readouterr().err
-    assert invoke(["backup", "note", "monday"]) == 2
-    assert invoke(["backup", "forget", "sunday"]) == 0
-    assert invoke(["backup", "forget", "sunday"]) == 1
+    assert run_cli_command(["backup", "note", "monday"]) == 2
+    assert run_cli_command(["backup", "forget", "sunday"]) == 0
+    assert run_cli_command(["backup", "forget", "sunday"]) == 1
     assert "no such backup: sunday" in capsys.readouterr().err

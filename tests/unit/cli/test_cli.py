@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.cli.main import invoke
-from kingbus.cli.run import standalone
+from kingbus.cli.main import run_cli_command
+from kingbus.cli.run import build_standalone_node_options
 from kingbus.pb.command_pb2 import LogEnd, MemberAttributes, User
 from kingbus.storage.at_rest import LogEncodingStatus
 from tests.support.admin.fakes import FakeArchive
@@ -19,7 +19,7 @@ Captured = pytest.CaptureFixture[str]
 
 def failed(arguments: list[str], code: int, capsys: Captured) -> str:
     """The one line on stderr of a command that must fail with this code."""
-    assert invoke(arguments) == code
+    assert run_cli_command(arguments) == code
     found = capsys.readouterr()
     assert found.out == ""
     assert found.err.count("\n") == 1
@@ -29,7 +29,7 @@ def failed(arguments: list[str], code: int, capsys: Captured) -> str:
 
 def test_the_version_option_prints_the_program_name_and_version(capsys: Captured) -> None:
     """`--version` prints name and version."""
-    assert invoke(["--version"]) == 0
+    assert run_cli_command(["--version"]) == 0
     assert capsys.readouterr().out.startswith("kingbus ")
 
 
@@ -89,7 +89,9 @@ def test_the_scheme_of_the_source_url_may_name_its_flavor(
     scheme: str, flavor: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("KINGBUS_SERVER_PASSWORD", "x")
-    options = standalone(f"{scheme}://a%40b@h", tmp_path, "127.0.0.1:3390", None, "r")
+    options = build_standalone_node_options(
+        f"{scheme}://a%40b@h", tmp_path, "127.0.0.1:3390", None, "r"
+    )
     source = options.config.source
     assert (source.flavor, source.user, str(source.addresses[0])) == (flavor, "a@b", "h:3306")
 
@@ -99,7 +101,7 @@ def test_a_missing_configuration_file_is_reported_with_its_path(
 ) -> None:
     """It is named once a line."""
     path = tmp_path / "none.yaml"
-    assert invoke(["run", "--config", str(path)]) == 2
+    assert run_cli_command(["run", "--config", str(path)]) == 2
     lines = capsys.readouterr().err.splitlines()
     assert lines[0] == f"{path}: No such file or directory"
 
@@ -137,19 +139,19 @@ def test_config_check_prints_each_problem_with_its_key(capsys: Captured, tmp_pat
     path = tmp_path / "kingbus.yaml"
     path.write_text("name: n1\ncolour: green\nelection-timeout: 1ms\n")
 
-    assert invoke(["config", "check", str(path)]) == 2
+    assert run_cli_command(["config", "check", str(path)]) == 2
     lines = capsys.readouterr().err.splitlines()
     assert any("colour: unknown key" in line for line in lines)
     assert any("peer-url: is required" in line for line in lines)
     assert any("election-timeout" in line for line in lines)
 
     path.write_text("name: n1\npeer-url: http://127.0.0.1:1\ndata-dir: d\n")
-    assert invoke(["config", "check", str(path)]) == 0
+    assert run_cli_command(["config", "check", str(path)]) == 0
     assert "no problems" in capsys.readouterr().out
 
     path.write_text("name: n1\npeer-url: http://0.0.0.0:1\ndata-dir: d\n")
-    assert invoke(["config", "check", str(path)]) == 2
-    assert invoke(["config", "check", "--join", str(path)]) == 0
+    assert run_cli_command(["config", "check", str(path)]) == 2
+    assert run_cli_command(["config", "check", "--join", str(path)]) == 0
 
 
 def test_config_check_finds_the_problems_that_would_fail_a_start(
@@ -164,7 +166,7 @@ def test_config_check_finds_the_problems_that_would_fail_a_start(
 
     def complaints(text: str) -> dict[str, str]:
         path.write_text(text)
-        code = invoke(["config", "check", str(path)])
+        code = run_cli_command(["config", "check", str(path)])
         told = capsys.readouterr()
         lines = told.err.splitlines()
         assert code == (2 if lines else 0), told
@@ -200,7 +202,7 @@ def test_status_prints_the_verdict_first_and_internals_only_with_verbose(
     api: RunningApi, capsys: Captured
 ) -> None:
     """The verdict first; what a node has inside only if asked for; `--json` has the same facts."""
-    assert invoke(["status"]) == 0
+    assert run_cli_command(["status"]) == 0
     text = capsys.readouterr().out
     assert text.startswith("OK 2 of 2 members up; one more failure stops the cluster\n")
     assert "leader" in text
@@ -214,13 +216,13 @@ def test_status_prints_the_verdict_first_and_internals_only_with_verbose(
         transformed_segments=2,
         sealed_segments=1,
     )
-    assert invoke(["status", "--verbose"]) == 0
+    assert run_cli_command(["status", "--verbose"]) == 0
     text = capsys.readouterr().out
     assert "zstd level 3, sealed with cluster-key 5eed, 100 bytes stored for 400 (x 0.25)" in text
     assert "of 3 segments 2 transformed, 1 sealed" in text
     assert "state_hash" in text
 
-    assert invoke(["status", "--json"]) == 0
+    assert run_cli_command(["status", "--json"]) == 0
     facts = json.loads(capsys.readouterr().out)
     assert [member["name"] for member in facts["cluster"]] == ["n1", "n2"]
     assert facts["source"]["status"] == "stopped"
@@ -229,11 +231,11 @@ def test_status_prints_the_verdict_first_and_internals_only_with_verbose(
 
 def test_status_lists_the_recoveries(api: RunningApi, capsys: Captured) -> None:
     """If there are any: where each ends."""
-    assert invoke(["status"]) == 0
+    assert run_cli_command(["status"]) == 0
     assert "recover" not in capsys.readouterr().out.lower()
     end = LogEnd(file=1, file_name="binlog.000007", position=4711, time=1_700_000_000)
     api.pair.shared.state.users = {"r1": User(name="r1", end=end, expires=1_700_009_999)}
-    assert invoke(["status"]) == 0
+    assert run_cli_command(["status"]) == 0
     line = next(line for line in capsys.readouterr().out.splitlines() if line.startswith("r1"))
     assert line.split() == [
         "r1", "2023-11-14T22:13:20Z", "binlog.000007", "4711", "2023-11-15T00:59:59Z",
@@ -246,7 +248,7 @@ def test_status_command_succeeds_and_reports_no_leader_when_there_is_none(
     """What the leader alone knows is told as missing."""
     api.pair.shared.leader_id = 0
 
-    assert invoke(["status"]) == 0
+    assert run_cli_command(["status"]) == 0
     assert "no leader" in capsys.readouterr().out
 
 
@@ -255,7 +257,7 @@ def test_member_commands_change_the_membership_and_print_the_members(
 ) -> None:
     """Add, update, promote, remove, list and transfer go to the API and print the members."""
     add = ["member", "add", "n3", "--peer-url", "http://127.0.0.1:5003", "--learner"]
-    assert invoke(add) == 0
+    assert run_cli_command(add) == 0
     table = [line.split() for line in capsys.readouterr().out.splitlines()]
     assert {line[0]: line[2] for line in table[1:]} == {
         "n1": "leader",
@@ -263,21 +265,24 @@ def test_member_commands_change_the_membership_and_print_the_members(
         "n3": "learner",
     }
     assert "exists already" in failed(add, 1, capsys)
-    assert invoke(["member", "update", "n3", "--peer-url", "http://127.0.0.1:6003"]) == 0
+    assert run_cli_command(["member", "update", "n3", "--peer-url", "http://127.0.0.1:6003"]) == 0
     assert "6003" in capsys.readouterr().out
-    assert invoke(["member", "promote", "n3"]) == 0
+    assert run_cli_command(["member", "promote", "n3"]) == 0
     assert "learner" not in capsys.readouterr().out
-    assert invoke(["member", "remove", "n3"]) == 0
+    assert run_cli_command(["member", "remove", "n3"]) == 0
     assert "n3" not in capsys.readouterr().out
     replace = ["member", "replace", "n2"]
     assert "is unknown" in failed([*replace, "n4"], 1, capsys)
-    assert invoke([*replace, "n4", "--peer-url", "http://127.0.0.1:5004"]) == 0
+    assert run_cli_command([*replace, "n4", "--peer-url", "http://127.0.0.1:5004"]) == 0
     assert "5004" in capsys.readouterr().out
-    assert invoke(["member", "replace", "n4", "n2", "--peer-url", "http://127.0.0.1:5002"]) == 0
+    assert (
+        run_cli_command(["member", "replace", "n4", "n2", "--peer-url", "http://127.0.0.1:5002"])
+        == 0
+    )
     capsys.readouterr()
-    assert invoke(["member", "list", "--json"]) == 0
+    assert run_cli_command(["member", "list", "--json"]) == 0
     assert [member["name"] for member in json.loads(capsys.readouterr().out)] == ["n1", "n2"]
-    assert invoke(["member", "transfer-leader", "n2"]) == 0
+    assert run_cli_command(["member", "transfer-leader", "n2"]) == 0
     assert capsys.readouterr().out == "n2 leads\n"
 
 
@@ -289,23 +294,23 @@ def test_source_commands_configure_start_and_stop_the_receiver(
     password.write_text("hunter2\n")
     set_source = ["source", "set", "--addr", "10.0.0.9:3306,10.0.0.8:3306", "--user", "repl"]
 
-    assert invoke([*set_source, "--password-file", str(password)]) == 0
+    assert run_cli_command([*set_source, "--password-file", str(password)]) == 0
     config = api.pair.shared.state.source_config
     assert config is not None
     assert list(config.addresses) == ["10.0.0.9:3306", "10.0.0.8:3306"]
     assert not config.started
     api.pair.n1.receiver.checked.clear()  # `set` has asked for the size of its files
-    assert invoke(["source", "start"]) == 0
+    assert run_cli_command(["source", "start"]) == 0
     assert api.pair.n1.receiver.checked == [("10.0.0.9:3306", "hunter2")]
     assert capsys.readouterr().out.endswith("started the receiver\n")
     assert (
         "started (replicating) (replication is running; stop it first: kingbus source stop)"
         in failed(set_source, 1, capsys)
     )
-    assert invoke(["source", "stop"]) == 0
+    assert run_cli_command(["source", "stop"]) == 0
     monkeypatch.setenv("KINGBUS_SOURCE_PASSWORD", "hunter3")
-    assert invoke([*set_source, "--server-id", "9", "--start-from", "now"]) == 0
-    assert invoke([*set_source, "--mode", "position", "--compression", "zlib"]) == 0
+    assert run_cli_command([*set_source, "--server-id", "9", "--start-from", "now"]) == 0
+    assert run_cli_command([*set_source, "--mode", "position", "--compression", "zlib"]) == 0
     config = api.pair.shared.state.source_config
     assert config is not None
     assert (config.start_from, config.mode, config.compression) == ("earliest", "position", "zlib")
@@ -313,11 +318,11 @@ def test_source_commands_configure_start_and_stop_the_receiver(
     assert capsys.readouterr().out.endswith("stored the settings of the source\n")
     assert "mode" in failed([*set_source, "--mode", "file"], 1, capsys)
     of_mariadb = ["--mode", "gtid", "--flavor", "mariadb", "--start-from", "0-1-5"]
-    assert invoke([*set_source, *of_mariadb]) == 0
-    assert invoke(set_source) == 0, "what is not said stays"
+    assert run_cli_command([*set_source, *of_mariadb]) == 0
+    assert run_cli_command(set_source) == 0, "what is not said stays"
     assert api.pair.shared.state.source_config.flavor == "mariadb"
     assert api.pair.shared.state.source_config.start_from == "0-1-5"
-    assert invoke(["source", "status"]) == 0
+    assert run_cli_command(["source", "status"]) == 0
     text = capsys.readouterr().out
     assert "10.0.0.9:3306" in text
     assert "not connected (--tls preferred)" in text
@@ -335,18 +340,20 @@ def test_server_commands_control_the_listener_and_binlog_commands_list_its_files
     """The listener of the node asked; the list of files."""
     monkeypatch.setenv("KINGBUS_SERVER_PASSWORD", "hunter2")
     start = ["server", "start", "--addr", "127.0.0.1:3390", "--user", "relay"]
-    assert invoke(start) == 0
+    assert run_cli_command(start) == 0
     assert api.pair.n2.listener.is_running
-    assert invoke(["server", "status"]) == 0
+    assert run_cli_command(["server", "status"]) == 0
     assert "running" in capsys.readouterr().out
     api.pair.n2.listener.taken.add("127.0.0.1:3390")
     line = failed(start, 1, capsys)
     assert "listen on 127.0.0.1:3390: address already in use" in line
-    assert invoke(["server", "stop"]) == 0
+    assert run_cli_command(["server", "stop"]) == 0
     assert "no longer listens" in capsys.readouterr().out
-    assert invoke(["binlog", "list"]) == 0
+    assert run_cli_command(["binlog", "list"]) == 0
     assert capsys.readouterr().out.startswith("FILE")
-    assert invoke(["binlog", "events", "binlog.000001", "--from", "14", "--limit", "1"]) == 0
+    assert (
+        run_cli_command(["binlog", "events", "binlog.000001", "--from", "14", "--limit", "1"]) == 0
+    )
     assert capsys.readouterr().out.splitlines()[1].split() == ["14", "Xid", "1", "24", "COMMIT"]
     assert "no such file" in failed(["binlog", "events", "nothing"], 1, capsys)
 
@@ -358,7 +365,7 @@ def test_a_listener_password_longer_than_32_characters_causes_a_warning(
     start = ["server", "start", "--addr", "127.0.0.1:3390", "--user", "relay"]
     for length, warned in ((32, False), (33, True), (44, True)):
         monkeypatch.setenv("KINGBUS_SERVER_PASSWORD", "x" * length)
-        assert invoke(start) == 0
+        assert run_cli_command(start) == 0
         told = capsys.readouterr().err
         assert ("longer than 32 characters" in told) == warned
         assert api.pair.n2.listener.is_running
@@ -371,7 +378,7 @@ def test_starting_the_listener_with_a_new_user_warns_that_the_old_user_remains(
     monkeypatch.setenv("KINGBUS_SERVER_PASSWORD", "hunter2")
     start = ["server", "start", "--addr", "127.0.0.1:3390", "--user"]
     for user, warned in (("relay", False), ("relay", False), ("operator", True)):
-        assert invoke([*start, user]) == 0
+        assert run_cli_command([*start, user]) == 0
         assert ("DROP USER 'relay'" in capsys.readouterr().err) == warned
 
 
@@ -380,9 +387,9 @@ def test_server_start_warns_if_the_listener_user_replaces_a_cluster_user(
 ) -> None:
     """Its replicas may be locked out at this node."""
     monkeypatch.setenv("KINGBUS_SERVER_PASSWORD", "hunter2")
-    assert invoke(["user", "create", "shop", "--role", "replication"]) == 0
+    assert run_cli_command(["user", "create", "shop", "--role", "replication"]) == 0
     for user, warned in (("relay", False), ("shop", True)):
-        assert invoke(["server", "start", "--addr", "127.0.0.1:3390", "--user", user]) == 0
+        assert run_cli_command(["server", "start", "--addr", "127.0.0.1:3390", "--user", user]) == 0
         assert (f"'{user}' replaces the cluster's user" in capsys.readouterr().err) == warned
     assert api.pair.n2.listener.is_running
 
@@ -393,9 +400,9 @@ def test_purge_accepts_a_file_name_or_a_time_and_lists_the_remaining_files(
     """To a file or before a time; what is left is listed. A user may, if told so."""
     purger = api.pair.n1.purger
     purger.held = {"binlog.000002"}
-    assert invoke(["binlog", "purge", "--to", "binlog.000002"]) == 0
+    assert run_cli_command(["binlog", "purge", "--to", "binlog.000002"]) == 0
     assert capsys.readouterr().out.startswith("FILE")
-    assert invoke(["binlog", "purge", "--before", "1970-01-01 00:01:00", "--json"]) == 0
+    assert run_cli_command(["binlog", "purge", "--before", "1970-01-01 00:01:00", "--json"]) == 0
     assert json.loads(capsys.readouterr().out) == []
     assert purger.asked == ["binlog.000002", 60.0]
     assert "no such file" in failed(["binlog", "purge", "--to", "x"], 1, capsys)
@@ -403,12 +410,12 @@ def test_purge_accepts_a_file_name_or_a_time_and_lists_the_remaining_files(
 
     monkeypatch.setenv("KINGBUS_SERVER_PASSWORD", "hunter2")
     start = ["server", "start", "--addr", "127.0.0.1:3390", "--user", "relay", "--admin-user"]
-    assert invoke(start) == 0
+    assert run_cli_command(start) == 0
     (user,) = api.pair.shared.state.servers[api.pair.n2.node.id].users
     assert list(user.rights) == ["replication", "admin"]
     for more, rights in (([], ["replication", "admin"]), (["--no-admin-user"], ["replication"])):
         moved = ["server", "start", "--addr", "127.0.0.1:3391", "--user", "relay", *more]
-        assert invoke(moved) == 0
+        assert run_cli_command(moved) == 0
         (user,) = api.pair.shared.state.servers[api.pair.n2.node.id].users
         assert list(user.rights) == rights
 
@@ -422,7 +429,7 @@ def test_source_set_warns_if_the_disk_quota_is_too_small_for_the_binlog_size(
         member_id=node.id, reserve_bytes=1 << 30
     )
     api.pair.n1.receiver.binlog_size = 1 << 30
-    assert invoke(["source", "set", "--addr", "h:1", "--user", "u"]) == 0
+    assert run_cli_command(["source", "set", "--addr", "h:1", "--user", "u"]) == 0
     warned = capsys.readouterr().err
     assert warned.startswith("kingbus: warning: reserve-data-size (1GB) is less than 3 x")
     assert api.pair.shared.state.source_config is not None
@@ -432,20 +439,20 @@ def test_archive_commands_show_the_status_and_the_files_of_the_archive(
     api: RunningApi, capsys: Captured
 ) -> None:
     """Where none is configured that is said; else what the node asked knows of it."""
-    assert invoke(["archive", "status"]) == 0
+    assert run_cli_command(["archive", "status"]) == 0
     assert capsys.readouterr().out == "no archive is configured\n"
-    assert invoke(["status"]) == 0
+    assert run_cli_command(["status"]) == 0
     assert "ARCHIVE" not in capsys.readouterr().out
     api.pair.n2.channel.archive = FakeArchive()
-    assert invoke(["archive", "status"]) == 0
+    assert run_cli_command(["archive", "status"]) == 0
     shown = capsys.readouterr().out
     assert "s3://bucket/one/" in shown
     assert "2023-11-14T22:13:20Z" in shown
-    assert invoke(["archive", "list"]) == 0
+    assert run_cli_command(["archive", "list"]) == 0
     heading, row = capsys.readouterr().out.splitlines()
     assert heading.startswith("FILE")
     assert row.split()[:1] == ["binlog.000001"]
-    assert invoke(["status"]) == 0
+    assert run_cli_command(["status"]) == 0
     assert "\nARCHIVE\nLocation" in capsys.readouterr().out
 
 
@@ -454,7 +461,7 @@ def test_an_export_from_an_empty_log_writes_nothing(
 ) -> None:
     """Nothing is written, and a file that is not there is named; so is a set that is none."""
     to = ["binlog", "export", "--to", str(tmp_path / "files")]
-    assert invoke([*to, "--json"]) == 0
+    assert run_cli_command([*to, "--json"]) == 0
     assert capsys.readouterr().out == "[]\n"
     assert "binlog.000007 does not exist" in failed([*to, "--from", "binlog.000007"], 1, capsys)
     assert "--gtid" in failed([*to, "--gtid", "nonsense"], 2, capsys)
@@ -471,9 +478,9 @@ def test_token_from_the_token_file_is_sent_to_the_admin_api(
         line = failed(["status", "--admin", api.url], 1, capsys)
         assert "bearer token" in line
         assert "KINGBUS_TOKEN_FILE" in line
-        assert invoke(["status", "--admin", api.url, "--token-file", str(token)]) == 0
+        assert run_cli_command(["status", "--admin", api.url, "--token-file", str(token)]) == 0
         monkeypatch.setenv("KINGBUS_TOKEN_FILE", str(token))
-        assert invoke(["status", "--admin", api.url]) == 0
+        assert run_cli_command(["status", "--admin", api.url]) == 0
         assert "hunter2" not in capsys.readouterr().out
 
 
@@ -488,7 +495,7 @@ def test_storage_recover_requires_the_node_name_as_confirmation(
     machine = Machine(tmp_path, real=True)
     before = machine.examine()
 
-    assert invoke(words) == 2
+    assert run_cli_command(words) == 2
     told = capsys.readouterr()
     assert "--yes-i-am" in told.err
     facts = dict(re.split("  +", line, maxsplit=1) for line in told.out.splitlines())
@@ -496,13 +503,13 @@ def test_storage_recover_requires_the_node_name_as_confirmation(
     assert facts["Last term"] == "2"
     assert facts["Commit index"] == "5"
     assert "Executed GTIDs" in facts
-    assert invoke([*words, "--yes-i-am", "b"]) == 1
+    assert run_cli_command([*words, "--yes-i-am", "b"]) == 1
     assert "is 'a', not 'b'" in capsys.readouterr().err
     assert machine.examine() == before
 
-    assert invoke([*words, "--yes-i-am", "a", "--json"]) == 0
+    assert run_cli_command([*words, "--yes-i-am", "a", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["members"] == ["a", "b", "c"]
-    assert machine.examine().is_alone
+    assert machine.examine().is_only_member
     assert "already the only member of its cluster" in failed(
         [*words, "--yes-i-am", "a"], 1, capsys
     )
@@ -511,7 +518,7 @@ def test_storage_recover_requires_the_node_name_as_confirmation(
 def test_short_help_option_works_for_every_subcommand(capsys: pytest.CaptureFixture[str]) -> None:
     """On every level."""
     for words in ([], ["cluster"], ["cluster", "scrub"]):
-        assert invoke([*words, "-h"]) == 0
+        assert run_cli_command([*words, "-h"]) == 0
         assert capsys.readouterr().out.startswith(" ".join(["Usage: kingbus", *words]))
 
 
@@ -524,5 +531,5 @@ def test_shells_complete_commands_and_options(
         monkeypatch.setenv("COMP_WORDS", typed)
         monkeypatch.setenv("COMP_CWORD", str(typed.count(" ")))
         with pytest.raises(SystemExit):
-            invoke([])
+            run_cli_command([])
         assert capsys.readouterr().out.split() == [expected]

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from kingbus import config
-from kingbus.cli.config.checks import surroundings
+from kingbus.cli.config.checks import find_machine_specific_warnings
 
 
 def found(directory: Path, *, joins: bool = False, **more: str) -> list[str]:
@@ -13,7 +13,7 @@ def found(directory: Path, *, joins: bool = False, **more: str) -> list[str]:
     data = {"name": "n1", "peer-url": "http://127.0.0.1:1", "data-dir": str(directory / "a/b")}
     given = {key.replace("_", "-"): value for key, value in more.items()}
     parsed = config.parse({"reserve-data-size": "600MB", **data, **given})
-    return [each.partition(":")[0] for each in surroundings(parsed, joins=joins)]
+    return [each.partition(":")[0] for each in find_machine_specific_warnings(parsed, joins=joins)]
 
 
 def test_config_check_reports_a_disk_quota_larger_than_the_disk(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.cli.main import command_tree, invoke
+from kingbus.cli.main import command_tree, run_cli_command
 from tests.support.admin.running_api import RunningApi
 
 SET = "aaaaaaaa-0000-0000-0000-000000000001:1-5"
@@ -120,7 +120,7 @@ def test_commands_that_change_state_print_a_confirmation_message(
     for command, line in CHANGES.items():
         if SET in command:
             api.pair.shared.state.executed = GtidSet.parse(SET)
-        code = invoke(command.split())
+        code = run_cli_command(command.split())
         told = capsys.readouterr()
         assert code == 0, (command, told)
         assert line in told.out + told.err, (command, told)

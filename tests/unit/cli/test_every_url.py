@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kingbus.cli.main import command_tree, invoke
+from kingbus.cli.main import command_tree, run_cli_command
 from kingbus.security.authority import ClusterCertificateAuthority
 from tests.support.admin.running_api import RunningApi
 from tests.support.issued import OTHER_AUTHORITY, authority_file
@@ -122,10 +122,10 @@ def test_every_command_that_takes_a_url_verifies_the_nodes_certificate(
     for directory in (other, right):
         directory.mkdir()
     wrong = authority_file(other, OTHER_AUTHORITY)
-    assert invoke([*asked, "--ca", str(wrong)]) != 0
+    assert run_cli_command([*asked, "--ca", str(wrong)]) != 0
     assert f"its certificate is not signed by {wrong}" in capsys.readouterr().err
     own = authority_file(
         right, ClusterCertificateAuthority.derive_from_cluster_key(secure.pair.secret)
     )
-    assert (invoke([*asked, "--ca", str(own)]) == 0) == (words in PUBLIC)
+    assert (run_cli_command([*asked, "--ca", str(own)]) == 0) == (words in PUBLIC)
     assert "this needs a bearer token" in capsys.readouterr().err or words in PUBLIC

@@ -11,8 +11,8 @@ import pytest
 import kingbus
 from kingbus.admin.api.client import AdminClient
 from kingbus.cli.common.output import print_stdout, show_json, show_table
-from kingbus.cli.main import invoke
-from kingbus.health.checks.replicas import _forget_advice
+from kingbus.cli.main import run_cli_command
+from kingbus.health.checks.replicas import _advice_to_forget_replica
 from kingbus.texts import escape_to_one_line, quote_shell_word, quote_shell_words, quote_sql_string
 
 FOREIGN = "[bold]x\nforged\r\x1b[2J\x85\u2028\u202e\u2066\ud800"
@@ -37,7 +37,9 @@ def test_quoted_names_are_parsed_back_unchanged_by_a_shell() -> None:
 @pytest.mark.parametrize("uuid", ["x; echo y", "`id`", "--help"])
 @pytest.mark.process
 def test_the_suggested_forget_command_quotes_the_replica_uuid_for_the_shell(uuid: str) -> None:
-    (command,) = re.findall("`([^`]*)`", _forget_advice({"uuid": uuid, "channel": "two"}))
+    (command,) = re.findall(
+        "`([^`]*)`", _advice_to_forget_replica({"uuid": uuid, "channel": "two"})
+    )
     arguments = ["--channel", "two", "--", uuid] if uuid[0] == "-" else [uuid, "--channel", "two"]
     assert words_in_a_shell(command) == ["kingbus", "replica", "forget", *arguments]
 
@@ -75,7 +77,7 @@ def test_control_characters_in_api_replies_cannot_forge_cli_output(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """With foreign text in the strings of every reply."""
-    assert invoke(["user", "create", "ana", "--role", "read"]) == 0
+    assert run_cli_command(["user", "create", "ana", "--role", "read"]) == 0
     ask = AdminClient.ask
 
     def asked(client: AdminClient, method: str, path: str, *more: Any, **named: Any) -> Any:
@@ -90,7 +92,7 @@ def test_control_characters_in_api_replies_cannot_forge_cli_output(
     )
     for command in commands.split(", "):
         capsys.readouterr()
-        invoke(command.split())
+        run_cli_command(command.split())
         printed = "".join(capsys.readouterr())
         assert "unexpected" not in printed, command
         assert "[bold]x" in printed, command

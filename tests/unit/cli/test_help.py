@@ -12,7 +12,7 @@ from kingbus.cli.common.help_sections import (
     OTHER_COMMANDS_HEADING,
     add_help_sections,
 )
-from kingbus.cli.main import command_tree, invoke
+from kingbus.cli.main import command_tree, run_cli_command
 
 
 def _groups(group: Any, path: str = "") -> Iterator[tuple[str, Any]]:
@@ -38,7 +38,7 @@ def test_group_help_shows_untruncated_descriptions_under_section_headings(
 ) -> None:
     monkeypatch.setenv("COLUMNS", str(columns))
     for path, group in _groups(command_tree()):
-        assert invoke([*path.split(), "--help"]) == 0
+        assert run_cli_command([*path.split(), "--help"]) == 0
         text = capsys.readouterr().out
         assert max(map(len, text.splitlines())) <= min(columns, 80), text
         listing = text.partition("\nCommands:\n")[2]

@@ -9,12 +9,12 @@ import pytest
 
 from kingbus.admin.api.client_tls import ClientTls
 from kingbus.cli.common import logins
-from kingbus.cli.common.logins import Login
-from kingbus.cli.login import _trust_cluster_ca
-from kingbus.cli.main import invoke
+from kingbus.cli.common.logins import StoredClusterLogin
+from kingbus.cli.login import _add_cluster_ca_to_trusted
+from kingbus.cli.main import run_cli_command
 from kingbus.security.authority import ClusterCertificateAuthority
-from kingbus.security.secrets import ClusterSecret
-from kingbus.storage.layout import KEY_FILE
+from kingbus.security.secrets import ClusterKeyring
+from kingbus.storage.layout import CLUSTER_KEY_FILE
 from tests.support.admin.running_api import RunningApi
 from tests.support.issued import AUTHORITY, EXPIRED, OTHER_AUTHORITY, authority_file, issue
 
@@ -39,7 +39,7 @@ def token(tmp_path: Path) -> str:
 
 def failed(arguments: list[str], code: int, capsys: Captured) -> str:
     """The one line of a command that must fail with this code."""
-    assert invoke(arguments) == code
+    assert run_cli_command(arguments) == code
     found = capsys.readouterr()
     assert found.err.count("\n") == 1, found.err
     return found.err
@@ -54,7 +54,7 @@ def test_the_nodes_certificate_is_verified_against_the_given_ca(
     ca = authority_file(
         tmp_path, ClusterCertificateAuthority.derive_from_cluster_key(secure.pair.secret)
     )
-    assert invoke([*asked, "--ca", str(ca)]) == 0
+    assert run_cli_command([*asked, "--ca", str(ca)]) == 0
     capsys.readouterr()
     wrong = authority_file(tmp_path / "node", OTHER_AUTHORITY)
     assert f"is not signed by {wrong}" in failed([*asked, "--ca", str(wrong)], 1, capsys)
@@ -89,14 +89,16 @@ def test_saved_login_lets_commands_run_without_url_ca_or_token_options(
     file = tmp_path / "own" / "logins.json"
     assert not file.exists()
 
-    assert invoke([*login, "--fingerprint", f"SHA256:{authority.fingerprint.upper()}"]) == 0
+    assert (
+        run_cli_command([*login, "--fingerprint", f"SHA256:{authority.fingerprint.upper()}"]) == 0
+    )
     assert file.stat().st_mode & 0o777 == 0o600
     capsys.readouterr()
-    assert invoke(["status"]) == 0
+    assert run_cli_command(["status"]) == 0
     other = tmp_path / "other"
     other.write_text("ana:x")
     assert f"{other} must have" in failed(["status", "--token-file", str(other)], 1, capsys)
-    assert invoke(["ca", "show", "--json"]) == 0
+    assert run_cli_command(["ca", "show", "--json"]) == 0
     told = capsys.readouterr().out
     assert authority.fingerprint in told
     assert TOKEN not in told
@@ -104,7 +106,7 @@ def test_saved_login_lets_commands_run_without_url_ca_or_token_options(
     file.chmod(0o644)
     assert "can be read by other users" in failed(["status"], 2, capsys)
     file.chmod(0o600)
-    assert invoke(["logout"]) == 0
+    assert run_cli_command(["logout"]) == 0
     assert json.loads(file.read_text()) == {"logins": []}
 
 
@@ -115,24 +117,26 @@ def test_status_falls_back_to_another_member_when_the_login_url_is_down(
     ca = authority_file(
         tmp_path, ClusterCertificateAuthority.derive_from_cluster_key(secure.pair.secret)
     )
-    assert invoke(["login", secure.url, "--ca", str(ca), "--token-file", token]) == 0
-    (login,) = logins.load().all
+    assert run_cli_command(["login", secure.url, "--ca", str(ca), "--token-file", token]) == 0
+    (login,) = logins.load_stored_logins().all
     down = "https://localhost:1"
-    logins.write_logins_file(logins.Logins(all=(replace(login, urls=(down, secure.url)),)))
+    logins.write_logins_file(
+        logins.StoredClusterLogins(all=(replace(login, urls=(down, secure.url)),))
+    )
     capsys.readouterr()
-    assert invoke(["status"]) == 0
+    assert run_cli_command(["status"]) == 0
     assert "2 of 2 members up" in capsys.readouterr().out
-    stale = logins.Logins(all=(replace(login, urls=(down, secure.url)),))
+    stale = logins.StoredClusterLogins(all=(replace(login, urls=(down, secure.url)),))
     logins.write_logins_file(stale)  # the pair does not announce the URL at which it answers
-    assert invoke(["doctor"]) < 2
+    assert run_cli_command(["doctor"]) < 2
     assert f"going on with {secure.url}" in capsys.readouterr().err
     logins.write_logins_file(stale)
-    assert invoke(["channel", "add", "east"]) == 0
+    assert run_cli_command(["channel", "add", "east"]) == 0
     capsys.readouterr()
     for words in (["server", "stop"], ["server", "status"], ["config", "reload"]):
         logins.write_logins_file(stale)
         assert f"--admin {secure.url}" in failed(words, 1, capsys)
-    assert invoke(["status", "--check", "--admin", down]) == 2
+    assert run_cli_command(["status", "--check", "--admin", down]) == 2
 
 
 def test_login_accepts_a_ca_file_and_a_token_file(
@@ -143,13 +147,13 @@ def test_login_accepts_a_ca_file_and_a_token_file(
         tmp_path, ClusterCertificateAuthority.derive_from_cluster_key(secure.pair.secret)
     )
     assert "token" in failed(["login", secure.url, "--ca", str(ca)], 1, capsys)
-    assert invoke(["login", secure.url, "--ca", str(ca), "--token-file", token]) == 0
+    assert run_cli_command(["login", secure.url, "--ca", str(ca), "--token-file", token]) == 0
     capsys.readouterr()
-    assert invoke(["ca", "show"]) == 0
+    assert run_cli_command(["ca", "show"]) == 0
     ca.write_text(capsys.readouterr().out)
-    assert invoke(["logout", secure.url]) == 0
+    assert run_cli_command(["logout", secure.url]) == 0
     shown = ["status", "--admin", secure.url, "--token-file", token, "--ca", str(ca)]
-    assert invoke(shown) == 0
+    assert run_cli_command(shown) == 0
 
 
 def test_saved_credentials_are_sent_only_to_members_of_their_own_cluster(
@@ -157,10 +161,12 @@ def test_saved_credentials_are_sent_only_to_members_of_their_own_cluster(
 ) -> None:
     """The latest login serves for members that it does not name, but not for another cluster."""
     own = ClusterCertificateAuthority.derive_from_cluster_key(secure.pair.secret).certificate()
-    elsewhere = Login(urls=("https://10.0.0.1:9595",), authorities=own, is_own=True, token=TOKEN)
-    logins.write_logins_file(logins.Logins(all=(elsewhere,)))
+    elsewhere = StoredClusterLogin(
+        urls=("https://10.0.0.1:9595",), authorities=own, is_own=True, token=TOKEN
+    )
+    logins.write_logins_file(logins.StoredClusterLogins(all=(elsewhere,)))
     asked = ["status", "--admin", secure.url]
-    assert invoke(asked) == 0
+    assert run_cli_command(asked) == 0
     capsys.readouterr()
     ca = authority_file(
         tmp_path, ClusterCertificateAuthority.derive_from_cluster_key(secure.pair.secret)
@@ -173,18 +179,18 @@ def test_login_on_a_member_takes_its_credentials_from_the_node_config(
 ) -> None:
     """By the node's configuration; a certificate of the operator's own needs its authority."""
     (tmp_path / "data").mkdir()
-    key = tmp_path / "data" / KEY_FILE
+    key = tmp_path / "data" / CLUSTER_KEY_FILE
     node = tmp_path / "node.yaml"
     node.write_text(
         f"{{name: n2, peer-url: 'http://localhost:1', admin-url: '{secure.url}', "
         f"data-dir: {key.parent}, auth: {{token-file: {token}}}}}"
     )
     secure.pair.secret.store(key)
-    assert invoke(["login", "--config", str(node)]) == 0
+    assert run_cli_command(["login", "--config", str(node)]) == 0
     capsys.readouterr()
-    assert invoke(["member", "list"]) == 0
+    assert run_cli_command(["member", "list"]) == 0
 
-    ClusterSecret.from_key_bytes(b"o" * 32).store(key)
+    ClusterKeyring.from_key_bytes(b"o" * 32).store(key)
     cert, private = (tmp_path / "node" / name for name in ("issued.pem", "issued.key"))
     own = f", tls: {{admin: {{cert: {cert}, key: {private}}}}}}}"
     node.write_text(node.read_text().removesuffix("}") + own)
@@ -197,21 +203,21 @@ def test_login_works_when_the_key_file_already_contains_the_next_cluster_key(
 ) -> None:
     """The next key is already the first one in the file, and the cluster still has the other."""
     keys, node = tmp_path / "cluster.keys", tmp_path / "node.yaml"
-    secure.pair.secret.with_successor(ClusterSecret.generate()).store(keys)
+    secure.pair.secret.with_new_encryption_key(ClusterKeyring.generate_random_key()).store(keys)
     node.write_text(
         f"{{name: n2, peer-url: 'http://localhost:1', admin-url: '{secure.url}', "
         f"data-dir: {tmp_path}, cluster-key-file: {keys}, auth: {{token-file: {token}}}}}"
     )
-    assert invoke(["login", "--config", str(node)]) == 0
+    assert run_cli_command(["login", "--config", str(node)]) == 0
 
 
 def test_login_trusts_both_the_operators_ca_and_the_cluster_ca() -> None:
     """While the operator's own are brought to one after the other, a login is for all of them."""
     told = {"fingerprint": AUTHORITY.fingerprint, "certificate": AUTHORITY.certificate()}
     own = OTHER_AUTHORITY.certificate()
-    both = _trust_cluster_ca(ClientTls(authorities=own), told).authorities
+    both = _add_cluster_ca_to_trusted(ClientTls(authorities=own), told).authorities
     assert both == own + AUTHORITY.certificate()
-    assert _trust_cluster_ca(ClientTls(), told).authorities == ""  # those of the system
+    assert _add_cluster_ca_to_trusted(ClientTls(), told).authorities == ""  # those of the system
 
 
 def test_the_token_is_not_sent_over_http_to_a_url_that_the_login_does_not_list(
@@ -222,7 +228,7 @@ def test_the_token_is_not_sent_over_http_to_a_url_that_the_login_does_not_list(
     with RunningApi(TOKEN) as plain:
         asked = ["status", "--admin", plain.url]
         assert "does not know" not in failed(asked, 1, capsys)
-        login = Login(urls=("http://10.0.0.1:9595",), token=TOKEN)
-        logins.write_logins_file(logins.Logins(all=(login,)))
+        login = StoredClusterLogin(urls=("http://10.0.0.1:9595",), token=TOKEN)
+        logins.write_logins_file(logins.StoredClusterLogins(all=(login,)))
         assert f"does not know {plain.url}: " in failed(asked, 1, capsys)
-        assert logins.load().all == (login,)
+        assert logins.load_stored_logins().all == (login,)

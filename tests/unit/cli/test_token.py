@@ -5,7 +5,7 @@ import json
 import pytest
 
 from kingbus.admin.api.token_text import TokenText
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from tests.support.admin.running_api import RunningApi
 
 
@@ -13,20 +13,20 @@ def test_join_tokens_can_be_created_listed_and_revoked(
     api: RunningApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Created, listed and revoked."""
-    assert invoke(["token", "create"]) == 0
+    assert run_cli_command(["token", "create"]) == 0
     (line,) = capsys.readouterr().out.splitlines()
     token = TokenText.parse(line)
-    assert invoke(["token", "create", "--learner", "--ttl", "1m30s", "--json"]) == 0
+    assert run_cli_command(["token", "create", "--learner", "--ttl", "1m30s", "--json"]) == 0
     other = json.loads(capsys.readouterr().out)
     stored = api.pair.shared.state.join_tokens[other["id"]]
     assert (stored.learner, stored.expires - stored.created) == (True, 90)
-    assert invoke(["token", "list"]) == 0
+    assert run_cli_command(["token", "list"]) == 0
     shown = capsys.readouterr().out
     assert {row.split()[0] for row in shown.splitlines()} == {"TOKEN", token.id, other["id"]}
     assert token.secret.reveal() not in shown
-    assert invoke(["token", "revoke", token.id]) == 0
+    assert run_cli_command(["token", "revoke", token.id]) == 0
     assert token.id not in capsys.readouterr().out
-    assert invoke(["token", "revoke", token.id]) == 1
+    assert run_cli_command(["token", "revoke", token.id]) == 1
     assert f"no such join token: {token.id}" in capsys.readouterr().err
 
 
@@ -34,7 +34,7 @@ def test_join_tokens_can_be_created_listed_and_revoked(
 def test_token_create_rejects_an_invalid_ttl_with_exit_code_2(
     ttl: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert invoke(["token", "create", "--ttl", ttl]) == 2
+    assert run_cli_command(["token", "create", "--ttl", ttl]) == 2
     assert f"--ttl {ttl}" in capsys.readouterr().err
 
 
@@ -49,7 +49,7 @@ def test_a_malformed_join_token_is_refused(capsys: pytest.CaptureFixture[str]) -
         "--token",
         "kbjoin1_ab",
     ]
-    assert invoke(words) == 2
+    assert run_cli_command(words) == 2
     told = capsys.readouterr().err
     assert "--token: this is not a whole join token" in told
     assert "kbjoin1_ab" not in told

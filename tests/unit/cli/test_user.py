@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from tests.support.admin.running_api import RunningApi
 
 
@@ -21,7 +21,7 @@ def test_an_accounts_credential_file_works_as_a_token_file_limited_by_its_role(
 
         def run(arguments: str, by: Path = token) -> tuple[int, str, str]:
             given = ["--admin", api.url, "--token-file", str(by)]
-            code = invoke([*arguments.split(), *given])
+            code = run_cli_command([*arguments.split(), *given])
             return code, *capsys.readouterr()
 
         assert run(f"user create ana --role read --to {ana}")[:2] == (0, "")
@@ -55,15 +55,15 @@ def test_an_accounts_credential_file_works_as_a_token_file_limited_by_its_role(
 
 def test_cli_shows_the_audit_log(api: RunningApi, capsys: pytest.CaptureFixture[str]) -> None:
     """As a table, and as the API's data."""
-    assert invoke(["source", "stop"]) == 0
-    assert invoke(["member", "remove", "n9"]) == 1
+    assert run_cli_command(["source", "stop"]) == 0
+    assert run_cli_command(["member", "remove", "n9"]) == 1
     capsys.readouterr()
-    assert invoke(["audit"]) == 0
+    assert run_cli_command(["audit"]) == 0
     heading, *rows = capsys.readouterr().out.splitlines()
     assert heading.split() == ["TIME", "WHO", "FROM", "NODE", "ACTION", "WITH", "RESULT"]
     assert rows[0].endswith("done")
     assert "DELETE /members" in rows[1] and "failed: member 'n9' is unknown" in rows[1]
-    assert invoke(["audit", "--json", "--limit", "1"]) == 0
+    assert run_cli_command(["audit", "--json", "--limit", "1"]) == 0
     (line,) = json.loads(capsys.readouterr().out)
     assert (line["who"], line["address"], line["done"]) == (
         "(no token is set)",
@@ -79,7 +79,7 @@ def test_accounts_with_a_host_part_can_be_created_changed_and_dropped(
     """The only one of a name needs no host; with several, the printed commands work."""
 
     def run(*arguments: str) -> int:
-        return invoke(["user", *arguments])
+        return run_cli_command(["user", *arguments])
 
     def stored() -> dict[str, list[str]]:
         return {key: list(user.rights) for key, user in api.pair.shared.state.users.items()}
@@ -102,7 +102,7 @@ def test_accounts_with_a_host_part_can_be_created_changed_and_dropped(
         capsys.readouterr()
         assert run(*arguments) == 1
         for command in re.findall("`kingbus ([^`]*)`", capsys.readouterr().err):
-            assert invoke(shlex.split(command)) == 0
+            assert run_cli_command(shlex.split(command)) == 0
         assert list(stored().values()) == after
 
 
@@ -110,11 +110,11 @@ def test_user_drop_warns_about_remaining_accounts_with_the_same_name_and_another
     api: RunningApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for account in ("app", "app@10.1.%"):
-        assert invoke(["user", "create", account, "--role", "read"]) == 0
+        assert run_cli_command(["user", "create", account, "--role", "read"]) == 0
     capsys.readouterr()
-    assert invoke(["user", "drop", "app"]) == 0
+    assert run_cli_command(["user", "drop", "app"]) == 0
     (command,) = re.findall("`kingbus ([^`]*)`", capsys.readouterr().err)
-    assert invoke(shlex.split(command)) == 0
+    assert run_cli_command(shlex.split(command)) == 0
     assert not api.pair.shared.state.users
 
 
@@ -130,6 +130,6 @@ def test_unsalted_password_digests_are_stored_only_for_replication_accounts(
         ("set ana --role operate --new-password", False),
         ("create ben --role replication", True),
     ):
-        assert invoke(["user", *arguments.split()]) == 0
+        assert run_cli_command(["user", *arguments.split()]) == 0
         user = api.pair.shared.state.users[arguments.split()[1]]
         assert (bool(user.native_verifier), bool(user.sha2_digest)) == (has_them, has_them)

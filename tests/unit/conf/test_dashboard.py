@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from kingbus import metrics
-from kingbus.daemon.site_gauge import STATUS_QUESTIONS
+from kingbus.daemon.site_gauge import STATUS_SUMMARY_TOPICS
 from tests.support import installations
 
 CONF = Path(__file__).resolve().parents[3] / "conf"
@@ -95,7 +95,7 @@ def exported_by(
         f"kingbus_raft_is_leader{{{own}}}": int(leads),
         f"kingbus_raft_has_leader{{{own}}}": int(has_leader),
     }
-    for question in STATUS_QUESTIONS:
+    for question in STATUS_SUMMARY_TOPICS:
         for (channel, text), value in answers.items():
             labels = f'question="{question}",answer="{text} {question}"'
             labels += f',channel="{channel}"' if channel else ""
@@ -141,7 +141,7 @@ def test_dashboard_top_row_shows_the_current_status_of_each_channel(tmp_path: Pa
     tests = []
     for name, (series, lines) in SITUATIONS.items():
         checks = []
-        for question, panel in zip(STATUS_QUESTIONS, FIRST_ROW, strict=True):
+        for question, panel in zip(STATUS_SUMMARY_TOPICS, FIRST_ROW, strict=True):
             shown = {f"{text} {question}": value for text, value in lines.items()}
             samples = [
                 {"labels": f'{{text="{text}"}}', "value": value}

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from kingbus.daemon import supervisor
-from kingbus.storage.layout import REMOVED_MARKER_FILE
+from kingbus.storage.layout import NODE_REMOVED_MARKER_FILE
 from tests.support import skips
 from tests.support.cluster import KingbusNode
 from tests.support.waiting import wait_for
@@ -54,7 +54,7 @@ def test_node_notifies_systemd_when_ready_and_when_stopping(tmp_path: Path) -> N
 def test_systemd_does_not_restart_a_removed_member(tmp_path: Path) -> None:
     node = KingbusNode("n1", tmp_path, environment={"NOTIFY_SOCKET": str(tmp_path / "manager")})
     node.data_dir.mkdir()
-    (node.data_dir / REMOVED_MARKER_FILE).write_text("{}")
+    (node.data_dir / NODE_REMOVED_MARKER_FILE).write_text("{}")
     node.configure(initial_cluster=f"n1={node.peer_url},n2=http://127.0.0.1:{node.listen_port}")
     node.launch()
     assert node.wait_end() == 3

@@ -338,12 +338,12 @@ def test_the_archive_location_is_an_s3_bucket_with_prefix_or_a_directory() -> No
     """A bucket and a prefix, or a directory."""
     found = config.parse(MINIMAL | {"archive": {"to": "s3://backups/kingbus/one"}}).archive
     assert found is not None
-    assert (found.bucket, found.prefix, found.is_s3) == ("backups", "kingbus/one", True)
+    assert (found.s3_bucket_name, found.prefix, found.is_s3) == ("backups", "kingbus/one", True)
     for place in ("/mnt/the archive", "file:///mnt/the%20archive"):
         found = config.parse(MINIMAL | {"archive": {"to": place}}).archive
         assert found is not None
         assert found.to == "/mnt/the archive"
-        assert (found.bucket, found.prefix, found.is_s3) == ("", "", False)
+        assert (found.s3_bucket_name, found.prefix, found.is_s3) == ("", "", False)
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
 from kingbus import config
-from kingbus.config.credentials import read_credentials, secret_problems
+from kingbus.config.credentials import find_secret_loading_problems, read_credentials
 from kingbus.daemon import options_of
 from kingbus.errors import ConfigError, ConfigProblem
 from tests.support.certificates import certificate
@@ -185,7 +185,7 @@ def test_the_admin_api_certificate_must_match_the_host_of_the_admin_url(tmp_path
         return read_credentials(wanted, {})[1]
 
     def checked(wanted: config.Config) -> list[ConfigProblem]:
-        return secret_problems(wanted, {})
+        return find_secret_loading_problems(wanted, {})
 
     assert told(checked, "n1.example", cert=cert, key=key, client_ca=cert) == []
     unfit = ("tls.admin.cert", f"{cert} is for n1.example, not for n2.example")
@@ -209,7 +209,7 @@ def test_config_check_validates_the_tls_files_for_the_source(tmp_path: Path) -> 
         (parsed(source=source, tls={"source": tls}), "tls.source"),
     ):
         assert read_credentials(wanted, {})[1] == []
-        (problem,) = secret_problems(wanted, {})
+        (problem,) = find_secret_loading_problems(wanted, {})
         assert problem.key == key
         assert "are not a certificate and its key" in problem.message
 
@@ -238,7 +238,7 @@ def test_peer_tls_certificate_key_and_ca_files_are_validated(tmp_path: Path) -> 
     def problems(host: str, **files: Path) -> list[tuple[str, str]]:
         named = {"ca": ca, "cert": cert, "key": key} | files
         section = {"peer": {name: str(path) for name, path in named.items()}}
-        found = secret_problems(parsed(tls=section, peer_url=f"http://{host}:1"), {})
+        found = find_secret_loading_problems(parsed(tls=section, peer_url=f"http://{host}:1"), {})
         return [(each.key, each.message) for each in found]
 
     assert problems("n1.example") == []

@@ -12,10 +12,10 @@ from kingbus import config
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError
 from kingbus.admin.api.validation import validated
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from kingbus.daemon.startup.options import options_of
 from kingbus.errors import ConfigError
-from kingbus.security.secrets import ClusterSecret, SecretError, read_secret_file, read_token_file
+from kingbus.security.secrets import ClusterKeyring, SecretError, read_secret_file, read_token_file
 
 BASE = "name: n1\npeer-url: http://127.0.0.1:5001\ndata-dir: /d\n"
 CLEAN = BASE + "log-level: warn\nsource:\n  addr: db1:3306\n  user: repl\n  semi-sync: true\n"
@@ -50,14 +50,14 @@ def test_config_and_secret_files_parse_the_same_in_every_supported_encoding(
     tmp_path: Path, form: str
 ) -> None:
     """The configuration, a password, a token and the cluster key."""
-    file, key = tmp_path / "file", ClusterSecret.generate()
+    file, key = tmp_path / "file", ClusterKeyring.generate_random_key()
     file.touch(0o600)
     file.write_bytes(ENCODINGS[form](CLEAN))
     assert config.load(file) == config.parse_text(CLEAN)
     file.write_bytes(ENCODINGS[form]("pässword\n"))
     assert read_secret_file(file).reveal() == read_token_file(file).reveal() == "pässword"
     file.write_bytes(ENCODINGS[form](key.key.hex().upper() + "\n"))
-    assert ClusterSecret.load(file) == key
+    assert ClusterKeyring.load(file) == key
 
 
 @pytest.mark.parametrize(
@@ -214,7 +214,7 @@ def test_invalid_options_are_refused_with_the_cause_and_without_the_password(
     words: str, cause: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Before anything is dialled, and without a password."""
-    assert invoke(words.split()) == 2
+    assert run_cli_command(words.split()) == 2
     message = capsys.readouterr().err
     assert cause in message
     assert "hunter2" not in message
@@ -228,10 +228,10 @@ def test_config_check_rejects_the_same_configs_as_startup(
     server = f"server: {{addr: 127.0.0.1, user: r, password-file: {password}}}"
     file.write_text(BASE.replace("/d\n", f"{tmp_path}\n") + server)
     password.write_text("\n")
-    ClusterSecret.generate().store(key)
+    ClusterKeyring.generate_random_key().store(key)
     key.chmod(0o644)
 
-    assert invoke(["config", "check", str(file)]) == 2
+    assert run_cli_command(["config", "check", str(file)]) == 2
     checked = capsys.readouterr().err
     with pytest.raises(ConfigError) as caught:
         options_of(config.load(file))
@@ -240,8 +240,8 @@ def test_config_check_rejects_the_same_configs_as_startup(
 
     key.chmod(0o600)
     password.write_text('"word"\n')
-    assert invoke(["config", "check", str(file)]) == 0
+    assert run_cli_command(["config", "check", str(file)]) == 0
     assert "has quotes" in capsys.readouterr().err
 
     file.write_text(source("start-from: yesterday"))
-    assert invoke(["config", "check", str(file)]) == 2
+    assert run_cli_command(["config", "check", str(file)]) == 2

@@ -13,10 +13,10 @@ from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.http.access import AccessSettings, AsgiApp
 from kingbus.admin.http.app import create_app
 from kingbus.admin.status.open_members import mixed_auth_warning, probe_auth_requirement
-from kingbus.daemon.authentication import ClusterAuthentication
+from kingbus.daemon.authentication import ClusterAuthRequirementTracker
 from kingbus.pb.command_pb2 import Authentication, Command, MemberAttributes, TokenVerifier
-from kingbus.state.authentication import build_auth_announcement, cluster_authentication
-from kingbus.state.command import encode
+from kingbus.state.authentication import build_auth_announcement, derive_cluster_authentication
+from kingbus.state.command import encode_command
 from kingbus.state.relay_state import RelayState
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.admin.fakes import Pair
@@ -38,7 +38,7 @@ def test_removing_a_member_does_not_disable_api_authentication() -> None:
         members[member] = MemberAttributes(member_id=member, authentication=announced)
 
     def tokens() -> list[bytes] | None:
-        found = cluster_authentication(members, present)
+        found = derive_cluster_authentication(members, present)
         return [each.digest for each in found.tokens] if found.required else None
 
     configure(3, OPEN)
@@ -65,8 +65,10 @@ async def test_lagging_member_keeps_requiring_authentication() -> None:
     own = member.node.status().member_id
     for announced, is_required in ((with_token(b"t"), True), (None, True), (OPEN, False)):
         attributes = MemberAttributes(member_id=own, authentication=announced)
-        await member.operations.members.store_attributes(attributes)
-        assert cluster_authentication(member.node.state.members, {own}).required == is_required
+        await member.operations.members.publish_own_attributes(attributes)
+        assert (
+            derive_cluster_authentication(member.node.state.members, {own}).required == is_required
+        )
 
 
 async def status(app: AsgiApp, method: str, path: str, token: str = "") -> int:
@@ -114,7 +116,7 @@ async def test_the_leader_refuses_an_unauthenticated_request_that_a_lagging_memb
     attributes = MemberAttributes(
         member_id=pair.n1.node.status().member_id, authentication=with_token(b"t")
     )
-    await pair.n1.node.propose(encode(Command(member_attributes=attributes)))
+    await pair.n1.node.propose(encode_command(Command(member_attributes=attributes)))
     for member in (pair.n1, pair.n2):
         app = create_app(member.operations, version="1")
         assert await status(app, "PUT", "/binlog/syncer/stop") == 401
@@ -136,14 +138,14 @@ class Members:
     def announce(self, attributes: MemberAttributes) -> None:
         self.states[0].apply(self.states[0].index + 1, Command(member_attributes=attributes))
 
-    def _member(self, number: int, *, has_joined: bool) -> ClusterAuthentication:
+    def _member(self, number: int, *, has_joined: bool) -> ClusterAuthRequirementTracker:
         view = SimpleNamespace(
             cluster=lambda: self.cluster,
             state=lambda: self.states[number],
             applied=lambda: self.states[number].index,
             is_behind=lambda: False,
         )
-        return ClusterAuthentication(
+        return ClusterAuthRequirementTracker(
             view,
             member_id=self.ids[number],
             is_open=bool(number),

@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 from kingbus import metrics
-from kingbus.daemon.channels import CHANNEL_RESTART_SECONDS, Channels
+from kingbus.daemon.channels import CHANNEL_RESTART_DELAY_SECONDS, ChannelManager
 from kingbus.storage.state_store import StateStore
 from tests.support.channel_node import add_channel
 from tests.support.relay.channels import Inert, transferred
@@ -68,10 +68,10 @@ class FailingChannel:
         self.ends += 1
 
 
-def two_channels(failing: str) -> Channels:
+def two_channels(failing: str) -> ChannelManager:
     """The default channel and a named one; `failing` is the name of the one that fails."""
     never = trio.Event()
-    return Channels(
+    return ChannelManager(
         relays=SimpleNamespace(default=None, named={"orders": None}),  # type: ignore[arg-type]
         build=lambda name, _relay, _others: FailingChannel(name, fails=name == failing),  # type: ignore[arg-type,return-value]
         changed=lambda: never,
@@ -81,9 +81,12 @@ def two_channels(failing: str) -> Channels:
 async def test_a_failure_in_a_named_channel_stops_only_that_channel(autojump_clock: object) -> None:
     """It begins again after a pause, and the others go on."""
     channels = two_channels("orders")
-    with trio.move_on_after(2 * (1 + CHANNEL_RESTART_SECONDS) + 0.5):
+    with trio.move_on_after(2 * (1 + CHANNEL_RESTART_DELAY_SECONDS) + 0.5):
         await channels.run()
-    assert {name: each.starts for name, each in channels.all().items()} == {"": 1, "orders": 3}
+    assert {name: each.starts for name, each in channels.channels_by_name().items()} == {
+        "": 1,
+        "orders": 3,
+    }
 
 
 async def test_a_failure_in_the_default_channel_stops_the_node(autojump_clock: object) -> None:
@@ -100,7 +103,7 @@ async def test_recreating_a_removed_channel_starts_fresh_tasks_and_metrics(
     """The tasks of the first end, its metrics are gone, and those of the second begin."""
     relay = SimpleNamespace(default=None, named={"orders": "first", "other": "other"})
     changes = [trio.Event()]
-    channels = Channels(
+    channels = ChannelManager(
         relays=relay,  # type: ignore[arg-type]
         build=lambda name, _relay, _others: FailingChannel(name, fails=False),  # type: ignore[arg-type,return-value]
         changed=lambda: changes[-1],
@@ -108,13 +111,13 @@ async def test_recreating_a_removed_channel_starts_fresh_tasks_and_metrics(
     sample = {"channel": "orders"}
     async with trio.open_nursery() as nursery:
         await nursery.start(channels.run)
-        before = dict(channels.all())
+        before = dict(channels.channels_by_name())
         metrics.CHANNEL_BINLOG_FILES.labels("orders").set(3)
         relay.named = {"other": "other", "orders": "second"}
         changes.append(trio.Event())
         changes[0].set()
         await trio.testing.wait_all_tasks_blocked()
-        after = dict(channels.all())
+        after = dict(channels.channels_by_name())
         assert metrics.value("kingbus_channel_binlog_files", **sample) == 0
         assert list(after) == ["", "other", "orders"]
         assert after["other"] is before["other"]

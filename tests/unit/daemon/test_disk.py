@@ -4,12 +4,12 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from kingbus.daemon.disk import NodeDisk
-from kingbus.state.retention import compute_database_budget
+from kingbus.daemon.disk import NodeDiskUsageTracker
+from kingbus.state.retention import compute_rocksdb_disk_budget
 from kingbus.threads import BlockingCallRunner
 
 RESERVE = 80 << 20
-SHARE = compute_database_budget(RESERVE)
+SHARE = compute_rocksdb_disk_budget(RESERVE)
 
 
 @dataclass
@@ -48,9 +48,11 @@ async def inline(function):
 async def test_disk_usage_counts_at_least_the_space_reserved_for_the_index() -> None:
     """An index that takes little leaves the rest of its share free."""
     store = Held()
-    disk = NodeDisk(store=store, database=Growing([SHARE // 2]), runner=BlockingCallRunner(1))
-    await disk.measure()
-    usage = disk.usage()
+    disk = NodeDiskUsageTracker(
+        store=store, database=Growing([SHARE // 2]), runner=BlockingCallRunner(1)
+    )
+    await disk.measure_index_database_size()
+    usage = disk.get_disk_usage()
     assert (usage.index_bytes, usage.reserve_bytes) == (SHARE, RESERVE)
     assert (list(usage.segment_first_indexes), list(usage.sizes)) == ([1, 11], [8 << 20, 100])
 
@@ -59,15 +61,15 @@ async def test_peak_index_size_is_remembered_and_decays_over_time() -> None:
     """A peak is remembered for some time, with something on top, and forgotten in the end."""
     store = Held()
     looks = [SHARE // 2, 2 * SHARE, *[SHARE // 2] * 9000]
-    disk = NodeDisk(store=store, database=Growing(looks), runner=inline)
+    disk = NodeDiskUsageTracker(store=store, database=Growing(looks), runner=inline)
     for _ in range(3):
-        await disk.measure()
+        await disk.measure_index_database_size()
     assert 2 * SHARE < store.index_bytes < 2.2 * SHARE
     for _ in range(1000):
-        await disk.measure()
+        await disk.measure_index_database_size()
     assert SHARE < store.index_bytes < 1.6 * SHARE
     for _ in range(7000):
-        await disk.measure()
+        await disk.measure_index_database_size()
     assert store.index_bytes == SHARE
 
 
@@ -79,7 +81,9 @@ def test_disk_quota_is_exceeded_only_when_just_the_active_binlog_remains(
     *, exceeds: bool, only_open_left: bool, is_full: bool
 ) -> None:
     """Where it is told to, and only once no purge can make room any more."""
-    disk = NodeDisk(store=Held(), database=Growing(), runner=BlockingCallRunner(1), exceeds=exceeds)
+    disk = NodeDiskUsageTracker(
+        store=Held(), database=Growing(), runner=BlockingCallRunner(1), exceeds=exceeds
+    )
     assert disk.is_full(101, only_open_left=lambda: only_open_left) == is_full
     assert not disk.is_full(100, only_open_left=lambda: only_open_left)
 
@@ -87,10 +91,10 @@ def test_disk_quota_is_exceeded_only_when_just_the_active_binlog_remains(
 def test_temporary_disk_use_while_catching_up_does_not_trigger_a_purge() -> None:
     """Nor is one segment more afterwards, unless the receiver would have to pause."""
     store = Held(reserve_bytes=20 << 20)
-    disk = NodeDisk(store=store, database=Growing(), runner=inline)
-    assert disk.usage().oldest_index_that_fits() == 11
+    disk = NodeDiskUsageTracker(store=store, database=Growing(), runner=inline)
+    assert disk.get_disk_usage().oldest_index_that_fits() == 11
     for is_on in (True, False):
         disk.set_catching_up(is_on=is_on)
-        assert disk.usage().oldest_index_that_fits() == 1
+        assert disk.get_disk_usage().oldest_index_that_fits() == 1
     store.room = -1
-    assert disk.usage().oldest_index_that_fits() == 11
+    assert disk.get_disk_usage().oldest_index_that_fits() == 11

@@ -10,9 +10,9 @@ from kingbus import config, metrics
 from kingbus.daemon.endpoints import HttpEndpoints
 from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
 from kingbus.daemon.startup.options import options_of
-from kingbus.daemon.startup.sockets import Sockets
+from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.inputs.addresses import Address
-from kingbus.net.sockets import bound_address, listen
+from kingbus.net.sockets import bound_address, open_listening_socket
 from tests.support.admin.fakes import Pair
 
 LOOPBACK = Address(host="127.0.0.1", port=0)
@@ -31,10 +31,13 @@ async def test_every_metrics_scrape_returns_fresh_values(tmp_path: Path, port: s
     values = iter([4711, 4712])
 
     async def refresh() -> None:
-        metrics.STORAGE_RESERVE_BYTES.set(next(values))
+        metrics.CONFIGURED_RESERVE_DATA_SIZE_BYTES.set(next(values))
 
-    with listen(LOOPBACK, what="admin-url") as admin, listen(LOOPBACK, what="metrics-addr") as own:
-        sockets = Sockets(peer=None, admin=admin, metrics=own)
+    with (
+        open_listening_socket(LOOPBACK, what="admin-url") as admin,
+        open_listening_socket(LOOPBACK, what="metrics-addr") as own,
+    ):
+        sockets = BoundNodeSockets(peer=None, admin=admin, metrics=own)
         url = f"http://{bound_address(getattr(sockets, port))}/metrics"
         endpoints = HttpEndpoints(options, sockets, None)
         with trio.fail_after(20):

@@ -9,7 +9,7 @@ import trio
 from kingbus.daemon import identity
 from kingbus.daemon.identity import URGENT_VERSIONS_WAIT_SECONDS_MAX, ServerIdentityGenerator
 from kingbus.pb.command_pb2 import ClusterKey, Command, DrawnIdentity, MemberAttributes
-from kingbus.state.command import COMMAND_VERSION, MIN_VERSION_FOR_CLUSTER_IDENTITY
+from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX, MIN_VERSION_FOR_CLUSTER_IDENTITY
 from kingbus.state.relay_state import RelayState
 from tests.support.relay_logs import binlog
 from tests.support.relay_node import RelayNode
@@ -38,7 +38,7 @@ async def test_each_new_cluster_generates_its_own_random_identity(
 ) -> None:
     states = RelayState(), RelayState()
     for state in states:
-        draw = leader_of(state, monkeypatch, *[COMMAND_VERSION] * 3)
+        draw = leader_of(state, monkeypatch, *[COMMAND_FORMAT_VERSION_MAX] * 3)
         assert await draw.step() and await draw.step() and await draw.wait()
     assert len({0, *(state.drawn_identity for state in states)}) == 3
 
@@ -49,7 +49,7 @@ async def test_generating_the_cluster_identity_waits_briefly_for_a_late_member(
     """It may be too old for a drawn identity; then the cluster has none."""
     for is_old in (True, False):
         state = RelayState()
-        draw = leader_of(state, monkeypatch, COMMAND_VERSION, COMMAND_VERSION)
+        draw = leader_of(state, monkeypatch, COMMAND_FORMAT_VERSION_MAX, COMMAND_FORMAT_VERSION_MAX)
         assert not await draw.step(needs_key=True)
         await trio.sleep(URGENT_VERSIONS_WAIT_SECONDS_MAX)
         assert not await draw.step()

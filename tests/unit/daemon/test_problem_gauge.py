@@ -6,7 +6,7 @@ import trio
 
 from kingbus import metrics
 from kingbus.admin.status.backlogs import BacklogMeter
-from kingbus.daemon.problem_gauge import RESULT_STALE_SECONDS, ProblemGauge
+from kingbus.daemon.problem_gauge import HEALTH_RESULT_STALE_SECONDS, HealthMetricsExporter
 
 
 class StalledDisk:
@@ -36,11 +36,11 @@ async def test_stale_health_check_result_is_exported_as_a_problem_metric(autojum
 
     metrics.PROBLEM_COUNT.clear()
     metrics.STATUS_SUMMARY_SEVERITY.labels("", "commits", "safe").set(0)
-    gauge = ProblemGauge(SimpleNamespace(examine=examine))
+    gauge = HealthMetricsExporter(SimpleNamespace(examine=examine))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(gauge.run)
         counts = [await scraped()]
-        autojump_clock.jump(RESULT_STALE_SECONDS)
+        autojump_clock.jump(HEALTH_RESULT_STALE_SECONDS)
         counts.append(await scraped())
         assert not [
             sample for each in metrics.STATUS_SUMMARY_SEVERITY.collect() for sample in each.samples

@@ -7,15 +7,19 @@ import pytest
 
 from kingbus.admin.recovery.recoveries import UNUSED_RECOVERY_EXPIRY_SECONDS
 from kingbus.binlog.gtid import GtidSet
-from kingbus.daemon.recoveries import FINISHED_LEASE_SECONDS, RecoveryLeases, renewed_expiry
+from kingbus.daemon.recoveries import (
+    FINISHED_RECOVERY_KEEP_SECONDS,
+    RecoveryExpiryManager,
+    compute_new_recovery_expiry,
+)
 from kingbus.pb.command_pb2 import Command, User, UserChanges
-from kingbus.relay.log_end import LogEnd
+from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.replicas.connections import Connection, RunningDump
 from kingbus.replicas.dump.request import STATE_ALL_SENT, STATE_SENDING, DumpProgress, DumpRequest
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.support.admin.fakes import Member1, Pair
 
-END = LogEnd(ordinal=1, file="binlog.000001", position=99, executed=GtidSet())
+END = BinlogStopPosition(ordinal=1, file="binlog.000001", position=99, executed=GtidSet())
 NOW = 1_000_000_000
 
 
@@ -29,21 +33,29 @@ NOW = 1_000_000_000
             UNUSED_RECOVERY_EXPIRY_SECONDS,
         ),  # it is in time
         (UNUSED_RECOVERY_EXPIRY_SECONDS // 3, False, False, UNUSED_RECOVERY_EXPIRY_SECONDS),
-        (UNUSED_RECOVERY_EXPIRY_SECONDS, True, True, FINISHED_LEASE_SECONDS),  # everything was sent
+        (
+            UNUSED_RECOVERY_EXPIRY_SECONDS,
+            True,
+            True,
+            FINISHED_RECOVERY_KEEP_SECONDS,
+        ),  # everything was sent
         (
             UNUSED_RECOVERY_EXPIRY_SECONDS,
             True,
             False,
             UNUSED_RECOVERY_EXPIRY_SECONDS,
         ),  # another node serves another server
-        (FINISHED_LEASE_SECONDS // 3, True, False, FINISHED_LEASE_SECONDS),
-        (FINISHED_LEASE_SECONDS - 100, True, False, FINISHED_LEASE_SECONDS - 100),
+        (FINISHED_RECOVERY_KEEP_SECONDS // 3, True, False, FINISHED_RECOVERY_KEEP_SECONDS),
+        (FINISHED_RECOVERY_KEEP_SECONDS - 100, True, False, FINISHED_RECOVERY_KEEP_SECONDS - 100),
     ],
 )
 def test_recovery_lease_is_extended_according_to_whether_binlog_data_was_sent(
     left: int, is_served: bool, is_news: bool, seconds: int
 ) -> None:
-    assert renewed_expiry(NOW + left, NOW, is_served=is_served, is_news=is_news) == NOW + seconds
+    assert (
+        compute_new_recovery_expiry(NOW + left, NOW, is_served=is_served, is_news=is_news)
+        == NOW + seconds
+    )
 
 
 class Kept:
@@ -57,7 +69,7 @@ class Kept:
         server = SimpleNamespace(
             connections=self.connections, finished_recovery_users=self.recovered
         )
-        self.keeper = RecoveryLeases(
+        self.keeper = RecoveryExpiryManager(
             node=member.node,  # type: ignore[arg-type]
             relays=member.node,  # type: ignore[arg-type]
             operations=member.operations.recoveries,
@@ -66,7 +78,7 @@ class Kept:
 
     async def expire_in(self, seconds: int) -> None:
         user = User(name="r", end=END.to_record(), expires=int(time.time()) + seconds)
-        await self.node.propose(encode(Command(user_changes=UserChanges(users=[user]))))
+        await self.node.propose(encode_command(Command(user_changes=UserChanges(users=[user]))))
 
     def connect(self, state: str) -> Connection:
         request = DumpRequest(kind="position", end=END)
@@ -89,7 +101,7 @@ async def test_recovery_lease_is_shortened_once_all_binlog_data_has_been_sent() 
     connection = follower.connect(STATE_SENDING)
     for state, seconds in (
         (STATE_SENDING, UNUSED_RECOVERY_EXPIRY_SECONDS),
-        (STATE_ALL_SENT, FINISHED_LEASE_SECONDS),
+        (STATE_ALL_SENT, FINISHED_RECOVERY_KEEP_SECONDS),
     ):
         assert connection.dump is not None
         connection.dump.progress.state = state
@@ -103,7 +115,7 @@ async def test_recovery_lease_is_shortened_once_all_binlog_data_has_been_sent() 
     assert follower.left() == pytest.approx(UNUSED_RECOVERY_EXPIRY_SECONDS, abs=60)
     follower.recovered.add("r")  # it came and went between two looks
     await follower.keeper.step()
-    assert follower.left() == pytest.approx(FINISHED_LEASE_SECONDS, abs=60)
+    assert follower.left() == pytest.approx(FINISHED_RECOVERY_KEEP_SECONDS, abs=60)
     assert not follower.recovered
 
     await leader.expire_in(-1)
@@ -116,7 +128,7 @@ async def test_recovery_lease_is_shortened_once_all_binlog_data_has_been_sent() 
 async def test_renewing_the_lease_of_a_removed_recovery_does_not_recreate_it() -> None:
     """A member may not have applied yet that it is gone."""
     pair = Pair()
-    await pair.n2.operations.recoveries.renew("r", NOW)
+    await pair.n2.operations.recoveries.set_recovery_expiry("r", NOW)
     assert pair.shared.state.users == {}
 
 

@@ -7,16 +7,16 @@ from typing import Any
 
 import pytest
 
-from kingbus.daemon.replica_memory import RESTORED_AGE_SECONDS_MIN, KnownReplicasFile
-from kingbus.state.retention import ReplicaRetentionNeed
+from kingbus.daemon.replica_memory import LOADED_LAST_SEEN_AGE_SECONDS_MIN, KnownReplicasFile
+from kingbus.state.retention import OldestBinlogNeededByReplica
 from kingbus.storage.errors import StorageError
 from kingbus.storage.layout import REPLICA_POSITIONS_FILE
 from kingbus.threads import BlockingCallRunner
 
-AWAY = ReplicaRetentionNeed(
+AWAY = OldestBinlogNeededByReplica(
     replica="a", index=7, seen_seconds_ago=100, channel=2, host="db7", dump_refusal_reason="ahead"
 )
-ATTACHED = ReplicaRetentionNeed(replica="b", index=9, seen_seconds_ago=0)
+ATTACHED = OldestBinlogNeededByReplica(replica="b", index=9, seen_seconds_ago=0)
 
 
 def memory(path: Path, *, now: float, cluster_id: int = 1) -> KnownReplicasFile:
@@ -36,7 +36,7 @@ async def test_last_seen_age_of_saved_replicas_includes_the_nodes_downtime(tmp_p
     await memory(tmp_path, now=1000).save_if_changed([AWAY, ATTACHED])
     assert memory(tmp_path, now=1002).read() == [
         replace(AWAY, seen_seconds_ago=102),
-        replace(ATTACHED, seen_seconds_ago=RESTORED_AGE_SECONDS_MIN),
+        replace(ATTACHED, seen_seconds_ago=LOADED_LAST_SEEN_AGE_SECONDS_MIN),
     ]
     assert memory(tmp_path, now=0).read()[0] == AWAY
     assert memory(tmp_path, now=1002, cluster_id=2).read() == []

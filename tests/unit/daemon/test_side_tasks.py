@@ -4,9 +4,9 @@ import pytest
 import trio
 
 from kingbus.daemon.configured.reconcile import run_reconcile_loop
-from kingbus.daemon.side_tasks import PROBLEM_CLEAR_SECONDS, BackgroundTaskSupervisor
+from kingbus.daemon.side_tasks import TASK_FAILURE_CLEAR_SECONDS, BackgroundTaskSupervisor
 from kingbus.pb.command_pb2 import Command
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from kingbus.storage.errors import FatalStorageError
 
 
@@ -24,7 +24,7 @@ async def test_failed_background_task_restarts_with_backoff_and_is_reported_unti
     assert starts == [0, 1, 3, 7]
     (problem,) = tasks.problems()
     assert "'journal' failed: AssertionError: its own mistake" in problem.text
-    await trio.sleep(PROBLEM_CLEAR_SECONDS)
+    await trio.sleep(TASK_FAILURE_CLEAR_SECONDS)
     assert not list(tasks.problems())
 
 
@@ -33,7 +33,7 @@ async def test_log_or_state_failure_in_a_background_task_stops_the_node():
         pytest.raises(AssertionError, match="no kind"),
         BackgroundTaskSupervisor().catch_task_failure("journal"),
     ):
-        encode(Command())
+        encode_command(Command())
     with pytest.raises(ExceptionGroup), BackgroundTaskSupervisor().catch_task_failure("span noter"):
         raise ExceptionGroup("", [KeyError(), FatalStorageError("a sync failed")])
 

@@ -7,7 +7,7 @@ import pytest
 
 from kingbus import metrics
 from kingbus.admin.api.replies import InstanceData
-from kingbus.daemon.site_gauge import STATUS_QUESTIONS, export_status_summary_metrics
+from kingbus.daemon.site_gauge import STATUS_SUMMARY_TOPICS, export_status_summary_metrics
 from tests.support.health.reports import NOW, Facts, healthy_report, put
 
 OLD, NEW = "10.0.0.9:3306", "10.0.0.8:3306"
@@ -65,7 +65,7 @@ def _exported(report: Any, channel: str = "") -> list[tuple[str, float]]:
 
 
 def _not_judged(text: str) -> list[tuple[str, float]]:
-    return [(text, -1)] * len(STATUS_QUESTIONS)
+    return [(text, -1)] * len(STATUS_SUMMARY_TOPICS)
 
 
 def test_topology_metrics_show_the_new_primary_after_a_failover(relay: Facts) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from kingbus import metrics
-from kingbus.daemon.turns import LoopLatencyWatch
+from kingbus.daemon.turns import EventLoopLatencyRecorder
 
 
 def test_long_event_loop_iterations_are_counted_and_the_longest_is_recorded() -> None:
@@ -15,7 +15,7 @@ def test_long_event_loop_iterations_are_counted_and_the_longest_is_recorded() ->
 
     counted = metrics.value("kingbus_loop_turn_seconds_count")
     slow = metrics.value("kingbus_loop_turn_seconds_bucket", le="0.05")
-    watch = LoopLatencyWatch(clock)
+    watch = EventLoopLatencyRecorder(clock)
     longest = []
     for _ in range(5):
         watch.after_io_wait(1.0)

@@ -14,9 +14,9 @@ from kingbus.binlog.artificial import build_event
 from kingbus.binlog.checksum import has_valid_crc
 from kingbus.binlog.event_types import EventType as Type
 from kingbus.binlog.header import EventHeader
-from kingbus.filtering.outbox import FilteredPackets, UnfilterableError
+from kingbus.filtering.outbox import FilteredPackets, UnfilterableTransactionError
 from kingbus.filtering.savepoints import SavepointRenamer
-from kingbus.filtering.stream import FilteredStream
+from kingbus.filtering.stream import TableFilteredBinlogStream
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.replicas.dump.transaction_bounds import build_unfilterable_error
 from kingbus.statements.query_events import QueryEvent
@@ -92,7 +92,7 @@ def filtered(events, *, crc=True, cuts=(), run=1, start=0, pads=False, mysql=Fal
         event = b"\0" + build_event(type_, body, server_id=1, crc=crc, log_pos=position)
         parts = (event[at : at + FULL] for at in range(0, len(event) + 1, FULL))
         packets += [struct.pack("<I", len(part)) + part for part in parts]
-    stream = FilteredStream(TablePatterns.parse("shop.*,crm.people"), run_events_min=run)
+    stream = TableFilteredBinlogStream(TablePatterns.parse("shop.*,crm.people"), run_events_min=run)
     stream.out.crc_bytes, stream.out.start = 4 * crc, start
     stream.out.pads = stream.out.stamps = pads
     stream.out.is_for_mysql = mysql or pads
@@ -104,7 +104,7 @@ def filtered(events, *, crc=True, cuts=(), run=1, start=0, pads=False, mysql=Fal
         for step in stream.filter_packets(data, offsets, first, last):
             if not isinstance(step, FilteredPackets):
                 continue
-            for at, end in pairwise([*step.offsets, len(step.data)]):
+            for at, end in pairwise([*step.packet_offsets, len(step.data)]):
                 assert int.from_bytes(step.data[at : at + 3], "little") == end - at - 4
                 event += step.data[at + 4 : end]
                 if end - at - 4 < FULL:
@@ -166,7 +166,7 @@ def test_filtered_dump_can_resume_after_any_event(log, pads):
 )
 def test_unfilterable_small_transaction_raises_before_any_of_its_events_are_sent(event):
     whole, sent = [GTID, query(b"BEGIN"), XID], []
-    with pytest.raises(UnfilterableError) as raised:
+    with pytest.raises(UnfilterableTransactionError) as raised:
         sent.extend(filtered([*whole, *whole[:2], event, XID]))
     assert contents(sent) == whole
     assert "secret" not in str(raised.value)
@@ -186,7 +186,7 @@ def test_unfilterable_small_transaction_raises_before_any_of_its_events_are_sent
 def test_filter_error_suggests_skipping_a_transaction_only_if_no_later_change_is_lost(
     text, may_skip
 ):
-    with pytest.raises(UnfilterableError) as raised:
+    with pytest.raises(UnfilterableTransactionError) as raised:
         list(filtered([GTID, query(text)]))
     error = build_unfilterable_error(
         raised.value, (bytes(range(16)), "", 1), "a.000001", 9, by_gtid=True

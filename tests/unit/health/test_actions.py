@@ -47,7 +47,10 @@ def test_every_suggested_command_has_all_required_arguments() -> None:
     texts = [text for text in texts if "kingbus " in text and text not in BEGINNINGS]
     found = [build_finding("stray", "a", "b", action=text) for text in texts]
     assert len(found) > 80
-    found += [each.with_channel_name("c").with_options(admin="http://n1:9595") for each in found]
+    found += [
+        each.with_channel_name("c").copy_with_connection_options(admin="http://n1:9595")
+        for each in found
+    ]
     assert_complete(*(each.action for each in found))
 
 

@@ -4,7 +4,7 @@ import copy
 from typing import Any
 
 from kingbus.health.checks.examination import find_problems
-from kingbus.health.checks.finding import Finding, group_findings
+from kingbus.health.checks.finding import HealthFinding, condense_findings_for_display
 from kingbus.health.table import LIST_INSTANCES_COMMAND, PROBLEM_KINDS_BY_CODE
 from tests.support.health.reports import NOW, Facts, Fault, away, dead, member, source
 
@@ -13,14 +13,16 @@ HOLDS_COMMITS = source(semi_sync=True, source_semi_sync={"enabled": "ON", "timeo
 START = f"start the database server at {REPLICA}"
 
 
-def shown(healthy: Facts, *faults: Fault, **told: Any) -> tuple[list[str], list[Finding]]:
+def shown(healthy: Facts, *faults: Fault, **told: Any) -> tuple[list[str], list[HealthFinding]]:
     """Return all codes, and the findings that people see."""
     facts = copy.deepcopy(healthy) | told
     for fault in faults:
         fault(facts)
     findings = find_problems(facts, NOW)
-    assert group_findings(group_findings(findings)) == group_findings(findings)
-    return [each.code for each in findings], group_findings(findings)
+    assert condense_findings_for_display(
+        condense_findings_for_display(findings)
+    ) == condense_findings_for_display(findings)
+    return [each.code for each in findings], condense_findings_for_display(findings)
 
 
 def problem(code: str, subject: str, action: str) -> dict[str, str]:

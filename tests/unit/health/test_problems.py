@@ -14,16 +14,16 @@ import kingbus
 from kingbus.admin.http.page.replica_rows import build_replica_rows
 from kingbus.admin.journal import observations
 from kingbus.admin.status import admin_ports
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from kingbus.health.checks.examination import find_problems
 from kingbus.health.checks.finding import (
-    Finding,
+    HealthFinding,
     build_finding,
-    group_findings,
+    condense_findings_for_display,
     worst_finding_level,
 )
-from kingbus.health.replica_states import State
-from kingbus.health.status_rows import replica_rows
+from kingbus.health.replica_states import ReplicaState
+from kingbus.health.status_rows import build_replica_table_rows
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.health.verdict import derive_cluster_verdict
 from kingbus.source.choice.decision import DIVERGENCE_PROBLEM_CODES, SOURCE_DECISION_RULES
@@ -42,7 +42,7 @@ from tests.support.health.reports import (
 )
 
 
-def judged(healthy: Facts, *faults: Fault, **told: Any) -> tuple[str, list[Finding]]:
+def judged(healthy: Facts, *faults: Fault, **told: Any) -> tuple[str, list[HealthFinding]]:
     facts = copy.deepcopy(healthy) | told
     for fault in faults:
         fault(facts)
@@ -68,7 +68,9 @@ def test_status_verdict_and_doctor_agree_on_the_severity_of_every_problem_code(
 def test_every_command_in_a_suggested_action_gets_the_channel_and_admin_options() -> None:
     ways = "Wait, or: `kingbus source give-up 0-1-5`. Or: `kingbus source start`"
     found = (
-        build_finding("stray", "a", "b", action=ways).with_channel_name("c").with_options(admin="u")
+        build_finding("stray", "a", "b", action=ways)
+        .with_channel_name("c")
+        .copy_with_connection_options(admin="u")
     )
     assert found.action.split("`")[1::2] == [
         "kingbus source give-up --channel c 0-1-5 --admin u",
@@ -121,7 +123,7 @@ def test_several_disconnected_replicas_are_summarized_in_one_message(
 
     verdict, findings = judged(healthy, away(None), many)
     assert verdict.startswith(said)
-    assert (len(findings), len(group_findings(findings))) == (gone, 1)
+    assert (len(findings), len(condense_findings_for_display(findings))) == (gone, 1)
 
 
 @pytest.mark.parametrize(
@@ -148,10 +150,10 @@ def test_replica_state_names_match_across_status_doctor_events_and_the_web_page(
         [replace(known, retention_need=need)], {0: ""}, facts["archive"]
     )
     *_, in_page = build_replica_rows(facts["cluster_status"], {}, facts["archive"])
-    assert {replica_rows(facts)[0]["state"], in_page["state"], event.state} == {state}
+    assert {build_replica_table_rows(facts)[0]["state"], in_page["state"], event.state} == {state}
     assert event.code == found.code
     for text in (found.text, found.problem, event.text):
-        assert [word for word in get_args(State) if word in text] == [state]
+        assert [word for word in get_args(ReplicaState) if word in text] == [state]
 
 
 @pytest.mark.parametrize(("removed", "said"), [(0, "OK "), (1, "DEGRADED only two voters")])
@@ -249,7 +251,7 @@ def test_suggested_command_includes_the_admin_url_of_the_queried_node(capsys: Ca
     """It reaches the node that was asked."""
     with RunningApi() as api:
         pulling(api.pair, status="stopped")
-        assert invoke(["status", "--json", "--admin", api.url]) == 0
+        assert run_cli_command(["status", "--json", "--admin", api.url]) == 0
     assert json.loads(capsys.readouterr().out)["problems"][0] == {
         "code": "source-stopped",
         "severity": "degraded",

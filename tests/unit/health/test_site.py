@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kingbus.admin.api import replies, schema
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from kingbus.cli.status import _print_status_report
 from kingbus.health.checks.examination import find_problems
 from kingbus.health.site import ChannelServersSummary, summarize_channels
@@ -135,7 +135,7 @@ def test_status_omits_the_primary_section_when_no_mysql_servers_are_managed(
 
 
 def test_status_json_lists_the_mysql_topologies(api: RunningApi, capsys: Captured) -> None:
-    assert invoke(["status", "--json"]) == 0
+    assert run_cli_command(["status", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["sites"] == []
 
 

@@ -7,7 +7,7 @@ import trio
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.cli.common.output import print_stdout
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from kingbus.cli.status import _print_status_or_error, watched
 from kingbus.health.status_rows import format_log_retention_lines
 from kingbus.health.summary import format_duration_rounded_down
@@ -49,7 +49,7 @@ def test_status_lists_the_replicas_of_all_members_with_the_most_urgent_first(
         seen("c", 600.0),
         seen("d", 0.0, is_cut_off=True),
     ]
-    assert invoke(["status"]) == 0
+    assert run_cli_command(["status"]) == 0
     shown = sections(capsys)
     _, *lines, note = shown["REPLICAS"]
     rows = [re.split("  +", line) for line in lines]
@@ -75,7 +75,7 @@ def test_an_unreachable_member_is_shown_with_the_reason(api: RunningApi, capsys:
     pair = api.pair
     pair.shared.state.servers[pair.n1.node.id] = ServerConfig(started=True, address="10.0.0.1:3390")
     del pair.transport.status[pair.n1.node.id]
-    assert invoke(["status"]) == 0
+    assert run_cli_command(["status"]) == 0
     shown = sections(capsys)
     assert "! n1: does not answer: connection refused" in shown[""]
     n1, n2 = (line.split() for line in shown["MEMBERS"][1:])
@@ -93,12 +93,14 @@ def test_status_shows_the_exit_reason_of_a_stopped_member(
     reason, loop = b"the log here ends at index 3\x1b", {"trio_token": api._token}
     end = n2.operations.cluster_status.handle_exit_report
     trio.from_thread.run(end, n1.node.id, reason, **loop)
-    assert invoke(["status"]) == 0
+    assert run_cli_command(["status"]) == 0
     told = r"! n1: does not answer: it has ended: the log here ends at index 3\x1b"
     assert told in sections(capsys)[""]
     since = PeerFacts(last_contact=trio.from_thread.run_sync(trio.current_time, **loop) + 10)
-    n2.node.peers[n1.node.id] = PeerStatus(progress=None, facts=since, heard_seconds_ago=None)
-    assert invoke(["status"]) == 0
+    n2.node.peers[n1.node.id] = PeerStatus(
+        progress=None, facts=since, seconds_since_last_message=None
+    )
+    assert run_cli_command(["status"]) == 0
     assert "! n1: does not answer: connection refused" in sections(capsys)[""]
 
 
@@ -107,7 +109,7 @@ def test_status_notes_that_an_older_member_does_not_report_its_replicas(
 ) -> None:
     """It is up, and it is said that its replicas are missing here."""
     api.pair.transport.status[api.pair.n1.node.id] = None
-    assert invoke(["status"]) == 0
+    assert run_cli_command(["status"]) == 0
     shown = sections(capsys)
     told = "! n1: an earlier version runs there, which does not report its replicas"
     assert shown[""][1:] == [told, "  to do: upgrade this member", *TWO_VOTERS]
@@ -120,9 +122,11 @@ def test_status_shows_clock_and_archive_warnings_with_the_members_name(
     """A clock that is wrong, and an archive that is not written, with the member's name."""
     n1, n2 = api.pair.n1, api.pair.n2
     ahead = PeerFacts(clock_difference_seconds=90.0, last_contact=0.0, connected=True)
-    n2.node.peers[n1.node.id] = PeerStatus(progress=None, facts=ahead, heard_seconds_ago=None)
+    n2.node.peers[n1.node.id] = PeerStatus(
+        progress=None, facts=ahead, seconds_since_last_message=None
+    )
     n1.channel.archive = FakeArchive(error="no such bucket")
-    assert invoke(["status"]) == 0
+    assert run_cli_command(["status"]) == 0
     assert sections(capsys)[""][1:] == [
         "! n1: the archive is not written, 2 files behind: no such bucket",
         "  to do: make the archive writable",
@@ -136,19 +140,19 @@ def test_status_shows_the_source_with_semi_sync_and_tls_in_one_line(
     api: RunningApi, capsys: Captured
 ) -> None:
     """With semi-sync and TLS; how to set one where there is none."""
-    assert invoke(["status"]) == 0
+    assert run_cli_command(["status"]) == 0
     assert sections(capsys)["SOURCE"] == ["none: kingbus source set"]
     config = SourceConfig(addresses=["h:1"], user="u", semi_sync=True)
     config.tls.mode = "required"
     api.pair.shared.state.source_config = config
-    assert invoke(["status"]) == 0
+    assert run_cli_command(["status"]) == 0
     found = sections(capsys)
     assert found["SOURCE"][1].split()[:3] == ["h:1", "-", "stopped"]
     assert "not active  -" in found["SOURCE"][1]
     assert found[""][0] == "DEGRADED source stopped; commits at the source wait for the relay"
     for is_encrypted, shown in ((True, "  encrypted"), (False, "  not encrypted")):
         api.pair.n1.receiver.now = FakeReceiverStatus(status="running", is_encrypted=is_encrypted)
-        assert invoke(["status"]) == 0
+        assert run_cli_command(["status"]) == 0
         assert shown in sections(capsys)["SOURCE"][1]
 
 

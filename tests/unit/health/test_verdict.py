@@ -5,13 +5,15 @@ from typing import Any
 import pytest
 
 from kingbus.health.checks.examination import find_problems
-from kingbus.health.verdict import Verdict, derive_cluster_verdict
+from kingbus.health.verdict import ClusterHealthVerdict, derive_cluster_verdict
 
 RUNNING = {"status": "running", "mysql_addr": "h:1"}
 NO_SOURCE = {"status": "stopped", "mysql_addr": ""}
 
 
-def verdict_on(cluster: list[dict[str, Any]], source: Any, named: Any = None) -> Verdict:
+def verdict_on(
+    cluster: list[dict[str, Any]], source: Any, named: Any = None
+) -> ClusterHealthVerdict:
     """By the replies of a node that is too old for `/cluster/status`."""
     report: Any = {
         "node": {"name": "n1", "warnings": []},

@@ -48,9 +48,11 @@ def test_malformed_table_patterns_are_refused_with_a_reason(text: str, reason: s
 
 
 def test_a_letter_case_mismatch_is_an_error_unless_quoted_or_case_is_ignored() -> None:
-    assert "the source has shop.*" in TablePatterns.parse("Shop.*").case_error("shop", "t")
-    assert not TablePatterns.parse("`Shop`.*").case_error("shop", "t")
-    assert not TablePatterns.parse("Shop.*,shop.*").case_error("shop", "t")
+    assert "the source has shop.*" in TablePatterns.parse("Shop.*").describe_letter_case_mismatch(
+        "shop", "t"
+    )
+    assert not TablePatterns.parse("`Shop`.*").describe_letter_case_mismatch("shop", "t")
+    assert not TablePatterns.parse("Shop.*,shop.*").describe_letter_case_mismatch("shop", "t")
     assert TablePatterns.from_patterns(["Shop.T"], ignore_case=True).matches("shOp", "t")
 
 
@@ -76,7 +78,7 @@ def test_exclusion_patterns_take_precedence_over_wildcard_patterns(
     patterns = TablePatterns.parse(text)
     tables = f"{listed} {others}".split()
     assert [table for table in tables if patterns.matches("s", table)] == listed.split()
-    assert not any(patterns.case_error("s", table) for table in tables)
+    assert not any(patterns.describe_letter_case_mismatch("s", table) for table in tables)
 
 
 @pytest.mark.parametrize("length", range(58, 65))
@@ -99,10 +101,12 @@ def test_an_exclusion_in_the_wrong_letter_case_still_hides_its_tables() -> None:
     patterns = TablePatterns.parse("*.*,!shop.Secret*,!HR.*")
     for name in ("shop", "secrets"), ("shop", "_secrets_gho"), ("hr", "pay"):
         assert not patterns.matches(*name)
-        assert "differs in case" in patterns.case_error(*name)
+        assert "differs in case" in patterns.describe_letter_case_mismatch(*name)
     assert not patterns.may_match_in_database("hr")
     assert TablePatterns.parse("shop.*,!shop.`Secret`*").matches("shop", "secrets")
-    assert "differs in case" in TablePatterns.parse("shop.Order*").case_error("shop", "orders")
+    assert "differs in case" in TablePatterns.parse("shop.Order*").describe_letter_case_mismatch(
+        "shop", "orders"
+    )
 
 
 def test_database_is_selected_unless_all_its_matching_tables_are_excluded() -> None:

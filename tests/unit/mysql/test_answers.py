@@ -2,15 +2,19 @@
 
 import pytest
 
-from kingbus.mysql.answers import AnswerReader, SentinelQuery, decode_text_result_set
-from kingbus.mysql.packet import encode_payload
+from kingbus.mysql.answers import (
+    EndOfResponseMarkerQuery,
+    ServerResponseReader,
+    decode_text_result_set,
+)
+from kingbus.mysql.packet import frame_payload_as_packets
 from kingbus.mysql.result_charsets import UTF8, WIDE_CHARSETS, Charset
 from kingbus.mysql.resultset import Column, ResultSet
 
 
 def sent(result: ResultSet, charset: Charset = UTF8) -> bytes:
     payloads = enumerate(result.encode(deprecate_eof=False, charset=charset), 1)
-    return b"".join(encode_payload(payload, number)[0] for number, payload in payloads)
+    return b"".join(frame_payload_as_packets(payload, number)[0] for number, payload in payloads)
 
 
 @pytest.mark.parametrize("charset", [UTF8, *WIDE_CHARSETS], ids=lambda each: each.name)
@@ -23,7 +27,7 @@ def test_end_marker_query_result_is_found_in_the_reply_stream_at_any_read_size(
         stream = before + sent(own, charset)
         for size in range(1, len(stream) + 1):
             blocks = (stream[at : at + size] for at in range(0, len(stream), size))
-            marker, reader, copied = SentinelQuery(name), AnswerReader(), b""
+            marker, reader, copied = EndOfResponseMarkerQuery(name), ServerResponseReader(), b""
             while not marker.answer:
                 copied += marker.extract_earlier_responses(next(blocks))
             assert copied == before

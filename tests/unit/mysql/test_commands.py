@@ -7,21 +7,21 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus.mysql.commands import (
-    BinlogDump,
-    BinlogDumpGtid,
-    CloseStatement,
+    BinlogDumpCommand,
+    BinlogDumpGtidCommand,
+    CloseStatementCommand,
     ExecuteStatement,
-    InitDb,
-    Ping,
+    InitDbCommand,
+    PingCommand,
     PrepareStatement,
-    Query,
-    Quit,
-    RegisterReplica,
-    ResetStatement,
+    QueryCommand,
+    QuitCommand,
+    RegisterReplicaCommand,
+    ResetStatementCommand,
     UnknownCommand,
     decode_command,
-    encode_dump,
-    encode_dump_gtid,
+    encode_binlog_dump_command,
+    encode_binlog_dump_gtid_command,
     encode_register_replica,
 )
 from kingbus.mysql.constants import Capability, DumpFlag
@@ -40,7 +40,7 @@ def test_com_register_slave_is_decoded_without_keeping_the_password() -> None:
     """The captured registration of a 9.7 replica; user and password are not kept."""
     command = decode(REGISTER)
 
-    assert command == RegisterReplica(server_id=71, host="rep-host", port=33071, source_id=0)
+    assert command == RegisterReplicaCommand(server_id=71, host="rep-host", port=33071, source_id=0)
     assert encode_register_replica(command) == REGISTER
 
 
@@ -49,13 +49,13 @@ def test_a_captured_com_binlog_dump_decodes_and_encodes_identically() -> None:
     payload = bytes.fromhex("1201090000020047000000") + b"binlog.000007"
     command = decode(payload)
 
-    assert command == BinlogDump(
+    assert command == BinlogDumpCommand(
         file="binlog.000007",
         position=2305,
         flags=DumpFlag.USE_HEARTBEAT_EVENT_V2,
         server_id=71,
     )
-    assert encode_dump(command) == payload
+    assert encode_binlog_dump_command(command) == payload
 
 
 def test_a_captured_com_binlog_dump_gtid_decodes_and_encodes_identically() -> None:
@@ -63,10 +63,10 @@ def test_a_captured_com_binlog_dump_gtid_decodes_and_encodes_identically() -> No
     payload = bytes.fromhex("1e02004700000000000000040000000000000008000000" + "0000000000000000")
     command = decode(payload)
 
-    assert command == BinlogDumpGtid(
+    assert command == BinlogDumpGtidCommand(
         file="", position=4, flags=DumpFlag(2), server_id=71, gtid_set=bytes(8)
     )
-    assert encode_dump_gtid(command) == payload
+    assert encode_binlog_dump_gtid_command(command) == payload
 
 
 @pytest.mark.parametrize(
@@ -84,7 +84,7 @@ def test_binlog_name_in_a_dump_command_ends_at_the_first_nul(name: bytes, meant:
 @given(st.integers(0, 2**64 - 1), st.integers(0, 7), st.binary(max_size=80))
 def test_com_binlog_dump_gtid_round_trips(position: int, flags: int, gtid_set: bytes) -> None:
     """Positions are 64 bits wide and the set is carried as it came."""
-    command = BinlogDumpGtid(
+    command = BinlogDumpGtidCommand(
         file="binlog.000001",
         position=position,
         flags=DumpFlag(flags),
@@ -92,20 +92,20 @@ def test_com_binlog_dump_gtid_round_trips(position: int, flags: int, gtid_set: b
         gtid_set=gtid_set,
     )
 
-    assert command == decode(encode_dump_gtid(command))
+    assert command == decode(encode_binlog_dump_gtid_command(command))
 
 
 def test_queries_and_simple_commands_are_decoded_by_their_first_byte() -> None:
     """One byte says which."""
-    assert decode(encode_query("SELECT 'ä'")) == Query(sql="SELECT 'ä'")
-    assert decode(b"\x03SELECT '\xe4'", charset=8) == Query(sql="SELECT 'ä'")
-    assert decode(b"\x0e") == Ping()
-    assert decode(b"\x01") == Quit()
-    assert decode(b"\x02mysql") == InitDb(name="mysql")
+    assert decode(encode_query("SELECT 'ä'")) == QueryCommand(sql="SELECT 'ä'")
+    assert decode(b"\x03SELECT '\xe4'", charset=8) == QueryCommand(sql="SELECT 'ä'")
+    assert decode(b"\x0e") == PingCommand()
+    assert decode(b"\x01") == QuitCommand()
+    assert decode(b"\x02mysql") == InitDbCommand(name="mysql")
     assert decode(b"\x16SELECT ?") == PrepareStatement(sql="SELECT ?")
     assert decode(b"\x17\x07\0\0\0\0\x01\0\0\0") == ExecuteStatement(statement_id=7)
-    assert decode(b"\x19\x07\0\0\0") == CloseStatement(statement_id=7)
-    assert decode(b"\x1a\x07\0\0\0") == ResetStatement(statement_id=7)
+    assert decode(b"\x19\x07\0\0\0") == CloseStatementCommand(statement_id=7)
+    assert decode(b"\x1a\x07\0\0\0") == ResetStatementCommand(statement_id=7)
     assert decode(b"\x1c\x07\0\0\0\x01\0\0\0") == UnknownCommand(code=0x1C)
 
 
@@ -124,15 +124,15 @@ def test_query_attributes_are_skipped_when_a_query_is_decoded() -> None:
         b"SELECT 1"
     )
 
-    assert decode(none, ATTRIBUTES) == Query(sql="SELECT 1")
-    assert decode(three, ATTRIBUTES) == Query(sql="SELECT 1")
+    assert decode(none, ATTRIBUTES) == QueryCommand(sql="SELECT 1")
+    assert decode(three, ATTRIBUTES) == QueryCommand(sql="SELECT 1")
     with pytest.raises(MalformedPacketError):
         decode(b"\x03\xfc\xff\xff\x01", ATTRIBUTES)
 
 
 def test_query_command_repr_hides_the_sql_text() -> None:
     """A statement may hold a password, and a repr may reach a log."""
-    assert "hunter2" not in repr(Query(sql="CHANGE … SOURCE_PASSWORD='hunter2'"))
+    assert "hunter2" not in repr(QueryCommand(sql="CHANGE … SOURCE_PASSWORD='hunter2'"))
 
 
 @pytest.mark.parametrize("payload", [b"", b"\x12\x04", b"\x15\x01\x00", b"\x1e" + b"\xff" * 20])
@@ -159,17 +159,19 @@ def test_dump_request_with_too_many_gtid_uuids_gets_error_1236(tagged: bool) -> 
 
     def decoded(servers: int, body: bytes) -> object:
         head = 1 << 56 | servers << 8 | 1 if tagged else servers
-        command = BinlogDumpGtid(
+        command = BinlogDumpGtidCommand(
             file="",
             position=4,
             flags=DumpFlag(0),
             server_id=7,
             gtid_set=head.to_bytes(8, "little") + body,
         )
-        return decode(encode_dump_gtid(command))
+        return decode(encode_binlog_dump_gtid_command(command))
 
-    assert isinstance(decoded(1, bytes(16 * 100_000)), BinlogDumpGtid)
-    assert isinstance(decoded(1 << 40, bytes(100)), BinlogDumpGtid)  # cut short: found out later
+    assert isinstance(decoded(1, bytes(16 * 100_000)), BinlogDumpGtidCommand)
+    assert isinstance(
+        decoded(1 << 40, bytes(100)), BinlogDumpGtidCommand
+    )  # cut short: found out later
     with pytest.raises(ProtocolError) as caught:
         decoded(250_000, bytes(250_000 * 40))
     assert caught.value.code == 1236

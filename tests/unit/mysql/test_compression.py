@@ -8,12 +8,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus.mysql.compression import (
-    HEADER_SIZE,
+    FRAME_HEADER_BYTES,
     UNCOMPRESSED_FRAME_BYTES,
     ZSTD_LEVEL_MAX,
-    Algorithm,
-    Codec,
-    FrameReader,
+    CompressedFrameReader,
+    CompressionAlgorithm,
+    CompressionCodec,
     ZlibCodec,
     ZstdCodec,
     codec,
@@ -25,7 +25,7 @@ from kingbus.mysql.constants import Capability
 from kingbus.mysql.errors import MalformedPacketError, PacketsOutOfOrderError
 from kingbus.mysql.messages import HandshakeResponse, decode_handshake_response
 
-CODECS: list[Codec] = [ZlibCodec(), ZstdCodec()]
+CODECS: list[CompressionCodec] = [ZlibCodec(), ZstdCodec()]
 FLAGS = Capability.PROTOCOL_41 | Capability.SECURE_CONNECTION | Capability.PLUGIN_AUTH
 
 
@@ -38,18 +38,18 @@ FLAGS = Capability.PROTOCOL_41 | Capability.SECURE_CONNECTION | Capability.PLUGI
     cut=st.integers(0, 12000),
 )
 def test_compressed_frames_round_trip_across_partial_reads(
-    each: Codec, data: bytes, cut: int
+    each: CompressionCodec, data: bytes, cut: int
 ) -> None:
     """Whatever it is, and in whatever pieces it arrives."""
     frame = encode_frame(each, data, 0)
-    reader = FrameReader(each)
+    reader = CompressedFrameReader(each)
     out = b""
     for part in (frame[:cut], frame[cut:]):
         reader.feed(part)
         out += reader.next_frame_content() or b""
 
     assert out == data
-    assert len(frame) <= len(data) + HEADER_SIZE
+    assert len(frame) <= len(data) + FRAME_HEADER_BYTES
     assert reader.next_frame_content() is None
     assert reader.next_sequence == 1
 
@@ -60,10 +60,10 @@ def test_compressed_frames_match_the_mysql_wire_format() -> None:
     plain = b"x" * 0x10203
     zipped = encode_frame(ZlibCodec(), plain, 256)
     assert zipped[3:7] == b"\x00\x03\x02\x01"
-    assert int.from_bytes(zipped[:3], "little") == len(zipped) - HEADER_SIZE
-    assert zlib.decompress(zipped[HEADER_SIZE:]) == plain
+    assert int.from_bytes(zipped[:3], "little") == len(zipped) - FRAME_HEADER_BYTES
+    assert zlib.decompress(zipped[FRAME_HEADER_BYTES:]) == plain
     packed = encode_frame(ZstdCodec(5), plain, 1)
-    assert zstandard.decompress(packed[HEADER_SIZE:]) == plain
+    assert zstandard.decompress(packed[FRAME_HEADER_BYTES:]) == plain
 
 
 def test_large_buffers_become_frames_of_a_bounded_size() -> None:
@@ -82,7 +82,7 @@ def test_large_buffers_become_frames_of_a_bounded_size() -> None:
 @pytest.mark.parametrize("each", CODECS)
 @pytest.mark.parametrize("wrong", ["short", "more", "less", "garbage", "trailing", "bomb"])
 def test_frames_whose_payload_does_not_match_their_header_are_refused(
-    each: Codec, wrong: str
+    each: CompressionCodec, wrong: str
 ) -> None:
     """A payload that does not hold exactly what its header says; no more than that is unpacked."""
     body = {
@@ -93,7 +93,7 @@ def test_frames_whose_payload_does_not_match_their_header_are_refused(
         "trailing": each.compress(b"a" * 100) + b"z",
         "bomb": each.compress(bytes(1 << 24)),
     }[wrong]
-    reader = FrameReader(each)
+    reader = CompressedFrameReader(each)
     reader.feed(len(body).to_bytes(3, "little") + b"\0" + (100).to_bytes(3, "little") + body)
 
     with pytest.raises(MalformedPacketError, match="a compressed packet"):
@@ -102,7 +102,7 @@ def test_frames_whose_payload_does_not_match_their_header_are_refused(
 
 def test_compressed_frames_carry_sequence_numbers() -> None:
     """One after the other, over 255, or from 0 again with a new command."""
-    reader = FrameReader(ZlibCodec())
+    reader = CompressedFrameReader(ZlibCodec())
     for number in [*range(256), 0, 1, 0, 1, 2]:
         reader.feed(encode_frame(ZlibCodec(), b"x", number))
         assert reader.next_frame_content() == b"x"
@@ -115,13 +115,13 @@ def test_compressed_frames_carry_sequence_numbers() -> None:
     ("flags", "algorithm"),
     [
         (Capability(0), None),
-        (Capability.COMPRESS, Algorithm.ZLIB),
-        (Capability.ZSTD_COMPRESSION_ALGORITHM, Algorithm.ZSTD),
-        (Capability.COMPRESS | Capability.ZSTD_COMPRESSION_ALGORITHM, Algorithm.ZLIB),
+        (Capability.COMPRESS, CompressionAlgorithm.ZLIB),
+        (Capability.ZSTD_COMPRESSION_ALGORITHM, CompressionAlgorithm.ZSTD),
+        (Capability.COMPRESS | Capability.ZSTD_COMPRESSION_ALGORITHM, CompressionAlgorithm.ZLIB),
     ],
 )
 def test_compression_algorithm_is_chosen_from_the_capability_flags(
-    flags: Capability, algorithm: Algorithm | None
+    flags: Capability, algorithm: CompressionAlgorithm | None
 ) -> None:
     """As libmysqlclient has it: zlib where both would do."""
     assert negotiated_algorithm(FLAGS | flags) is algorithm
@@ -133,7 +133,7 @@ def test_the_zstd_level_requested_by_a_client_is_capped(level: int, taken: int) 
     data = b"".join(b"%d," % (each * each) for each in range(9000))
     wanted = zstandard.ZstdCompressor(level=taken).compress(data)
 
-    assert codec(Algorithm.ZSTD, zstd_level=level).compress(data) == wanted
+    assert codec(CompressionAlgorithm.ZSTD, zstd_level=level).compress(data) == wanted
 
 
 def test_zstd_level_is_the_last_byte_of_the_handshake_response() -> None:

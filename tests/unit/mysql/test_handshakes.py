@@ -69,4 +69,4 @@ def test_a_request_for_tls_that_was_not_offered_gets_error_1043() -> None:
 
     with pytest.raises(BadHandshakeError) as caught:
         conn.next_event()
-    assert conn.send_error(caught.value)[3] == 2
+    assert conn.build_error_response(caught.value)[3] == 2

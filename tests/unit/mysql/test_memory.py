@@ -3,8 +3,8 @@
 import pytest
 
 from kingbus.mysql import memory
-from kingbus.mysql.errors import MemoryExceededError
-from kingbus.mysql.memory import ClientMemory, Share, text_memory_size
+from kingbus.mysql.errors import ClientMemoryExceededError
+from kingbus.mysql.memory import ClientMemoryLimiter, Share, text_memory_size
 from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.mysql.server import ServerConnection
 from tests.support.mysql.logins import logged_in
@@ -12,12 +12,12 @@ from tests.support.mysql.logins import logged_in
 
 def test_client_over_the_shared_memory_limit_gets_error_4081() -> None:
     """With error 4081; the others go on, and what goes away gives all back."""
-    account = ClientMemory(all_max=100)
+    account = ClientMemoryLimiter(all_max=100)
     shares = [Share(account) for _ in range(3)]
     for share in shares:
         share.set_reserved_bytes(30)
 
-    with pytest.raises(MemoryExceededError) as caught:
+    with pytest.raises(ClientMemoryExceededError) as caught:
         shares[0].set_reserved_bytes(50)
     assert caught.value.code == 4081
     shares[0].set_reserved_bytes(40)
@@ -46,23 +46,23 @@ def test_partial_packets_and_unsent_replies_count_against_the_memory_budget(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A packet until it is whole, an answer until the client is heard again."""
-    before = memory.SHARED_CLIENT_MEMORY.held
-    monkeypatch.setattr(memory.SHARED_CLIENT_MEMORY, "_all_max", before + 300_000)
+    before = memory.GLOBAL_CLIENT_MEMORY_LIMITER.held
+    monkeypatch.setattr(memory.GLOBAL_CLIENT_MEMORY_LIMITER, "_all_max", before + 300_000)
     one, other, third = logged_in(), logged_in(), logged_in()
     half_sent(one, 200_000)
-    assert memory.SHARED_CLIENT_MEMORY.held >= before + 200_000
-    with pytest.raises(MemoryExceededError) as caught:
+    assert memory.GLOBAL_CLIENT_MEMORY_LIMITER.held >= before + 200_000
+    with pytest.raises(ClientMemoryExceededError) as caught:
         half_sent(other, 200_000)
-    assert other.send_error(caught.value)[3] == 1
+    assert other.build_error_response(caught.value)[3] == 1
 
     large = ResultSet(columns=[Column(name="a")], rows=[["x" * 200_000]])
     third.receive_data(b"\x01\0\0\0\x0e")
     third.next_event()
-    with pytest.raises(MemoryExceededError):
-        third.send_result_set(large)
+    with pytest.raises(ClientMemoryExceededError):
+        third.build_result_set_response(large)
     one.receive_data(b"\0")
     one.next_event()
-    third.send_result_set(large)
-    assert memory.SHARED_CLIENT_MEMORY.held >= before + 200_000
+    third.build_result_set_response(large)
+    assert memory.GLOBAL_CLIENT_MEMORY_LIMITER.held >= before + 200_000
     third.next_event()
-    assert memory.SHARED_CLIENT_MEMORY.held < before + 1000
+    assert memory.GLOBAL_CLIENT_MEMORY_LIMITER.held < before + 1000

@@ -9,15 +9,15 @@ from hypothesis import strategies as st
 from kingbus.mysql.constants import SERVER_CAPABILITIES, Capability, ServerStatus
 from kingbus.mysql.errors import BadHandshakeError, MySQLError, ProtocolError
 from kingbus.mysql.messages import (
-    Greeting,
     HandshakeResponse,
+    InitialHandshakePacket,
     SslRequest,
-    decode_err,
+    decode_err_packet,
     decode_handshake_response,
-    encode_eof,
-    encode_err,
-    encode_ok,
-    encode_result_end,
+    encode_eof_packet,
+    encode_err_packet,
+    encode_ok_packet,
+    encode_result_set_terminator,
 )
 
 GREETING = bytes.fromhex(
@@ -28,7 +28,7 @@ GREETING = bytes.fromhex(
 
 def test_real_server_greeting_decodes_and_encodes_identically() -> None:
     """A captured greeting of MySQL 9.7 decodes to its fields and encodes to the same bytes."""
-    greeting = Greeting.decode(GREETING)
+    greeting = InitialHandshakePacket.decode(GREETING)
 
     assert greeting.server_version == "9.7.4-2"
     assert greeting.thread_id == 18
@@ -124,31 +124,31 @@ def test_decoding_random_handshake_packets_raises_only_protocol_error(payload: b
     with contextlib.suppress(ProtocolError):
         decode_handshake_response(payload)
     with contextlib.suppress(ProtocolError):
-        Greeting.decode(payload)
+        InitialHandshakePacket.decode(payload)
     with contextlib.suppress(ProtocolError):
-        decode_err(payload)
+        decode_err_packet(payload)
 
 
 def test_ok_and_eof_packets_match_captured_bytes() -> None:
     """OK, EOF and the end of a result set, byte for byte."""
-    assert encode_ok() == bytes.fromhex("00000002000000")
-    assert encode_eof() == bytes.fromhex("fe00000200")
-    assert encode_eof(ServerStatus(0)) == bytes.fromhex("fe00000000")
-    assert encode_result_end() == bytes.fromhex("fe000002000000")
+    assert encode_ok_packet() == bytes.fromhex("00000002000000")
+    assert encode_eof_packet() == bytes.fromhex("fe00000200")
+    assert encode_eof_packet(ServerStatus(0)) == bytes.fromhex("fe00000000")
+    assert encode_result_set_terminator() == bytes.fromhex("fe000002000000")
 
 
 def test_error_text_is_cut_at_511_bytes_between_characters() -> None:
     """No more is sent than clients keep, and no character is cut in two."""
     error = MySQLError(1236, "HY000", "ä" * 300)
-    payload = encode_err(error)
+    payload = encode_err_packet(error)
 
     assert payload[:9] == b"\xff\xd4\x04#HY000"
     assert payload[9:].decode() == "ä" * 255
-    assert decode_err(payload).message == "ä" * 255
+    assert decode_err_packet(payload).message == "ä" * 255
 
 
 def test_an_error_before_the_greeting_has_no_sqlstate() -> None:
     """A client cannot yet know the form with one and would show it as text."""
     error = MySQLError(1040, "08004", "Too many connections")
 
-    assert encode_err(error, with_sqlstate=False) == b"\xff\x10\x04Too many connections"
+    assert encode_err_packet(error, with_sqlstate=False) == b"\xff\x10\x04Too many connections"

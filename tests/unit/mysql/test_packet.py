@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kingbus.mysql.constants import PACKET_PAYLOAD_MAX
 from kingbus.mysql.errors import PacketsOutOfOrderError, PacketTooLargeError
-from kingbus.mysql.packet import Packet, PacketReader, encode_payload
+from kingbus.mysql.packet import Packet, PacketReader, frame_payload_as_packets
 
 FULL = PACKET_PAYLOAD_MAX
 
@@ -28,7 +28,7 @@ def test_packet_reader_returns_the_same_payloads_however_the_input_is_split(
     """Any split of the bytes gives the same payloads, in order."""
     data, sequence = b"", 250  # wraps inside longer examples
     for payload in payloads:
-        packet, sequence = encode_payload(payload, sequence)
+        packet, sequence = frame_payload_as_packets(payload, sequence)
         data += packet
     reader = PacketReader(payload_bytes_max=50, expected_sequence=250)
     got = []
@@ -54,7 +54,7 @@ def test_payloads_of_16_mib_or_more_are_split_into_packets_and_reassembled(
 ) -> None:
     """A payload of an exact multiple of 16 MiB - 1 ends with an empty packet."""
     payload = b"k" * size
-    data, after = encode_payload(payload, 255)
+    data, after = frame_payload_as_packets(payload, 255)
     sizes, offset = [], 0
     while offset < len(data):
         length = int.from_bytes(data[offset : offset + 3], "little")
@@ -70,7 +70,7 @@ def test_payloads_of_16_mib_or_more_are_split_into_packets_and_reassembled(
 
 def test_gap_in_packet_sequence_numbers_is_rejected() -> None:
     """The number of every packet must be the next one."""
-    data, _ = encode_payload(b"x", 2)
+    data, _ = frame_payload_as_packets(b"x", 2)
 
     with pytest.raises(PacketsOutOfOrderError, match="sequence number 2, expected 1"):
         packets_of(data, PacketReader(payload_bytes_max=10, expected_sequence=1))
@@ -86,7 +86,7 @@ def test_oversized_packet_is_rejected_from_its_header_alone() -> None:
 
 def test_payload_size_limit_applies_across_all_packets_of_a_payload() -> None:
     """A payload cannot grow past the limit by coming in parts."""
-    data, _ = encode_payload(b"k" * (FULL + 11), 0)
+    data, _ = frame_payload_as_packets(b"k" * (FULL + 11), 0)
 
     with pytest.raises(PacketTooLargeError):
         packets_of(data, PacketReader(payload_bytes_max=FULL + 10))

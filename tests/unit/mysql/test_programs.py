@@ -32,7 +32,7 @@ def test_a_login_is_accepted_or_refused_depending_on_the_client_program_name(
     )
     conn.receive_data(packet(answer.encode(), 1))
     conn.next_event()
-    conn.set_account(CACHED)
+    conn.authenticate_against_account(CACHED)
     event = conn.next_event()
 
     if code == 0:

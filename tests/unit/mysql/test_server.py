@@ -9,11 +9,11 @@ from hypothesis import strategies as st
 
 from kingbus.mysql import auth
 from kingbus.mysql.commands import (
-    BinlogDumpGtid,
-    Ping,
-    Query,
-    Quit,
-    encode_dump_gtid,
+    BinlogDumpGtidCommand,
+    PingCommand,
+    QueryCommand,
+    QuitCommand,
+    encode_binlog_dump_gtid_command,
 )
 from kingbus.mysql.compression import ZlibCodec, ZstdCodec
 from kingbus.mysql.constants import Capability, DumpFlag
@@ -24,7 +24,7 @@ from kingbus.mysql.errors import (
     PacketTooLargeError,
     ProtocolError,
 )
-from kingbus.mysql.messages import Greeting, HandshakeResponse, SslRequest
+from kingbus.mysql.messages import HandshakeResponse, InitialHandshakePacket, SslRequest
 from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.mysql.server import (
     NEED_DATA,
@@ -58,8 +58,8 @@ from tests.support.mysql.logins import (
 from tests.support.mysql_commands import encode_query
 from tests.support.scrambles import encrypt_password, native_scramble, sha2_scramble
 
-KNOWN = auth.Account(user="repl", verifier=VERIFIER)
-UNKNOWN = auth.Account(user="nobody", verifier=None)
+KNOWN = auth.LoginAccount(user="repl", password_hashes=VERIFIER)
+UNKNOWN = auth.LoginAccount(user="nobody", password_hashes=None)
 
 
 OK = "00000002000000"
@@ -92,9 +92,9 @@ def test_sha2_full_authentication_over_tls_accepts_a_cleartext_password() -> Non
     flags = FLAGS | Capability.SSL
     request = SslRequest(capabilities=flags, max_packet_size=0, charset=255)
     conn.receive_data(packet(request.encode(), 1) + b"\x16\x03\x01")
-    assert conn.next_event() == TlsRequested(unread=b"\x16\x03\x01")
+    assert conn.next_event() == TlsRequested(tls_handshake_prefix=b"\x16\x03\x01")
     assert conn.next_event() is PAUSED
-    conn.tls_started()
+    conn.continue_login_after_tls()
     conn.receive_data(packet(answer(sha2_scramble(PASSWORD, SALT), flags=flags), 2))
     events, sent = login(conn, KNOWN)
     assert events == [LoginRequest, SendToClient]
@@ -107,7 +107,7 @@ def test_sha2_full_authentication_over_tls_accepts_a_cleartext_password() -> Non
 
 @pytest.mark.parametrize("account", [KNOWN, CACHED, UNKNOWN])
 def test_wrong_password_and_unknown_user_get_identical_login_responses(
-    account: auth.Account,
+    account: auth.LoginAccount,
 ) -> None:
     """The dialog does not tell whether a user exists or is cached."""
     conn = connection()
@@ -144,7 +144,7 @@ def test_an_unknown_user_is_refused_even_if_the_password_check_succeeds() -> Non
     ],
 )
 def test_a_login_without_a_password_reports_using_password_no_for_every_plugin(
-    account: auth.Account, greeted: str, payloads: list[bytes]
+    account: auth.LoginAccount, greeted: str, payloads: list[bytes]
 ) -> None:
     """The error says that no password was used, to known and unknown users alike."""
     events, sent = login(connection(auth_plugin=greeted), account, *payloads)
@@ -175,7 +175,7 @@ def test_connection_attributes_of_64_kib_are_accepted() -> None:
     conn.receive_data(packet(with_attributes(70), 1))
     with pytest.raises(PacketTooLargeError) as caught:
         conn.next_event()
-    assert conn.send_error(caught.value)[3] == 2
+    assert conn.build_error_response(caught.value)[3] == 2
 
 
 def test_native_password_client_that_sends_no_scramble_gets_an_auth_switch() -> None:
@@ -193,7 +193,7 @@ def test_native_password_client_that_sends_no_scramble_gets_an_auth_switch() -> 
     ("account", "password"), [(KNOWN, b"wrong"), (UNKNOWN, PASSWORD), (UNKNOWN, b"wrong")]
 )
 def test_native_password_login_rejects_a_wrong_scramble(
-    account: auth.Account, password: bytes
+    account: auth.LoginAccount, password: bytes
 ) -> None:
     """The native plugin lets in only the right password of a known user."""
     scramble = native_scramble(password, SALT)
@@ -208,9 +208,11 @@ def test_native_password_login_fails_for_an_account_without_a_native_hash(
     greeted: str, first: bytes
 ) -> None:
     """A user without the native verifier is asked for the other plugin, and needs to have it."""
-    verifier = auth.make_verifier(PASSWORD, salt=SALT, native=False)
-    digest = auth.sha2_fast_digest(PASSWORD)
-    account = auth.Account(user="repl", verifier=verifier, fast_digest=digest)
+    verifier = auth.hash_password_for_storage(PASSWORD, salt=SALT, native=False)
+    digest = auth.caching_sha2_fast_auth_digest(PASSWORD)
+    account = auth.LoginAccount(
+        user="repl", password_hashes=verifier, cached_fast_auth_digest=digest
+    )
     for scramble, accepted in (
         (sha2_scramble(PASSWORD, SALT), True),
         (native_scramble(PASSWORD, SALT), False),
@@ -242,13 +244,15 @@ def test_native_password_login_over_tls_lets_the_client_verify_the_certificate()
         conn = connection(auth_plugin=plugin, offer_tls=True)
         conn.receive_data(packet(request.encode(), 1))
         conn.next_event()
-        conn.tls_started(fingerprint)
+        conn.continue_login_after_tls(fingerprint)
         conn.receive_data(packet(answer(scramble, plugin), 2))
         conn.next_event()
-        conn.set_account(CACHED)
+        conn.authenticate_against_account(CACHED)
         assert isinstance(conn.next_event(), LoginAccepted)
         sent = conn.accept_login()
-        digest = sha256(auth.native_digest(PASSWORD) + SALT + fingerprint).hexdigest().upper()
+        digest = (
+            sha256(auth.native_password_digest(PASSWORD) + SALT + fingerprint).hexdigest().upper()
+        )
         told = b"\x41\x01" + digest.encode()
         assert sent.endswith(bytes.fromhex(OK) + (told if plugin == NATIVE else b""))
 
@@ -280,7 +284,7 @@ def test_clients_without_plugin_auth_log_in_by_native_scramble_or_get_error_1251
     conn = connection()
     conn.receive_data(packet(answer(b"x", flags=flags & ~Capability.SECURE_CONNECTION), 1))
     conn.next_event()
-    conn.set_account(KNOWN)
+    conn.authenticate_against_account(KNOWN)
     event = conn.next_event()
     assert isinstance(event, LoginRefused)
     assert event.error.code == 1251
@@ -321,7 +325,7 @@ def test_protocol_error_sends_one_err_packet_and_closes_the_connection() -> None
             conn.next_event()
         assert caught.value.code == code
         assert conn.next_event() is PAUSED
-        sent = conn.send_error(caught.value)
+        sent = conn.build_error_response(caught.value)
         assert sent[4:7] == b"\xff" + code.to_bytes(2, "little")
         assert conn.phase is ConnectionPhase.CLOSED
         assert conn.next_event() is NEED_DATA
@@ -331,8 +335,8 @@ def test_command_size_limit_rises_to_16_mib_after_login() -> None:
     """The small limit ends with the login; the large one holds."""
     conn = logged_in()
     conn.receive_data(packet(b"\x03" + b" " * (2**20)))
-    assert isinstance(conn.next_event(), Query)
-    conn.send_ok()
+    assert isinstance(conn.next_event(), QueryCommand)
+    conn.build_ok_response()
     conn.receive_data(b"\xff\xff\xff\x00" + bytes(0xFFFFFF) + b"\x02\x00\x00\x01")
 
     with pytest.raises(PacketTooLargeError):
@@ -344,10 +348,10 @@ def test_pipelined_command_waits_until_the_previous_command_is_answered() -> Non
     conn = logged_in()
     conn.receive_data(packet(b"\x0e") + packet(b"\x01"))
 
-    assert conn.next_event() == Ping()
+    assert conn.next_event() == PingCommand()
     assert conn.next_event() is PAUSED
-    assert conn.send_ok() == bytes.fromhex("07000001" + OK)
-    assert conn.next_event() == Quit()
+    assert conn.build_ok_response() == bytes.fromhex("07000001" + OK)
+    assert conn.next_event() == QuitCommand()
 
 
 def test_connection_stays_open_after_a_command_error() -> None:
@@ -355,7 +359,7 @@ def test_connection_stays_open_after_a_command_error() -> None:
     conn = logged_in()
     conn.receive_data(packet(b"\x03nonsense"))
     conn.next_event()
-    conn.send_error(MySQLError(1064, "42000", "You have an error"))
+    conn.build_error_response(MySQLError(1064, "42000", "You have an error"))
 
     assert conn.phase is ConnectionPhase.COMMAND
 
@@ -368,7 +372,7 @@ def test_result_set_terminator_follows_the_clients_capability_flags() -> None:
     for conn in (modern, old):
         conn.receive_data(packet(encode_query("SELECT 1")))
         conn.next_event()
-        ends.append(conn.send_result_set(result))
+        ends.append(conn.build_result_set_response(result))
 
     rows = bytes.fromhex("0178"), b"\xfb", b"\x015"
     assert ends[0].startswith(bytes.fromhex("0100000101"))
@@ -408,12 +412,12 @@ def test_compression_starts_only_after_login(flags: Capability, kind: type) -> N
     assert isinstance(conn.compression(), kind)
 
 
-DUMP = BinlogDumpGtid(file="", position=4, flags=DumpFlag(2), server_id=9, gtid_set=bytes(8))
+DUMP = BinlogDumpGtidCommand(file="", position=4, flags=DumpFlag(2), server_id=9, gtid_set=bytes(8))
 
 
 def dumping(*, read_input: bool = False) -> ServerConnection:
     conn = logged_in()
-    conn.receive_data(packet(encode_dump_gtid(DUMP)))
+    conn.receive_data(packet(encode_binlog_dump_gtid_command(DUMP)))
     command = conn.next_event()
     assert command == DUMP
     conn.begin_dump(command, read_input=read_input)
@@ -425,7 +429,7 @@ def test_packet_sequence_numbers_continue_through_a_dump_into_its_final_error() 
     conn = dumping()
     assert conn.next_sequence == 1
     conn.continue_at_sequence_id(256)
-    error = conn.send_error(MySQLError(1236, "HY000", "gone"))
+    error = conn.build_error_response(MySQLError(1236, "HY000", "gone"))
 
     assert error[3] == 0
     assert conn.phase is ConnectionPhase.CLOSED
@@ -435,7 +439,7 @@ def test_non_blocking_dump_ends_with_an_eof_packet() -> None:
     """The end of a non-blocking dump, five bytes whatever the client's flags."""
     conn = dumping()
 
-    assert conn.end_dump() == bytes.fromhex("05000001fe00000200")
+    assert conn.build_end_of_dump_packet() == bytes.fromhex("05000001fe00000200")
     assert conn.phase is ConnectionPhase.CLOSED
 
 
@@ -461,24 +465,24 @@ def conversation(chunks: list[bytes]) -> list[object]:
                 event = conn.next_event()
             except ProtocolError as error:
                 events.append(str(error))
-                conn.send_error(error)
+                conn.build_error_response(error)
                 return events
             if isinstance(event, NoEventReason):
                 break
             events.append(event)
             match event:
                 case LoginRequest():
-                    conn.set_account(CACHED)
+                    conn.authenticate_against_account(CACHED)
                 case LoginAccepted():
                     conn.accept_login()
                 case LoginRefused() | PasswordCheckRequest():
                     return events
                 case SendToClient() | ClientPacketDuringDump():
                     pass
-                case BinlogDumpGtid():
+                case BinlogDumpGtidCommand():
                     conn.begin_dump(event, read_input=True)
                 case _:
-                    conn.send_ok()
+                    conn.build_ok_response()
     return events
 
 
@@ -487,7 +491,7 @@ SCRIPT = (
     + packet(native_scramble(PASSWORD, SALT), 3)
     + packet(encode_query("SELECT @@GLOBAL.SERVER_ID"))
     + packet(b"\x0e")
-    + packet(encode_dump_gtid(DUMP))
+    + packet(encode_binlog_dump_gtid_command(DUMP))
     + packet(b"\xef" + bytes(8) + b"binlog.000001")
 )
 
@@ -534,6 +538,6 @@ def test_server_greeting_decodes_to_its_version_thread_id_and_salt() -> None:
     arguments = {"server_version": "9.7.4", "thread_id": 7, "salt": SALT, "rsa_key": KEY}
     data = ServerConnection(**arguments).greeting()
 
-    greeting = Greeting.decode(data[4:])
+    greeting = InitialHandshakePacket.decode(data[4:])
     assert (greeting.server_version, greeting.thread_id) == ("9.7.4", 7)
     assert greeting.salt == SALT

@@ -13,10 +13,10 @@ from kingbus.mysql.wire import PayloadFieldReader, PayloadWriter
 @given(st.integers(0, 2**64 - 1))
 def test_length_encoded_integers_round_trip(value: int) -> None:
     """Every 64-bit integer is read back as written, with nothing left over."""
-    reader = PayloadFieldReader(PayloadWriter().lenenc_int(value).finish())
+    reader = PayloadFieldReader(PayloadWriter().append_lenenc_int(value).build_payload())
 
-    assert value == reader.lenenc_int("value")
-    assert reader.remaining == 0
+    assert value == reader.read_lenenc_int("value")
+    assert reader.remaining_byte_count == 0
 
 
 @pytest.mark.parametrize(
@@ -24,7 +24,7 @@ def test_length_encoded_integers_round_trip(value: int) -> None:
 )
 def test_length_encoded_integers_take_the_shortest_form(value: int, size: int) -> None:
     """The width changes exactly where the protocol says."""
-    assert size == len(PayloadWriter().lenenc_int(value).finish())
+    assert size == len(PayloadWriter().append_lenenc_int(value).build_payload())
 
 
 @given(st.binary(max_size=300).filter(lambda data: b"\0" not in data), st.binary(max_size=300))
@@ -32,16 +32,16 @@ def test_nul_terminated_and_length_encoded_strings_round_trip(text: bytes, data:
     """NUL-terminated and length-encoded strings follow each other without loss."""
     written = (
         PayloadWriter()
-        .nul_terminated_bytes(text)
-        .lenenc_bytes(data)
-        .length_prefixed_bytes(data[:255])
-        .finish()
+        .append_nul_terminated_bytes(text)
+        .append_lenenc_bytes(data)
+        .append_length_prefixed_bytes(data[:255])
+        .build_payload()
     )
     reader = PayloadFieldReader(written)
 
-    assert text == reader.nul_terminated_bytes("text")
-    assert data == reader.lenenc_bytes("data")
-    assert data[:255] == reader.length_prefixed_bytes("data")
+    assert text == reader.read_nul_terminated_bytes("text")
+    assert data == reader.read_lenenc_bytes("data")
+    assert data[:255] == reader.read_length_prefixed_bytes("data")
 
 
 @given(st.binary(max_size=40), st.integers(0, 5))
@@ -50,19 +50,19 @@ def test_field_reader_never_reads_past_the_end_of_the_packet(data: bytes, kind: 
     reader = PayloadFieldReader(data)
     reads = [
         lambda: reader.read_bytes(7, "x"),
-        lambda: reader.uint(4, "x"),
-        lambda: reader.lenenc_int("x"),
-        lambda: reader.lenenc_bytes("x"),
-        lambda: reader.nul_terminated_bytes("x"),
-        lambda: reader.length_prefixed_bytes("x"),
+        lambda: reader.read_uint(4, "x"),
+        lambda: reader.read_lenenc_int("x"),
+        lambda: reader.read_lenenc_bytes("x"),
+        lambda: reader.read_nul_terminated_bytes("x"),
+        lambda: reader.read_length_prefixed_bytes("x"),
     ]
     with contextlib.suppress(MalformedPacketError):
         reads[kind]()
-    assert 0 <= reader.remaining <= len(data)
+    assert 0 <= reader.remaining_byte_count <= len(data)
 
 
 @pytest.mark.parametrize("first", [0xFB, 0xFF])
 def test_null_and_err_markers_are_rejected_as_length_encoded_integers(first: int) -> None:
     """NULL and ERR markers are not taken for lengths."""
     with pytest.raises(MalformedPacketError, match="not a length"):
-        PayloadFieldReader(bytes((first,)) + bytes(9)).lenenc_int("count")
+        PayloadFieldReader(bytes((first,)) + bytes(9)).read_lenenc_int("count")

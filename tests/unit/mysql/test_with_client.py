@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from kingbus.mysql import auth
-from kingbus.mysql.commands import Ping, Query, Quit
-from kingbus.mysql.errors import access_denied, not_supported_error
+from kingbus.mysql.commands import PingCommand, QueryCommand, QuitCommand
+from kingbus.mysql.errors import access_denied_error, not_supported_error
 from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.mysql.server import (
     LoginAccepted,
@@ -24,8 +24,10 @@ from kingbus.mysql.server import (
 )
 
 PASSWORD = "hunter2"
-KEY = auth.PrivateKey.generate()
-VERIFIER = auth.make_verifier(PASSWORD.encode(), salt=auth.make_salt(os.urandom(20)))
+KEY = auth.RsaPrivateKey.generate()
+VERIFIER = auth.hash_password_for_storage(
+    PASSWORD.encode(), salt=auth.make_handshake_salt(os.urandom(20))
+)
 
 
 async def serve_one(stream: trio.SocketStream, *, plugin: str, cached: bool) -> None:
@@ -33,11 +35,11 @@ async def serve_one(stream: trio.SocketStream, *, plugin: str, cached: bool) -> 
     conn = ServerConnection(
         server_version="9.7.4-kingbus",
         thread_id=1,
-        salt=auth.make_salt(os.urandom(20)),
+        salt=auth.make_handshake_salt(os.urandom(20)),
         rsa_key=KEY,
         auth_plugin=plugin,
     )
-    fast = auth.sha2_fast_digest(PASSWORD.encode()) if cached else None
+    fast = auth.caching_sha2_fast_auth_digest(PASSWORD.encode()) if cached else None
     data = conn.greeting()
     while True:
         if data:
@@ -51,28 +53,34 @@ async def serve_one(stream: trio.SocketStream, *, plugin: str, cached: bool) -> 
                 conn.receive_data(received)
             case LoginRequest(user=user):
                 known = VERIFIER if user == "repl" else None
-                conn.set_account(auth.Account(user=user, verifier=known, fast_digest=fast))
+                conn.authenticate_against_account(
+                    auth.LoginAccount(
+                        user=user, password_hashes=known, cached_fast_auth_digest=fast
+                    )
+                )
             case PasswordCheckRequest(password=password):
-                conn.password_checked(matches=VERIFIER.check_password(password))
+                conn.report_password_check_result(matches=VERIFIER.matches_password(password))
             case SendToClient(data=data):
                 pass
             case LoginAccepted():
                 data = conn.accept_login()
             case LoginRefused(user=user, using_password=using):
-                error = access_denied(user, "localhost", using_password=using)
-                await stream.send_all(conn.send_error(error))
+                error = access_denied_error(user, "localhost", using_password=using)
+                await stream.send_all(conn.build_error_response(error))
                 return
-            case Query(sql=sql):
+            case QueryCommand(sql=sql):
                 if sql.startswith("SELECT"):
                     rows = [[sql], [None]]
-                    data = conn.send_result_set(ResultSet(columns=[Column(name="q")], rows=rows))
+                    data = conn.build_result_set_response(
+                        ResultSet(columns=[Column(name="q")], rows=rows)
+                    )
                 elif sql.startswith("SET"):
-                    data = conn.send_ok()
+                    data = conn.build_ok_response()
                 else:
-                    data = conn.send_error(not_supported_error(sql))
-            case Ping():
-                data = conn.send_ok()
-            case Quit():
+                    data = conn.build_error_response(not_supported_error(sql))
+            case PingCommand():
+                data = conn.build_ok_response()
+            case QuitCommand():
                 return
             case other:
                 raise AssertionError(other)

@@ -11,8 +11,8 @@ from kingbus.net.connection_limits import (
     ConnectionLimiter,
     ConnectionLimits,
     ConnectionSlot,
-    address_group,
     close_write_side_and_drain,
+    per_address_limit_key,
 )
 
 
@@ -25,7 +25,7 @@ def enter(limiter: ConnectionLimiter, *hosts: str) -> list[ConnectionSlot]:
 async def test_connection_limit_evicts_the_oldest_idle_connection_of_the_busiest_address() -> None:
     """An address with many connections loses its first one; other addresses lose none."""
     limiter = ConnectionLimiter(
-        "x", ConnectionLimits(total=4, per_client_address=4, unauthenticated=4)
+        "x", ConnectionLimits(total=4, per_client_address=4, unauthenticated_connections_max=4)
     )
     other, first, second, third = enter(limiter, "10.0.0.1", "10.0.0.2", "10.0.0.2", "10.0.0.2")
     enter(limiter, "10.0.0.3")
@@ -38,7 +38,7 @@ async def test_connection_limit_evicts_the_oldest_idle_connection_of_the_busiest
 async def test_connection_limiter_never_evicts_authenticated_or_active_connections() -> None:
     """A port that is full of them refuses new ones."""
     limiter = ConnectionLimiter(
-        "x", ConnectionLimits(total=2, per_client_address=2, unauthenticated=2)
+        "x", ConnectionLimits(total=2, per_client_address=2, unauthenticated_connections_max=2)
     )
     known, answered = enter(limiter, "10.0.0.1", "10.0.0.1")
     known.mark_authenticated()
@@ -53,7 +53,7 @@ async def test_connection_limiter_never_evicts_authenticated_or_active_connectio
 async def test_per_address_connection_limit_leaves_slots_for_other_addresses() -> None:
     """Beyond its share, it loses an idle connection of its own or is refused."""
     limiter = ConnectionLimiter(
-        "x", ConnectionLimits(total=4, per_client_address=2, unauthenticated=4)
+        "x", ConnectionLimits(total=4, per_client_address=2, unauthenticated_connections_max=4)
     )
     for each in enter(limiter, "10.0.0.1", "10.0.0.1"):
         each.mark_authenticated()
@@ -64,7 +64,7 @@ async def test_per_address_connection_limit_leaves_slots_for_other_addresses() -
 async def test_unauthenticated_connections_have_their_own_limit() -> None:
     """They cannot crowd out clients that log in."""
     limiter = ConnectionLimiter(
-        "x", ConnectionLimits(total=9, per_client_address=9, unauthenticated=2)
+        "x", ConnectionLimits(total=9, per_client_address=9, unauthenticated_connections_max=2)
     )
     slots = enter(limiter, *["10.0.0.1"] * 5)
     assert [each.scope.cancel_called for each in slots] == [1, 1, 1, 0, 0]
@@ -78,11 +78,11 @@ async def test_unauthenticated_connections_have_their_own_limit() -> None:
 def test_an_ipv6_network_counts_as_one_address() -> None:
     """One machine usually has a whole /64."""
     assert (
-        address_group("2001:db8::1")
-        == address_group("2001:db8::ffff:1")
-        != address_group("2001:db8:0:1::1")
+        per_address_limit_key("2001:db8::1")
+        == per_address_limit_key("2001:db8::ffff:1")
+        != per_address_limit_key("2001:db8:0:1::1")
     )
-    assert address_group("::ffff:10.0.0.1") == "10.0.0.1"
+    assert per_address_limit_key("::ffff:10.0.0.1") == "10.0.0.1"
 
 
 class Failing(trio.abc.Listener[trio.SocketStream]):
@@ -125,7 +125,7 @@ async def test_accept_loop_survives_accept_errors_and_handler_exceptions(
     await opened.bind(("127.0.0.1", 0))
     opened.listen()
     limiter = ConnectionLimiter(
-        "x", ConnectionLimits(total=1, per_client_address=1, unauthenticated=1)
+        "x", ConnectionLimits(total=1, per_client_address=1, unauthenticated_connections_max=1)
     )
     with trio.fail_after(20):
         async with trio.open_nursery() as nursery:

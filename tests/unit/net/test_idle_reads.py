@@ -6,7 +6,7 @@ import socket
 import pytest
 import trio
 
-from kingbus.net.idle_reads import CONSECUTIVE_READS_MAX, IdleReadingClock, wait_readable
+from kingbus.net.idle_reads import CONSECUTIVE_SOCKET_READS_MAX, IdleReadingClock, wait_readable
 
 
 class Wire:
@@ -54,9 +54,9 @@ def test_inline_socket_reads_are_disabled_when_trio_uses_a_custom_clock(wire):
 
 
 def test_inline_reads_of_a_busy_socket_yield_to_trio_after_a_limit(wire):
-    wire.far.send(bytes(3 * CONSECUTIVE_READS_MAX))
+    wire.far.send(bytes(3 * CONSECUTIVE_SOCKET_READS_MAX))
     assert run(lambda: wire.wait(lambda: True)) is True
-    assert len(wire.taken) == CONSECUTIVE_READS_MAX
+    assert len(wire.taken) == CONSECUTIVE_SOCKET_READS_MAX
 
 
 def test_socket_read_callback_error_is_raised_even_if_the_task_is_cancelled(wire):

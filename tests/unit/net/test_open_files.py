@@ -6,7 +6,7 @@ import resource
 import pytest
 
 from kingbus.net.open_files import (
-    RESERVED_FILES,
+    RESERVED_FILE_DESCRIPTORS,
     PortConnectionLimits,
     add_open_files_hint,
     raise_open_files_limit,
@@ -19,18 +19,18 @@ def test_connection_limits_leave_enough_file_descriptors_for_the_log(open_files:
     """Whatever clients do: a replica has its connection and the segment that it is sent."""
     limits = PortConnectionLimits.from_open_files_limit(open_files)
     others = (limits.peers, limits.admin, limits.metrics)
-    taken = 2 * limits.all_replicas.total + sum(each.total for each in others)
-    assert taken + min(RESERVED_FILES, open_files * 2 // 3) <= open_files
-    for each in (limits.replicas, limits.all_replicas, *others):
+    taken = 2 * limits.all_channels_replica_limits.total + sum(each.total for each in others)
+    assert taken + min(RESERVED_FILE_DESCRIPTORS, open_files * 2 // 3) <= open_files
+    for each in (limits.replicas, limits.all_channels_replica_limits, *others):
         assert 1 <= each.per_client_address <= each.total
-        assert 1 <= each.unauthenticated <= each.total
+        assert 1 <= each.unauthenticated_connections_max <= each.total
 
 
 def test_default_limits_allow_over_a_thousand_replicas_from_one_address() -> None:
     """All at once, after a node has failed, with the limit that most services have."""
     limits = PortConnectionLimits.from_open_files_limit(65536).replicas
     assert limits.per_client_address > 2000
-    assert limits.unauthenticated > 1500
+    assert limits.unauthenticated_connections_max > 1500
 
 
 def test_open_file_limit_is_raised_to_the_allowed_maximum() -> None:

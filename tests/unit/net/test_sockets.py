@@ -6,17 +6,23 @@ import socket
 import pytest
 
 from kingbus.inputs.addresses import Address
-from kingbus.net.sockets import ListenError, bind, bound_address, listen, open_listeners
+from kingbus.net.sockets import (
+    ListenError,
+    bound_address,
+    open_bound_socket,
+    open_listeners,
+    open_listening_socket,
+)
 
 LOOPBACK = Address(host="127.0.0.1", port=0)
 
 
 def test_a_port_in_use_gives_a_one_line_error_with_config_key_and_address() -> None:
     """It names the key and the address."""
-    with listen(LOOPBACK, what="admin-url") as opened:
+    with open_listening_socket(LOOPBACK, what="admin-url") as opened:
         address = bound_address(opened)
         with pytest.raises(ListenError) as caught:
-            listen(address, what="metrics-addr").close()
+            open_listening_socket(address, what="metrics-addr").close()
     assert str(caught.value) == f"metrics-addr: listen on {address}: address already in use"
 
 
@@ -25,14 +31,14 @@ async def test_an_invalid_host_gives_a_one_line_error(host: str) -> None:
     """A name that does not resolve, or cannot exist, is told with the address."""
     address = Address(host=host, port=80)
     with pytest.raises(ListenError, match=f"admin-url: listen on {re.escape(host)}:80"):
-        listen(address, what="admin-url")
+        open_listening_socket(address, what="admin-url")
     with pytest.raises(ListenError, match=f"^listen on {re.escape(host)}:80"):
         await open_listeners(address)
 
 
 def test_a_bound_socket_that_is_not_yet_listening_refuses_connections() -> None:
     """Who dials a node that is only starting is not left waiting."""
-    with bind(LOOPBACK, what="peer-url") as opened, socket.socket() as dialler:
+    with open_bound_socket(LOOPBACK, what="peer-url") as opened, socket.socket() as dialler:
         address = bound_address(opened)
         with pytest.raises(ConnectionRefusedError):
             dialler.connect((address.host, address.port))

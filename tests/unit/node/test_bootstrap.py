@@ -13,23 +13,27 @@ from kingbus.node.bootstrap import (
     JoinDecision,
     NewClusterDecision,
     RestartDecision,
-    check_log_not_stale,
     decide_start_mode,
-    is_marked_removed,
-    mark_removed,
+    has_member_removed_marker,
     prepare_node_start,
+    require_acked_entries_in_log,
+    write_member_removed_marker,
 )
-from kingbus.node.discovery import ClusterAnswer, ask_cluster, register_discovery_calls
+from kingbus.node.discovery import (
+    ClusterInfoReply,
+    fetch_cluster_info,
+    register_discovery_rpc_handlers,
+)
 from kingbus.node.errors import (
     BootstrapError,
     MemberRemovedError,
     RestartError,
-    StaleDirectoryError,
+    StaleDataDirectoryError,
 )
 from kingbus.raft.types import Entry, HardState
 from kingbus.storage.directory import DataDirectory, NodeIdentity
-from kingbus.storage.errors import WrongIdentityError
-from kingbus.storage.log import LogStore, LogWrite
+from kingbus.storage.errors import WrongNodeIdentityError
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.memory_node import eventually, loopback_cluster, run_in_thread
 
@@ -47,10 +51,10 @@ def directory(tmp_path):
 
 def write_something(directory):
     """Leave a log behind, as a member does that has voted."""
-    log = LogStore.open(
+    log = RaftLogStore.open(
         directory.log_path, segment_bytes=SEGMENT_BYTES, reserve_bytes=4 * SEGMENT_BYTES
     )
-    write = LogWrite(entries=[Entry(1, 1)], hard_state=HardState(1, 0, 0))
+    write = RaftLogWriteRequest(entries=[Entry(1, 1)], hard_state=HardState(1, 0, 0))
     log.write(write)
     log.publish(write)
     log.close()
@@ -72,7 +76,7 @@ def answers(**by_url):
 
 
 def answer_of(cluster, *, bootstrapped=()):
-    return ClusterAnswer(
+    return ClusterInfoReply(
         cluster=cluster, member_id=1, leader_id=0, bootstrapped=frozenset(bootstrapped)
     )
 
@@ -381,7 +385,7 @@ async def test_join_is_refused_if_the_listed_peers_belong_to_different_clusters(
 
 async def test_a_restart_uses_the_members_on_disk_and_ignores_the_initial_cluster(directory):
     """With a log, the identity and members on disk count and the initial cluster does not."""
-    directory.set_identity(identity_of("a"))
+    directory.write_identity_file(identity_of("a"))
     write_something(directory)
     config = replace(CONFIG, initial_cluster=(("a", ("http://h:1",)),), is_new=False)
     found = await prepared(directory, config, members=GROWN.to_record())
@@ -393,7 +397,7 @@ async def test_a_restart_uses_the_members_on_disk_and_ignores_the_initial_cluste
 
 async def test_node_restarted_before_applying_any_entry_knows_only_the_cluster_id(directory):
     """A joiner that crashed early knows its cluster's id and nothing else, which is enough."""
-    directory.set_identity(identity_of("a"))
+    directory.write_identity_file(identity_of("a"))
     write_something(directory)
     found = await prepared(directory)
 
@@ -446,7 +450,7 @@ async def test_joining_node_starts_even_if_its_saved_member_list_is_corrupt(dire
 
 async def test_restart_with_a_changed_peer_url_requires_a_prior_member_update(directory):
     """Changed in the file alone it is refused, pointing to the update; agreed on it is fine."""
-    directory.set_identity(identity_of("a"))
+    directory.write_identity_file(identity_of("a"))
     write_something(directory)
     config = replace(CONFIG, peer_url="http://h:9")
     with pytest.raises(RestartError, match="http://h:9") as caught:
@@ -467,24 +471,24 @@ async def test_restart_with_a_changed_peer_url_requires_a_prior_member_update(di
 
 async def test_a_removed_member_does_not_start_again(directory):
     """Neither where it applied its removal, nor where it was only told of it."""
-    directory.set_identity(identity_of("a"))
+    directory.write_identity_file(identity_of("a"))
     write_something(directory)
     gone = CLUSTER.apply(9, MemberChange(kind=ChangeKind.REMOVE, member=CLUSTER.named("a")))
     with pytest.raises(MemberRemovedError):
         await prepared(directory, members=gone.to_record())
 
-    assert not is_marked_removed(directory)
-    mark_removed(directory, told_by=5)
-    assert is_marked_removed(directory)
+    assert not has_member_removed_marker(directory)
+    write_member_removed_marker(directory, told_by=5)
+    assert has_member_removed_marker(directory)
     with pytest.raises(MemberRemovedError):
         await prepared(directory, members=CLUSTER.to_record())
 
 
 async def test_stored_node_identity_never_changes(directory):
     """A directory whose identity was written for other ids is refused, not rewritten."""
-    directory.set_identity(identity_of("d", GROWN))
+    directory.write_identity_file(identity_of("d", GROWN))
     other = replace(GROWN, members=(*CLUSTER.members, replace(ADDED, id=78)))
-    with pytest.raises(WrongIdentityError):
+    with pytest.raises(WrongNodeIdentityError):
         await prepared(directory, JOINING, ask=answers(h1=answer_of(other)))
 
 
@@ -493,9 +497,11 @@ async def test_discovery_rpc_returns_cluster_leader_and_already_bootstrapped_mem
     async with loopback_cluster("a", "b") as cluster:
         leader = await cluster.elect("a")
         for process in cluster.running():
-            register_discovery_calls(process.transport, process.node, took_part=lambda _: False)
+            register_discovery_rpc_handlers(
+                process.transport, process.node, took_part=lambda _: False
+            )
         await eventually(lambda: len(cluster.members["b"].node.cluster) == 2)
-        answer = await ask_cluster(cluster.url("b"))
+        answer = await fetch_cluster_info(cluster.url("b"))
 
         assert answer.cluster == leader.node.cluster
         assert answer.member_id == cluster.ids["b"]
@@ -507,23 +513,23 @@ def test_a_cluster_description_round_trips_and_invalid_bytes_are_refused():
     """What a member says of its cluster survives the call; nonsense is a ValueError."""
     answer = answer_of(GROWN, bootstrapped={1, 2})
 
-    assert ClusterAnswer.decode(answer.encode()) == answer
+    assert ClusterInfoReply.decode(answer.encode()) == answer
     for nonsense in (b"", b"[]", b"{}", b'{"cluster_id": 5}', random.Random(1).randbytes(50)):
         with pytest.raises(ValueError, match="not a description of a cluster"):
-            ClusterAnswer.decode(nonsense)
+            ClusterInfoReply.decode(nonsense)
 
 
 async def test_bootstrap_starts_over_after_a_torn_first_log_write(directory):
     """Also when the others have heard of this member; who joins goes on with what there is."""
-    log = LogStore.open(
+    log = RaftLogStore.open(
         directory.log_path, segment_bytes=SEGMENT_BYTES, reserve_bytes=4 * SEGMENT_BYTES
     )
-    write = LogWrite(entries=[Entry(1, 1)])
+    write = RaftLogWriteRequest(entries=[Entry(1, 1)])
     log.write(write)
     log.abandon()
     own = CLUSTER.named("a")
-    directory.set_identity(identity_of("a"))
-    answer = ClusterAnswer(
+    directory.write_identity_file(identity_of("a"))
+    answer = ClusterInfoReply(
         cluster=CLUSTER, member_id=2, leader_id=2, bootstrapped=frozenset({own.id})
     )
     ask = answers(h2=answer)
@@ -542,25 +548,25 @@ async def test_stale_data_directory_is_detected_from_the_index_acknowledged_to_t
 ):
     """A leader that still runs knows what was acknowledged to it; another cluster's does not."""
     own = CLUSTER.named("a")
-    answer = ClusterAnswer(
+    answer = ClusterInfoReply(
         cluster=CLUSTER,
         member_id=2,
         leader_id=2,
         bootstrapped=frozenset(),
         acknowledged={own.id: (5, 11)},
     )
-    assert ClusterAnswer.decode(answer.encode()) == answer
+    assert ClusterInfoReply.decode(answer.encode()) == answer
     found = BootstrapResult(path="restart", identity=identity_of("a"), cluster=CLUSTER)
     ask = answers(h2=answer)
 
     if stale:
-        with pytest.raises(StaleDirectoryError, match="has acknowledged index 11 in term 5"):
-            await check_log_not_stale(found, HardState(term, 0, 0), last, ask=ask)
+        with pytest.raises(StaleDataDirectoryError, match="has acknowledged index 11 in term 5"):
+            await require_acked_entries_in_log(found, HardState(term, 0, 0), last, ask=ask)
     else:
-        await check_log_not_stale(found, HardState(term, 0, 0), last, ask=ask)
+        await require_acked_entries_in_log(found, HardState(term, 0, 0), last, ask=ask)
     other = answers(h2=replace(answer, cluster=replace(CLUSTER, cluster_id=9)))
-    await check_log_not_stale(found, HardState(1, 0, 0), 1, ask=other)
-    await check_log_not_stale(found, HardState(1, 0, 0), 1, ask=answers())
+    await require_acked_entries_in_log(found, HardState(1, 0, 0), 1, ask=other)
+    await require_acked_entries_in_log(found, HardState(1, 0, 0), 1, ask=answers())
 
 
 @pytest.mark.parametrize("is_new", [True, False])

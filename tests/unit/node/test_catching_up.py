@@ -6,16 +6,16 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from kingbus.daemon.freshness import AccountFreshness
+from kingbus.daemon.freshness import OutdatedAccountsLoginGate
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
-from kingbus.node.errors import NotCaughtUpError
-from kingbus.node.lag import FAR_BEHIND_ENTRIES
+from kingbus.node.errors import LearnerNotCaughtUpError
+from kingbus.node.lag import CATCHING_UP_THRESHOLD_ENTRIES
 from kingbus.raft.types import Entry, Message, MessageType
 from kingbus.storage.layout import LOGIN_BARRIER_INDEX_FILE
 from tests.support.node.single_driver import TERM, Bench
 
-LAST = 2 * FAR_BEHIND_ENTRIES
+LAST = 2 * CATCHING_UP_THRESHOLD_ENTRIES
 LOG = [Entry(term=1, index=index) for index in range(1, LAST + 1)]
 
 
@@ -91,9 +91,9 @@ async def test_slow_applying_is_reported_but_delays_appends_only_on_a_learner(
 async def test_a_learner_becomes_a_voter_only_after_it_has_applied_the_log(nursery, autojump_clock):
     next_to_apply = {4: 10}
     node = await leader(nursery, next_to_apply)
-    with pytest.raises(NotCaughtUpError):
+    with pytest.raises(LearnerNotCaughtUpError):
         await node.membership.promote(4)
-    with pytest.raises(NotCaughtUpError):
+    with pytest.raises(LearnerNotCaughtUpError):
         await node.membership.replace(3, "n4")
 
     next_to_apply.clear()
@@ -114,7 +114,9 @@ async def test_logins_are_refused_while_the_member_is_far_behind_even_after_a_re
         directory = SimpleNamespace(
             path=tmp_path, write_file=lambda name, data: (tmp_path / name).write_bytes(data)
         )
-        made = AccountFreshness(bench.node, view, directory, runner=bench.runner, is_disk_full=bool)
+        made = OutdatedAccountsLoginGate(
+            bench.node, view, directory, runner=bench.runner, is_disk_full=bool
+        )
         nursery.start_soon(made.run)
         return made
 

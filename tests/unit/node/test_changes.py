@@ -12,11 +12,11 @@ from trio.testing import wait_all_tasks_blocked
 from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.membership.errors import MembershipError
 from kingbus.membership.member import Member
-from kingbus.node.changes import NO_OP_CHANGE, to_conf_change, to_member_change
+from kingbus.node.changes import NO_OP_CONF_CHANGE, to_conf_change, to_member_change
 from kingbus.node.core import build_raft_config, to_raft_conf_state
-from kingbus.node.errors import ProposalLostError
-from kingbus.node.leadership import Leadership
-from kingbus.node.proposals import Proposals
+from kingbus.node.errors import ProposalLeadershipLostError
+from kingbus.node.leadership import LeadershipTracker
+from kingbus.node.proposals import PendingProposals
 from kingbus.node.status import NodeSettings
 from kingbus.raft import MemoryStorage, RaftConfig, RawNode
 from kingbus.raft.types import (
@@ -157,13 +157,13 @@ def test_raft_core_and_cluster_membership_agree_after_any_conf_changes(history):
 
 def test_an_empty_conf_change_is_not_a_member_change():
     """The no-op that refused changes become, and the end of a joint configuration."""
-    assert to_member_change(NO_OP_CHANGE, CLUSTER) is None
+    assert to_member_change(NO_OP_CONF_CHANGE, CLUSTER) is None
     assert to_member_change(ConfChangeV2(), CLUSTER) is None
 
 
 async def test_proposal_fails_if_its_index_is_committed_in_another_term():
     """The same index in another term is another entry: the proposal is known to be lost."""
-    proposals = Proposals()
+    proposals = PendingProposals()
     mine = proposals.add(index=5, term=2, data_bytes=10)
     other = proposals.add(index=6, term=2, data_bytes=10)
     refused = proposals.add(index=7, term=2, data_bytes=0)
@@ -173,7 +173,7 @@ async def test_proposal_fails_if_its_index_is_committed_in_another_term():
     )
 
     await mine.applied()
-    with pytest.raises(ProposalLostError) as caught:
+    with pytest.raises(ProposalLeadershipLostError) as caught:
         await other.applied()
     assert caught.value.outcome_known
     with pytest.raises(MembershipError):
@@ -183,7 +183,7 @@ async def test_proposal_fails_if_its_index_is_committed_in_another_term():
 
 async def test_failing_all_proposals_wakes_their_waiters_with_the_error():
     """All that wait get the error; what was settled before keeps its answer."""
-    proposals = Proposals()
+    proposals = PendingProposals()
     done = proposals.add(index=1, term=1, data_bytes=1)
     lost = proposals.add(index=2, term=1, data_bytes=1)
     proposals.complete_applied_entries([Entry(1, 1)], errors={})
@@ -192,13 +192,13 @@ async def test_failing_all_proposals_wakes_their_waiters_with_the_error():
     async def wait():
         try:
             await lost.applied()
-        except ProposalLostError as error:
+        except ProposalLeadershipLostError as error:
             outcomes.append(error)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(wait)
         await wait_all_tasks_blocked()
-        proposals.fail_all(ProposalLostError("gone"))
+        proposals.fail_all_pending(ProposalLeadershipLostError("gone"))
     await done.applied()
 
     assert [str(error) for error in outcomes] == ["gone"]
@@ -207,7 +207,7 @@ async def test_failing_all_proposals_wakes_their_waiters_with_the_error():
 
 async def test_waiters_are_woken_when_leadership_is_gained_and_lost():
     """Who waits for the other edge is woken by it, and by that term's only."""
-    leadership = Leadership()
+    leadership = LeadershipTracker()
     seen = []
 
     async def watch():

@@ -16,13 +16,13 @@ from kingbus.membership.errors import (
 )
 from kingbus.node.errors import (
     LaggingVoterError,
-    MembershipBusyError,
+    LeadershipTransferError,
+    LearnerNotCaughtUpError,
+    MembershipChangeInProgressError,
     NoLeaderError,
-    NotCaughtUpError,
     NotLeaderError,
-    ProposalLostError,
+    ProposalLeadershipLostError,
     RestartError,
-    TransferError,
 )
 from kingbus.node.fitness import VoterHealth
 from kingbus.node.peers import PEER_LAG_BYTES_MAX
@@ -119,7 +119,7 @@ async def test_pending_proposal_fails_when_the_leader_loses_its_majority():
         await cluster.members["c"].stop()
         proposal = await leader.node.propose(b"never acknowledged")
 
-        with pytest.raises(ProposalLostError) as caught, trio.fail_after(20):
+        with pytest.raises(ProposalLeadershipLostError) as caught, trio.fail_after(20):
             await proposal.applied()
         assert not caught.value.outcome_known
         assert not leader.node.leadership.is_ready
@@ -160,7 +160,7 @@ async def test_read_index_covers_all_acknowledged_writes():
         for name in "abc":
             node = cluster.members[name].node
             index = await node.read_index()
-            await node.wait_applied(index)
+            await node.wait_until_index_applied(index)
 
             assert index >= acknowledged
             assert cluster.members[name].machine.data == [b"one"]
@@ -237,7 +237,7 @@ async def test_disk_failure_stops_the_member():
         proposal = await leader.node.propose(b"x")
 
         assert isinstance(await ended(leader), OSError)
-        with pytest.raises(ProposalLostError):
+        with pytest.raises(ProposalLeadershipLostError):
             await proposal.applied()
         await cluster.wait_leader(other_than="a")
 
@@ -298,7 +298,7 @@ async def test_second_member_of_a_single_node_cluster_joins_as_learner_and_is_th
         member = await leader.node.membership.add("b", [cluster.url("b")])
         assert member.learner
         await propose(leader, b"alone")  # decided although b does not run yet
-        with pytest.raises(NotCaughtUpError):
+        with pytest.raises(LearnerNotCaughtUpError):
             await leader.node.membership.promote(member.id)
         await cluster.join("b", leader.node.cluster)
         await eventually(lambda: len(leader.node.cluster.voters) == 2, "the promotion")
@@ -318,7 +318,7 @@ async def test_learner_without_auto_promotion_waits_for_a_manual_promotion():
         await eventually(lambda: leader.node.peers.has_caught_up(member.id), "b catches up")
         await cluster.ticks("a", 2)
         assert cluster.members["b"].node.role == "learner"
-        with pytest.raises(TransferError):
+        with pytest.raises(LeadershipTransferError):
             await leader.node.handover.transfer(member.id)
 
         await leader.node.membership.promote(member.id)
@@ -404,7 +404,7 @@ async def test_a_voter_is_replaced_by_a_learner_that_has_caught_up():
         await eventually(lambda: len(leader.node.peers.active()) == 3)
         cluster.reserve("d")
         await leader.node.membership.add("d", [cluster.url("d")], learner=True)
-        with pytest.raises(NotCaughtUpError):
+        with pytest.raises(LearnerNotCaughtUpError):
             await leader.node.membership.replace(cluster.ids["c"], "d")
         await cluster.join("d", leader.node.cluster)
         await eventually(lambda: leader.node.peers.has_caught_up(cluster.ids["d"]), "d catches up")
@@ -558,7 +558,7 @@ async def test_a_membership_change_is_refused_while_another_is_pending():
                     partial(leader.node.membership.add, "b", ["http://127.0.0.1:1"], learner=True)
                 )
                 await eventually(lambda: leader.node._change_index > leader.node.applied)
-                with pytest.raises(MembershipBusyError):
+                with pytest.raises(MembershipChangeInProgressError):
                     await leader.node.membership.add("c", ["http://127.0.0.1:2"], learner=True)
                 release.set()
         finally:
@@ -668,7 +668,7 @@ async def test_failed_leadership_transfer_delays_proposals_but_loses_none():
         failed = trio.Event()
 
         async def hand_over():
-            with pytest.raises(TransferError):
+            with pytest.raises(LeadershipTransferError):
                 await leader.node.handover.transfer(cluster.ids["c"])
             failed.set()
 
@@ -693,13 +693,13 @@ async def test_leadership_is_not_transferred_to_a_member_that_is_down():
         await cluster.members["c"].stop()
         await eventually(lambda: len(leader.node.peers.active()) == 2)
         await eventually(lambda: leader.node.peers.can_judge_liveness)
-        with pytest.raises(TransferError, match="c is not up"):
+        with pytest.raises(LeadershipTransferError, match="c is not up"):
             await leader.node.handover.transfer(cluster.ids["c"])
         assert not leader.node._raw.lead_transferee
 
         await cluster.members["b"].stop()
         leader.node.peers._heard.clear()
-        with pytest.raises(TransferError, match="no other voter is up"):
+        with pytest.raises(LeadershipTransferError, match="no other voter is up"):
             await leader.node.handover.transfer(None)
 
 
@@ -731,7 +731,7 @@ async def test_stopped_member_is_reported_as_down():
         assert gone not in node.status().up
         with pytest.raises(UnhealthyClusterError, match="2 of the 2 voters after it"):
             await node.membership.remove(cluster.ids["b"])
-        with pytest.raises(TransferError, match="c is not up"):
+        with pytest.raises(LeadershipTransferError, match="c is not up"):
             await node.handover.transfer(gone)
 
         await cluster.restart("c")
@@ -848,10 +848,10 @@ async def test_responsive_voter_that_lacks_entries_is_marked_as_lagging(by):
         await propose(leader, b"lacked")
         if by == "bytes":
             node.peers.applied(node.applied, 2 * PEER_LAG_BYTES_MAX)
-            assert node.peers.lags(late)
-            assert not node.peers.lags(cluster.ids["b"])
+            assert node.peers.is_peer_lagging(late)
+            assert not node.peers.is_peer_lagging(cluster.ids["b"])
             return
-        await eventually(lambda: node.peers.lags(late))
+        await eventually(lambda: node.peers.is_peer_lagging(late))
 
         with pytest.raises(LaggingVoterError, match="c has not caught up"):
             await node.handover.transfer(late)

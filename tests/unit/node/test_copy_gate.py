@@ -11,10 +11,10 @@ def declines(gate: BulkCopyMessageFilter) -> bool:
 def test_lagging_member_rejects_raft_appends_only_when_it_can_copy_the_log_in_bulk() -> None:
     gate = BulkCopyMessageFilter(lambda: 50)
     gate.entries_min = 100
-    assert gate.admits_message(Message(MessageType.APP, commit=149)) and not declines(gate)
-    assert not gate.admits_message(Message(MessageType.APP, commit=150)) and declines(gate)
+    assert gate.should_process_message(Message(MessageType.APP, commit=149)) and not declines(gate)
+    assert not gate.should_process_message(Message(MessageType.APP, commit=150)) and declines(gate)
     gate.entries_min = 0
-    assert not declines(gate) and gate.admits_message(Message(MessageType.APP, commit=150))
+    assert not declines(gate) and gate.should_process_message(Message(MessageType.APP, commit=150))
     assert not gate.is_engaged
 
 
@@ -22,8 +22,10 @@ def test_member_copying_a_peers_database_can_vote_but_does_not_start_elections()
     gate = BulkCopyMessageFilter(lambda: 5000)
     gate.entries_min = 100
     with gate.pause_applying_during_copy():
-        assert gate.admits_message(Message(MessageType.APP, commit=5000)) and not declines(gate)
-        assert gate.admits_message(Message(MessageType.VOTE))
-        assert not gate.admits_message(Message(MessageType.TIMEOUT_NOW))
+        assert gate.should_process_message(Message(MessageType.APP, commit=5000)) and not declines(
+            gate
+        )
+        assert gate.should_process_message(Message(MessageType.VOTE))
+        assert not gate.should_process_message(Message(MessageType.TIMEOUT_NOW))
         assert not gate.filter_outgoing_messages([Message(MessageType.PRE_VOTE)])
     assert gate.filter_outgoing_messages([Message(MessageType.PRE_VOTE)])

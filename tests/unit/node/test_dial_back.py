@@ -8,12 +8,12 @@ import trio
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
 from kingbus.node.dial_back import (
-    answer_dial_back,
-    check_replacement_address,
+    answer_reachability_checks,
+    derive_reachability_token,
     dial_back,
-    dial_back_token,
+    verify_replacement_node_identity,
 )
-from kingbus.node.errors import DialBackError
+from kingbus.node.errors import JoiningNodeUnreachableError
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import dial, open_listener
 from kingbus.transport.errors import CallRefusedError
@@ -25,7 +25,7 @@ async def joiner(nursery, *, name="n4", token="ab"):
     listener = await open_listener("127.0.0.1", 0)
 
     async def answer(*, task_status):
-        await answer_dial_back(listener, name=name, token=token, task_status=task_status)
+        await answer_reachability_checks(listener, name=name, token=token, task_status=task_status)
 
     await nursery.start(answer)
     return f"http://127.0.0.1:{listener.socket.getsockname()[1]}"
@@ -44,14 +44,14 @@ async def test_join_reachability_check_fails_if_the_node_has_another_name_or_tok
 ):
     """Another name or another token: somebody else answers there."""
     url = await joiner(nursery)
-    with pytest.raises(DialBackError, match="that sent the request"):
+    with pytest.raises(JoiningNodeUnreachableError, match="that sent the request"):
         await dial_back(url, name=name, token=token)
 
 
 async def test_join_reachability_check_fails_if_an_existing_member_answers_at_the_url():
     """A running member answers `health` too, but without any token."""
     async with loopback_cluster("a") as cluster:
-        with pytest.raises(DialBackError, match="that sent the request"):
+        with pytest.raises(JoiningNodeUnreachableError, match="that sent the request"):
             await dial_back(cluster.url("a"), name="a", token="ab")
 
 
@@ -59,10 +59,13 @@ async def test_join_reachability_check_error_names_the_node_and_the_unreachable_
     """Refused or silent: the error names the joiner and the address, within the time given."""
     listener = await open_listener("127.0.0.1", 0)
     url = f"http://127.0.0.1:{listener.socket.getsockname()[1]}"
-    with trio.fail_after(10), pytest.raises(DialBackError, match=r"n4 cannot.*no answer within"):
+    with (
+        trio.fail_after(10),
+        pytest.raises(JoiningNodeUnreachableError, match=r"n4 cannot.*no answer within"),
+    ):
         await dial_back(url, name="n4", token="ab", timeout_seconds=0.2)
     await listener.aclose()
-    with pytest.raises(DialBackError, match=r"n4 cannot.*127\.0\.0\.1"):
+    with pytest.raises(JoiningNodeUnreachableError, match=r"n4 cannot.*127\.0\.0\.1"):
         await dial_back(url, name="n4", token="ab")
 
 
@@ -75,12 +78,12 @@ async def test_joining_node_answers_no_rpc_except_the_reachability_check(nursery
 
 async def test_replacement_node_must_prove_its_identity_at_the_members_peer_url(nursery):
     """What its port shows to anybody is not enough. A member with a new name is not dialled."""
-    token = dial_back_token(b"secret")
+    token = derive_reachability_token(b"secret")
     member = Member(id=4, name="n4", peer_urls=(await joiner(nursery, token=token),), learner=True)
     added = Cluster(cluster_id=7, members=(member,))
     replaced = replace(added, removed_names=frozenset({"n4"}))
-    await check_replacement_address(lambda: added, dial, 4, b"")
-    await check_replacement_address(lambda: replaced, dial, 4, b"secret")
+    await verify_replacement_node_identity(lambda: added, dial, 4, b"")
+    await verify_replacement_node_identity(lambda: replaced, dial, 4, b"secret")
     for wrong in (b"", b"other", token.encode(), bytes.fromhex(token)):
         with pytest.raises(CallRefusedError, match="is not reached at"):
-            await check_replacement_address(lambda: replaced, dial, 4, wrong)
+            await verify_replacement_node_identity(lambda: replaced, dial, 4, wrong)

@@ -8,8 +8,8 @@ import pytest
 from kingbus.node.fitness import (
     SourceAccessLevel,
     VoterHealth,
-    find_fitter_voters,
-    successor_sort_key,
+    find_voters_healthier_than_leader,
+    next_leader_sort_key,
 )
 
 NONE, GREETING, LOGIN, SESSION = SourceAccessLevel
@@ -40,7 +40,7 @@ def voter(shop=SESSION, logs=LOGIN, *, is_full=False, **disk):
     ],
 )
 def test_healthier_voter_is_chosen_for_leadership_transfer_with_a_reason(leader, other, why):
-    assert why in find_fitter_voters(leader, {2: other})[2]
+    assert why in find_voters_healthier_than_leader(leader, {2: other})[2]
 
 
 @pytest.mark.parametrize(
@@ -59,7 +59,7 @@ def test_healthier_voter_is_chosen_for_leadership_transfer_with_a_reason(leader,
     ],
 )
 def test_leader_keeps_leadership_if_no_other_voter_is_healthier(leader, other):
-    assert not find_fitter_voters(leader, {2: other})
+    assert not find_voters_healthier_than_leader(leader, {2: other})
 
 
 def test_health_based_leadership_transfers_never_form_a_cycle():
@@ -68,12 +68,14 @@ def test_health_based_leadership_transfers_never_form_a_cycle():
         number: voter(shop, logs, is_full=is_full, delay=delay, waiting=delay)
         for number, (shop, logs, is_full, delay) in enumerate(kinds)
     }
-    moves = {number: find_fitter_voters(each, voters) for number, each in voters.items()}
+    moves = {
+        number: find_voters_healthier_than_leader(each, voters) for number, each in voters.items()
+    }
     assert len(list(TopologicalSorter(moves).static_order())) == len(voters)
 
 
 def test_successor_ranking_prefers_the_fully_healthy_voter():
     best_first = [voter(), voter(LOGIN), voter(delay=0.2), voter(logs=NONE), voter(NONE)]
     others = dict(enumerate([*best_first, voter(is_full=True)]))
-    ranks = [successor_sort_key(each, voter(), others) for each in others.values()]
+    ranks = [next_leader_sort_key(each, voter(), others) for each in others.values()]
     assert ranks == sorted(set(ranks))

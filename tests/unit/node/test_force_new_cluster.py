@@ -12,7 +12,7 @@ from kingbus.node.errors import RestartError
 from kingbus.node.force_new_cluster import plan_single_voter_entries
 from kingbus.pb import peer_pb2
 from kingbus.storage.directory import DataDirectory, NodeIdentity
-from kingbus.storage.errors import WrongIdentityError
+from kingbus.storage.errors import WrongNodeIdentityError
 from kingbus.storage.state_store import StateStore
 from kingbus.transport.codec import PROTOCOL
 from kingbus.transport.hello import Refusal, judge
@@ -50,7 +50,7 @@ async def restart(machine):
         has_log = True
 
     with Directory.open_existing(machine.path) as directory:
-        database = StateStore.open(directory.state_path)
+        database = StateStore.open(directory.rocksdb_path)
         members = database.members()
         database.close()
         config = BootstrapConfig(name="a", peer_url="http://h:1", initial_cluster=LISTED)
@@ -66,7 +66,7 @@ async def test_forcing_a_new_cluster_keeps_the_log_and_removes_all_other_members
     machine = Machine(tmp_path)
     survivor = machine.examine()
     assert (survivor.last_index, survivor.last_term, survivor.applied) == (6, 2, 4)
-    assert not survivor.is_alone
+    assert not survivor.is_only_member
     assert len(survivor.cluster) == 3
 
     machine.recover()
@@ -75,7 +75,7 @@ async def test_forcing_a_new_cluster_keeps_the_log_and_removes_all_other_members
     prepared = await restart(machine)
     assert prepared.path == "restart"
     assert prepared.identity.cluster_id == NEW_ID
-    assert machine.examine().is_alone
+    assert machine.examine().is_only_member
 
 
 async def test_former_members_are_rejected_as_a_different_cluster_after_forced_recovery(tmp_path):
@@ -92,7 +92,7 @@ async def test_former_members_are_rejected_as_a_different_cluster_after_forced_r
     )
 
     assert judge(hello, member_id=OWN.id, cluster=cluster).code == Refusal.CLUSTER
-    with pytest.raises(WrongIdentityError):
+    with pytest.raises(WrongNodeIdentityError):
         machine.log(NodeIdentity(name="a", member_id=OWN.id, cluster_id=NEW_ID))
 
 
@@ -195,7 +195,7 @@ def test_a_second_recovery_gets_a_new_cluster_id_and_remembers_the_former_ids(tm
     machine = Machine(tmp_path)
     machine.recover()
     survivor = machine.examine()
-    assert survivor.is_alone
+    assert survivor.is_only_member
 
     machine.recover(cluster_id=0x123)
 

@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from kingbus.node.append_task import AppendTask
+from kingbus.node.append_task import RaftLogAppendTask
 from kingbus.raft.types import APPEND_THREAD, Entry, HardState, Message, MessageType
 from kingbus.storage.errors import DiskFullError
 
@@ -54,7 +54,7 @@ def task(log, room, delivered):
     async def install(snapshot, write):
         raise AssertionError("no snapshot")
 
-    return AppendTask(
+    return RaftLogAppendTask(
         log=log,
         compaction=SimpleNamespace(is_to_be_cut=False),
         runner=inline,

@@ -19,7 +19,7 @@ from kingbus.node.core import build_raft_config, initial_hard_state
 from kingbus.node.errors import (
     LeaderRemovalError,
     NotLeaderError,
-    ProposalLostError,
+    ProposalLeadershipLostError,
     RestartError,
 )
 from kingbus.node.status import NodeSettings
@@ -38,11 +38,11 @@ from kingbus.raft.types import (
     MessageType,
     Snapshot,
 )
-from kingbus.replicas.server.served_properties import ClusterIdentity
+from kingbus.replicas.server.served_properties import ClusterServerIdentity
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.log import LogStore, LogWrite
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.transport.queues import coalesce
 from tests.support.memory_node import Disk, MemoryLog, eventually
 from tests.support.node.single_driver import TERM, VOTERS, Bench
@@ -82,12 +82,12 @@ def removal_of(bench: Bench, member_id: int, index: int) -> Entry:
     return Entry(1, index, EntryType.CONF_CHANGE_V2, to_conf_change(gone).encode())
 
 
-def stored(path, **options) -> LogStore:
-    return LogStore.open(path, segment_bytes=1 << 20, reserve_bytes=16 << 20, **options)
+def stored(path, **options) -> RaftLogStore:
+    return RaftLogStore.open(path, segment_bytes=1 << 20, reserve_bytes=16 << 20, **options)
 
 
-def write(store: LogStore, **parts) -> None:
-    what = LogWrite(**parts)
+def write(store: RaftLogStore, **parts) -> None:
+    what = RaftLogWriteRequest(**parts)
     store.write(what)
     store.publish(what)
 
@@ -463,7 +463,7 @@ async def test_rule_09_queued_heartbeat_prevents_an_election_after_a_process_sta
     await wait_all_tasks_blocked()
     bench.hear(MessageType.HEARTBEAT)
     await wait_all_tasks_blocked()
-    bench.node._raw._raft.randomized_election_timeout = bench.node.settings.election_ticks
+    bench.node._raw._raft.randomized_election_timeout = bench.node.settings.election_timeout_ticks
     for _ in range(8):
         mock_clock.jump(0.1)
         await wait_all_tasks_blocked()
@@ -587,7 +587,7 @@ async def test_rule_12_leadership_ends_before_lost_proposals_are_reported(nurser
     found = []
 
     async def wait(proposal):
-        with pytest.raises(ProposalLostError):
+        with pytest.raises(ProposalLeadershipLostError):
             await proposal.applied()
         found.append(bench.node.leadership.is_ready)
 
@@ -627,7 +627,7 @@ async def test_rule_12_only_the_leader_pulls_binlogs_from_the_source(nursery):
     receiver = BinlogReceiver(
         node=node,
         relay=node.relay,
-        identity=ClusterIdentity(1234, lambda: node.state),
+        identity=ClusterServerIdentity(1234, lambda: node.state),
         secret=lambda: None,
         changed=lambda: node.changed,
         random=random.Random(1),

@@ -5,9 +5,9 @@ from contextlib import suppress
 import pytest
 import trio
 
-from kingbus.daemon.tls.peer_tls import PeerTls
+from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.node.invitation import InvitationListener
-from kingbus.security.authority import MEMBER_ROLE, MemberCertificateIdentity
+from kingbus.security.authority import MEMBER_ORGANIZATIONAL_UNIT, MemberCertificateIdentity
 from kingbus.transport.call import call_url, stranger_hello
 from kingbus.transport.connection import dial, open_listener
 from kingbus.transport.errors import TransportError
@@ -18,7 +18,7 @@ from tests.support.memory_node import eventually
 @pytest.fixture
 async def port(nursery):
     visitors, listener = (
-        InvitationListener("n1", PeerTls(None)),
+        InvitationListener("n1", PeerTlsConnector(None)),
         await open_listener("127.0.0.1", 0),
     )
     nursery.start_soon(visitors.wait_for_invitation, listener)
@@ -33,8 +33,8 @@ async def test_connection_from_a_member_of_an_existing_cluster_is_detected_befor
     visitors, url = port
     hello = stranger_hello()
     hello.cluster_id, hello.sender, hello.receiver = 7, 2, 1
-    security = PeerTls(
-        MemberCertificateIdentity(cluster_id=7, member_id=2, role=MEMBER_ROLE),
+    security = PeerTlsConnector(
+        MemberCertificateIdentity(cluster_id=7, member_id=2, role=MEMBER_ORGANIZATIONAL_UNIT),
         secret=lambda: KEY if kind == "certified" else None,
         is_required=lambda: kind == "certified",
         is_plain=kind == "plain",
@@ -54,6 +54,6 @@ async def test_port_probes_and_http_clients_are_not_mistaken_for_members(port):
             await stream.send_all(b"GET /health HTTP/1.1\r\nHost: n1\r\n\r\n")
             with suppress(trio.BrokenResourceError):
                 await stream.receive_some()
-        reply = await call_url(url, "cluster", timeout_seconds=20, dial=PeerTls(None).dial)
+        reply = await call_url(url, "cluster", timeout_seconds=20, dial=PeerTlsConnector(None).dial)
         assert reply.status == 404
     assert not visitors.was_contacted_by_member

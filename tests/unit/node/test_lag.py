@@ -2,12 +2,17 @@
 
 import pytest
 
-from kingbus.node.lag import BEHIND_LAG_SECONDS, LEADER_SILENCE_SECONDS_MAX, LagEstimate, MemberLag
+from kingbus.node.lag import (
+    LAGGING_THRESHOLD_SECONDS,
+    LEADER_SILENCE_SECONDS_MAX,
+    FollowerLagEstimator,
+    MemberLag,
+)
 
 
-def after(*waits: float, is_learner: bool = False) -> tuple[LagEstimate, float]:
+def after(*waits: float, is_learner: bool = False) -> tuple[FollowerLagEstimator, float]:
     """The evidence after waiting so long for each commit index, and the time then."""
-    evidence, now = LagEstimate(), 100.0
+    evidence, now = FollowerLagEstimator(), 100.0
     for seconds in waits:
         evidence.record_commit_index_reported(now + 1)
         now += 1 + seconds
@@ -44,7 +49,7 @@ def test_a_members_lag_grows_while_its_reply_is_outstanding() -> None:
     evidence, now = after(0)
     evidence.record_commit_index_reported(now)
     assert evidence.lag(now + 2) == MemberLag(seconds=2)
-    late = evidence.lag(now + BEHIND_LAG_SECONDS + 1)
+    late = evidence.lag(now + LAGGING_THRESHOLD_SECONDS + 1)
     assert late.is_known_to_be_behind
     assert not late.has_caught_up
 

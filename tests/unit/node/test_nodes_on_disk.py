@@ -2,8 +2,8 @@
 
 import pytest
 
-from kingbus.node.machine import Log
-from kingbus.storage.log import LogStore
+from kingbus.node.machine import DurableRaftLog
+from kingbus.storage.log import RaftLogStore
 from tests.support.memory_node import loopback_cluster
 
 SEGMENT_BYTES = 1 << 20
@@ -11,8 +11,8 @@ SEGMENT_BYTES = 1 << 20
 
 @pytest.fixture
 def make_log(tmp_path):
-    def make(name, _disk) -> Log:
-        return LogStore.open(
+    def make(name, _disk) -> DurableRaftLog:
+        return RaftLogStore.open(
             tmp_path / name, segment_bytes=SEGMENT_BYTES, reserve_bytes=64 * SEGMENT_BYTES
         )
 

@@ -13,7 +13,7 @@ from kingbus.node.errors import (
     NoLeaderError,
     NotLeaderError,
     RestartError,
-    StaleDirectoryError,
+    StaleDataDirectoryError,
 )
 from kingbus.node.raft_driver import Removed
 from kingbus.raft.types import (
@@ -413,7 +413,7 @@ async def test_heartbeat_with_a_commit_index_past_the_log_end_signals_a_stale_da
     bench.hear(MessageType.HEARTBEAT, commit=3)
     bench.hear(MessageType.HEARTBEAT, commit=5)
 
-    with pytest.raises(StaleDirectoryError, match="log here ends at index 3"):
+    with pytest.raises(StaleDataDirectoryError, match="log here ends at index 3"):
         await bench.node.run()
 
 

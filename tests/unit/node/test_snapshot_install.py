@@ -23,7 +23,11 @@ from kingbus.raft.types import (
     MessageType,
     Snapshot,
 )
-from kingbus.storage.snapshot_files import UnreadableSnapshotError, pack_snapshot, unpack_snapshot
+from kingbus.storage.snapshot_files import (
+    UnreadableSnapshotError,
+    decode_snapshot_payload,
+    encode_snapshot_payload,
+)
 
 CLUSTER = Cluster(
     cluster_id=7,
@@ -70,7 +74,7 @@ class Host:
         return self.first_index - 1, b"state"
 
     def check_snapshot(self, snapshot):
-        if unpack_snapshot(snapshot)[1] != b"state":
+        if decode_snapshot_payload(snapshot)[1] != b"state":
             raise UnreadableSnapshotError("not a state")
 
     async def begin(self, snapshot):
@@ -173,7 +177,7 @@ def snapshot_at(index, *, term=1, cluster=CLUSTER, state=b"state"):
         index,
         term,
         to_raft_conf_state(cluster),
-        pack_snapshot(cluster.to_record(), state),
+        encode_snapshot_payload(cluster.to_record(), state),
         cluster.index,
     )
 
@@ -411,7 +415,7 @@ async def test_rule_01_a_snapshot_carries_the_current_membership(nursery, autoju
     assert (sent.to, sent.snapshot.index, sent.snapshot.term) == (3, 2, 1)
     assert sent.snapshot.conf_index == node.cluster.index == 3
     assert sent.snapshot.conf_state == ConfState((1, 2, 3))
-    members, state = unpack_snapshot(sent.snapshot)
+    members, state = decode_snapshot_payload(sent.snapshot)
     assert (Cluster.from_record(members), state) == (node.cluster, b"state")
 
 

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from kingbus.node import sent_snapshots
-from kingbus.node.errors import MembershipBusyError
+from kingbus.node.errors import MembershipChangeInProgressError
 from kingbus.raft.types import MessageType
 from kingbus.storage.errors import DiskFullError
 from tests.support.memory_node import eventually, loopback_cluster
@@ -27,7 +27,7 @@ async def change(make):
         while True:
             try:
                 return await make()
-            except MembershipBusyError:
+            except MembershipChangeInProgressError:
                 await trio.lowlevel.checkpoint()
 
 
@@ -37,7 +37,7 @@ async def same(cluster, *names):
     index = leader.node.applied
     for name in names:
         with trio.fail_after(20):
-            await cluster.members[name].node.wait_applied(index)
+            await cluster.members[name].node.wait_until_index_applied(index)
     mine = leader.stores
     start = mine.snapshots.first_index
     await eventually(lambda: mine.log.first_index() == start, "the leader's cut")
@@ -53,7 +53,9 @@ async def same(cluster, *names):
         assert theirs.entries() == mine.entries(), name
         assert theirs.database.applied() == mine.database.applied()
         assert theirs.database.file_rows(0) == mine.database.file_rows(0)
-        assert theirs.database.batch_rows(0, 0, 1 << 20) == mine.database.batch_rows(0, 0, 1 << 20)
+        assert theirs.database.read_batch_metadata_rows(
+            0, 0, 1 << 20
+        ) == mine.database.read_batch_metadata_rows(0, 0, 1 << 20)
         ordinals = range(1, len(mine.state.files) + mine.state.files[0].ordinal)
         starts = [[s.database.start(0, at) for at in ordinals] for s in (theirs, mine)]
         assert starts[0] == starts[1]
@@ -76,8 +78,8 @@ async def left_behind(cluster, *, away="c"):
     feed = Feed(leader.node)
     await feed.file()
     await feed.file()
-    await cluster.members["b"].node.wait_applied(leader.node.applied)
-    await cluster.members[away].node.wait_applied(leader.node.applied)
+    await cluster.members["b"].node.wait_until_index_applied(leader.node.applied)
+    await cluster.members[away].node.wait_until_index_applied(leader.node.applied)
     await cluster.members[away].stop()
     await feed.file()
     start = await feed.file()

@@ -9,10 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from kingbus.node.steady import HELD_APPENDS_MAX, NO_REPLICAS_ACK_FLAG, STEADY_ENTRY_BYTES_MAX
+from kingbus.node.steady import (
+    FAST_PATH_ENTRY_BYTES_MAX,
+    FAST_PATH_QUEUED_APPENDS_MAX,
+    NO_REPLICAS_ACK_FLAG,
+)
 from kingbus.raft.types import Entry, Message, MessageType
 from kingbus.storage.errors import DiskFullError, FatalStorageError
-from kingbus.threads import CONSECUTIVE_SLOW_LOG_WRITES_MAX, WriterThread
+from kingbus.threads import CONSECUTIVE_SLOW_LOG_WRITES_MAX, RaftLogWriterThread
 from kingbus.transport.codec import encode_message
 from tests.support.node.single_driver import TERM, Bench
 
@@ -102,7 +106,7 @@ async def test_small_raft_append_is_not_written_before_a_preceding_large_append(
 ):
     """The large one goes to a thread, and what follows waits for it."""
     bench = await follower(nursery, Writer())
-    large = Entry(1, 2, data=bytes(STEADY_ENTRY_BYTES_MAX + 1))
+    large = Entry(1, 2, data=bytes(FAST_PATH_ENTRY_BYTES_MAX + 1))
     bench.runner.close()
     bench.append(large)
     await wait_all_tasks_blocked()
@@ -320,7 +324,7 @@ async def test_follower_returns_to_inline_log_writes_after_a_write_in_a_worker_t
     writer = Writer()
     bench = await follower(nursery, writer)
     bench.runner.close()
-    bench.append(Entry(1, 2, data=bytes(STEADY_ENTRY_BYTES_MAX + 1)))
+    bench.append(Entry(1, 2, data=bytes(FAST_PATH_ENTRY_BYTES_MAX + 1)))
     await wait_all_tasks_blocked()
     bench.append(SECOND)
     bench.runner.opened.set()
@@ -348,7 +352,7 @@ async def test_messages_queued_behind_a_stalled_write_are_limited(nursery, mock_
     bench.runner.close()
     bench.append(FIRST)
     bench.append(SECOND)
-    for _ in range(HELD_APPENDS_MAX):
+    for _ in range(FAST_PATH_QUEUED_APPENDS_MAX):
         bench.hear(MessageType.APP, index=3, log_term=1, commit=3)
     await wait_all_tasks_blocked()
     bench.runner.opened.set()
@@ -445,7 +449,7 @@ def test_fast_and_general_raft_paths_produce_the_same_state_log_and_messages(ste
 
 def test_the_event_loop_does_not_wait_for_a_disk_that_stalls():
     """Not until the write has ended, and not at all after a few such writes."""
-    writer = WriterThread()
+    writer = RaftLogWriterThread()
     for _ in range(CONSECUTIVE_SLOW_LOG_WRITES_MAX):
         disk = threading.Event()
         assert not writer.run(lambda event, seconds: event.wait(seconds), disk, 10)
@@ -458,7 +462,7 @@ def test_the_event_loop_does_not_wait_for_a_disk_that_stalls():
 @pytest.mark.parametrize("has_ended", [False, True])
 async def test_writer_thread_notifies_the_event_loop_when_a_slow_write_finishes(has_ended):
     """Also if it has ended just before the loop asks."""
-    writer, disk, heard = WriterThread(), threading.Event(), trio.Event()
+    writer, disk, heard = RaftLogWriterThread(), threading.Event(), trio.Event()
     assert not writer.run(lambda event, seconds: event.wait(seconds), disk, 10)
     if has_ended:
         disk.set()

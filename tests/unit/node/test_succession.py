@@ -17,9 +17,9 @@ def turns(member_id, voters):
     succession = EarlyElectionSchedule(member_id)
     succession.begin(voters=voters, leader_id=LEADER, term=1, now=10.0)
     found = []
-    while (at := succession.next_campaign_time) < float("inf"):
-        assert not succession.is_due(leader_id=0, term=1, now=at - 0.001)
-        assert succession.is_due(leader_id=0, term=1, now=at)
+    while (at := succession.next_election_time) < float("inf"):
+        assert not succession.consume_due_election(leader_id=0, term=1, now=at - 0.001)
+        assert succession.consume_due_election(leader_id=0, term=1, now=at)
         found.append(at)
     return found
 
@@ -38,8 +38,8 @@ def test_scheduled_early_election_is_cancelled_by_a_new_leader_or_a_vote(now):
     """Somebody leads, or this member has voted for somebody."""
     succession = EarlyElectionSchedule(1)
     succession.begin(voters=(1, 2, 3), leader_id=LEADER, term=1, now=0.0)
-    assert not succession.is_due(**now, now=100.0)
-    assert succession.next_campaign_time == float("inf")
+    assert not succession.consume_due_election(**now, now=100.0)
+    assert succession.next_election_time == float("inf")
 
 
 @pytest.mark.parametrize("is_down", [True, False])

@@ -73,11 +73,11 @@ def test_commit_index_change_alone_does_not_trigger_a_log_write():
     """Commit alone waits for the next write; a vote, a term or an entry does not."""
     saved = HardState(3, 1, 10)
 
-    assert not combine_queued_writes(deque([append(state=(3, 1, 12))]), saved).needs_write
-    assert not combine_queued_writes(deque([append()]), saved).needs_write
-    assert combine_queued_writes(deque([append(state=(3, 2, 10))]), saved).needs_write
-    assert combine_queued_writes(deque([append(state=(4, 1, 10))]), saved).needs_write
-    assert combine_queued_writes(deque([append(run(3, 11, 1))]), saved).needs_write
+    assert not combine_queued_writes(deque([append(state=(3, 1, 12))]), saved).needs_disk_write
+    assert not combine_queued_writes(deque([append()]), saved).needs_disk_write
+    assert combine_queued_writes(deque([append(state=(3, 2, 10))]), saved).needs_disk_write
+    assert combine_queued_writes(deque([append(state=(4, 1, 10))]), saved).needs_disk_write
+    assert combine_queued_writes(deque([append(run(3, 11, 1))]), saved).needs_disk_write
 
 
 def test_snapshot_starts_a_new_write_batch():

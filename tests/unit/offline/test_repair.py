@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from kingbus.admin.api.client import AdminClient
-from kingbus.cli.main import invoke
-from kingbus.offline.repair import RepairRefusedError, repair_directory
-from kingbus.storage.log import LogStore
+from kingbus.cli.main import run_cli_command
+from kingbus.offline.repair import RepairRefusedError, repair_data_directory_from_peer
+from kingbus.storage.log import RaftLogStore
 from tests.damage.history import made
 from tests.damage.member import IDENTITY, Machine, Promised, live, look
 from tests.damage.places import copy
@@ -22,7 +22,7 @@ class Peer(AdminClient):
     url = "http://peer"
 
     def __init__(self, path: Path) -> None:
-        self.log = LogStore.open_for_reading(path / "log")
+        self.log = RaftLogStore.open_for_reading(path / "log")
         self.cluster_id = IDENTITY.cluster_id
         self.asked = 0
 
@@ -71,19 +71,19 @@ def test_repair_restores_a_corrupt_segment_from_a_peer(tmp_path, promised, peer,
     data = bytearray(segment.read_bytes())
     data[3000:5000] = bytes(2000)
     segment.write_bytes(data)
-    assert invoke(["storage", "verify", "--data-dir", str(path)]) == 1
+    assert run_cli_command(["storage", "verify", "--data-dir", str(path)]) == 1
     told = capsys.readouterr().err
     assert f"{segment}: corrupt at byte" in told
     assert "kingbus storage repair" in told
 
-    (line,) = repair_directory(path, peer)
+    (line,) = repair_data_directory_from_peer(path, peer)
 
     assert str(segment) in line
     assert "entries from http://peer" in line
-    assert invoke(["storage", "verify", "--data-dir", str(path)]) == 0
+    assert run_cli_command(["storage", "verify", "--data-dir", str(path)]) == 0
     assert "the database matches the log" in capsys.readouterr().out
     assert look(Machine(path), HISTORY, promised).outcome == "up"
-    assert list(repair_directory(path, peer)) == []
+    assert list(repair_data_directory_from_peer(path, peer)) == []
 
 
 def test_repair_rebuilds_a_corrupt_database(tmp_path, promised, peer, capsys):
@@ -94,15 +94,15 @@ def test_repair_rebuilds_a_corrupt_database(tmp_path, promised, peer, capsys):
         data[len(data) // 2 :] = bytes(len(data) - len(data) // 2)
         table.write_bytes(data)
     (path / "state" / "CURRENT").write_text("nonsense\n")
-    assert invoke(["storage", "verify", "--data-dir", str(path)]) == 1
+    assert run_cli_command(["storage", "verify", "--data-dir", str(path)]) == 1
     assert str(path / "state") in capsys.readouterr().err
 
-    (line,) = repair_directory(path, peer)
+    (line,) = repair_data_directory_from_peer(path, peer)
 
     assert "renamed to state.damaged-1" in line
     assert not peer.asked
     assert look(Machine(path), HISTORY, promised).outcome == "up"
-    assert list(repair_directory(path, peer)) == []
+    assert list(repair_data_directory_from_peer(path, peer)) == []
 
 
 def test_repair_does_not_fetch_from_a_peer_of_another_cluster(tmp_path, peer):
@@ -110,5 +110,5 @@ def test_repair_does_not_fetch_from_a_peer_of_another_cluster(tmp_path, peer):
     peer.cluster_id = 5
 
     with pytest.raises(RepairRefusedError, match="a different cluster, 5"):
-        list(repair_directory(tmp_path / "whole", peer))
+        list(repair_data_directory_from_peer(tmp_path / "whole", peer))
     assert not peer.asked

@@ -8,12 +8,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.recovery.evidence import cascaded_tables
+from kingbus.procedures.recovery.evidence import tables_possibly_changed_by_cascades
 from kingbus.procedures.recovery.warnings import indirect_write_warnings
 from kingbus.recovery import dependence
-from kingbus.recovery.dependents import Dependents, find_dependents, find_transitive_dependents
-from kingbus.search.ends import find_recovery_end
-from kingbus.statements.statement import Table
+from kingbus.recovery.dependents import (
+    DependentTransactions,
+    find_dependent_transactions,
+    find_transitive_dependents,
+)
+from kingbus.search.ends import find_recovery_stop_position
+from kingbus.statements.statement import QualifiedTableName
 from tests.support.changes import KINDS, TABLE_MAP, begin, query, run, table_map
 from tests.support.relay_logs import QUERY, UUID_A, XID, BinlogFile, gtids
 from tests.support.relay_node import RelayNode
@@ -45,7 +49,7 @@ def found_in(
     size: int = 3,
     listed: int = 9,
     chained: bool = False,
-) -> Dependents:
+) -> DependentTransactions:
     """Transactions are numbered from 1, and the second file begins with the third."""
     node, files = RelayNode(), [BinlogFile("binlog.000001", UUID_A, gtids(""))]
     for number, each in enumerate(log, start=1):
@@ -67,13 +71,15 @@ def found_in(
     for file in files:
         node.hold(file, size=size)
 
-    async def main() -> Dependents:
-        last = await find_recovery_end(node.relay, after=gtids(f"a:{end or len(log)}"))
+    async def main() -> DependentTransactions:
+        last = await find_recovery_stop_position(node.relay, after=gtids(f"a:{end or len(log)}"))
         if chained:
-            return Dependents(
+            return DependentTransactions(
                 dependent=await find_transitive_dependents(node.relay, gtids(f"a:{left_out}"), last)
             )
-        return await find_dependents(node.relay, gtids(f"a:{left_out}"), last, listed_max=listed)
+        return await find_dependent_transactions(
+            node.relay, gtids(f"a:{left_out}"), last, listed_max=listed
+        )
 
     return trio.run(main)
 
@@ -166,9 +172,11 @@ def test_all_dependent_transactions_are_counted_but_the_listing_is_truncated() -
 def test_a_transaction_that_changes_unknown_tables_causes_a_warning(
     statement: str, *, is_untraced: bool
 ) -> None:
-    changes = found_in([statement, OTHER]).left_out_changes
+    changes = found_in([statement, OTHER]).skipped_table_changes
     named = [str(table) for kind, table in changes if kind == dependence.INDIRECT_STATEMENT_KIND]
-    assert bool(list(indirect_write_warnings(named, [Table("shop", "v")]))) is is_untraced
+    assert (
+        bool(list(indirect_write_warnings(named, [QualifiedTableName("shop", "v")]))) is is_untraced
+    )
 
 
 @pytest.mark.parametrize(
@@ -182,8 +190,8 @@ def test_a_transaction_that_changes_unknown_tables_causes_a_warning(
 def test_tables_changed_by_cascading_foreign_keys_are_named(
     changes: dict[str, list[str]], *, is_named: bool
 ) -> None:
-    keys = [("delete", Table("s", "parent"), Table("s", "child"))]
-    assert cascaded_tables(changes, keys) == (["s.child"] if is_named else [])
+    keys = [("delete", QualifiedTableName("s", "parent"), QualifiedTableName("s", "child"))]
+    assert tables_possibly_changed_by_cascades(changes, keys) == (["s.child"] if is_named else [])
 
 
 def test_dependency_check_falls_back_to_table_granularity_above_the_row_limit(

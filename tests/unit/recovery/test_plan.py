@@ -6,14 +6,14 @@ from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.pb.command_pb2 import Command, Purge, SourceConfig
 from kingbus.recovery.plan import (
     BinlogRecoveryPlan,
-    PlanError,
+    RecoveryPlanError,
     format_gtid_set,
     parse_single_gtid,
     plan_recovery,
 )
 from kingbus.recovery.plan_start import gtids_before_position
-from kingbus.relay.log_end import LogEnd
-from kingbus.search.ends import find_recovery_end
+from kingbus.relay.log_end import BinlogStopPosition
+from kingbus.search.ends import find_recovery_stop_position
 from tests.support.archived_node import ArchivedNode
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids
 from tests.support.relay_node import RelayNode
@@ -45,7 +45,7 @@ def node() -> RelayNode:
 async def planned(
     node: RelayNode, backup: str, after: str, without: str = ""
 ) -> BinlogRecoveryPlan:
-    end = await find_recovery_end(node.relay, after=gtids(after))
+    end = await find_recovery_stop_position(node.relay, after=gtids(after))
     return plan_recovery(node.relay.state, gtids(backup), end, left_out=gtids(without))
 
 
@@ -76,7 +76,7 @@ async def test_recovery_plan_lists_purged_transactions_as_missing_unless_they_ar
     node.log.first = node.relay.state.files[0].first_index
     plan = await planned(node, "a:1-6", "a:10")
     assert plan.missing == gtids("a:7-8")
-    end = await find_recovery_end(node.relay, after=gtids("a:10"))
+    end = await find_recovery_stop_position(node.relay, after=gtids("a:10"))
     whole = plan_recovery(archived.dumper.state, gtids("a:1-6"), end)
     assert not whole.missing
     assert [part.archived for part in whole.parts] == [True, False]
@@ -95,19 +95,21 @@ async def test_recovery_plan_lists_purged_transactions_as_missing_unless_they_ar
 async def test_a_plan_with_inconsistent_backup_end_or_skipped_gtids_is_refused(
     node: RelayNode, backup: str, after: str, without: str, why: str
 ) -> None:
-    with pytest.raises(PlanError, match=why):
+    with pytest.raises(RecoveryPlanError, match=why):
         await planned(node, backup, after, without)
 
 
 async def test_a_backup_of_another_flavor_is_refused(node: RelayNode) -> None:
-    end = await find_recovery_end(node.relay, after=gtids("a:10"))
-    with pytest.raises(PlanError, match="is from MariaDB, but the log is from MySQL"):
+    end = await find_recovery_stop_position(node.relay, after=gtids("a:10"))
+    with pytest.raises(RecoveryPlanError, match="is from MariaDB, but the log is from MySQL"):
         plan_recovery(node.relay.state, GtidSet.parse("0-1-5"), end)
 
 
 async def test_recovery_plan_is_refused_for_a_source_relayed_by_position(node: RelayNode) -> None:
     node.command(Command(source_config=SourceConfig(mode="position")))
-    with pytest.raises(PlanError, match="needs GTIDs, but the source is relayed by position"):
+    with pytest.raises(
+        RecoveryPlanError, match="needs GTIDs, but the source is relayed by position"
+    ):
         await planned(node, "a:1-6", "a:10")
 
 
@@ -134,7 +136,9 @@ async def test_a_backup_position_inside_a_transaction_is_refused(node: RelayNode
         for event in file.events:
             if event.gtid is None and event.in_transaction:
                 inside += 1
-                with pytest.raises(PlanError, match=r"in the middle of a transaction") as refused:
+                with pytest.raises(
+                    RecoveryPlanError, match=r"in the middle of a transaction"
+                ) as refused:
                     await gtids_before_position(node.relay, file.name, event.start)
                 assert "name the backup's GTID set" in refused.value.hint
     assert inside
@@ -142,10 +146,10 @@ async def test_a_backup_position_inside_a_transaction_is_refused(node: RelayNode
 
 async def test_backup_position_outside_the_stored_binlogs_is_refused(node: RelayNode) -> None:
     with pytest.raises(
-        PlanError, match=r"position mysql-bin\.000009:4, which is neither in the log"
+        RecoveryPlanError, match=r"position mysql-bin\.000009:4, which is neither in the log"
     ):
         await gtids_before_position(node.relay, "mysql-bin.000009", 4)
-    with pytest.raises(PlanError, match="past the end of that file"):
+    with pytest.raises(RecoveryPlanError, match="past the end of that file"):
         await gtids_before_position(node.relay, "binlog.000001", 1 << 30)
 
 
@@ -162,7 +166,9 @@ class MariaState:
 
 
 def maria(backup: str, end: str, without: str = "") -> BinlogRecoveryPlan:
-    at = LogEnd(ordinal=1, file="binlog.000001", position=99, executed=GtidSet.parse(end))
+    at = BinlogStopPosition(
+        ordinal=1, file="binlog.000001", position=99, executed=GtidSet.parse(end)
+    )
     left_out = parse_single_gtid(without) if without else GtidSet()
     return plan_recovery(MariaState(), GtidSet.parse(backup), at, left_out=left_out)
 
@@ -173,9 +179,11 @@ def test_mariadb_backup_position_covers_all_earlier_transactions_of_its_domain()
     assert format_gtid_set(plan.end.executed) == "0-2-15,5-1-2"
     assert not plan.missing
     assert str(maria("0-1-4", "0-1-10").missing) == "0-1-5..6"
-    with pytest.raises(PlanError, match=r"taken after that end: it already contains 0-2-15$"):
+    with pytest.raises(
+        RecoveryPlanError, match=r"taken after that end: it already contains 0-2-15$"
+    ):
         maria("0-2-15", "0-1-10")
-    with pytest.raises(PlanError, match="never sent"):
+    with pytest.raises(RecoveryPlanError, match="never sent"):
         maria("0-3-18", "0-1-10,0-2-11..20")
 
 

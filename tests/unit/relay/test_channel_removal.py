@@ -7,8 +7,8 @@ import trio
 import trio.testing
 
 from kingbus.pb.command_pb2 import Channel, Command, ServerConfig, User, UserChanges
-from kingbus.state.command import decode, encode
-from kingbus.state.configuration import CHANNELS_MAX, REMOVED_CHANNEL_NAMES_MAX
+from kingbus.state.command import decode_command, encode_command
+from kingbus.state.configuration import REMOVED_CHANNEL_NAMES_MAX, REPLICATION_CHANNELS_MAX
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.state_store import StateStore
 from tests.support.channel_node import ChannelNode, add_channel, remove_channel
@@ -56,14 +56,14 @@ def test_channel_can_be_recreated_under_the_same_name_right_after_its_removal(
     batch = next(each.data for each in node.log.entries[late:])
     node.commit(
         batch,
-        encode(bound("ana", 1)),
-        encode(removal(1, "one")),
+        encode_command(bound("ana", 1)),
+        encode_command(removal(1, "one")),
         batch,
-        encode(bound("ben", 1)),
-        encode(Command(server_config=ServerConfig(channel=1, member_id=7))),
-        encode(Command(channel=Channel(number=2, name="one"))),
-        encode(removal(1, "one")),
-        encode(bound("cleo", 2)),
+        encode_command(bound("ben", 1)),
+        encode_command(Command(server_config=ServerConfig(channel=1, member_id=7))),
+        encode_command(Command(channel=Channel(number=2, name="one"))),
+        encode_command(removal(1, "one")),
+        encode_command(bound("cleo", 2)),
     )
     assert node.relay.state.channels == {"one": 2}
     assert list(node.relay.state.users) == ["cleo"]
@@ -110,9 +110,9 @@ def test_removed_channels_do_not_count_towards_the_channel_limit() -> None:
     removed = node.relay.state.removed_channels
     assert removed is not None
     assert len(removed.names) == REMOVED_CHANNEL_NAMES_MAX
-    for number in range(CHANNELS_MAX):
+    for number in range(REPLICATION_CHANNELS_MAX):
         add_channel(node, f"c{number}")
-    assert len(node.machine.named) == CHANNELS_MAX
+    assert len(node.machine.named) == REPLICATION_CHANNELS_MAX
 
 
 def test_channel_removal_raises_the_command_and_state_format_version_to_8() -> None:
@@ -121,7 +121,7 @@ def test_channel_removal_raises_the_command_and_state_format_version_to_8() -> N
     add_channel(node, "one")
     assert node.relay.state.to_record().version == 3
     remove_channel(node, "one")
-    assert decode(node.log.entries[-1].data)[0].version == 8
+    assert decode_command(node.log.entries[-1].data)[0].version == 8
     record = node.relay.state.to_record()
     assert record.version == 8
     assert RelayState.from_record(record).digest() == node.relay.state.digest()

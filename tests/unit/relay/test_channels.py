@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from kingbus.pb.command_pb2 import Channel, Command, MemberAttributes, Purge, ServerConfig
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.command import decode, encode
-from kingbus.state.configuration import CHANNELS_MAX
+from kingbus.state.command import decode_command, encode_command
+from kingbus.state.configuration import REPLICATION_CHANNELS_MAX
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.state_store import StateStore
 from tests.support.channel_node import ChannelNode, add_channel, cut, remove_channel
@@ -35,7 +35,7 @@ def alone(node: RelayNode, channel: int) -> RelayState:
     """The state that the channel reaches by its own commands alone, at their indexes."""
     state = RelayState(channel=channel)
     for entry in node.log.entries:
-        command, packets = decode(entry.data)
+        command, packets = decode_command(entry.data)
         kind = command.WhichOneof("kind") or ""
         mine = getattr(getattr(command, kind), "channel", 0) == channel
         if mine and (kind != "channel" or not channel):
@@ -168,10 +168,10 @@ def test_adding_a_channel_with_a_taken_or_invalid_name_or_number_is_ignored(
 def test_the_number_of_channels_is_limited() -> None:
     """The next one is ignored."""
     node = RelayNode()
-    for number in range(CHANNELS_MAX):
+    for number in range(REPLICATION_CHANNELS_MAX):
         add_channel(node, f"c{number}")
-    node.command(Command(channel=Channel(number=CHANNELS_MAX + 1, name="more")))
-    assert len(node.relay.state.channels) == len(node.machine.named) == CHANNELS_MAX
+    node.command(Command(channel=Channel(number=REPLICATION_CHANNELS_MAX + 1, name="more")))
+    assert len(node.relay.state.channels) == len(node.machine.named) == REPLICATION_CHANNELS_MAX
 
 
 def test_channel_commands_and_state_records_require_format_version_3() -> None:
@@ -179,11 +179,11 @@ def test_channel_commands_and_state_records_require_format_version_3() -> None:
     node = RelayNode()
     node.hold(binlog(1, range(1, 3)))
     assert node.relay.state.to_record().version == 1
-    assert all(decode(entry.data)[0].version == 1 for entry in node.log.entries)
+    assert all(decode_command(entry.data)[0].version == 1 for entry in node.log.entries)
     before = len(node.log.entries)
     add_channel(node, "one").hold(binlog(1, range(1, 3)))
     cut(node)  # the default channel, which only gives way to others
-    assert all(decode(entry.data)[0].version == 3 for entry in node.log.entries[before:])
+    assert all(decode_command(entry.data)[0].version == 3 for entry in node.log.entries[before:])
     assert node.relay.state.to_record().version == 3
     assert node.machine.channels[1].state.to_record().version == 3
 
@@ -211,9 +211,9 @@ def test_purging_an_open_binlog_keeps_the_executed_gtids_and_resume_point() -> N
     """Executed set, session and resume point stay, and the purged set becomes the executed one."""
     node, quiet = quiet_and_busy()
     state = quiet.relay.state
-    before = state.resume_point()
+    before = state.get_replication_resume_position()
     cut(quiet, description=description(quiet))
-    after = state.resume_point()
+    after = state.get_replication_resume_position()
     assert (after.by_position, after.file_name, after.position, after.session) == (
         before.by_position,
         before.file_name,
@@ -400,9 +400,13 @@ async def test_snapshot_transfer_reproduces_the_state_of_every_channel(
             if restarts and entry.index % 7 == 0:
                 new.node.restart()
         last = old.node.machine.applied_index
-        assert await new.node.machine.digest_at(last) == await old.node.machine.digest_at(last)
+        assert await new.node.machine.wait_for_state_hash_at_index(
+            last
+        ) == await old.node.machine.wait_for_state_hash_at_index(last)
         again = new.node.load()
-        assert await again.digest_at(last) == await old.node.machine.digest_at(last)
+        assert await again.wait_for_state_hash_at_index(
+            last
+        ) == await old.node.machine.wait_for_state_hash_at_index(last)
         for number, relay in old.node.machine.channels.items():
             other = new.node.machine.channels[number]
             assert await other.read_rows(0, 1000) == await relay.read_rows(0, 1000)
@@ -458,10 +462,14 @@ async def test_member_restored_from_a_snapshot_has_the_same_state_in_every_chann
     assert new.node.machine.applied_index == index + middle
     new.node.machine.apply(Applied(entries=rest[middle:]))
     last = node.machine.applied_index
-    assert await new.node.machine.digest_at(last) == await node.machine.digest_at(last)
+    assert await new.node.machine.wait_for_state_hash_at_index(
+        last
+    ) == await node.machine.wait_for_state_hash_at_index(last)
     assert new.node.relay.state.channels == {"one": 1, "two": 2, "three": 3}
     again: RelayStateMachine = new.node.load()
-    assert await again.digest_at(last) == await node.machine.digest_at(last)
+    assert await again.wait_for_state_hash_at_index(
+        last
+    ) == await node.machine.wait_for_state_hash_at_index(last)
     rows = new.node.machine.channels[1]
     assert [each.index for each in await rows.read_rows(0, 100)] == [
         each.index for each in await one.relay.read_rows(0, 100)
@@ -470,5 +478,5 @@ async def test_member_restored_from_a_snapshot_has_the_same_state_in_every_chann
 
 def test_an_encoded_command_carries_the_version_its_channel_requires() -> None:
     """`encode` sets it, so callers need not think of it."""
-    data = encode(Command(channel=Channel(number=1, name="one")))
-    assert decode(data)[0].version == 3
+    data = encode_command(Command(channel=Channel(number=1, name="one")))
+    assert decode_command(data)[0].version == 3

@@ -3,8 +3,8 @@
 import pytest
 
 from kingbus.pb.record_pb2 import BatchRow
-from kingbus.relay.check import StateDiffersError, check_state
-from kingbus.storage.log import LogStore
+from kingbus.relay.check import StateDatabaseMismatchError, verify_state_against_raft_log
+from kingbus.storage.log import RaftLogStore
 from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 from tests.damage.history import made
 from tests.damage.member import Machine, Promised, live
@@ -19,10 +19,10 @@ def member(tmp_path, request):
 
 def check(path):
     """Check a directory, and return where the check ended."""
-    log = LogStore.open_for_reading(path / "log")
+    log = RaftLogStore.open_for_reading(path / "log")
     database = StateStore.open_for_reading(path / "state")
     try:
-        return list(check_state(database, log))[-1]
+        return list(verify_state_against_raft_log(database, log))[-1]
     finally:
         database.close()
         log.close()
@@ -32,8 +32,8 @@ def change(path, write):
     """Have something else written."""
     database = StateStore.open(path / "state")
     try:
-        applied, term = database.applied_with_term()
-        rows = database.batch_rows(0, 0, 1 << 20)
+        applied, term = database.read_applied_index_and_term()
+        rows = database.read_batch_metadata_rows(0, 0, 1 << 20)
         files = database.file_rows(0)
         database.write(write(applied, term, rows, files, database))
     finally:
@@ -58,7 +58,9 @@ def other_row(applied, term, rows, files, _):
 
 
 def one_row_less(applied, term, rows, files, _):
-    return StateDatabaseWrite(applied=applied, term=term, deleted_batches=[rows[len(rows) // 2][0]])
+    return StateDatabaseWrite(
+        applied=applied, term=term, deleted_batch_indexes=[rows[len(rows) // 2][0]]
+    )
 
 
 def one_row_more(applied, term, rows, files, _):
@@ -92,5 +94,5 @@ def test_state_check_raises_if_the_state_database_differs_from_the_raft_log(memb
     """Different, missing and surplus rows, a wrong state, and an impossible index."""
     change(member, write)
 
-    with pytest.raises(StateDiffersError):
+    with pytest.raises(StateDatabaseMismatchError):
         check(member)

@@ -5,10 +5,10 @@ import random
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FILE_MAGIC
+from kingbus.binlog.header import BINLOG_FILE_MAGIC
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.relay.file_content import (
-    PastEndError,
+    OffsetPastFileEndError,
     count_stored_bytes,
     offset_to_binlog_position,
     read_chunk,
@@ -38,7 +38,7 @@ async def test_binlog_byte_range_reads_return_the_source_bytes() -> None:
     node.hold(*files, size=3)
     chooser = random.Random(7)
     for file in files:
-        whole = FILE_MAGIC + file.bytes()
+        whole = BINLOG_FILE_MAGIC + file.bytes()
         for _ in range(60):
             start = chooser.randrange(len(whole) + 1)
             size = chooser.randrange(1, 900)
@@ -57,7 +57,7 @@ async def test_binlog_byte_range_read_reassembles_an_event_spanning_several_pack
     file.transaction(3, (PACKET_MAX - 19 - 4 - 1,))  # an empty packet ends it
     node = RelayNode()
     node.hold(file, size=1)
-    whole = FILE_MAGIC + file.bytes()
+    whole = BINLOG_FILE_MAGIC + file.bytes()
     large = max(file.events, key=lambda event: len(event.data))
     for start in (0, large.start - 1, large.start + 5, large.start + PACKET_MAX + 1, large.end - 3):
         for size in (10, PACKET_MAX, len(whole)):
@@ -90,7 +90,11 @@ async def test_partly_stored_binlog_is_read_as_contiguous_bytes_with_source_posi
     node.batch(file, packets[:2])
     hole = packets[10].event.start - packets[1].event.end
     node.batch(file, packets[10:], gap_before=hole)
-    whole = FILE_MAGIC + file.bytes(end=packets[1].event.end) + file.bytes(packets[10].event.start)
+    whole = (
+        BINLOG_FILE_MAGIC
+        + file.bytes(end=packets[1].event.end)
+        + file.bytes(packets[10].event.start)
+    )
     for start in range(0, len(whole), 13):
         chunk = await read_chunk(node.relay, file.name, start, 29)
         assert chunk is not None
@@ -112,7 +116,7 @@ async def test_binlog_byte_range_read_excludes_an_unfinished_transaction() -> No
     node.batch(file, packets_of(file.events)[:-1])
     chunk = await read_chunk(node.relay, file.name, 0, 1 << 20)
     assert chunk is not None
-    assert chunk.data == FILE_MAGIC + file.bytes(end=end)
+    assert chunk.data == BINLOG_FILE_MAGIC + file.bytes(end=end)
 
 
 async def test_binlog_read_distinguishes_unknown_file_bad_offset_and_purged_file() -> None:
@@ -121,7 +125,7 @@ async def test_binlog_read_distinguishes_unknown_file_bad_offset_and_purged_file
     node = RelayNode()
     node.hold(first, second)
     assert await read_chunk(node.relay, "binlog.000009", 0, 10) is None
-    with pytest.raises(PastEndError, match=f"{second.end} bytes"):
+    with pytest.raises(OffsetPastFileEndError, match=f"{second.end} bytes"):
         await read_chunk(node.relay, second.name, second.end + 1, 10)
     state = node.relay.state
     before = RelayState.from_record(state.to_record(), state.files)

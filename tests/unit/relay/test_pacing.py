@@ -5,7 +5,7 @@ import trio
 
 from kingbus.relay.pacing import (
     BACKGROUND_SPEED_RATIO_MIN,
-    LOOP_SECONDS_PER_BYTE,
+    EVENT_LOOP_SECONDS_PER_BYTE,
     PAUSE_TO_WORK_RATIO,
     READER_SPEED_RATIO_MIN,
     THROTTLE_RELEASE_SECONDS,
@@ -22,7 +22,7 @@ async def parts_read(pacing: BinlogReadThrottler, *, readers: int, growth: int) 
     async def read(number: int) -> None:
         pace = pacing.create_reader_throttle()
         while True:
-            await pace.yield_to_commits(PART)
+            await pace.pause_for_semi_sync_commits(PART)
             await trio.sleep(0.001)
             counts[number] += 1
 
@@ -47,7 +47,7 @@ async def test_log_readers_share_a_limited_time_slice_while_semi_sync_commits_wa
 ) -> None:
     counts = await parts_read(semi_sync(), readers=10, growth=400)
     assert sum(counts) == pytest.approx(
-        1 / (PAUSE_TO_WORK_RATIO * PART * LOOP_SECONDS_PER_BYTE), rel=0.1
+        1 / (PAUSE_TO_WORK_RATIO * PART * EVENT_LOOP_SECONDS_PER_BYTE), rel=0.1
     )
     assert max(counts) - min(counts) <= 2
 

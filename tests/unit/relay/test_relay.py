@@ -16,13 +16,13 @@ from kingbus.pb.record_pb2 import Members
 from kingbus.raft.types import Entry, EntryType
 from kingbus.relay import channel_log
 from kingbus.relay import relays as relay_module
-from kingbus.relay.relays import RelayLoadError, RelayStateMachine
+from kingbus.relay.relays import RelayStateLoadError, RelayStateMachine
 from kingbus.relay.served_rows import IndexedBatchMetadata, PurgedWhileReadingError
 from kingbus.replicas.dump.request import DumpRequest
 from kingbus.state import packed_sets
 from kingbus.state.changes import ReadableBinlogEnd
-from kingbus.state.command import decode, encode
-from kingbus.storage.log import LogStore, LogWrite
+from kingbus.state.command import decode_command, encode_command
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 from tests.support.relay_feed import Feed, history, steps
 from tests.support.relay_logs import UUID_A, BinlogFile, batch_command, gtids, packets_of
@@ -152,7 +152,9 @@ async def test_applied_index_advances_for_empty_conf_change_and_garbage_entries(
         Entry(
             term=2,
             index=4,
-            data=encode(Command(member_attributes=MemberAttributes(member_id=1, version="1"))),
+            data=encode_command(
+                Command(member_attributes=MemberAttributes(member_id=1, version="1"))
+            ),
         ),
     ]
     node.log.entries.extend(entries)
@@ -232,12 +234,12 @@ async def test_startup_fails_when_state_database_and_raft_log_do_not_match() -> 
     node = RelayNode()
     node.hold(binlog(3), size=4)
     del node.log.entries[-1]
-    with pytest.raises(RelayLoadError, match=r"state .* ends at index 4"):
+    with pytest.raises(RelayStateLoadError, match=r"state .* ends at index 4"):
         node.restart()
     node = RelayNode()
     node.hold(binlog(3), size=4)
     node.log.first = 4
-    with pytest.raises(RelayLoadError, match=r"state .* begins at index 4"):
+    with pytest.raises(RelayStateLoadError, match=r"state .* begins at index 4"):
         node.restart()
 
 
@@ -268,7 +270,9 @@ def test_apply_cost_estimate_for_a_new_binlog_grows_with_the_executed_gtid_set(
     )
     node.session(start_set=executed)
     node.hold(binlog(8), size=4)
-    batches = [entry for entry in node.log.entries if decode(entry.data)[0].HasField("event_batch")]
+    batches = [
+        entry for entry in node.log.entries if decode_command(entry.data)[0].HasField("event_batch")
+    ]
     more = [node.machine.estimate_apply_cost(entry) - len(entry.data) for entry in batches]
     assert [each > 0 for each in more] == [is_heavy, *[False] * (len(batches) - 1)]
     assert len(batches) > 1
@@ -345,7 +349,7 @@ async def test_index_read_racing_with_a_truncation_returns_no_discarded_events()
             found.extend(await read_rows(0, 100))
 
         # The reader has its rows of before the fence when the fence and more are applied.
-        real = node.database.batch_rows
+        real = node.database.read_batch_metadata_rows
 
         def racing(channel: int, first_index: int, limit: int) -> list:
             rows = real(channel, first_index, limit)
@@ -353,7 +357,7 @@ async def test_index_read_racing_with_a_truncation_returns_no_discarded_events()
             node.batch(file, packets[6:])
             return rows
 
-        node.database.batch_rows = racing  # type: ignore[method-assign]
+        node.database.read_batch_metadata_rows = racing  # type: ignore[method-assign]
         nursery.start_soon(read)
     assert [(row.index, row.batch_row.packets) for row in found] == [(2, 2), (3, 4)]
     assert found[-1].batch_row.end_position == file.events[5].end
@@ -482,7 +486,7 @@ class StoredNode(RelayNode):
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.store = LogStore.open(
+        self.store = RaftLogStore.open(
             directory / "log", segment_bytes=1 << 20, reserve_bytes=64 << 20, cache_bytes=1 << 16
         )
         self.states = StateStore.open(directory / "state")
@@ -496,7 +500,7 @@ class StoredNode(RelayNode):
 
     def commit(self, *data: bytes) -> None:
         entries = [self.entry(each) for each in data]
-        write = LogWrite(entries=entries)
+        write = RaftLogWriteRequest(entries=entries)
         self.store.write(write)
         self.store.publish(write)
         self.machine.apply(Applied(entries=entries))

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from kingbus.relay.served_batch import ServedBatch, renumber_packets
-from kingbus.state.command import encode
+from kingbus.relay.served_batch import DecodedEventBatch, renumber_packets
+from kingbus.state.command import encode_command
 from tests.support.relay_logs import (
     UUID_A,
     UUID_B,
@@ -17,9 +17,11 @@ from tests.support.relay_logs import (
 )
 
 
-def served(file: BinlogFile, packets: list[Packet], cutter: Cutter | None = None) -> ServedBatch:
+def served(
+    file: BinlogFile, packets: list[Packet], cutter: Cutter | None = None
+) -> DecodedEventBatch:
     meta, raw = (cutter or Cutter(session=1, epoch=1)).cut(file, packets)
-    return ServedBatch(encode(batch_command(meta), raw))
+    return DecodedEventBatch(encode_command(batch_command(meta), raw))
 
 
 def file_of(*transactions: int) -> BinlogFile:
@@ -49,7 +51,7 @@ def test_batch_maps_packets_to_binlog_positions_and_back() -> None:
 
     for number, packet in enumerate(packets):
         if packet.is_first:
-            assert batch.position_of(number) == packet.event.start
+            assert batch.get_event_binlog_position(number) == packet.event.start
             assert batch.find_packet_at_position(packet.event.start) == number
             assert batch.event_type(number) == packet.event.type
         else:
@@ -75,7 +77,7 @@ def test_binlog_positions_are_correct_in_a_batch_that_starts_or_ends_inside_an_e
                 assert batch.find_packet_at_position(packet.event.start) == number
             else:
                 with pytest.raises(AssertionError):
-                    batch.position_of(number)
+                    batch.get_event_binlog_position(number)
 
 
 def test_batch_is_split_at_transaction_boundaries_into_parts_to_send_and_skip() -> None:
@@ -120,7 +122,7 @@ def test_batch_gtid_filtering_distinguishes_source_uuids() -> None:
     spans = batch.split_into_send_and_skip_ranges(0, batch.count, gtids("a:2,b:7"), skipping=False)
 
     assert spans == [(0, 6, True), (6, 10, False), (10, 14, True), (14, 18, False)]
-    found = [batch.transaction_before(packet) for packet in (0, 2, 3, 7, 11, 18)]
+    found = [batch.last_gtid_before_packet(packet) for packet in (0, 2, 3, 7, 11, 18)]
     assert found == [
         None,
         None,

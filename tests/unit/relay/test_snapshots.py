@@ -14,7 +14,7 @@ from kingbus.relay.served_rows import (
 )
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.state.relay_state import RelayState
-from kingbus.storage.snapshot_files import UnreadableSnapshotError, pack_snapshot
+from kingbus.storage.snapshot_files import UnreadableSnapshotError, encode_snapshot_payload
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids
 from tests.support.relay_node import RelayNode, Replica, by_gtid, run_inline
 
@@ -118,7 +118,9 @@ class Starts:
 
 
 def snapshot_of(state, *, index=50, members=None):
-    return Snapshot(index, 1, ConfState((1,)), pack_snapshot(members or Members(), state), 60)
+    return Snapshot(
+        index, 1, ConfState((1,)), encode_snapshot_payload(members or Members(), state), 60
+    )
 
 
 def test_unusable_snapshots_are_refused_before_installation():

@@ -14,19 +14,19 @@ from kingbus.binlog.ingest import BinlogStreamParser
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.command_pb2 import Command, Purge, ReceiverSession
-from kingbus.recovery.dependents import find_dependents
+from kingbus.recovery.dependents import find_dependent_transactions
 from kingbus.relay import noting
 from kingbus.relay.gtid_position import find_gtid_position_before
 from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.relay.spans import runs
-from kingbus.relay.walk import FilteredWalk
-from kingbus.search.ends import find_recovery_end
-from kingbus.security.secrets import ClusterSecret
-from kingbus.state.command import encode
-from kingbus.statements.statement import Table
-from kingbus.storage.at_rest import Keyring, LogEncodingSettings, LogEncryptionKey
+from kingbus.relay.walk import FilteredBinlogScanner
+from kingbus.search.ends import find_recovery_stop_position
+from kingbus.security.secrets import ClusterKeyring
+from kingbus.state.command import encode_command
+from kingbus.statements.statement import QualifiedTableName
+from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey, LogEncryptionKeyring
 from kingbus.storage.errors import CorruptRecordError
-from kingbus.storage.log import LogStore
+from kingbus.storage.log import RaftLogStore
 from kingbus.storage.state_store import StateStore
 from tests.support import changes, events
 from tests.support.channel_node import add_channel, cut, remove_channel
@@ -196,11 +196,11 @@ def test_log_index_does_not_change_what_mariadb_binlog_readers_receive(groups, p
     node = RelayNode()
     wanted = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
     node.command(Command(receiver_session=wanted))
-    stream = BinlogStreamParser(node.relay.state.resume_point())
+    stream = BinlogStreamParser(node.relay.state.get_replication_resume_position())
     for packet in events.packets_of(list(file.sent_from(4))):
         stream.receive(packet)
         for batch in stream.take(idle=True):
-            node.commit(encode(Command(event_batch=batch.meta), batch.packets))
+            node.commit(encode_command(Command(event_batch=batch.meta), batch.packets))
 
     async def read():
         answers = await what_is_read(node, pick)
@@ -305,12 +305,15 @@ async def test_log_index_matches_non_ascii_table_names_case_insensitively() -> N
     hold_as_committed(node, file)
     await note_all(noter_of(node))
     forget_batches(node)
-    assert numbers(await found(node.relay, tables=(Table("shop", "ЗАКАЗЫ"),))) == [31, 50]
-    assert numbers(await found(node.relay, tables=(Table("shop", "Заказы"),), kind="insert")) == [
-        50
+    assert numbers(await found(node.relay, tables=(QualifiedTableName("shop", "ЗАКАЗЫ"),))) == [
+        31,
+        50,
     ]
-    end = await find_recovery_end(node.relay, after=gtids("a:59"))
-    later = await find_dependents(node.relay, gtids("a:31"), end, listed_max=9)
+    assert numbers(
+        await found(node.relay, tables=(QualifiedTableName("shop", "Заказы"),), kind="insert")
+    ) == [50]
+    end = await find_recovery_stop_position(node.relay, after=gtids("a:59"))
+    later = await find_dependent_transactions(node.relay, gtids("a:31"), end, listed_max=9)
     assert later.dependent == gtids("a:50")
 
 
@@ -363,7 +366,7 @@ async def test_log_indexing_continues_past_a_corrupt_entry() -> None:
 
     node.log.read = damaged
     await note_all(noter_of(node))
-    assert node.database.last_span(0).last_index == len(node.log.entries) - 1
+    assert node.database.find_last_entry_group_summary(0).last_index == len(node.log.entries) - 1
     forget_batches(node)
     with pytest.raises(CorruptRecordError):
         await found(node.relay, kind="delete")
@@ -373,7 +376,7 @@ async def test_log_indexing_continues_past_a_corrupt_entry() -> None:
 async def test_index_of_an_encrypted_log_does_not_expose_table_names(
     tmp_path: Path, level: int
 ) -> None:
-    key = LogEncryptionKey.of(ClusterSecret.from_key_bytes(bytes(32)))
+    key = LogEncryptionKey.of(ClusterKeyring.from_key_bytes(bytes(32)))
     node = DiskNode(tmp_path, at_rest=LogEncodingSettings(level=level, key=key))
     try:
         await noted(node)
@@ -394,12 +397,15 @@ def all_bytes(directory: Path) -> bytes:
 async def test_log_index_stays_encrypted_while_the_log_has_encrypted_entries(
     tmp_path: Path,
 ) -> None:
-    key = LogEncryptionKey.of(ClusterSecret.from_key_bytes(bytes(32)))
+    key = LogEncryptionKey.of(ClusterKeyring.from_key_bytes(bytes(32)))
     node = DiskNode(tmp_path, at_rest=LogEncodingSettings(key=key))
     hold_as_committed(node, shop())
     node.close()
-    store = LogStore.open(
-        node.directory, segment_bytes=1 << 20, reserve_bytes=1 << 30, keys=Keyring([key])
+    store = RaftLogStore.open(
+        node.directory,
+        segment_bytes=1 << 20,
+        reserve_bytes=1 << 30,
+        keys=LogEncryptionKeyring([key]),
     )
     try:
         assert b"orders" not in store.encrypt_span_summary(b"orders")
@@ -422,7 +428,7 @@ async def test_filtered_log_scan_raises_if_its_next_binlog_file_was_purged() -> 
     node, second = RelayNode(), new_file(2, 100)
     changes.change(second, 101, [("delete", "shop.users", 1)])
     hold_as_committed(node, shop(), second)
-    steps = FilteredWalk(node.relay, node.relay.state.files, lambda *_: True)
+    steps = FilteredBinlogScanner(node.relay, node.relay.state.files, lambda *_: True)
     while (await steps.next()).rows_and_batches:
         pass
     cut(node)
@@ -455,12 +461,17 @@ async def test_log_index_records_are_deleted_on_purge_and_channel_removal(tmp_pa
             hold_as_committed(each, first, second)
         await note_all(noter_of(node))
         gone = database.spans(0, 0, 3)[-1]
-        assert database.span_layout(0, gone.last_index) and database.last_span(1)
+        assert database.read_entry_group_layout(
+            0, gone.last_index
+        ) and database.find_last_entry_group_summary(1)
         start = node.relay.state.files[1].first_index
         node.command(Command(purge=Purge(first_index=start)))
         remove_channel(node, "other")
         assert database.spans(0, 0, 1)[0].first_index == start
-        assert database.span_layout(0, gone.last_index) is None and database.last_span(1) is None
+        assert (
+            database.read_entry_group_layout(0, gone.last_index) is None
+            and database.find_last_entry_group_summary(1) is None
+        )
     finally:
         database.close()
 
@@ -470,9 +481,9 @@ async def test_background_task_builds_the_index_for_an_existing_log(autojump_clo
     hold_as_committed(node, file)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(noter_of(node).run)
-        await trio.sleep(3 * noting.POLL_SECONDS)
+        await trio.sleep(3 * noting.SUMMARY_POLL_SECONDS)
         nursery.cancel_scope.cancel()
     assert 0 < metrics.value("kingbus_unnoted_bytes") < file.end // 2
     assert len(node.database.layouts) <= len(node.database.notes) < 70
-    end = await find_recovery_end(node.relay, after=one(UUID_A, "", 300))
+    end = await find_recovery_stop_position(node.relay, after=one(UUID_A, "", 300))
     assert end.executed == gtids("a:1-300")

@@ -20,8 +20,12 @@ from kingbus.pb.command_pb2 import Command, EventBatch, GtidRun
 from kingbus.raft.types import EntryType
 from kingbus.relay import relays
 from kingbus.replicas.dump.request import DumpRequest
-from kingbus.replicas.dump.shared_sender import DUMPS_PER_ROUND, SharedSender
-from kingbus.state.command import COMMAND_VERSION, UnknownCommandVersionError, decode
+from kingbus.replicas.dump.shared_sender import REPLICAS_BETWEEN_YIELDS, CaughtUpReplicaSender
+from kingbus.state.command import (
+    COMMAND_FORMAT_VERSION_MAX,
+    UnknownCommandVersionError,
+    decode_command,
+)
 from kingbus.storage.state_store import StateStore
 from tests.support.channel_node import ChannelNode, add_channel
 from tests.support.relay_feed import Feed, begun, perform, step
@@ -82,7 +86,7 @@ def assert_same(general: RelayNode, steady: RelayNode) -> None:
 @asynccontextmanager
 async def sending(*nodes: RelayNode) -> AsyncIterator[Callable[[RelayNode, Together], None]]:
     """A shared sender for each node, and a function that attaches a replica to a node."""
-    senders = {node: SharedSender(node.relay) for node in nodes}
+    senders = {node: CaughtUpReplicaSender(node.relay) for node in nodes}
     async with trio.open_nursery() as nursery:
         for sender in senders.values():
             await nursery.start(sender.run)
@@ -268,7 +272,7 @@ def before_a_batch() -> tuple[Twins, Command, bytes]:
     twins = Twins()
     for each in before:
         twins.commit(each)
-    command, packets = decode(last)
+    command, packets = decode_command(last)
     return twins, command, bytes(packets)
 
 
@@ -320,7 +324,7 @@ def test_fast_and_general_apply_paths_agree_on_corrupted_batches(batches, damage
 def test_fast_apply_path_accepts_only_the_next_event_batch() -> None:
     twins, command, packets = before_a_batch()
     machine, entry = twins.steady.machine, twins.steady.entry(data_of(command, packets))
-    for version in (0, COMMAND_VERSION + 1):
+    for version in (0, COMMAND_FORMAT_VERSION_MAX + 1):
         other = Command(version=version, event_batch=command.event_batch)
         assert not machine.try_apply_on_fast_path(replace(entry, data=data_of(other, packets)))
     assert not machine.try_apply_on_fast_path(replace(entry, data=entry.data + bytes(64 << 10)))
@@ -389,7 +393,9 @@ async def test_fast_apply_path_answers_a_pending_state_hash_request() -> None:
     found = []
 
     async def ask() -> None:
-        found.append(await twins.steady.machine.digest_at(len(twins.log.entries) + 1))
+        found.append(
+            await twins.steady.machine.wait_for_state_hash_at_index(len(twins.log.entries) + 1)
+        )
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(ask)
@@ -433,7 +439,7 @@ def waiting() -> Together:
     return Together(by_gtid("a:1", non_blocking=False))
 
 
-@pytest.mark.parametrize("count", [1, DUMPS_PER_ROUND, DUMPS_PER_ROUND + 1])
+@pytest.mark.parametrize("count", [1, REPLICAS_BETWEEN_YIELDS, REPLICAS_BETWEEN_YIELDS + 1])
 async def test_new_events_are_sent_without_a_task_switch_when_few_replicas_are_waiting(
     count,
 ) -> None:
@@ -449,7 +455,7 @@ async def test_new_events_are_sent_without_a_task_switch_when_few_replicas_are_w
         sent, applied = (metrics.value(f"kingbus_{each}_bytes_total") for each in ("dump", "relay"))
         before = len(replicas[0].raw)
         commit(feed, *[5] * 40)
-        assert {len(each.raw) > before for each in replicas} == {count <= DUMPS_PER_ROUND}
+        assert {len(each.raw) > before for each in replicas} == {count <= REPLICAS_BETWEEN_YIELDS}
         await trio.testing.wait_all_tasks_blocked()
         for replica in replicas:
             replica.check()
@@ -505,7 +511,7 @@ async def test_rotate_event_is_sent_to_each_replica_individually() -> None:
 async def test_a_failing_dump_does_not_end_other_dumps() -> None:
     """The task that applies is Raft's, and must not see the error."""
     node, broken, sound = SteadyNode(), waiting(), waiting()
-    feed, sender = at_the_end(node), SharedSender(node.relay)
+    feed, sender = at_the_end(node), CaughtUpReplicaSender(node.relay)
 
     def fail() -> int:
         raise trio.BrokenResourceError
@@ -529,11 +535,11 @@ async def test_a_failing_dump_does_not_end_other_dumps() -> None:
 
 def test_gtid_set_fast_append_accepts_only_gtids_that_extend_the_last_interval() -> None:
     gtids = GtidSet()
-    assert not gtids.add_if_consecutive(UUID_A, "", 1, 2)
+    assert not gtids.add_range_if_consecutive(UUID_A, "", 1, 2)
     gtids.add(UUID_A, "", 1, 2)
     gtids.add(UUID_A, "", 5, 6)
     assert str(gtids).endswith(":1-2:5-6")
-    assert [gtids.add_if_consecutive(UUID_A, "", first, 9) for first in (3, 6, 8, 7)] == [
+    assert [gtids.add_range_if_consecutive(UUID_A, "", first, 9) for first in (3, 6, 8, 7)] == [
         0,
         0,
         0,

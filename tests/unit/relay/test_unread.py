@@ -10,7 +10,7 @@ import trio
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kingbus.binlog.artificial import format_description_for_dump
+from kingbus.binlog.artificial import rewrite_format_description_for_dump
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.pb.record_pb2 import FileRow
@@ -74,7 +74,7 @@ def dumper_of(node: DiskNode):
     """Dumps by the node itself."""
 
     async def dumper(request: DumpRequest, *, sink, progress) -> None:
-        await dump.run_dump(node.relay, request, sink=sink, identity=node, progress=progress)
+        await dump.run_binlog_dump(node.relay, request, sink=sink, identity=node, progress=progress)
 
     return dumper
 
@@ -129,8 +129,8 @@ def test_batches_whose_packet_sequence_ids_match_the_dump_are_sent_with_sendfile
     copied = trio.run(here, node, by_gtid())
     assert bytes(replica.raw) == bytes(copied.raw)
     assert replica.progress.bytes_sent == copied.progress.bytes_sent == len(copied.raw)
-    assert copied.progress.file_bytes_sent == 0
-    assert replica.progress.file_bytes_sent == unread(node) > len(copied.raw) // 2
+    assert copied.progress.bytes_sent_from_disk == 0
+    assert replica.progress.bytes_sent_from_disk == unread(node) > len(copied.raw) // 2
 
 
 def test_binlog_without_checksums_is_never_sent_with_sendfile(node: DiskNode) -> None:
@@ -139,7 +139,7 @@ def test_binlog_without_checksums_is_never_sent_with_sendfile(node: DiskNode) ->
         file.transaction(number, (10,))
     hold(node, file, first=2, batch=50)
 
-    assert trio.run(sent, node, by_gtid()).progress.file_bytes_sent == 0 < unread(node)
+    assert trio.run(sent, node, by_gtid()).progress.bytes_sent_from_disk == 0 < unread(node)
 
 
 class NumberedNode(DiskNode):
@@ -261,10 +261,10 @@ def test_heartbeats_are_inserted_to_align_a_replicas_packet_sequence_ids(
     skipped = int(bool(known))
     beats = replica.kinds.count(f"beat1 {file.name}:{beat_position(replica)}")
     if period is None:
-        assert not replica.progress.file_bytes_sent
+        assert not replica.progress.bytes_sent_from_disk
         assert beats == skipped
     else:
-        assert 0 < replica.progress.file_bytes_sent <= unread(node)
+        assert 0 < replica.progress.bytes_sent_from_disk <= unread(node)
         assert len(replica.kinds) - len(replica.stored) == 1 + skipped + beats
         assert 0 < beats < 256
     assert b"".join(replica.stored) == stored(file, known)
@@ -287,7 +287,7 @@ def test_sendfile_dump_skips_transactions_that_the_replica_already_has(
         assert replica.kinds == copied.kinds
     else:
         assert set(copied.kinds) <= set(replica.kinds)
-        assert replica.progress.file_bytes_sent
+        assert replica.progress.bytes_sent_from_disk
     replica.check()
     assert not beats_in_transactions(replica)
 
@@ -301,7 +301,7 @@ def beat_position(replica: Replica) -> int:
 def stored(file: BinlogFile, known: str) -> bytes:
     description = file.events[0].data
     if known:
-        description = format_description_for_dump(
+        description = rewrite_format_description_for_dump(
             description, from_start=False, log_pos=file.events[0].end
         )
     first = 1 + 4 * 7 * bool(known)
@@ -313,13 +313,13 @@ def test_log_entries_are_verified_by_a_read_before_their_first_sendfile(node: Di
     """Only the first dump reads it, and nothing of a damaged entry is sent."""
     hold(node, binlog(1, range(1, 200)), first=2, batch=50)
     hold(node, binlog(2, range(200, 210)), first=2, batch=50)
-    assert trio.run(sent, node, by_gtid()).progress.file_bytes_sent == unread(node)
+    assert trio.run(sent, node, by_gtid()).progress.bytes_sent_from_disk == unread(node)
     node.reopen()  # which reads the second file
     first = trio.run(sent, node, by_gtid())
     second = trio.run(sent, node, by_gtid())
 
-    assert first.progress.file_bytes_sent == 0
-    assert second.progress.file_bytes_sent == unread(node)
+    assert first.progress.bytes_sent_from_disk == 0
+    assert second.progress.bytes_sent_from_disk == unread(node)
     assert first.raw == second.raw
 
     place = node.store.stored(5)
@@ -337,13 +337,13 @@ def test_dump_falls_back_to_buffered_sends_when_sendfile_is_unsupported(node: Di
     hold(node, binlog(1, range(1, 200)), first=2, batch=50)
     hold(node, binlog(2, range(200, 210)), first=2, batch=50)
     usual = trio.run(sent, node, by_gtid())
-    assert usual.progress.file_bytes_sent
+    assert usual.progress.bytes_sent_from_disk
     refused = NotSendable(1)
     node.relay.stored = lambda _row: refused
     instead = trio.run(sent, node, by_gtid())
 
     assert instead.raw == usual.raw
-    assert not instead.progress.file_bytes_sent
+    assert not instead.progress.bytes_sent_from_disk
     assert refused.asked == 1
 
 
@@ -359,7 +359,7 @@ def test_sendfile_never_sends_an_unfinished_or_abandoned_transaction(node: DiskN
     node.batch(file, packets[20:21])
     shown = trio.run(sent, node, by_gtid())
     assert b"".join(shown.stored) == b"".join(event.data for event in file.events[:18])
-    assert not shown.progress.file_bytes_sent
+    assert not shown.progress.bytes_sent_from_disk
     node.session()
     node.batch(file, packets[18:25])
     node.batch(file, packets[25:40])
@@ -370,7 +370,9 @@ def test_sendfile_never_sends_an_unfinished_or_abandoned_transaction(node: DiskN
     assert b"".join(replica.stored) == b"".join(event.data for event in file.events[:42])
     unread_rows = [row for row in rows(node) if row.batch_row.HasField("first_sequence")][:-1]
     assert len(unread_rows) == 3, "not the truncated one"
-    assert replica.progress.file_bytes_sent == sum(row.batch_row.bytes for row in unread_rows[1:])
+    assert replica.progress.bytes_sent_from_disk == sum(
+        row.batch_row.bytes for row in unread_rows[1:]
+    )
 
 
 @pytest.mark.parametrize("packets", [1, 3])

@@ -13,27 +13,31 @@ import trio
 import trio.testing
 
 from kingbus import metrics
-from kingbus.accounts.users import ServerUser, new_user, user_from_stored_record
+from kingbus.accounts.users import RelayUserAccount, build_user_record, user_from_stored_record
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.semi_sync import build_ack_packet
 from kingbus.inputs.addresses import Address
 from kingbus.mysql import auth
 from kingbus.mysql.commands import (
-    BinlogDump,
-    RegisterReplica,
-    encode_dump,
+    BinlogDumpCommand,
+    RegisterReplicaCommand,
+    encode_binlog_dump_command,
     encode_register_replica,
 )
 from kingbus.mysql.constants import PACKET_PAYLOAD_MAX, Capability, ColumnType, DumpFlag
 from kingbus.mysql.errors import MySQLError
 from kingbus.mysql.messages import HandshakeResponse, SslRequest
-from kingbus.mysql.packet import encode_payload
+from kingbus.mysql.packet import frame_payload_as_packets
 from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.net.sockets import AddressInUseError, ListenError
-from kingbus.relay.log_end import LogEnd
+from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.replicas.dump.request import STATE_ALL_SENT, DumpRefusedError
-from kingbus.replicas.server.binlog_server import THREAD_ID_BITS, BinlogServer, first_thread_id
-from kingbus.replicas.server.client_wire import default_auth_plugin_for, greeting_version
+from kingbus.replicas.server.binlog_server import (
+    THREAD_ID_BITS_PER_CHANNEL,
+    BinlogServer,
+    first_thread_id_of_channel,
+)
+from kingbus.replicas.server.client_wire import default_auth_plugin_for, format_handshake_version
 from kingbus.replicas.wire import streams
 from kingbus.security.certificate_files import read_certificate_and_key
 from kingbus.security.requirement import AccountTlsRequirement
@@ -85,8 +89,8 @@ def login(
 
 def digest_of(server: BinlogServer) -> bytes | None:
     return server.users.build_auth_account(
-        "repl", server.users.find("repl", "127.0.0.1")
-    ).fast_digest
+        "repl", server.users.find_account_for_login("repl", "127.0.0.1")
+    ).cached_fast_auth_digest
 
 
 async def test_second_login_uses_caching_sha2_fast_authentication() -> None:
@@ -102,17 +106,24 @@ async def test_second_login_uses_caching_sha2_fast_authentication() -> None:
 
 def test_a_cached_password_digest_is_ignored_after_the_password_changes() -> None:
     """A member that knows no digests changes the rest of a user and keeps it."""
-    user, other = new_user("repl", PASSWORD), new_user("repl", "other")
+    user, other = build_user_record("repl", PASSWORD), build_user_record("repl", "other")
     user.sha2_verifier, user.native_verifier = other.sha2_verifier, other.native_verifier
-    assert user_from_stored_record(user).fast_digest is None
-    assert user_from_stored_record(other).fast_digest == auth.sha2_fast_digest(b"other")
-    assert user_from_stored_record(new_user("repl", PASSWORD, native=False)).fast_digest is None
+    assert user_from_stored_record(user).sha2_fast_auth_digest is None
+    assert user_from_stored_record(
+        other
+    ).sha2_fast_auth_digest == auth.caching_sha2_fast_auth_digest(b"other")
+    assert (
+        user_from_stored_record(
+            build_user_record("repl", PASSWORD, native=False)
+        ).sha2_fast_auth_digest
+        is None
+    )
 
 
 async def test_first_caching_sha2_login_needs_neither_tls_nor_the_rsa_public_key() -> None:
     """As a replica of MySQL 8 comes with default settings, also to a node that just started."""
     async with serving() as server:
-        server.set_users([user_from_stored_record(new_user("repl", PASSWORD))])
+        server.set_users([user_from_stored_record(build_user_record("repl", PASSWORD))])
         async with await connect(server) as client:
             assert await client.login("repl", PASSWORD, plugin="fast sha2") == OK
 
@@ -191,7 +202,7 @@ async def test_full_auth_counts_as_one_failed_login_only_if_the_password_is_wron
 
 async def test_failed_tls_handshake_is_logged_with_the_openssl_reason(tmp_path: Path) -> None:
     """With OpenSSL's reason, since the client often shows none."""
-    context = read_certificate_and_key(*issue(tmp_path)).server_context()
+    context = read_certificate_and_key(*issue(tmp_path)).build_server_tls_context()
     async with serving(ssl_context=context) as server, await connect(server) as client:
         request = SslRequest(capabilities=FLAGS | Capability.SSL, max_packet_size=0, charset=45)
         await client.greeting()
@@ -223,12 +234,12 @@ async def test_unfinished_tls_handshake_is_dropped_at_the_login_timeout(
 ) -> None:
     """Within the time for the login, silent or halfway; others log in meanwhile."""
     del autojump_clock
-    context = read_certificate_and_key(*issue(tmp_path)).server_context()
+    context = read_certificate_and_key(*issue(tmp_path)).build_server_tls_context()
     async with serving(ssl_context=context) as server, await connect(server) as client:
         request = SslRequest(capabilities=FLAGS | Capability.SSL, max_packet_size=0, charset=45)
         before = trio.current_time()
         await client.greeting()
-        await client.stream.send_all(encode_payload(request.encode(), 1)[0] + sent)
+        await client.stream.send_all(frame_payload_as_packets(request.encode(), 1)[0] + sent)
         async with await replica(server) as other:
             assert await other.execute("SET @a = 1") == OK
         assert await client.stream.receive_some() == b""
@@ -295,7 +306,7 @@ async def test_every_login_method_works_over_tls(tmp_path: Path, plugin: str) ->
     async with serving(ssl_context=context, require_tls=True) as server:
         if plugin == "fast sha2":
             server.users.cache_fast_auth_digest(
-                server.users.find("repl", "127.0.0.1"), PASSWORD.encode()
+                server.users.find_account_for_login("repl", "127.0.0.1"), PASSWORD.encode()
             )
         async with await connect(server) as client:
             await client.start_tls(ssl.create_default_context(cafile=str(certificate_file)))
@@ -424,7 +435,7 @@ async def test_error_ending_a_compressed_dump_has_the_next_sequence_number() -> 
         assert isinstance(client.stream, Framed)
         following = client.stream._next
         for _ in range(3):
-            await client.stream.send_all(encode_payload(b"\x0e", 0)[0])
+            await client.stream.send_all(frame_payload_as_packets(b"\x0e", 0)[0])
         client.stream._next = following
         await begin_dump(other)
         assert (await client.error()).code == 1236
@@ -569,17 +580,17 @@ async def test_prepared_statements_per_connection_are_limited() -> None:
     """The number of statements is bounded, and the length of all of them together."""
     statements = PreparedStatements()
     for _ in range(256):
-        statements.prepare("SELECT 1")
+        statements.prepare_statement("SELECT 1")
     with pytest.raises(MySQLError, match="1461"):
-        statements.prepare("SELECT 1")
+        statements.prepare_statement("SELECT 1")
     statements.close(7)
-    assert statements.prepare("SELECT 1") == 257
+    assert statements.prepare_statement("SELECT 1") == 257
     statements.clear()
     long = f"SELECT '{'x' * 1_500_000}'"
-    statements.prepare(long)
-    statements.prepare(long)
+    statements.prepare_statement(long)
+    statements.prepare_statement(long)
     with pytest.raises(MySQLError, match="1461"):
-        statements.prepare(long)
+        statements.prepare_statement(long)
 
 
 async def test_ok_packet_warning_count_includes_notes() -> None:
@@ -593,7 +604,7 @@ async def test_ok_packet_warning_count_includes_notes() -> None:
 async def test_dump_and_register_commands_require_the_replication_privilege() -> None:
     """Without the right a dump is 1227 and registering is 1045, as a source answers."""
     register = encode_register_replica(
-        RegisterReplica(server_id=7, host="h", port=3306, source_id=0)
+        RegisterReplicaCommand(server_id=7, host="h", port=3306, source_id=0)
     )
     async with serving() as server:
         async with await replica(server, "reader") as client:
@@ -635,8 +646,8 @@ async def test_non_blocking_dump_ends_with_eof_and_closes_the_connection(
     flags: int, server_id: int
 ) -> None:
     """With the flag, or without a server id: EOF after the last event, then the close."""
-    payload = encode_dump(
-        BinlogDump(file="b", position=120, flags=DumpFlag(flags), server_id=server_id)
+    payload = encode_binlog_dump_command(
+        BinlogDumpCommand(file="b", position=120, flags=DumpFlag(flags), server_id=server_id)
     )
     async with serving() as server, await replica(server) as client:
         await begin_dump(client, payload)
@@ -681,9 +692,9 @@ async def test_mariadb_dump_starts_at_the_gtid_position_ignoring_file_and_offset
 
 def test_greeting_version_has_the_5_5_5_prefix_only_for_mariadb_10() -> None:
     """MariaDB 10 says so itself; from 11 on, and for MySQL, the version stands alone."""
-    assert greeting_version("10.11.19-MariaDB-log") == "5.5.5-10.11.19-MariaDB-log"
-    assert greeting_version("11.4.2-MariaDB") == "11.4.2-MariaDB"
-    assert greeting_version("9.7.4") == "9.7.4"
+    assert format_handshake_version("10.11.19-MariaDB-log") == "5.5.5-10.11.19-MariaDB-log"
+    assert format_handshake_version("11.4.2-MariaDB") == "11.4.2-MariaDB"
+    assert format_handshake_version("9.7.4") == "9.7.4"
     # Its clients come without MySQL's plugin, or look for it where it is not.
     assert default_auth_plugin_for("mariadb") == "mysql_native_password"
     assert default_auth_plugin_for("mysql") == "caching_sha2_password"
@@ -703,7 +714,7 @@ async def test_a_dump_with_an_invalid_or_unusable_gtid_set_is_refused_at_once(
             assert (await client.error()).code == code
             assert await client.packet() is None
         assert server.dumper.requests == []
-        assert [each.refusal for each in server.pop_ended_dumps()] == (
+        assert [each.refusal for each in server.pop_replica_disconnects()] == (
             ["other"] if code == 1236 else []
         )
 
@@ -725,7 +736,7 @@ async def test_a_failed_dump_affects_only_its_replica(failure: Exception, code: 
         assert "defect" not in error.message
         assert await client.packet() is None
         assert await other.execute("SET @a = 1") == OK
-        assert [each.refusal for each in server.pop_ended_dumps()] == [
+        assert [each.refusal for each in server.pop_replica_disconnects()] == [
             "other" if code == 1236 else ""
         ]
 
@@ -745,7 +756,7 @@ async def test_commands_during_a_dump_are_ignored() -> None:
     """A ping is not answered and does no harm."""
     async with serving() as server, await replica(server) as client, await replica(server) as other:
         await begin_dump(client)
-        await client.stream.send_all(encode_payload(b"\x0e", 0)[0] + b"garbage")
+        await client.stream.send_all(frame_payload_as_packets(b"\x0e", 0)[0] + b"garbage")
         assert await other.execute("SET @a = 1") == OK
         assert len(server.replicas()) == 1
         await client.stream.send_eof()
@@ -875,7 +886,7 @@ async def test_unregistered_dump_client_is_listed_with_port_zero() -> None:
 async def test_the_status_shows_the_details_of_an_attached_replica() -> None:
     """Everything the status route and SHOW PROCESSLIST need."""
     register = encode_register_replica(
-        RegisterReplica(server_id=71, host="rep-host", port=33071, source_id=0)
+        RegisterReplicaCommand(server_id=71, host="rep-host", port=33071, source_id=0)
     )
     async with serving(clock=lambda: 1000.0) as server, await replica(server) as client:
         await client.execute("SET @source_heartbeat_period = 2000000000")
@@ -907,7 +918,7 @@ async def test_semi_sync_is_used_when_the_replica_requests_it_and_the_relay_offe
         await begin_dump(client)
         await until(server.replicas)
         ack = build_ack_packet("binlog.000003", (1 << 32) + 7)
-        await client.stream.send_all(encode_payload(b"\x0e", 0)[0] + ack[:9])
+        await client.stream.send_all(frame_payload_as_packets(b"\x0e", 0)[0] + ack[:9])
         await client.stream.send_all(ack[9:])
         await until(lambda: server.replicas()[0].acknowledged_file)
         [found] = server.replicas()
@@ -1059,7 +1070,7 @@ async def test_a_password_change_affects_only_new_logins() -> None:
     """A replica that is attached stays."""
     async with serving() as server, await replica(server) as client:
         await begin_dump(client)
-        server.set_users([user_from_stored_record(new_user("repl", "other"))])
+        server.set_users([user_from_stored_record(build_user_record("repl", "other"))])
         async with await connect(server) as late:
             assert (await late.login("repl", PASSWORD))[:3] == b"\xff\x15\x04"
         async with await connect(server) as late:
@@ -1071,8 +1082,13 @@ def test_thread_ids_of_named_channels_fit_32_bits_and_do_not_collide_with_the_de
     channel: int,
 ) -> None:
     """They fit 32 bits, and are not those of connections that the default channel hands over."""
-    first = first_thread_id(channel)
-    assert first_thread_id(1) <= first < first + (1 << THREAD_ID_BITS) <= 1 << 32
+    first = first_thread_id_of_channel(channel)
+    assert (
+        first_thread_id_of_channel(1)
+        <= first
+        < first + (1 << THREAD_ID_BITS_PER_CHANNEL)
+        <= 1 << 32
+    )
 
 
 async def test_starting_the_listener_fails_if_the_server_task_is_not_running(
@@ -1087,12 +1103,14 @@ async def test_starting_the_listener_fails_if_the_server_task_is_not_running(
 
 # Recoveries ------------------------------------------------------------------------------------
 
-END = LogEnd(ordinal=2, file="binlog.000002", position=181, executed=GtidSet.parse(f"{UUID}:1-9"))
+END = BinlogStopPosition(
+    ordinal=2, file="binlog.000002", position=181, executed=GtidSet.parse(f"{UUID}:1-9")
+)
 
 
-def recovering(name: str = "recovery-1", channel: int = 0) -> ServerUser:
+def recovering(name: str = "recovery-1", channel: int = 0) -> RelayUserAccount:
     """A user that sees the log as it was."""
-    user = new_user(name, PASSWORD)
+    user = build_user_record(name, PASSWORD)
     user.end.CopyFrom(END.to_record())
     user.channel = channel
     return user_from_stored_record(user)
@@ -1153,10 +1171,10 @@ async def test_briefly_connected_replica_still_counts_for_binlog_retention() -> 
             assert list(server.connections.iter_replica_hosts()) == [(REPLICA, "127.0.0.1")]
         await until(lambda: not server.replicas())
         assert list(server.iter_replica_files()) == []
-        (left,) = server.pop_ended_dumps()
+        (left,) = server.pop_replica_disconnects()
         assert (left.replica, left.host, left.file) == (REPLICA, "127.0.0.1", "binlog.000003")
         assert not left.refusal
-        assert server.pop_ended_dumps() == []
+        assert server.pop_replica_disconnects() == []
 
 
 async def test_non_blocking_dump_client_is_not_tracked_for_binlog_retention() -> None:
@@ -1165,4 +1183,4 @@ async def test_non_blocking_dump_client_is_not_tracked_for_binlog_retention() ->
         async with await replica(server) as client:
             await begin_dump(client, dump_gtid(flags=DumpFlag.NON_BLOCK))
         await until(lambda: not server.replicas())
-        assert server.pop_ended_dumps() == []
+        assert server.pop_replica_disconnects() == []

@@ -10,8 +10,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from kingbus.mysql import auth
-from kingbus.replicas.server.certificate import GeneratedCertificate, LoginKey
-from kingbus.security.secrets import ClusterSecret, WrongKeyError
+from kingbus.replicas.server.certificate import GeneratedCertificate, LoginRsaKey
+from kingbus.security.secrets import ClusterKeyring, WrongKeyError
 from tests.support.scrambles import encrypt_password
 
 NOW = datetime(2026, 12, 18, tzinfo=UTC)
@@ -26,36 +26,42 @@ def made() -> GeneratedCertificate:
 def test_the_generated_certificate_has_the_same_properties_as_mysqls() -> None:
     """RSA of 2048 bits, ten years, and a name that is no host's; valid by slow clocks, too."""
     made = GeneratedCertificate.generate_first(NOW)
-    key = made.x509.public_key()
+    key = made.parsed_certificate.public_key()
     assert isinstance(key, rsa.RSAPublicKey)
     assert key.key_size == 2048
-    assert made.x509.subject == made.x509.issuer
-    assert made.x509.subject.rfc4514_string() == "CN=kingbus_Auto_Generated_Server_Certificate"
-    assert made.x509.not_valid_before_utc < NOW - timedelta(hours=1)
-    assert made.x509.not_valid_after_utc - made.x509.not_valid_before_utc == timedelta(days=3650)
+    assert made.parsed_certificate.subject == made.parsed_certificate.issuer
+    assert (
+        made.parsed_certificate.subject.rfc4514_string()
+        == "CN=kingbus_Auto_Generated_Server_Certificate"
+    )
+    assert made.parsed_certificate.not_valid_before_utc < NOW - timedelta(hours=1)
+    assert (
+        made.parsed_certificate.not_valid_after_utc - made.parsed_certificate.not_valid_before_utc
+        == timedelta(days=3650)
+    )
 
 
 def test_the_certificate_is_renewed_before_it_expires(made: GeneratedCertificate) -> None:
     """The next one has another key; the one that clients may have in a file stays."""
-    end = made.x509.not_valid_after_utc
+    end = made.parsed_certificate.not_valid_after_utc
     assert not made.is_due_for_renewal(end - timedelta(days=31))
     assert made.is_due_for_renewal(end - timedelta(days=29))
-    renewed = made.renewed(end)
+    renewed = made.generate_renewed_certificate(end)
     assert (made.number, renewed.number) == (1, 2)
     assert renewed.key != made.key
-    assert renewed.login_key == made.login_key
+    assert renewed.login_rsa_key == made.login_rsa_key
     assert not renewed.is_due_for_renewal(end)
 
 
 def test_the_certificates_keys_are_stored_encrypted_in_the_log(made: GeneratedCertificate) -> None:
     """Whoever has the cluster key reads it back; nobody else, and nothing shows a key."""
-    secret = ClusterSecret.generate()
+    secret = ClusterKeyring.generate_random_key()
     stored = made.to_encrypted_record(secret)
     assert GeneratedCertificate.from_encrypted_record(stored, secret) == made
     assert b"PRIVATE KEY" not in stored.SerializeToString()
     assert "PRIVATE KEY" not in repr(made)
     with pytest.raises(WrongKeyError):
-        GeneratedCertificate.from_encrypted_record(stored, ClusterSecret.generate())
+        GeneratedCertificate.from_encrypted_record(stored, ClusterKeyring.generate_random_key())
 
 
 @pytest.mark.parametrize("old_clients", [True, False])
@@ -64,7 +70,7 @@ def test_a_client_can_verify_the_certificate_by_using_it_as_the_ca(
 ) -> None:
     """It is its own authority; TLS 1.0 is there for old clients only."""
     file = tmp_path / "ca.pem"
-    file.write_text(made.certificate)
+    file.write_text(made.certificate_pem)
     context = made.context(old_clients=old_clients)
     assert (context.minimum_version < ssl.TLSVersion.TLSv1_2) == old_clients
     ours, theirs = socket.socketpair()
@@ -86,12 +92,12 @@ def test_a_client_can_verify_the_certificate_by_using_it_as_the_ca(
 
 def test_the_previous_rsa_login_key_still_decrypts_passwords(made: GeneratedCertificate) -> None:
     """Who was told the old public key may answer with it."""
-    key = LoginKey()
-    key.replace(made.login_key)
+    key = LoginRsaKey()
+    key.replace(made.login_rsa_key)
     first = key.public_pem
     sent = encrypt_password(b"hunter2", SALT, first)
     assert auth.decrypt_password(sent, SALT, key) == b"hunter2"
-    key.replace(GeneratedCertificate.generate_first(NOW).login_key)
+    key.replace(GeneratedCertificate.generate_first(NOW).login_rsa_key)
     assert key.public_pem != first
     assert auth.decrypt_password(sent, SALT, key) == b"hunter2"
     assert key.decrypt(b"noise") is None

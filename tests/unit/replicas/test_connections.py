@@ -27,7 +27,7 @@ def test_replica_lag_calculation_lists_binlogs_once_per_file_not_per_replica() -
     for number in range(100):
         progress = DumpProgress(file=FILES[2 + number % 3][0], position=number)
         request = DumpRequest(kind="position", server_id=number + 1)
-        registry.begin_dump(
+        registry.register_binlog_dump(
             registry.add("10.0.0.1", 3306), RunningDump(request=request, progress=progress)
         )
     shown = registry.replicas()

@@ -9,15 +9,15 @@ import trio
 import trio.testing
 
 from kingbus.binlog.checksum import has_valid_crc
-from kingbus.binlog.semi_sync import SemiSyncStream
+from kingbus.binlog.semi_sync import SemiSyncHeaderStripper
 from kingbus.pb.command_pb2 import Command, Purge, SourceConfig
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.relay.served_rows import IndexedBatchMetadata
 from kingbus.replicas.dump import dump
-from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.dump import run_binlog_dump
 from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
-from kingbus.replicas.dump.shared_sender import SharedSender
-from kingbus.state.command import encode
+from kingbus.replicas.dump.shared_sender import CaughtUpReplicaSender
+from kingbus.state.command import encode_command
 from tests.support.relay_feed import begun
 from tests.support.relay_logs import (
     FORMAT_DESCRIPTION,
@@ -668,7 +668,7 @@ def behind() -> tuple[RelayNode, BinlogFile, bytes]:
     cutter = node.session()
     node.batch(file, packets[:10])
     meta, raw = cutter.cut(file, packets[10:])
-    return node, file, encode(batch_command(meta), raw)
+    return node, file, encode_command(batch_command(meta), raw)
 
 
 async def test_position_past_the_end_of_a_closed_binlog_is_refused_immediately() -> None:
@@ -1010,7 +1010,7 @@ async def test_dump_ends_instead_of_skipping_ahead_when_its_binlog_is_purged(kep
 
     async def stalled() -> None:
         try:
-            await run_dump(
+            await run_binlog_dump(
                 node.relay, by_position(), sink=sink, identity=node, progress=DumpProgress()
             )
         except DumpRefusedError as error:
@@ -1044,7 +1044,7 @@ async def test_dump_continues_after_a_rotate_even_if_the_finished_binlog_is_purg
 
     async def follow() -> None:
         try:
-            await run_dump(
+            await run_binlog_dump(
                 node.relay, request, sink=replica, identity=node, progress=replica.progress
             )
         except DumpRefusedError as error:
@@ -1104,7 +1104,7 @@ async def test_stalled_replica_does_not_block_other_dumps() -> None:
     async with trio.open_nursery() as nursery:
 
         async def slow() -> None:
-            await run_dump(
+            await run_binlog_dump(
                 node.relay, by_position(), sink=Stalled(), identity=node, progress=DumpProgress()
             )
 
@@ -1157,7 +1157,7 @@ async def test_cancelling_a_dump_does_not_truncate_a_large_packet() -> None:
             await replica.send(buffers)
 
     with trio.CancelScope() as scope:
-        await run_dump(
+        await run_binlog_dump(
             node.relay, by_position(), sink=Sink(), identity=node, progress=replica.progress
         )
 
@@ -1219,10 +1219,10 @@ class Plain:
         raise error
 
 
-def unmarked(raw: bytes | bytearray) -> tuple[SemiSyncStream, bytearray]:
+def unmarked(raw: bytes | bytearray) -> tuple[SemiSyncHeaderStripper, bytearray]:
     """The plain form of a dump in semi-sync's; its numbers are checked on the way."""
     plain = Plain()
-    stream = SemiSyncStream(plain)
+    stream = SemiSyncHeaderStripper(plain)
     rest = memoryview(raw)
     while rest:
         room = stream.get_write_buffer()
@@ -1260,7 +1260,7 @@ async def test_semi_sync_ack_is_requested_at_the_log_end_without_waiting_for_a_h
     """One heartbeat asks for the last transaction, long before it is due."""
     feed = begun()
     feed.send_all()
-    sender = SharedSender(feed.node.relay)
+    sender = CaughtUpReplicaSender(feed.node.relay)
     request = by_gtid(non_blocking=False, semi_sync=True, heartbeat_period_s=period)
     replica = Together(request, lambda: room)
     async with trio.open_nursery() as nursery:

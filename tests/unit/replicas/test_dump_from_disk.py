@@ -12,13 +12,13 @@ import trio.testing
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.replicas.dump.request import DumpRequest
 from kingbus.replicas.server.context import BinlogDumpRunner
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey
 from tests.support.disk_node import Attached, DiskNode, dumping, here, until
 from tests.support.relay_logs import binlog, numbered, packets_of
 from tests.support.relay_node import by_gtid, by_position
 
-KEY = LogEncryptionKey.of(ClusterSecret.from_key_bytes(bytes(range(32))))
+KEY = LogEncryptionKey.of(ClusterKeyring.from_key_bytes(bytes(range(32))))
 
 
 def hold(node: DiskNode, *, files: int = 3, size: int = 7, bytes_: int = 3000) -> None:
@@ -84,7 +84,7 @@ async def test_dump_decodes_compressed_and_encrypted_entries_instead_of_using_se
             theirs, ours = await dumped(dumper, request), await here(node, request)
             assert bytes(theirs.raw) == bytes(ours.raw)
             assert theirs.finished
-            assert theirs.progress.file_bytes_sent == ours.progress.file_bytes_sent == 0
+            assert theirs.progress.bytes_sent_from_disk == ours.progress.bytes_sent_from_disk == 0
 
 
 async def test_committed_events_reach_attached_replicas(tmp_path: Path) -> None:
@@ -127,7 +127,7 @@ async def test_dump_sends_large_batches_with_sendfile(tmp_path: Path, start: int
         assert second.finished
         assert first.raw == second.raw
         assert b"".join(first.stored) == file.bytes()
-        assert second.progress.file_bytes_sent > len(second.raw) // 2
+        assert second.progress.bytes_sent_from_disk > len(second.raw) // 2
         assert second.progress.last_gtid == first.progress.last_gtid
         assert second.progress.last_gtid.endswith(":120")
         beats = [kind for kind in second.kinds if kind.startswith("beat")]

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.relay import served_rows
-from kingbus.relay.log_end import LogEnd
+from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.replicas.dump.request import DumpRequest
 from tests.support.relay_feed import Feed, begun, history, perform, steps
 from tests.support.relay_node import Replica
@@ -21,7 +21,7 @@ from tests.support.replicas.dumped_transactions import (
 )
 
 
-def conversation(feed: Feed, known: GtidSet, end: LogEnd | None = None) -> list[str]:
+def conversation(feed: Feed, known: GtidSet, end: BinlogStopPosition | None = None) -> list[str]:
     """What a source sends to a replica with that set, by MySQL's rules, event by event.
 
     With `end`, the source has nothing after it.

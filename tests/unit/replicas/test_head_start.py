@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 import trio
 
-from kingbus.replicas.dump.request import WAITING_FOR_SOURCE, DumpRequest
-from kingbus.replicas.dump.source_reports import SourceReport, SourceReports
+from kingbus.replicas.dump.request import STATE_WAITING_FOR_SOURCE, DumpRequest
+from kingbus.replicas.dump.source_reports import SourceReportCache, SourceStateReport
 from tests.support.relay_logs import SERVER_ID, UUID_A, UUID_B, BinlogFile, gtids, packets_of
 from tests.support.relay_node import RelayNode, Replica, by_gtid, by_position
 
@@ -23,10 +23,10 @@ WAITS = {"non_blocking": False, "heartbeat_period_s": 1.0}
 class Scene:
     """A relay with two of its source's three transactions, and a leader that says `told`."""
 
-    def __init__(self, told: SourceReport) -> None:
+    def __init__(self, told: SourceStateReport) -> None:
         self.told = told
         self.questions = 0
-        self.reports = SourceReports(self._ask)
+        self.reports = SourceReportCache(self._ask)
         self.node = RelayNode()
         self.file = BinlogFile("binlog.000001", UUID_A, gtids(""))
         self.file.transaction(1)
@@ -34,7 +34,7 @@ class Scene:
         self.node.hold(self.file)
         self.file.transaction(3)
 
-    async def _ask(self) -> SourceReport:
+    async def _ask(self) -> SourceStateReport:
         self.questions += 1
         await trio.sleep(0.01)
         return self.told
@@ -42,7 +42,7 @@ class Scene:
     async def read_index(self) -> int:
         return 0
 
-    async def wait_applied(self, _index: int) -> None:
+    async def wait_until_index_applied(self, _index: int) -> None:
         await trio.lowlevel.checkpoint()
 
     def request(self, kind: str, **more: Any) -> DumpRequest:
@@ -63,8 +63,8 @@ class Scene:
         replicas[0].check()
 
 
-def having(coming: str, **more: Any) -> SourceReport:
-    return SourceReport(gtids_still_to_receive=gtids(coming), clock=NOW, **more)
+def having(coming: str, **more: Any) -> SourceStateReport:
+    return SourceStateReport(gtids_still_to_receive=gtids(coming), clock=NOW, **more)
 
 
 def code_of(replica: Replica) -> int | None:
@@ -80,12 +80,12 @@ async def test_a_replica_ahead_of_the_relay_gets_heartbeats_until_the_relay_catc
     request = scene.request(kind, **WAITS)
     async with scene.attached(request) as replica:
         await trio.sleep(5 * PATIENCE)
-        scene.told = SourceReport()
+        scene.told = SourceStateReport()
         await trio.sleep(5 * PATIENCE)
         place = f"{scene.file.name}:{request.position}"
         assert replica.kinds[:2] == [f"rotate* {place}", "15"]
         assert set(replica.kinds[2:]) == {f"beat1 {place}"} and len(replica.kinds) > 9 * PATIENCE
-        assert replica.progress.state == WAITING_FOR_SOURCE
+        assert replica.progress.state == STATE_WAITING_FOR_SOURCE
 
         scene.file.transaction(4)
         scene.node.batch(scene.file, packets_of(scene.file.events)[10:])
@@ -100,19 +100,19 @@ async def test_a_replica_ahead_of_the_relay_gets_heartbeats_until_the_relay_catc
     [
         ("gtid", having(""), 1236),
         ("gtid", having("b:3", is_receiving=True), 1236),
-        ("gtid", SourceReport(has_source=False), 1236),
-        ("gtid", SourceReport(), 1105),
-        ("gtid", SourceReport(is_receiving=True, quiet_seconds=0.1), 1236),
+        ("gtid", SourceStateReport(has_source=False), 1236),
+        ("gtid", SourceStateReport(), 1105),
+        ("gtid", SourceStateReport(is_receiving=True, quiet_seconds=0.1), 1236),
         ("gtid", having("a:3", quiet_seconds=0.1), None),
         ("position", having("", is_receiving=True, quiet_seconds=0.1), 1236),
         ("position", having("", is_receiving=True, quiet_seconds=1000), None),
         ("position", replace(having("", is_receiving=True), clock=500), 1236),
         ("position", having(""), 1105),
-        ("position", SourceReport(), 1105),
+        ("position", SourceStateReport(), 1105),
     ],
 )
 async def test_replica_ahead_of_the_relay_is_refused_only_if_the_source_lacks_its_gtids_too(
-    kind: str, told: SourceReport, code: int | None, autojump_clock: object
+    kind: str, told: SourceStateReport, code: int | None, autojump_clock: object
 ) -> None:
     """The source's set; or a receiver that has got past the moment when the replica came."""
     scene = Scene(told)
@@ -177,7 +177,7 @@ async def test_waiting_replica_is_refused_if_the_source_reuses_one_of_its_gtids(
     age: int, code: int | None, is_clock_known: bool, autojump_clock: object
 ) -> None:
     """The source crashes, and may lose the transaction and use its GTID again."""
-    scene = Scene(having("a:3") if is_clock_known else SourceReport())
+    scene = Scene(having("a:3") if is_clock_known else SourceStateReport())
     written = (NOW if is_clock_known else int(time.time())) - age
     async with scene.attached(scene.request("gtid", **WAITS)) as replica:
         await trio.sleep(5)
@@ -224,7 +224,7 @@ async def test_former_primary_waits_as_a_replica_until_the_relay_switches_source
     request = by_gtid("a:1-2", is_server=True, server_id=SERVER_ID, **WAITS)
     async with scene.attached(request) as replica:
         await trio.sleep(PATIENCE / 4)
-        assert (code_of(replica), replica.progress.state) == (None, WAITING_FOR_SOURCE)
+        assert (code_of(replica), replica.progress.state) == (None, STATE_WAITING_FOR_SOURCE)
         if ending == "replaced":
             scene.node.session(epoch=2, uuid=UUID_B)
             file = BinlogFile("binlog.000009", UUID_B, gtids("a:1-2"), server_id=SERVER_ID + 1)

@@ -9,7 +9,8 @@ async def test_oldest_unauthenticated_connection_is_evicted_at_the_connection_li
     1040 in the form that a client knows before the greeting.
     """
     limiter = ConnectionLimiter(
-        "replicas", ConnectionLimits(total=3, per_client_address=3, unauthenticated=2)
+        "replicas",
+        ConnectionLimits(total=3, per_client_address=3, unauthenticated_connections_max=2),
     )
     async with serving(limiter=limiter) as server:
         strangers = [await connect(server) for _ in range(5)]

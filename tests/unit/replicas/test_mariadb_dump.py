@@ -19,14 +19,14 @@ from kingbus.binlog.mariadb_gtid import (
 from kingbus.pb.command_pb2 import Command, Purge, ReceiverSession
 from kingbus.relay import gtid_position
 from kingbus.relay.ended_log import PointInTimeLog
-from kingbus.relay.log_end import LogEnd
+from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.relay.served_rows import IndexedBatchMetadata, decode_cached_gtid_set
 from kingbus.replicas.dump.request import DumpRequest
 from kingbus.replicas.dump.session import DumpSession
-from kingbus.replicas.dump.shared_sender import SharedSender
-from kingbus.replicas.dump.source_reports import SourceReport, SourceReports
-from kingbus.replicas.dump.start import DumpStart
-from kingbus.state.command import encode
+from kingbus.replicas.dump.shared_sender import CaughtUpReplicaSender
+from kingbus.replicas.dump.source_reports import SourceReportCache, SourceStateReport
+from kingbus.replicas.dump.start import DumpStartPosition
+from kingbus.state.command import encode_command
 from tests.support.events import packets_of
 from tests.support.mariadb_events import ROWS, TABLE_MAP, XID, MariaDBFile, some_of_everything
 from tests.support.relay_node import RelayNode, by_position
@@ -46,7 +46,7 @@ class Feeding:
         wanted = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
         self.node.command(Command(receiver_session=wanted))
         self._stream = BinlogStreamParser(
-            self.node.relay.state.resume_point(), batch_bytes=batch_bytes
+            self.node.relay.state.get_replication_resume_position(), batch_bytes=batch_bytes
         )
         self._packets = packets_of(list(file.sent_from(4)))
         more = len(self._packets) - len(file.events)  # the ROTATE that begins a dump
@@ -61,7 +61,7 @@ class Feeding:
         for packet in taken:
             self._stream.receive(packet)
         for batch in self._stream.take(idle=True):
-            self.node.commit(encode(Command(event_batch=batch.meta), batch.packets))
+            self.node.commit(encode_command(Command(event_batch=batch.meta), batch.packets))
 
 
 async def test_a_dump_by_position_sends_the_file_unchanged() -> None:
@@ -124,7 +124,9 @@ async def test_recovery_dump_matches_a_source_whose_binlog_ends_at_the_recovery_
     begins = [at for at, event in enumerate(file.events) if event.begins]
     then = Feeding(file, [*begins, len(file.events)][last] - (last == 2)).node
     state = then.relay.state
-    end = LogEnd(ordinal=1, file=FILE, position=state.visible.position, executed=state.executed)
+    end = BinlogStopPosition(
+        ordinal=1, file=FILE, position=state.visible.position, executed=state.executed
+    )
     assert str(end.executed) == f"0-1-{last}"
     for had in ("", "0-1-1", f"0-1-{last}"):
         request = at(had, non_blocking=False, **until)
@@ -139,7 +141,9 @@ async def test_recovery_dump_matches_a_source_whose_binlog_ends_at_the_recovery_
 async def test_recovery_dump_hides_gtid_domains_that_start_after_the_target() -> None:
     """The row with the end says what it has up to there, and so names no later domain."""
     file = MariaDBFile().begin().insert(1).insert(2)
-    end = LogEnd(ordinal=1, file=FILE, position=file.position, executed=GtidSet.parse("0-1-2"))
+    end = BinlogStopPosition(
+        ordinal=1, file=FILE, position=file.position, executed=GtidSet.parse("0-1-2")
+    )
     relay = holding(file.insert(3).insert(1, domain=5), batch_bytes=1 << 20).relay
     whole = await relay.find_row(relay.state.files[0], end.position - 1)
     assert whole is not None and whole.batch_row.end_position == file.position
@@ -273,7 +277,7 @@ async def test_replica_gtid_position_is_validated_when_its_domain_first_appears(
     file, count = two_domains(server=server, first=first)
     feed = Feeding(file, count, batch_bytes=batch_bytes)
     request = at(f"0-1-1,{had}", non_blocking=False)
-    sender, replica = SharedSender(feed.node.relay), Together(request)
+    sender, replica = CaughtUpReplicaSender(feed.node.relay), Together(request)
     async with trio.open_nursery() as nursery:
         await nursery.start(sender.run)
         nursery.start_soon(partial(replica.attach, feed.node, sender=sender))
@@ -299,10 +303,10 @@ async def test_a_replica_waits_for_a_domain_that_only_the_source_has(
     file, count = two_domains(server=1, first=1)
     feed = Feeding(file, count)
 
-    async def ask() -> SourceReport:
-        return SourceReport(gtids_still_to_receive=GtidSet.parse("5-1-3"))
+    async def ask() -> SourceStateReport:
+        return SourceStateReport(gtids_still_to_receive=GtidSet.parse("5-1-3"))
 
-    reports = SourceReports(ask)
+    reports = SourceReportCache(ask)
     options = {"catch_up": Cluster(feed.node), "reports": reports}
     async with trio.open_nursery() as nursery:
         nursery.start_soon(reports.run)
@@ -412,7 +416,7 @@ async def test_replicas_of_all_versions_are_served_together(step: int) -> None:
     """Each gets what it would get alone, also one that has a domain of its own."""
     file = some_of_everything()
     feed = Feeding(file, 3)
-    sender = SharedSender(feed.node.relay)
+    sender = CaughtUpReplicaSender(feed.node.relay)
     replicas = [
         Together(replace(start, mariadb_capability=level, wants_annotations=annotate))
         for start in (by_position(FILE, non_blocking=False), at("9-9-9", non_blocking=False))
@@ -479,8 +483,8 @@ def test_sendfile_is_used_only_if_the_replica_supports_every_event_type_in_the_b
     for request, is_whole in ((by_position(FILE, **KNOWS_ALL), True), (by_position(FILE), False)):
         session = DumpSession(request, server_id=1)
         begin = session.start(state)
-        assert isinstance(begin, DumpStart)
-        session.open(begin, file.events[0].event)
+        assert isinstance(begin, DumpStartPosition)
+        session.open_stream_at_position(begin, file.events[0].event)
         session.position = row.start_position
         assert (
             session.can_send_row_unchanged(IndexedBatchMetadata(index, row), 0, state.files[0])

@@ -20,12 +20,12 @@ from kingbus.pb.command_pb2 import (
     ReceiverSession,
     SourceChoice,
 )
-from kingbus.recovery.plan import PlanError, plan_recovery
+from kingbus.recovery.plan import RecoveryPlanError, plan_recovery
 from kingbus.relay.gtid_position import find_gtid_position_before
-from kingbus.search.ends import LogEndNotFoundError, find_recovery_end
+from kingbus.search.ends import RecoveryStopPointNotFoundError, find_recovery_stop_position
 from kingbus.servers.wire.commands import mariadb_start_gtid_position, to_gtid_resume_point
-from kingbus.state.backups import Backup
-from kingbus.state.command import MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS, decode
+from kingbus.state.backups import RegisteredBackup
+from kingbus.state.command import MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS, decode_command
 from tests.support.archive.restore import Restored, planned
 from tests.support.archive.stray_transactions import dumps_of
 from tests.support.archived_node import ArchivedNode
@@ -105,9 +105,9 @@ def test_mariadb_gtid_positions_select_transactions_by_log_order(
         node.restart()
         state = node.relay.state
         assert (state.mariadb_position, state.digest()) == (position(gtids), digest)
-        assert mariadb_start_gtid_position(to_gtid_resume_point(state.resume_point())) == str(
-            position(gtids)
-        )
+        assert mariadb_start_gtid_position(
+            to_gtid_resume_point(state.get_replication_resume_position())
+        ) == str(position(gtids))
         assert sent(await node.dump(request)) == wanted
         count = 0
         for row, file in zip(state.files, files, strict=True):
@@ -181,7 +181,7 @@ async def test_archive_keeps_binlogs_needed_by_a_backup_with_out_of_order_gtids(
     archive = ArchivedNode(holding(*files_of(*TWO_MASTERS, (0, 1, 5), ROTATE)))
     await archive.archive_all()
     for backup, free in (("0-2-3", 0), ("0-1-3", 1), ("0-1-4", 2)):
-        backups = [Backup(GtidSet.parse(backup), 0)]
+        backups = [RegisteredBackup(GtidSet.parse(backup), 0)]
         found = select_files_to_delete(
             archive.catalogue.files(), RetentionLimits(size=0), first_held=9, backups=backups, now=0
         )
@@ -195,11 +195,11 @@ async def test_mariadb_recovery_cannot_end_at_an_out_of_order_gtid(
     """MASTER_GTID_WAIT compares numbers. A backup from after the end is not taken for older."""
     log = holding(*files_of(*TWO_MASTERS), batch_bytes=batch_bytes).relay
     for gtid in ("0-1-2", "0-1-3"):
-        with pytest.raises(LogEndNotFoundError, match=f"up to 0-.-3 before {gtid}"):
-            await find_recovery_end(log, after=GtidSet.parse(gtid))
-    assert await find_recovery_end(log, after=GtidSet.parse("0-1-4"))
-    end = await find_recovery_end(log, before=GtidSet.parse("0-1-2"))
-    with pytest.raises(PlanError, match="after that end"):
+        with pytest.raises(RecoveryStopPointNotFoundError, match=f"up to 0-.-3 before {gtid}"):
+            await find_recovery_stop_position(log, after=GtidSet.parse(gtid))
+    assert await find_recovery_stop_position(log, after=GtidSet.parse("0-1-4"))
+    end = await find_recovery_stop_position(log, before=GtidSet.parse("0-1-2"))
+    with pytest.raises(RecoveryPlanError, match="after that end"):
         plan_recovery(log.state, GtidSet.parse("0-1-2"), end)
 
 
@@ -207,14 +207,14 @@ def test_only_out_of_order_mariadb_gtids_require_the_newer_raft_command_version(
     """A log whose numbers rise is stored as ever, also with several servers."""
     rising, fallen = (holding(*files_of((0, 1, 1), (0, 2, 2), (0, 1, last))) for last in (3, 2))
     for node, is_new in ((rising, False), (fallen, True)):
-        needed = max(decode(entry.data)[0].version for entry in node.log.entries)
+        needed = max(decode_command(entry.data)[0].version for entry in node.log.entries)
         assert (needed >= MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS) == is_new
         assert (
             node.relay.state.to_record().version >= MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS
         ) == is_new
-    assert rising.relay.state.resume_point().allows_out_of_order_sequences
+    assert rising.relay.state.get_replication_resume_position().allows_out_of_order_sequences
     rising.command(Command(member_attributes=MemberAttributes(member_id=2, command_version=10)))
-    assert not rising.relay.state.resume_point().allows_out_of_order_sequences
+    assert not rising.relay.state.get_replication_resume_position().allows_out_of_order_sequences
 
 
 async def test_gtids_discarded_at_failover_are_omitted_from_the_position_sent_to_the_source() -> (
@@ -226,13 +226,17 @@ async def test_gtids_discarded_at_failover_are_omitted_from_the_position_sent_to
     choice = SourceChoice(number=1, address="b:3306", reason="failover", given_up=stray.encode())
     node.command(Command(source_choice=choice))
     assert (
-        mariadb_start_gtid_position(to_gtid_resume_point(node.relay.state.resume_point()))
+        mariadb_start_gtid_position(
+            to_gtid_resume_point(node.relay.state.get_replication_resume_position())
+        )
         == "0-1-10"
     )
     node = holding(*files_of((0, 1, 10), (0, 1, 11), (0, 2, 11)))
     node.command(Command(source_choice=choice))
     assert (
-        mariadb_start_gtid_position(to_gtid_resume_point(node.relay.state.resume_point()))
+        mariadb_start_gtid_position(
+            to_gtid_resume_point(node.relay.state.get_replication_resume_position())
+        )
         == "0-2-11"
     )
     assert sent(await node.dump(at("0-1-11"))) == [(0, 2, 11)]
@@ -244,7 +248,9 @@ async def test_accepted_gap_may_end_at_an_out_of_order_mariadb_sequence_number()
         Command(accept_gap=AcceptGap(gtids=GtidSet.parse("0-1-4").encode(), keeps_files=True))
     )
     node.command(Command(receiver_session=ReceiverSession(epoch=2, flavor="mariadb")))
-    assert mariadb_start_gtid_position(node.relay.state.resume_point()) == "0-1-4"
+    assert (
+        mariadb_start_gtid_position(node.relay.state.get_replication_resume_position()) == "0-1-4"
+    )
 
 
 async def test_mariadb_gtid_position_from_before_the_relay_start_is_refused() -> None:

@@ -11,10 +11,10 @@ import trio
 from kingbus.errors import KingbusError
 from kingbus.replicas.nodes.neighbours import (
     DRAIN_RPC_METHOD,
-    REMOVAL_SECONDS_MAX,
+    DRAINED_BEFORE_REMOVAL_SECONDS_MAX,
     REPLICA_REPORT_RPC_METHOD,
-    MemberReport,
-    ReplicaLocations,
+    NodeReplicasReport,
+    ReplicaLocationTracker,
 )
 
 
@@ -52,8 +52,8 @@ class Members:
         self.running = {member: self.make(member) for member in sorted(self.connected)}
         self.calls = 0
 
-    def make(self, member: int) -> ReplicaLocations:
-        return ReplicaLocations(
+    def make(self, member: int) -> ReplicaLocationTracker:
+        return ReplicaLocationTracker(
             transport=self,
             member_id=member,
             listeners=lambda: self.doors[member],
@@ -77,9 +77,9 @@ class Members:
             raise KingbusError("unreachable")
         caller = next(each for each in self.connected if each != target)
         if method == DRAIN_RPC_METHOD:
-            return Answer(200, await self.running[target].handle_drain_call(caller, body))
+            return Answer(200, await self.running[target].handle_drain_rpc(caller, body))
         assert method == REPLICA_REPORT_RPC_METHOD
-        return Answer(200, await self.running[target].handle_call(caller, body))
+        return Answer(200, await self.running[target].handle_replica_report_rpc(caller, body))
 
     @contextmanager
     def all_running(self, nursery: trio.Nursery) -> Iterator[None]:
@@ -156,11 +156,11 @@ async def test_listener_shutdown_waits_for_replicas_to_move_to_other_nodes(
             members.doors[1][0].replicas.append("a")
             nursery.start_soon(leaving.move_replicas_away, [0])
             await trio.sleep(0.1)
-            assert other.is_leaving(1, 0)
-            assert not other.is_leaving(1, 3)
+            assert other.is_member_draining_channel(1, 0)
+            assert not other.is_member_draining_channel(1, 3)
             leaving.cancel_leaving_announcement(0)
             await trio.sleep(0.1)
-            assert not other.is_leaving(1, 0)
+            assert not other.is_member_draining_channel(1, 0)
 
             with trio.fail_after(8):
                 await leaving.move_replicas_away([0])
@@ -182,21 +182,21 @@ async def test_member_removal_first_moves_its_replicas_to_other_nodes(
     async with trio.open_nursery() as nursery:
         with members.all_running(nursery):
             await trio.sleep(2)
-            nursery.start_soon(first.drain, 2)
+            nursery.start_soon(first.drain_member_replicas, 2)
             await trio.sleep(0.1)
-            assert first.is_leaving(2, 0)
-            assert first.is_leaving(2, 3)
-            assert second.is_leaving(2, 3)
+            assert first.is_member_draining_channel(2, 0)
+            assert first.is_member_draining_channel(2, 3)
+            assert second.is_member_draining_channel(2, 3)
             members.doors[2][3].replicas.clear()
-            await trio.sleep(REMOVAL_SECONDS_MAX + 2)
-            assert not first.is_leaving(2, 3)
+            await trio.sleep(DRAINED_BEFORE_REMOVAL_SECONDS_MAX + 2)
+            assert not first.is_member_draining_channel(2, 3)
 
             members.connected.remove(3)
             began = trio.current_time()
-            await first.drain(3)
+            await first.drain_member_replicas(3)
             assert trio.current_time() == began
-            await first.drain(1)
-            assert first.is_leaving(1, 0)
+            await first.drain_member_replicas(1)
+            assert first.is_member_draining_channel(1, 0)
 
 
 @pytest.mark.parametrize("body", [b"", b"[]", b"{}", b'{"replicas": {"x": []}, "leaving": []}'])
@@ -204,7 +204,7 @@ async def test_malformed_member_report_raises_and_changes_no_state(body: bytes) 
     """Whoever sends it is told that the call failed."""
     member = Members(2).running[1]
     with pytest.raises((ValueError, KeyError, TypeError, AttributeError)):
-        await member.handle_call(2, body)
+        await member.handle_replica_report_rpc(2, body)
     assert member.replicas(2, 0) is None
-    told = MemberReport({0: ["a"], 3: []}, {3})
+    told = NodeReplicasReport({0: ["a"], 3: []}, {3})
     assert json.loads(told.encode()) == {"replicas": {"0": ["a"]}, "leaving": [3], "stuck": False}

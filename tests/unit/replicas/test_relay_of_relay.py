@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from kingbus.binlog.ingest import BinlogStreamParser
 from kingbus.replicas.dump.request import DumpRequest
 from kingbus.replicas.server.served_properties import derive_server_uuid
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.support.relay_feed import Feed, history, steps
 from tests.support.relay_logs import UUID_A, batch_command
 from tests.support.relay_node import RelayNode, Replica, by_position
@@ -31,7 +31,7 @@ def visible_bytes(node: RelayNode) -> list[tuple[str, bytes]]:
 def pull(upstream: RelayNode, relay: RelayNode, data: st.DataObject, *, whole: bool) -> None:
     """One session, which a cut connection or a lost leadership ends anywhere."""
     relay.session(uuid=RELAY_UUID)
-    point = relay.relay.state.resume_point()
+    point = relay.relay.state.get_replication_resume_position()
     if point.by_position:
         own = derive_server_uuid(2)
         request = by_position(point.file_name, point.dump_position, replica_uuid=own)
@@ -98,7 +98,7 @@ def test_chained_relay_stores_upstream_packets_unchanged_in_raft_entries() -> No
     feed = history([("commit", [5]), ("send", 100)])
     relay = RelayNode()
     relay.session(uuid=UUID_A)
-    point = relay.relay.state.resume_point()
+    point = relay.relay.state.get_replication_resume_position()
     request = DumpRequest(
         kind="gtid", gtid_set=point.executed.copy(), non_blocking=True, checksum="CRC32"
     )
@@ -106,6 +106,6 @@ def test_chained_relay_stores_upstream_packets_unchanged_in_raft_entries() -> No
     stream.receive(bytes(trio.run(feed.node.dump, request).raw))
     (batch,) = stream.take(idle=True)
 
-    relay.commit(encode(batch_command(batch.meta), batch.packets))
+    relay.commit(encode_command(batch_command(batch.meta), batch.packets))
 
     assert relay.relay.state.visible.position == feed.node.relay.state.visible.position

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from kingbus.mysql.constants import CACHING_SHA2_PASSWORD, MYSQL_NATIVE_PASSWORD, Capability
-from kingbus.mysql.messages import HandshakeResponse, decode_err
+from kingbus.mysql.messages import HandshakeResponse, decode_err_packet
 from kingbus.replicas.server.binlog_server import BinlogServer
 from tests.support.replicas.binlog_server import OK, PASSWORD, connect, serving, until
 from tests.support.replicas.raw_client import FLAGS
@@ -52,7 +52,7 @@ async def test_repeated_failed_logins_of_one_tool_do_not_delay_other_clients(
         await attempt(server, "wrong", user=user, plugin=plugin)
         for _ in range(10):
             answer, delay = await attempt(server, "wrong", user=user, plugin=plugin)
-            assert (decode_err(answer).code, delay) == (ACCESS_DENIED, 0)
+            assert (decode_err_packet(answer).code, delay) == (ACCESS_DENIED, 0)
 
         assert await attempt(server, PASSWORD, program="mysqld") == (OK, 0)
 

@@ -174,6 +174,6 @@ def test_binlog_client_with_the_sources_server_id_is_not_mistaken_for_the_source
     connections = ConnectionRegistry(MemorySource(flavor="mariadb"))
     request = by_position(server_id=1, is_server=not program)
     dump = RunningDump(request=request, progress=DumpProgress(file="binlog.000001"))
-    connections.begin_dump(connections.add("10.0.0.1", 5000), dump)
+    connections.register_binlog_dump(connections.add("10.0.0.1", 5000), dump)
 
     assert list(connections.iter_replica_files()) == [(name, "binlog.000001")]

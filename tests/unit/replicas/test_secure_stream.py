@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from kingbus.replicas.wire.secure_stream import accept_tls
-from kingbus.replicas.wire.streams import SendingSink
+from kingbus.replicas.wire.streams import ReplicaStreamWriter
 from kingbus.storage.errors import StorageError
 from tests.support.certificates import certificate
 
@@ -28,7 +28,9 @@ def connected(tmp_path: Path) -> Callable[..., object]:
     theirs = ssl.create_default_context(cafile=str(certificate_file))
 
     @asynccontextmanager
-    async def make(version: ssl.TLSVersion) -> AsyncIterator[tuple[SendingSink, trio.SSLStream]]:
+    async def make(
+        version: ssl.TLSVersion,
+    ) -> AsyncIterator[tuple[ReplicaStreamWriter, trio.SSLStream]]:
         theirs.maximum_version = version
         near, far = (
             trio.SocketStream(trio.socket.from_stdlib_socket(end)) for end in socket.socketpair()
@@ -39,7 +41,7 @@ def connected(tmp_path: Path) -> Callable[..., object]:
                 nursery.start_soon(client.do_handshake)
                 stream, (told, _, _) = await accept_tls(near, ours, unread=b"")
             assert told == version.name.replace("_", ".")
-            yield SendingSink(stream), client
+            yield ReplicaStreamWriter(stream), client
         near.socket.close()
         far.socket.close()
 
@@ -140,7 +142,7 @@ async def test_send_file_over_tls_delivers_exactly_the_files_packets(
     async with connected(ssl.TLSVersion.TLSv1_3) as (sink, client):
         async with trio.open_nursery() as nursery:
             file = InFile(tmp_path / "segment", packets, is_cached=is_cached)
-            nursery.start_soon(sink.send_file, file, trio.to_thread.run_sync)
+            nursery.start_soon(sink.send_packets_from_file, file, trio.to_thread.run_sync)
             assert await read(client, len(packets)) == packets
         await sink.send(b"end")
         assert await read(client, 3) == b"end"
@@ -154,7 +156,7 @@ async def test_tls_send_of_a_truncated_file_raises_and_marks_the_connection_brok
         file = InFile(tmp_path / "segment", b"packets", is_cached=True)
         file.length += 100
         with pytest.raises(StorageError, match="ends where packets should be"):
-            await sink.send_file(file, trio.to_thread.run_sync)
+            await sink.send_packets_from_file(file, trio.to_thread.run_sync)
         assert sink.is_broken
 
 

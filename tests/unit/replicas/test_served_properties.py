@@ -6,10 +6,10 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import Command, Purge, ReceiverSession, ServerConfig, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.log_end import LogEnd
-from kingbus.replicas.server.served_properties import ServedProperties
+from kingbus.relay.log_end import BinlogStopPosition
+from kingbus.replicas.server.served_properties import ClientVisibleProperties
 from kingbus.source.status import ReceiverStatus
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.support.relay_logs import binlog, gtids
 from tests.support.relay_node import RelayNode
 from tests.support.replicas.served_properties import MemoryAdministration
@@ -23,8 +23,8 @@ async def receiver() -> ReceiverStatus:
     return ReceiverStatus(status="stopped")
 
 
-def properties_of(node: RelayNode) -> ServedProperties:
-    return ServedProperties(
+def properties_of(node: RelayNode) -> ClientVisibleProperties:
+    return ClientVisibleProperties(
         cluster_id=1234,
         relay=node.relay,
         receiver=receiver,
@@ -57,13 +57,13 @@ async def test_gtid_mode_reported_to_replicas_follows_the_relays_source_mode(
     properties = properties_of(node)
     assert properties.gtid_mode == "ON"
     config = SourceConfig(addresses=["h:1"], mode=mode, started=True)
-    node.commit(encode(Command(source_config=config)))
+    node.commit(encode_command(Command(source_config=config)))
     assert properties.gtid_mode == ("OFF" if mode == "position" else "ON")
     told = await properties.receiver()
     assert told is not None
     assert told.auto_position == (mode != "position")
     begun = ReceiverSession(epoch=1, source_uuid="u", mode=mode, gtid_mode=said)
-    node.commit(encode(Command(receiver_session=begun)))
+    node.commit(encode_command(Command(receiver_session=begun)))
     assert properties.gtid_mode == answered
 
 
@@ -71,7 +71,7 @@ def test_the_address_reported_to_the_source_prefers_this_nodes_listener() -> Non
     """And of another's where this one has none."""
     node = RelayNode()
     config = ServerConfig(member_id=3, started=True, address="10.0.0.3:3307")
-    node.commit(encode(Command(server_config=config)))
+    node.commit(encode_command(Command(server_config=config)))
     properties = properties_of(node)
     assert properties.reported("10.0.0.9:3306") == ("10.0.0.3", 3307)
     properties._listening = lambda: Address(host="0.0.0.0", port=3390)
@@ -83,7 +83,7 @@ async def test_gtid_mode_is_inferred_from_the_newest_binlog_before_the_source_is
     node = RelayNode()
     properties = properties_of(node)
     begun = ReceiverSession(epoch=1, source_uuid="u", mode="position", gtid_mode="OFF_PERMISSIVE")
-    node.commit(encode(Command(receiver_session=begun)))
+    node.commit(encode_command(Command(receiver_session=begun)))
     state = node.relay.state
     state.executed = GtidSet.parse("50b5308f-e4f4-11f1-a9f2-02fc00000001:1-5")
     row = FileRow(previous_gtids=state.executed.encode())
@@ -101,7 +101,7 @@ async def test_recovery_user_sees_binlogs_and_gtids_only_up_to_the_recovery_targ
         file.rotate(following.name)
     node.hold(first, second, third, size=7)
     at = second.events[5].end  # the fourth transaction
-    end = LogEnd(ordinal=2, file=second.name, position=at, executed=gtids("a:1-4"))
+    end = BinlogStopPosition(ordinal=2, file=second.name, position=at, executed=gtids("a:1-4"))
     live = properties_of(node)
     properties = live.as_of_recovery_end(end)
     assert properties.gtid_executed() == str(gtids("a:1-4"))

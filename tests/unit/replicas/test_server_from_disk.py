@@ -7,10 +7,10 @@ from pathlib import Path
 import trio
 
 from kingbus import metrics
-from kingbus.accounts.users import new_user, user_from_stored_record
+from kingbus.accounts.users import build_user_record, user_from_stored_record
 from kingbus.inputs.addresses import Address
 from kingbus.mysql import auth
-from kingbus.mysql.commands import BinlogDumpGtid, encode_dump_gtid
+from kingbus.mysql.commands import BinlogDumpGtidCommand, encode_binlog_dump_gtid_command
 from kingbus.mysql.constants import DumpFlag
 from kingbus.replicas.server.binlog_server import BinlogServer
 from tests.support.disk_node import DiskNode, dumping, until
@@ -18,10 +18,10 @@ from tests.support.relay_logs import UUID_A, BinlogFile, gtids
 from tests.support.replicas.raw_client import RawClient
 from tests.support.replicas.served_properties import UUID, MemorySource
 
-KEY = auth.PrivateKey.generate()
+KEY = auth.RsaPrivateKey.generate()
 USERS = [
-    user_from_stored_record(new_user("repl", "hunter2")),
-    user_from_stored_record(new_user("root", "hunter2", ("replication", "admin"))),
+    user_from_stored_record(build_user_record("repl", "hunter2")),
+    user_from_stored_record(build_user_record("root", "hunter2", ("replication", "admin"))),
 ]
 REPLICA = "51e89af9-e4f4-11f1-8609-02fc00000001"
 OK = bytes.fromhex("00000002000000")
@@ -57,10 +57,10 @@ async def client_of(
 
 
 async def dump(client: RawClient, known: str = "", *, flags: int = 0) -> None:
-    command = BinlogDumpGtid(
+    command = BinlogDumpGtidCommand(
         file="", position=4, flags=DumpFlag(flags), server_id=71, gtid_set=gtids(known).encode()
     )
-    await client.send(encode_dump_gtid(command))
+    await client.send(encode_binlog_dump_gtid_command(command))
 
 
 async def events(client: RawClient, count: int = EVENTS) -> None:

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from kingbus.accounts.hosts import parse_account_host
-from kingbus.accounts.users import ServerUser, new_user, user_from_stored_record
+from kingbus.accounts.users import RelayUserAccount, build_user_record, user_from_stored_record
 from kingbus.replicas.server.binlog_server import BinlogServer
 from kingbus.security.certificate_files import read_certificate_and_key
 from kingbus.security.requirement import AccountTlsRequirement
-from kingbus.security.revocations import Revocations
+from kingbus.security.revocations import RevokedClientCertificates
 from tests.support.certificates import certificate
 from tests.support.issued import authority_file, issue, issue_to_client
 from tests.support.replicas.binlog_server import (
@@ -27,7 +27,7 @@ from tests.support.replicas.binlog_server import (
 from tests.support.replicas.raw_client import RawClient
 
 REPL, READER, ROOT = USERS
-SAME_PASSWORD = user_from_stored_record(new_user("reader", PASSWORD, ()))
+SAME_PASSWORD = user_from_stored_record(build_user_record("reader", PASSWORD, ()))
 
 
 async def is_closed(client: RawClient) -> bool:
@@ -51,9 +51,11 @@ async def test_privilege_changes_apply_from_the_next_statement() -> None:
         assert (await client.execute(ask))[:3] == b"\xff\xcb\x04"
 
 
-@pytest.mark.parametrize("users", [[], [user_from_stored_record(new_user("reader", "other", ()))]])
+@pytest.mark.parametrize(
+    "users", [[], [user_from_stored_record(build_user_record("reader", "other", ()))]]
+)
 async def test_a_session_ends_when_its_credentials_are_no_longer_valid(
-    users: list[ServerUser],
+    users: list[RelayUserAccount],
 ) -> None:
     """Dropped, or with a password from before: the next statement is the last."""
     async with serving() as server, await opened(server, "reader") as client:
@@ -67,7 +69,7 @@ async def test_a_session_ends_when_its_credentials_are_no_longer_valid(
 async def test_setting_the_same_password_again_keeps_existing_sessions_open() -> None:
     """Its salt is new, and that is all that is."""
     async with serving() as server:
-        server.set_users([user_from_stored_record(new_user("reader", PASSWORD, ()))])
+        server.set_users([user_from_stored_record(build_user_record("reader", PASSWORD, ()))])
         async with await opened(server, "reader") as client:
             server.set_users([SAME_PASSWORD])
             assert await client.execute("SET @a = 1") == OK
@@ -80,7 +82,7 @@ async def test_revoking_replication_ends_a_dump_but_a_password_change_does_not()
             server.set_users([REPL])
             async with await replica(server) as client:
                 await begin_dump(client)
-                server.set_users([user_from_stored_record(new_user("repl", "other"))])
+                server.set_users([user_from_stored_record(build_user_record("repl", "other"))])
                 assert len(server.replicas()) == 1
                 server.set_users(users)
                 assert (await client.error()).code == code
@@ -90,7 +92,7 @@ async def test_revoking_replication_ends_a_dump_but_a_password_change_does_not()
 async def test_revoking_a_certificate_ends_the_sessions_that_used_it(tmp_path: Path) -> None:
     """A dump at once, a session at its next statement; and nobody logs in with it any more."""
     authorities = authority_file(tmp_path)
-    asking = read_certificate_and_key(*issue(tmp_path)).server_context()
+    asking = read_certificate_and_key(*issue(tmp_path)).build_server_tls_context()
     asking.load_verify_locations(authorities)
     asking.verify_mode = ssl.CERT_OPTIONAL
     known = ssl.create_default_context(cafile=authorities)
@@ -110,9 +112,11 @@ async def test_revoking_a_certificate_ends_the_sessions_that_used_it(tmp_path: P
         assert list(server.connections.iter_certificate_expiries()) == [
             (int(until.timestamp()), "127.0.0.1")
         ]
-        server.set_revoked_certificates(Revocations(times={"other": int(time.time())}))
+        server.set_revoked_certificates(
+            RevokedClientCertificates(times={"other": int(time.time())})
+        )
         assert await idle.execute("SET @a = 1") == OK
-        server.set_revoked_certificates(Revocations(times={"app": int(time.time())}))
+        server.set_revoked_certificates(RevokedClientCertificates(times={"app": int(time.time())}))
         assert (await dumping.error()).code == 1045
         late, refusal = await login(server, "reader")
         for answer in (refusal, await idle.execute("SET @a = 1")):
@@ -131,7 +135,7 @@ async def test_the_account_with_the_most_specific_host_applies(tmp_path: Path) -
         READER, host=parse_account_host("127.0.0.%"), require=AccountTlsRequirement(kind="ANY")
     )
     users = [
-        user_from_stored_record(new_user("reader", "other", ())),
+        user_from_stored_record(build_user_record("reader", "other", ())),
         loopback,
         replace(ROOT, name="reader", host=parse_account_host("10.0.0.0/8")),
     ]

@@ -12,9 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.replicas.dump import next_packets, shared_sender
-from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.dump import run_binlog_dump
 from kingbus.replicas.dump.request import STATE_ALL_SENT, STATE_SENDING, DumpRequest
-from kingbus.replicas.dump.shared_sender import SharedSender
+from kingbus.replicas.dump.shared_sender import CaughtUpReplicaSender
 from tests.support.disk_node import Attached
 from tests.support.relay_feed import Feed, begun, perform, steps
 from tests.support.relay_logs import UUID_B, gtids, packets_of
@@ -31,9 +31,9 @@ def one_transaction() -> Feed:
 
 
 @asynccontextmanager
-async def sending(feed: Feed) -> AsyncIterator[tuple[SharedSender, trio.Nursery]]:
+async def sending(feed: Feed) -> AsyncIterator[tuple[CaughtUpReplicaSender, trio.Nursery]]:
     """The shared sender of a feed's relay, and a nursery for dumps."""
-    sender = SharedSender(feed.node.relay)
+    sender = CaughtUpReplicaSender(feed.node.relay)
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
             await nursery.start(sender.run)
@@ -47,7 +47,7 @@ def waiting(known: str = "a:1", **more: object) -> DumpRequest:
 
 
 async def attached(
-    feed: Feed, sender: SharedSender, nursery: trio.Nursery, *replicas: Replica
+    feed: Feed, sender: CaughtUpReplicaSender, nursery: trio.Nursery, *replicas: Replica
 ) -> None:
     """Let these dumps begin, and be sent a first transaction.
 
@@ -185,12 +185,14 @@ async def test_event_broadcast_stops_sending_to_a_cancelled_dump() -> None:
     """Not even if the sender is in the middle of its round; a packet that has begun is finished."""
     feed, many = (
         one_transaction(),
-        [Together(waiting()) for _ in range(4 * shared_sender.DUMPS_PER_ROUND)],
+        [Together(waiting()) for _ in range(4 * shared_sender.REPLICAS_BETWEEN_YIELDS)],
     )
     scopes = [trio.CancelScope() for _ in many]
     half = Together(waiting(), lambda: 7)
 
-    async def dump(replica: Together, scope: trio.CancelScope, sender: SharedSender) -> None:
+    async def dump(
+        replica: Together, scope: trio.CancelScope, sender: CaughtUpReplicaSender
+    ) -> None:
         with scope:
             await replica.attach(feed.node, sender=sender)
 
@@ -222,7 +224,7 @@ async def test_event_broadcast_stops_sending_to_a_cancelled_dump() -> None:
 async def test_other_tasks_run_while_the_sender_serves_many_replicas() -> None:
     """However many replicas there are."""
     feed, turns = one_transaction(), 0
-    many = [Together(waiting()) for _ in range(10 * shared_sender.DUMPS_PER_ROUND)]
+    many = [Together(waiting()) for _ in range(10 * shared_sender.REPLICAS_BETWEEN_YIELDS)]
     came: list[int] = []
     for replica in many:
         replica.room = lambda: came.append(turns) or (1 << 30)
@@ -243,7 +245,7 @@ async def test_other_tasks_run_while_the_sender_serves_many_replicas() -> None:
                 await trio.lowlevel.checkpoint()
             counting.cancel_scope.cancel()
     # The counter may run first in one turn of the loop and last in the next.
-    assert max(map(came.count, set(came))) <= 2 * shared_sender.DUMPS_PER_ROUND
+    assert max(map(came.count, set(came))) <= 2 * shared_sender.REPLICAS_BETWEEN_YIELDS
 
 
 async def test_heartbeats_are_sent_only_when_there_are_no_events(autojump_clock: object) -> None:
@@ -320,7 +322,7 @@ async def test_rotations_large_batches_and_gaps_are_sent_to_each_replica_individ
         assert await after(lambda: commit(feed))
         assert not await after(lambda: feed.next_file(rotate=True), lambda: feed.send(100))
         assert not await after(lambda: feed.send(100))
-        assert not await after(lambda: commit(feed, next_packets.SHARED_BYTES_MAX))
+        assert not await after(lambda: commit(feed, next_packets.SHARED_PACKETS_BYTES_MAX))
         assert await after(lambda: commit(feed), lambda: commit(feed))
 
         def leap() -> None:
@@ -397,7 +399,7 @@ async def test_event_broadcast_keeps_packets_intact_when_socket_buffers_fill(*, 
         reader.stop_at = 200_000
 
     async with sending(feed) as (sender, nursery):
-        dumper = partial(run_dump, feed.node.relay, identity=feed.node, sender=sender)
+        dumper = partial(run_binlog_dump, feed.node.relay, identity=feed.node, sender=sender)
         for reader in readers:
             nursery.start_soon(reader.run, dumper)
         await trio.testing.wait_all_tasks_blocked()

@@ -9,15 +9,15 @@ from kingbus.node.status import NodeStatus, PeerStatus
 from kingbus.pb.command_pb2 import Advertised, MemberAttributes, ServerConfig
 from kingbus.replicas.nodes.neighbours import (
     STORAGE_FAULT_HOLD_SECONDS,
-    MemberReport,
-    ReplicaLocations,
+    NodeReplicasReport,
+    ReplicaLocationTracker,
 )
 from kingbus.replicas.nodes.source_nodes import (
     ISOLATED_REFUSAL_SECONDS,
     ISOLATION_RECHECK_SECONDS,
-    IsolationPolicy,
+    QuorumLossServingPolicy,
     iter_listener_addresses,
-    source_nodes,
+    list_replica_failover_nodes,
 )
 from kingbus.sql.source_list import ReplicaFailoverNode, build_group_member_rows
 from kingbus.state.relay_state import RelayState
@@ -38,8 +38,8 @@ def state_with(**addresses: str) -> RelayState:
 def seen_by_n1(
     state: RelayState,
     connected: set[int],
-    neighbours: ReplicaLocations,
-    isolation: IsolationPolicy,
+    neighbours: ReplicaLocationTracker,
+    isolation: QuorumLossServingPolicy,
     *,
     ended: int = 0,
 ) -> dict[str, ReplicaFailoverNode]:
@@ -47,7 +47,7 @@ def seen_by_n1(
         member: PeerStatus(
             progress=None,
             facts=PeerFacts(connected=member in connected, is_down=member == ended),
-            heard_seconds_ago=None,
+            seconds_since_last_message=None,
         )
         for member in (N2, N3)
     }
@@ -63,7 +63,7 @@ def seen_by_n1(
         uncommitted_bytes=0,
         peers=peers,
     )
-    found = source_nodes(
+    found = list_replica_failover_nodes(
         state, CLUSTER, status, attributes={}, neighbours=neighbours, isolation=isolation
     )
     return {node.name: node for node in found}
@@ -96,13 +96,13 @@ async def test_each_node_reports_whether_it_reaches_a_majority() -> None:
     it has: a replica that still asks has found no better node."""
     state = state_with(n1="10.0.0.1:1", n2="10.0.0.2:1")
     now = 100.0
-    isolation = IsolationPolicy(lambda: now)
+    isolation = QuorumLossServingPolicy(lambda: now)
     connected: set[int] = set()
 
     def nodes() -> dict[str, ReplicaFailoverNode]:
         return seen_by_n1(state, connected, neighbours, isolation)
 
-    neighbours = ReplicaLocations(
+    neighbours = ReplicaLocationTracker(
         transport=NoCalls(), member_id=N1, listeners=dict, connected=lambda: connected
     )
     assert not nodes()["n1"].is_up
@@ -119,7 +119,7 @@ async def test_each_node_reports_whether_it_reaches_a_majority() -> None:
     assert not nodes()["n1"].is_up
     connected.add(N3)
     assert nodes()["n2"].replicas is None
-    await neighbours.handle_call(N2, MemberReport({0: ["a"]}, {0}).encode())
+    await neighbours.handle_replica_report_rpc(N2, NodeReplicasReport({0: ["a"]}, {0}).encode())
     connected.add(N2)
     assert nodes()["n2"].replicas == ["a"]
     assert not nodes()["n2"].accepts_new_replicas
@@ -131,7 +131,7 @@ async def test_replicas_are_redirected_from_an_unhealthy_node_only_to_a_healthy_
     """And they do not come back at once."""
     state = state_with(n1="10.0.0.1:1", n2="10.0.0.2:1")
     faults = ["the disk is full"]
-    neighbours = ReplicaLocations(
+    neighbours = ReplicaLocationTracker(
         transport=NoCalls(),
         member_id=N1,
         listeners=dict,
@@ -140,13 +140,13 @@ async def test_replicas_are_redirected_from_an_unhealthy_node_only_to_a_healthy_
     )
 
     async def taking(*, is_other_stuck: bool) -> list[str]:
-        own = MemberReport.decode(
-            await neighbours.handle_call(
-                N2, MemberReport(cannot_store_transactions=is_other_stuck).encode()
+        own = NodeReplicasReport.decode(
+            await neighbours.handle_replica_report_rpc(
+                N2, NodeReplicasReport(cannot_store_transactions=is_other_stuck).encode()
             )
         )
-        assert own.cannot_store_transactions == neighbours.is_stuck(N1)
-        nodes = seen_by_n1(state, {N2, N3}, neighbours, IsolationPolicy(float))
+        assert own.cannot_store_transactions == neighbours.has_recent_storage_fault(N1)
+        nodes = seen_by_n1(state, {N2, N3}, neighbours, QuorumLossServingPolicy(float))
         return [name for name, node in nodes.items() if node.accepts_new_replicas]
 
     async with trio.open_nursery() as nursery:
@@ -165,10 +165,14 @@ async def test_replicas_are_redirected_from_an_unhealthy_node_only_to_a_healthy_
 async def test_unresponsive_node_is_omitted_from_the_source_list_until_it_reconnects() -> None:
     """One that refuses connections delays nobody, and an isolated node expels nobody."""
     state = state_with(n1="10.0.0.1:1", n2="10.0.0.2:2", n3="10.0.0.3:3")
-    neighbours = ReplicaLocations(transport=NoCalls(), member_id=N1, listeners=dict, connected=set)
+    neighbours = ReplicaLocationTracker(
+        transport=NoCalls(), member_id=N1, listeners=dict, connected=set
+    )
 
     def listed(connected: set[int], ended: int = 0) -> list[object]:
-        nodes = seen_by_n1(state, connected, neighbours, IsolationPolicy(float), ended=ended)
+        nodes = seen_by_n1(
+            state, connected, neighbours, QuorumLossServingPolicy(float), ended=ended
+        )
         return [
             row[3]
             for row in build_group_member_rows(list(nodes.values()), str(UUID(int=1)), "8.4.0")

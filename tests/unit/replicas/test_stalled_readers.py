@@ -11,13 +11,13 @@ import pytest
 import trio
 import trio.testing
 
-from kingbus.binlog.header import HEADER_BYTES
-from kingbus.mysql.compression import Algorithm, codec
-from kingbus.replicas.dump.dump import run_dump
+from kingbus.binlog.header import EVENT_HEADER_BYTES
+from kingbus.mysql.compression import CompressionAlgorithm, codec
+from kingbus.replicas.dump.dump import run_binlog_dump
 from kingbus.replicas.dump.request import DumpProgress
 from kingbus.replicas.wire.compressed_stream import CompressedStream
 from kingbus.replicas.wire.secure_stream import accept_tls
-from kingbus.replicas.wire.streams import SendingSink, Stream
+from kingbus.replicas.wire.streams import ReplicaStreamWriter, Stream
 from tests.support.certificates import certificate
 from tests.support.relay_logs import ROWS, UUID_A, BinlogFile, gtids
 from tests.support.relay_node import RelayNode, by_gtid
@@ -55,11 +55,11 @@ Attach = Callable[[Stalling, trio.abc.Stream], Awaitable[Stream]]
 
 
 async def zlib(near: Stalling, _far: trio.abc.Stream) -> Stream:
-    return CompressedStream(near, codec(Algorithm.ZLIB))
+    return CompressedStream(near, codec(CompressionAlgorithm.ZLIB))
 
 
 async def zstd(near: Stalling, _far: trio.abc.Stream) -> Stream:
-    return CompressedStream(near, codec(Algorithm.ZSTD, zstd_level=9))
+    return CompressedStream(near, codec(CompressionAlgorithm.ZSTD, zstd_level=9))
 
 
 def tls(directory: Path) -> Attach:
@@ -87,7 +87,7 @@ async def test_stalled_binlog_reader_holds_only_one_buffer_in_memory(
     secure = tls(tmp_path)
 
     async def both(near: Stalling, far: trio.abc.Stream) -> Stream:
-        return CompressedStream(await secure(near, far), codec(Algorithm.ZSTD))
+        return CompressedStream(await secure(near, far), codec(CompressionAlgorithm.ZSTD))
 
     attach = {"zlib": zlib, "zstd": zstd, "tls": secure, "zstd in tls": both}[how]
     node, file = RelayNode(), BinlogFile("binlog.000001", UUID_A, gtids(""))
@@ -96,15 +96,17 @@ async def test_stalled_binlog_reader_holds_only_one_buffer_in_memory(
     noise = random.Random(1).randbytes
     for at, event in enumerate(file.events):
         if event.type == ROWS:
-            data = event.data[:HEADER_BYTES] + noise(len(event.data) - HEADER_BYTES)
+            data = event.data[:EVENT_HEADER_BYTES] + noise(len(event.data) - EVENT_HEADER_BYTES)
             file.events[at] = replace(event, data=data)
     node.hold(file, size=50)
 
     gone = trio.Event()
 
-    async def dump(to: SendingSink) -> None:
+    async def dump(to: ReplicaStreamWriter) -> None:
         with pytest.raises(trio.BrokenResourceError):
-            await run_dump(node.relay, by_gtid(), sink=to, identity=node, progress=DumpProgress())
+            await run_binlog_dump(
+                node.relay, by_gtid(), sink=to, identity=node, progress=DumpProgress()
+            )
 
     async with trio.open_nursery() as nursery:
 
@@ -113,7 +115,7 @@ async def test_stalled_binlog_reader_holds_only_one_buffer_in_memory(
             near = Stalling(there, gone)
             stream = await attach(near, far)
             near.left = 3  # ROTATE, what is small, the head of a large packet
-            nursery.start_soon(dump, SendingSink(stream))
+            nursery.start_soon(dump, ReplicaStreamWriter(stream))
             await near.stalled.wait()
 
         await reader()  # whatever is made once

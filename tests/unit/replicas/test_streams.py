@@ -13,10 +13,10 @@ import trio.testing
 from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.replicas.wire import streams
 from kingbus.replicas.wire.streams import (
+    BUFFER_SEND_SECONDS_MAX,
     FINISH_SECONDS_MAX,
-    SEND_SECONDS_MAX,
-    FileNotSendableError,
-    SendingSink,
+    ReplicaStreamWriter,
+    SendfileUnsupportedError,
 )
 from kingbus.storage.errors import StorageError
 from tests.support.disk_node import NotSendable
@@ -25,7 +25,7 @@ from tests.support.disk_node import NotSendable
 async def test_cancelled_send_completes_the_current_buffer(autojump_clock) -> None:
     """The current buffer is sent completely after a cancellation, and nothing after it."""
     ours, theirs = trio.testing.lockstep_stream_pair()
-    sink = SendingSink(ours)
+    sink = ReplicaStreamWriter(ours)
     with trio.CancelScope() as scope:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(sink.send, b"whole")
@@ -43,12 +43,12 @@ async def test_send_to_a_stalled_client_times_out_and_marks_the_connection_broke
 ) -> None:
     """The send ends after its limit. Half a packet may have been sent, and the sink says so."""
     ours, _theirs = trio.testing.lockstep_stream_pair()
-    sink = SendingSink(ours)
+    sink = ReplicaStreamWriter(ours)
     before = trio.current_time()
     with pytest.raises(trio.BrokenResourceError):
         await sink.send(b"never taken")
 
-    assert trio.current_time() - before == pytest.approx(SEND_SECONDS_MAX)
+    assert trio.current_time() - before == pytest.approx(BUFFER_SEND_SECONDS_MAX)
     assert sink.is_broken
 
 
@@ -57,7 +57,7 @@ async def test_packet_header_and_body_share_one_send_deadline_during_shutdown(
 ) -> None:
     """Together, both parts of a packet get no more time than the limit."""
     ours, theirs = trio.testing.lockstep_stream_pair()
-    sink = SendingSink(ours)
+    sink = ReplicaStreamWriter(ours)
 
     async def send_packet() -> None:
         with trio.CancelScope(shield=True):
@@ -106,7 +106,7 @@ class Pair:
 
     def __init__(self) -> None:
         ours, theirs = socket.socketpair()
-        self.sink = SendingSink(trio.SocketStream(trio.socket.from_stdlib_socket(ours)))
+        self.sink = ReplicaStreamWriter(trio.SocketStream(trio.socket.from_stdlib_socket(ours)))
         self.far = trio.SocketStream(trio.socket.from_stdlib_socket(theirs))
 
     def close(self) -> None:
@@ -211,7 +211,7 @@ async def test_sendfile_delivers_exactly_the_requested_packets_and_closes_the_fi
     pair, packets = pairs(), PacketsIn(tmp_path / "file", LARGE[:size])
     packets.is_resident = is_resident
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(pair.sink.send_file, packets, in_thread)
+        nursery.start_soon(pair.sink.send_packets_from_file, packets, in_thread)
         assert await pair.read(size) == LARGE[:size]
     assert not pair.sink.is_broken
     assert not packets.open_now
@@ -222,8 +222,8 @@ async def test_unsupported_sendfile_raises_before_sending_and_leaves_the_connect
 ) -> None:
     """The sink can still be used: the packets may go through memory."""
     pair = pairs()
-    with pytest.raises(FileNotSendableError):
-        await pair.sink.send_file(NotSendable(5), in_thread)
+    with pytest.raises(SendfileUnsupportedError):
+        await pair.sink.send_packets_from_file(NotSendable(5), in_thread)
     assert not pair.sink.is_broken
     await pair.sink.send(b"whole")
     assert await pair.read(5) == b"whole"
@@ -234,7 +234,7 @@ async def test_cancelled_sendfile_completes_the_current_packets(tmp_path: Path, 
     pair, packets = pairs(), PacketsIn(tmp_path / "file", LARGE)
     with trio.CancelScope() as scope:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(pair.sink.send_file, packets, in_thread)
+            nursery.start_soon(pair.sink.send_packets_from_file, packets, in_thread)
             first = await pair.read(1)
             (tmp_path / "file").unlink()
             scope.cancel()
@@ -256,7 +256,7 @@ async def test_sendfile_to_a_stalled_client_times_out_and_marks_the_connection_b
 
         async def send() -> None:
             with pytest.raises(trio.BrokenResourceError):
-                await pair.sink.send_file(packets, in_thread)
+                await pair.sink.send_packets_from_file(packets, in_thread)
 
         nursery.start_soon(send)
         await pair.read(1)
@@ -273,7 +273,7 @@ async def test_sendfile_to_a_disconnected_replica_raises(tmp_path: Path, pairs) 
 
             async def send(pair: Pair = pair, packets: PacketsIn = packets) -> None:
                 with pytest.raises(trio.BrokenResourceError):
-                    await pair.sink.send_file(packets, in_thread)
+                    await pair.sink.send_packets_from_file(packets, in_thread)
 
             if first:
                 nursery.start_soon(send)
@@ -293,7 +293,7 @@ async def test_sendfile_of_a_purged_file_raises_and_leaves_the_connection_usable
     pair, packets = pairs(), PacketsIn(tmp_path / "file", b"packets")
     (tmp_path / "file").unlink()
     with pytest.raises(PurgedWhileReadingError):
-        await pair.sink.send_file(packets, in_thread)
+        await pair.sink.send_packets_from_file(packets, in_thread)
     assert not pair.sink.is_broken
     await pair.sink.send(b"why")
     assert await pair.read(3) == b"why"
@@ -305,6 +305,6 @@ async def test_sendfile_of_a_truncated_file_raises_and_marks_the_connection_brok
     """Half a packet may have been sent."""
     pair, packets = pairs(), PacketsIn(tmp_path / "file", b"packets", length=100)
     with pytest.raises(StorageError, match="ends where packets should be"):
-        await pair.sink.send_file(packets, in_thread)
+        await pair.sink.send_packets_from_file(packets, in_thread)
     assert pair.sink.is_broken
     assert not packets.open_now

@@ -8,10 +8,10 @@ import trio
 
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.retention.protocols import Channel
-from kingbus.retention.purger import DISK_POLL_SECONDS, IDLE_CHECK_SECONDS
+from kingbus.retention.protocols import PurgeableChannel
+from kingbus.retention.purger import DISK_USAGE_POLL_SECONDS, IDLE_DISK_USAGE_POLL_SECONDS
 from kingbus.state.changes import ReadableBinlogEnd
-from kingbus.state.command import decode
+from kingbus.state.command import decode_command
 from kingbus.state.relay_state import RelayState
 from kingbus.state.retention import RetentionPolicy
 from tests.support.channel_node import ChannelNode, add_channel
@@ -74,7 +74,7 @@ class SharedLog(Rig):
         self.channel = HeldChannel(self.named, "quiet")
         self.all = self.files
 
-    def channels(self) -> list[Channel]:
+    def channels(self) -> list[PurgeableChannel]:
         """The default one and the named one."""
         return [*super().channels(), self.channel]
 
@@ -93,7 +93,7 @@ async def test_idle_channel_does_not_block_purging_the_shared_raft_log(autojump_
     rig = SharedLog(goes_on=False)
     executed = rig.named.relay.state.executed.copy()
     rig.reserve_for(30)
-    wanted = rig.disk.usage().oldest_index_that_fits()
+    wanted = rig.disk.get_disk_usage().oldest_index_that_fits()
     assert rig.row.first_index < wanted
     async with running(rig):
         await rig.until(lambda: rig.first_needed() >= wanted)
@@ -104,7 +104,7 @@ async def test_idle_channel_does_not_block_purging_the_shared_raft_log(autojump_
     state = rig.named.relay.state
     assert rig.row.cut_position == state.visible.position == rig.row.end_position
     assert state.purged == state.executed == executed
-    assert state.resume_point().by_position
+    assert state.get_replication_resume_position().by_position
 
 
 async def test_low_traffic_channel_does_not_block_purging_the_shared_raft_log(
@@ -113,7 +113,7 @@ async def test_low_traffic_channel_does_not_block_purging_the_shared_raft_log(
     """It holds little of what may stay; a batch that comes later is held."""
     rig = SharedLog(goes_on=True)
     rig.reserve_for(60)
-    while rig.disk.usage().oldest_index_that_fits() <= rig.row.first_index:
+    while rig.disk.get_disk_usage().oldest_index_that_fits() <= rig.row.first_index:
         rig.node.held.session()
     async with running(rig):
         await rig.until(lambda: rig.row.cut_position > 0)
@@ -191,7 +191,7 @@ async def test_purging_a_low_traffic_channel_keeps_its_newest_events(autojump_cl
         kept = [row.index for row in await rig.named.relay.read_rows(0, 100)]
         assert kept
         assert kept[-1] == state.visible.index
-        assert rig.row.first_index >= rig.disk.usage().oldest_index_that_fits()
+        assert rig.row.first_index >= rig.disk.get_disk_usage().oldest_index_that_fits()
         assert state.purged != state.executed
 
 
@@ -208,9 +208,9 @@ async def test_open_binlog_of_an_idle_channel_is_purged_again_whenever_space_is_
         for number in range(9, 39):
             rig.node.held.session()
             rig.node.held.hold(binlog(number, range(4 * number - 3, 4 * number + 1)), size=6)
-            wanted = rig.disk.usage().oldest_index_that_fits()
+            wanted = rig.disk.get_disk_usage().oldest_index_that_fits()
             await rig.until(lambda wanted=wanted: rig.first_needed() >= wanted)
-    commands = [decode(each.data)[0] for each in rig.node.held.log.entries]
+    commands = [decode_command(each.data)[0] for each in rig.node.held.log.entries]
     cuts = [each for each in commands if each.purge.channel and each.purge.description]
     assert 1 < len(cuts) < 20, "once for about as much as may stay"
     assert rig.row.cut_position == rig.row.end_position == position
@@ -241,7 +241,7 @@ async def test_an_unfinished_transaction_does_not_block_purging_the_log(
     assert state.in_transaction
     executed = state.executed.copy()
     rig.reserve_for(60 if goes_on else 10)
-    wanted = rig.disk.usage().oldest_index_that_fits()
+    wanted = rig.disk.get_disk_usage().oldest_index_that_fits()
     assert (state.files[-1].last_index >= wanted) is goes_on
     async with running(rig):
         await rig.until(lambda: rig.row.first_index >= wanted)
@@ -260,7 +260,9 @@ async def test_oversized_active_binlog_of_one_channel_blocks_freeing_shared_log_
     may be at all, whatever files others hold behind it; not where a cut makes room."""
     rig = SharedLog(goes_on=True, size=5000)
     rig.reserve_for(73)
-    assert rig.row.first_index < rig.disk.usage().oldest_index_that_fits() <= rig.index_of(5)
+    assert (
+        rig.row.first_index < rig.disk.get_disk_usage().oldest_index_that_fits() <= rig.index_of(5)
+    )
     async with running(rig):
         await rig.until(lambda: rig.files == rig.all[4:])
         assert rig.purger.has_nothing_left_to_purge
@@ -277,10 +279,10 @@ async def test_growth_of_a_named_channel_triggers_a_disk_usage_check(autojump_cl
     rig = SharedLog(goes_on=True)
     async with running(rig):
         for number in range(2, 6):
-            await look(2 * IDLE_CHECK_SECONDS + 0.3)
+            await look(2 * IDLE_DISK_USAGE_POLL_SECONDS + 0.3)
             measured = rig.disk.measured
             rig.named.hold(binlog(number, range(4 * number - 3, 4 * number + 1)), size=1)
-            await look(DISK_POLL_SECONDS + 0.1)
+            await look(DISK_USAGE_POLL_SECONDS + 0.1)
             assert rig.disk.measured > measured
 
 
@@ -289,5 +291,5 @@ async def test_replicas_of_one_channel_do_not_count_for_another_channel(autojump
     rig = SharedLog(goes_on=True)
     rig.attached = [("x", rig.files[0])]
     rig.channel.readers = [("y", "binlog.000001")]
-    assert rig.purger.replicas.replicas_seen() == {"x"}
-    assert rig.purger.replicas.replicas_seen(1) == {"y"}
+    assert rig.purger.replicas.get_recently_connected_replicas() == {"x"}
+    assert rig.purger.replicas.get_recently_connected_replicas(1) == {"y"}

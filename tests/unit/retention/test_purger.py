@@ -9,10 +9,10 @@ from kingbus import metrics
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Command, LogEnd, MemberAttributes, User, UserChanges
 from kingbus.retention.departures import ReplicaDisconnect
-from kingbus.retention.purger import UnknownFileError
+from kingbus.retention.purger import UnknownBinlogFileError
 from kingbus.retention.replica_tracker import ReplicaStillAttachedError, UnknownReplicaError
 from kingbus.state.command import MIN_VERSION_FOR_FILE_NAME_RANGES
-from kingbus.state.contents import LISTED_FILE_NAMES_MAX
+from kingbus.state.contents import UNCOMPACTED_FILE_NAMES_MAX
 from kingbus.state.retention import RetentionPolicy
 from tests.support.relay.purger import (
     Answer,
@@ -47,7 +47,7 @@ async def test_binlog_name_list_is_compacted_only_once_all_members_support_it(
     """A member that is older, or has not announced its version, would stop at the command."""
     rig = Rig(others=(SECOND,))
     rig.members.says(SECOND)
-    for number in range(LISTED_FILE_NAMES_MAX):
+    for number in range(UNCOMPACTED_FILE_NAMES_MAX):
         rig.node.state.names_used.add(f"other.{number:06}", 1)
     async with running(rig):
         for version in (MIN_VERSION_FOR_FILE_NAME_RANGES - 1, MIN_VERSION_FOR_FILE_NAME_RANGES):
@@ -70,7 +70,7 @@ async def test_follower_reports_disk_usage_but_does_not_purge(autojump_clock) ->
         await look()
         assert rig.files == rig.all
         assert rig.disk.measured > 1
-        answer = json.loads(await rig.purger.handle_call(SECOND, b'{"replicas": []}'))
+        answer = json.loads(await rig.purger.answer_retention_rpc(SECOND, b'{"replicas": []}'))
     assert answer == {
         "first_needed": len(rig.node.held.log.entries),
         "reserve_bytes": rig.disk.reserve,
@@ -223,7 +223,7 @@ async def test_a_manual_purge_names_the_replicas_it_would_cut_off(autojump_clock
         assert (lost.retention_need.replica, lost.retention_need.host) == ("gone", "db7")
         assert lost.bytes_until_file_purged > 0
     assert await rig.purger.would_cut_off(rig.all[1]) == []
-    with pytest.raises(UnknownFileError):
+    with pytest.raises(UnknownBinlogFileError):
         await rig.purger.would_cut_off("binlog.999999")
     assert rig.files == rig.all
 
@@ -289,7 +289,7 @@ async def test_metric_warns_before_binlogs_that_a_replica_needs_are_purged(autoj
         assert left("slow") == 0 < left("quick")
         labels = {"channel": "", "replica": "slow", "host": ""}
         seconds = "kingbus_replica_seconds_until_cut_off"
-        assert metrics.REGISTRY.get_sample_value(seconds, labels) == 0
+        assert metrics.PROMETHEUS_REGISTRY.get_sample_value(seconds, labels) == 0
         assert metrics.value("kingbus_binlog_files") == len(rig.files)
         assert metrics.value("kingbus_binlog_first_file", file=rig.files[0]) == 1
 
@@ -301,7 +301,7 @@ async def test_a_manual_purge_by_file_or_time_keeps_files_that_are_being_read(
     rig = Rig(others=(SECOND,))
     rig.members.says(SECOND)
     rig.node.lead()
-    with pytest.raises(UnknownFileError, match="no such file"):
+    with pytest.raises(UnknownBinlogFileError, match="no such file"):
         await rig.purger.purge_to("binlog.999999")
     await rig.purger.purge_to(rig.all[1])
     assert rig.files == rig.all[1:]
@@ -363,7 +363,7 @@ async def test_replicas_whose_dump_was_refused_stay_in_the_replica_list() -> Non
         ("new", "ahead", False),
         ("old", "purged", True),
     ]
-    assert rig.purger.replicas.replicas_seen() == set()
+    assert rig.purger.replicas.get_recently_connected_replicas() == set()
     await rig.purger.replicas.forget_replica("old")
     assert len(rig.purger.seen()) == 2
 

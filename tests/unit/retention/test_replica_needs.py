@@ -5,10 +5,10 @@ import pytest
 from kingbus.retention.replica_needs import (
     TRACKED_REPLICAS_MAX,
     ReplicaPositionTable,
-    decode_needs,
-    encode_needs,
+    decode_retention_needs,
+    encode_retention_needs,
 )
-from kingbus.state.retention import ReplicaRetentionNeed
+from kingbus.state.retention import OldestBinlogNeededByReplica
 
 
 class Clock:
@@ -28,9 +28,13 @@ def test_merging_replica_positions_keeps_the_most_recently_seen_position() -> No
     here = ReplicaPositionTable(clock)
     here.record_attached_replica("a", 10)
     clock.now += 20
-    here.merge([ReplicaRetentionNeed(replica="a", index=5, seen_seconds_ago=30)])
+    here.merge_reported_positions(
+        [OldestBinlogNeededByReplica(replica="a", index=5, seen_seconds_ago=30)]
+    )
     assert indexes(here) == {"a": 10}
-    here.merge([ReplicaRetentionNeed(replica="a", index=15, seen_seconds_ago=3)])
+    here.merge_reported_positions(
+        [OldestBinlogNeededByReplica(replica="a", index=15, seen_seconds_ago=3)]
+    )
     assert indexes(here) == {"a": 15}
     assert here.list_unforgotten_replicas()[0].seen_seconds_ago == 3
 
@@ -42,12 +46,16 @@ def test_replica_positions_keep_their_last_seen_age_when_sent_between_nodes() ->
     here.record_attached_replica("a", 10)
     for _ in range(5):
         clock.now += 10
-        there.merge(decode_needs(encode_needs(here.list_unforgotten_replicas())))
-        here.merge(decode_needs(encode_needs(there.list_unforgotten_replicas())))
+        there.merge_reported_positions(
+            decode_retention_needs(encode_retention_needs(here.list_unforgotten_replicas()))
+        )
+        here.merge_reported_positions(
+            decode_retention_needs(encode_retention_needs(there.list_unforgotten_replicas()))
+        )
     assert (
         here.list_unforgotten_replicas()
         == there.list_unforgotten_replicas()
-        == [ReplicaRetentionNeed(replica="a", index=10, seen_seconds_ago=50)]
+        == [OldestBinlogNeededByReplica(replica="a", index=10, seen_seconds_ago=50)]
     )
 
 
@@ -56,17 +64,25 @@ def test_replica_forget_removes_the_replica_from_retention_tracking_on_all_nodes
     clock = Clock()
     here, there = ReplicaPositionTable(clock), ReplicaPositionTable(clock)
     here.record_attached_replica("a", 10, 3, "db7")
-    there.merge(here.list_unforgotten_replicas())
+    there.merge_reported_positions(here.list_unforgotten_replicas())
     clock.now += 20
     here.forget_replica("a", 15, 3)
-    here.merge(decode_needs(encode_needs(there.list_all_replicas())))
-    there.merge(decode_needs(encode_needs(here.list_all_replicas())))
+    here.merge_reported_positions(
+        decode_retention_needs(encode_retention_needs(there.list_all_replicas()))
+    )
+    there.merge_reported_positions(
+        decode_retention_needs(encode_retention_needs(here.list_all_replicas()))
+    )
     assert here.list_unforgotten_replicas() == there.list_unforgotten_replicas() == []
-    here.merge([ReplicaRetentionNeed(replica="a", index=15, seen_seconds_ago=0, channel=3)])
+    here.merge_reported_positions(
+        [OldestBinlogNeededByReplica(replica="a", index=15, seen_seconds_ago=0, channel=3)]
+    )
     assert here.list_unforgotten_replicas() == [], "an earlier version does not know the mark"
     clock.now += 11
     there.record_attached_replica("a", 20, 3, "db7")
-    here.merge(decode_needs(encode_needs(there.list_all_replicas())))
+    here.merge_reported_positions(
+        decode_retention_needs(encode_retention_needs(there.list_all_replicas()))
+    )
     assert indexes(here) == {"a": 20}
 
 
@@ -74,16 +90,22 @@ def test_refused_replica_is_marked_on_all_nodes_until_it_reconnects() -> None:
     clock = Clock()
     here, there = ReplicaPositionTable(clock), ReplicaPositionTable(clock)
     there.record_attached_replica("a", 10)
-    here.merge(there.list_unforgotten_replicas())
+    here.merge_reported_positions(there.list_unforgotten_replicas())
     clock.now += 3
-    here.record_departure(
-        ReplicaRetentionNeed(
+    here.record_replica_disconnect(
+        OldestBinlogNeededByReplica(
             replica="a", index=10, seen_seconds_ago=3.1, dump_refusal_reason="ahead"
         )
     )
-    there.record_departure(ReplicaRetentionNeed(replica="a", index=10, seen_seconds_ago=3))
-    there.merge(decode_needs(encode_needs(here.list_all_replicas())))
-    here.merge(decode_needs([["a", 10, 1.0]]))  # an earlier version does not know the mark
+    there.record_replica_disconnect(
+        OldestBinlogNeededByReplica(replica="a", index=10, seen_seconds_ago=3)
+    )
+    there.merge_reported_positions(
+        decode_retention_needs(encode_retention_needs(here.list_all_replicas()))
+    )
+    here.merge_reported_positions(
+        decode_retention_needs([["a", 10, 1.0]])
+    )  # an earlier version does not know the mark
     assert (
         here.list_unforgotten_replicas()[0].dump_refusal_reason
         == there.list_unforgotten_replicas()[0].dump_refusal_reason
@@ -91,16 +113,20 @@ def test_refused_replica_is_marked_on_all_nodes_until_it_reconnects() -> None:
     )
     clock.now += 11
     there.record_attached_replica("a", 20)
-    there.record_departure(
-        ReplicaRetentionNeed(replica="a", index=10, seen_seconds_ago=4, dump_refusal_reason="ahead")
+    there.record_replica_disconnect(
+        OldestBinlogNeededByReplica(
+            replica="a", index=10, seen_seconds_ago=4, dump_refusal_reason="ahead"
+        )
     )
-    here.merge(decode_needs(encode_needs(there.list_all_replicas())))
+    here.merge_reported_positions(
+        decode_retention_needs(encode_retention_needs(there.list_all_replicas()))
+    )
     assert (
         here.list_unforgotten_replicas()
         == there.list_unforgotten_replicas()
-        == [ReplicaRetentionNeed(replica="a", index=20, seen_seconds_ago=0)]
+        == [OldestBinlogNeededByReplica(replica="a", index=20, seen_seconds_ago=0)]
     )
-    assert decode_needs([["a", 1, 1.0, 0, "", 0, 99]])[0].dump_refusal_reason == "other"
+    assert decode_retention_needs([["a", 1, 1.0, 0, "", 0, 99]])[0].dump_refusal_reason == "other"
 
 
 def test_tracked_replica_positions_expire_by_age_channel_removal_or_size_limit() -> None:
@@ -137,7 +163,7 @@ def test_a_full_replica_table_still_keeps_the_replica_that_is_furthest_behind() 
 def test_malformed_replica_position_table_from_a_peer_raises_value_error(told: object) -> None:
     """There is one error for all of it."""
     with pytest.raises(ValueError, match="not a table of replicas"):
-        decode_needs(told)
+        decode_retention_needs(told)
 
 
 @pytest.mark.parametrize(
@@ -147,13 +173,15 @@ def test_invalid_replica_position_from_a_peer_does_not_discard_the_valid_positio
     wrong: object, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Otherwise members would forget all replicas because of one. It is logged."""
-    table = encode_needs([ReplicaRetentionNeed(replica="fine", index=7, seen_seconds_ago=1.0)])
-    assert [each.replica for each in decode_needs([wrong, *table])] == ["fine"]
+    table = encode_retention_needs(
+        [OldestBinlogNeededByReplica(replica="fine", index=7, seen_seconds_ago=1.0)]
+    )
+    assert [each.replica for each in decode_retention_needs([wrong, *table])] == ["fine"]
     assert "malformed entries" in caplog.text
 
 
 def test_replica_names_from_peers_are_escaped_and_truncated_to_255_characters() -> None:
     """Also names that an older member passes on."""
-    [need] = decode_needs([["\x1b[2J" + "x" * (1 << 20), 1, 1.0]])
+    [need] = decode_retention_needs([["\x1b[2J" + "x" * (1 << 20), 1, 1.0]])
     assert need.replica.startswith(r"\x1b[2Jxx")
     assert len(need.replica) == 255

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from kingbus.binlog.artificial import build_event
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.payload import PayloadReader
+from kingbus.binlog.payload import TransactionPayloadDecompressor
 from kingbus.binlog.table_map import decompress_mariadb_data
 from kingbus.rows.row_counts import NUMPY_COUNT_EVENTS_MIN, TableRowCounter
 from tests.support.changes import DELETE_ROWS, TABLE_MAP, UPDATE_ROWS, WRITE_ROWS
@@ -69,7 +69,7 @@ def test_rows_in_row_events_are_counted_correctly_even_with_minimal_images(
         )
         for count in counts
     ]
-    assert table(columns).count(events) == sum(counts)
+    assert table(columns).count_rows_in_events(events) == sum(counts)
 
 
 @pytest.mark.parametrize("count", [1, NUMPY_COUNT_EVENTS_MIN])
@@ -77,10 +77,10 @@ def test_minimal_row_image_without_columns_counts_as_one_row(count: int) -> None
     """In a minimal row image. Bytes without columns would have no end."""
     head = bytes(6) + b"\x01\x00\x02\x00" + b"\x02\x00"
     event = build_event(WRITE_ROWS, head, server_id=1, crc=False)
-    assert table(["INT", "INT"]).count([event] * count) == count
+    assert table(["INT", "INT"]).count_rows_in_events([event] * count) == count
     event = build_event(WRITE_ROWS, head + b"\x00", server_id=1, crc=False)
     with pytest.raises(MalformedEventError, match="does not fit"):
-        table(["INT", "INT"]).count([event] * count)
+        table(["INT", "INT"]).count_rows_in_events([event] * count)
 
 
 @pytest.mark.parametrize("count", [1, NUMPY_COUNT_EVENTS_MIN])
@@ -88,15 +88,15 @@ def test_row_event_that_does_not_match_its_table_map_raises(count: int) -> None:
     head = bytes(6) + b"\x01\x00\x02\x00" + b"\x01\x01"
     event = build_event(WRITE_ROWS, head + b"\x00\x01\x02", server_id=1, crc=False)
     with pytest.raises(MalformedEventError, match="does not fit"):
-        table(["INT"]).count([event] * count)
+        table(["INT"]).count_rows_in_events([event] * count)
     with pytest.raises(MalformedEventError, match="1 columns, and the table has 2"):
-        table(["INT", "INT"]).count([event] * count)
+        table(["INT", "INT"]).count_rows_in_events([event] * count)
 
 
 def test_truncated_payload_or_row_event_raises_malformed_event_error() -> None:
     """Of the kinds that are read before their rows. A search then goes on without the number."""
     event = build_event(EventType.TRANSACTION_PAYLOAD, b"\x02", server_id=1, crc=False)
     with pytest.raises(MalformedEventError, match="shorter than its content"):
-        list(PayloadReader().take(event))
+        list(TransactionPayloadDecompressor().take(event))
     with pytest.raises(MalformedEventError, match="shorter than its content"):
         decompress_mariadb_data(b"", 0, bytes_max=100)

@@ -9,10 +9,14 @@ from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import make_domain_server_key
-from kingbus.relay.log_end import LogEnd
+from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.search import moments
 from kingbus.search.criteria import FoundTransaction
-from kingbus.search.ends import LogEndNotFoundError, find_end_at_time, find_recovery_end
+from kingbus.search.ends import (
+    RecoveryStopPointNotFoundError,
+    find_end_at_time,
+    find_recovery_stop_position,
+)
 from kingbus.search.question import SearchRequest
 from kingbus.search.search import TransactionSearch
 from kingbus.search.whole_log import open_log_with_archive
@@ -61,7 +65,7 @@ def expected(files: list[BinlogFile], number: int) -> tuple[str, int, str]:
     raise AssertionError(number)
 
 
-def told(end: LogEnd) -> tuple[str, int, str]:
+def told(end: BinlogStopPosition) -> tuple[str, int, str]:
     return end.file, end.position, str(end.executed)
 
 
@@ -96,19 +100,21 @@ def test_recovery_end_point_always_falls_on_a_transaction_boundary(
         for log in (node.relay, await open_log_with_archive(node.relay, archived.archiver)):
             if log is node.relay and log.state.purged:
                 continue
-            assert told(await find_recovery_end(log, after=gtids(f"a:{number}"))) == expected(
-                files, number
-            )
+            assert told(
+                await find_recovery_stop_position(log, after=gtids(f"a:{number}"))
+            ) == expected(files, number)
             if number > 1:
-                end = await find_recovery_end(log, before=gtids(f"a:{number}"))
+                end = await find_recovery_stop_position(log, before=gtids(f"a:{number}"))
                 assert told(end) == expected(files, number - 1)
             if by_then:
-                end = await find_recovery_end(log, until=START + limit / 1e6)
+                end = await find_recovery_stop_position(log, until=START + limit / 1e6)
                 assert told(end) == expected(files, by_then)
                 assert end.time == START
             else:
-                with pytest.raises(LogEndNotFoundError, match="before the oldest transaction"):
-                    await find_recovery_end(log, until=START + limit / 1e6)
+                with pytest.raises(
+                    RecoveryStopPointNotFoundError, match="before the oldest transaction"
+                ):
+                    await find_recovery_stop_position(log, until=START + limit / 1e6)
 
     with pytest.MonkeyPatch.context() as patch:
         small_chunks(patch, 300)
@@ -119,8 +125,8 @@ def test_recovery_end_point_always_falls_on_a_transaction_boundary(
 async def test_recovery_end_point_outside_the_log_is_refused_with_a_reason() -> None:
     """Each with a reason of its own."""
     node = RelayNode()
-    with pytest.raises(LogEndNotFoundError, match="no transactions yet"):
-        await find_recovery_end(node.relay, until=START)
+    with pytest.raises(RecoveryStopPointNotFoundError, match="no transactions yet"):
+        await find_recovery_stop_position(node.relay, until=START)
     node.session(start_set=gtids("a:1-3"))
     file = BinlogFile("binlog.000001", UUID_A, gtids("a:1-3"), time=START)
     file.transaction(4)
@@ -133,14 +139,14 @@ async def test_recovery_end_point_outside_the_log_is_refused_with_a_reason() -> 
         (gtids("a:4-5"), "not the GTID of one transaction"),
         (GtidSet(), "not the GTID of one transaction"),
     ):
-        with pytest.raises(LogEndNotFoundError, match=why):
-            await find_recovery_end(node.relay, after=wanted)
-    with pytest.raises(LogEndNotFoundError, match="nothing before"):
-        await find_recovery_end(node.relay, before=gtids("a:4"))
-    with pytest.raises(LogEndNotFoundError, match="in the future"):
-        await find_recovery_end(node.relay, until=1 << 40)
-    with pytest.raises(LogEndNotFoundError, match="before the oldest"):
-        await find_recovery_end(node.relay, until=START - 100)
+        with pytest.raises(RecoveryStopPointNotFoundError, match=why):
+            await find_recovery_stop_position(node.relay, after=wanted)
+    with pytest.raises(RecoveryStopPointNotFoundError, match="nothing before"):
+        await find_recovery_stop_position(node.relay, before=gtids("a:4"))
+    with pytest.raises(RecoveryStopPointNotFoundError, match="in the future"):
+        await find_recovery_stop_position(node.relay, until=1 << 40)
+    with pytest.raises(RecoveryStopPointNotFoundError, match="before the oldest"):
+        await find_recovery_stop_position(node.relay, until=START - 100)
 
 
 async def test_recovery_by_time_uses_statement_timestamps_if_the_source_lacks_commit_times() -> (
@@ -154,7 +160,7 @@ async def test_recovery_by_time_uses_statement_timestamps_if_the_source_lacks_co
         file.time = START + second - 1
         file.transaction(number)
     node.hold(file, size=3)
-    end = await find_recovery_end(node.relay, until=START + 25)
+    end = await find_recovery_stop_position(node.relay, until=START + 25)
     assert told(end) == expected([file], 2)
     assert end.time == START + 20
 
@@ -166,11 +172,11 @@ async def test_mariadb_gtid_as_recovery_end_point_selects_a_single_transaction()
     for number in range(1, 6):
         file.transaction(number)
     node.hold(file, size=3)
-    end = await find_recovery_end(node.relay, after=GtidSet.parse("0-5-3"))
+    end = await find_recovery_stop_position(node.relay, after=GtidSet.parse("0-5-3"))
     assert end.executed == GtidSet.parse("0-5-3")
-    assert end == await find_recovery_end(node.relay, before=GtidSet.parse("0-5-4"))
-    with pytest.raises(LogEndNotFoundError, match="0-5-6 is not in the log"):
-        await find_recovery_end(node.relay, after=GtidSet.parse("0-5-6"))
+    assert end == await find_recovery_stop_position(node.relay, before=GtidSet.parse("0-5-4"))
+    with pytest.raises(RecoveryStopPointNotFoundError, match="0-5-6 is not in the log"):
+        await find_recovery_stop_position(node.relay, after=GtidSet.parse("0-5-6"))
     (found,) = await _found(node, "0-5-3")
     assert found.gtid == "0-5-3"
 
@@ -189,7 +195,7 @@ async def test_recovery_end_point_excludes_an_unfinished_transaction() -> None:
     file.transaction(2)
     node.session()
     node.batch(file, packets_of(file.events)[: whole + 2])
-    end = await find_recovery_end(node.relay, until=START + 1000)
+    end = await find_recovery_stop_position(node.relay, until=START + 1000)
     assert told(end) == expected([file], 1)
 
 
@@ -213,6 +219,8 @@ async def test_recovery_target_time_is_final_once_no_earlier_transaction_can_arr
     found = await find_end_at_time(
         node.relay, START + until, received_until=None if quiet is None else START + quiet
     )
-    assert told(found.end) == told(await find_recovery_end(node.relay, until=START + until))
+    assert told(found.end) == told(
+        await find_recovery_stop_position(node.relay, until=START + until)
+    )
     assert found.is_log_complete == (received_until is None)
     assert found.received_until == (None if received_until is None else START + received_until)

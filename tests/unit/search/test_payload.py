@@ -10,7 +10,7 @@ from kingbus.archive.chunks import CHUNK_BYTES, compress_chunk, decompress_chunk
 from kingbus.archive.errors import DamagedObjectError
 from kingbus.binlog import payload
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.payload import PayloadReader, is_event_untruncated
+from kingbus.binlog.payload import TransactionPayloadDecompressor, is_event_untruncated
 from kingbus.binlog.table_map import DECOMPRESSED_BYTES_MAX, decompress_mariadb_data
 from kingbus.search.criteria import SearchCriteria
 from kingbus.search.descriptions import TableMapCache, TransactionSummary
@@ -25,7 +25,7 @@ def test_payload_decompression_memory_does_not_grow_with_transaction_size() -> N
     whole = compressed_transaction(packed, 100 * len(row))
     tracemalloc.start()
     try:
-        assert sum(each == row for each in PayloadReader().take(whole)) == 100
+        assert sum(each == row for each in TransactionPayloadDecompressor().take(whole)) == 100
         assert tracemalloc.get_traced_memory()[1] < 40 << 20
     finally:
         tracemalloc.stop()
@@ -40,7 +40,10 @@ def test_a_compressed_payload_is_decoded_wherever_packets_and_frames_are_split(
     events = [event(WRITE_ROWS, bytes(range(size)), crc=False) for size in (5, 250, 81, 200, 0)]
     data = b"".join(events)
     frames = b"".join(zstandard.compress(data[at : at + 70]) for at in range(0, len(data), 70))
-    whole, reader = compressed_transaction(frames, len(data)) + b"\x01crc", PayloadReader()
+    whole, reader = (
+        compressed_transaction(frames, len(data)) + b"\x01crc",
+        TransactionPayloadDecompressor(),
+    )
     read = list(reader.take(whole[:40]))
     assert not reader.is_complete
     for at in range(40, len(whole), step):
@@ -53,13 +56,13 @@ def test_a_compressed_payload_is_decoded_wherever_packets_and_frames_are_split(
 def test_compressed_transaction_larger_than_its_declared_size_raises() -> None:
     packed = zstandard.compress(event(WRITE_ROWS, bytes(100), crc=False))
     with pytest.raises(MalformedEventError, match="larger than it states"):
-        list(PayloadReader().take(compressed_transaction(packed, 50)))
+        list(TransactionPayloadDecompressor().take(compressed_transaction(packed, 50)))
 
 
 def test_a_search_reports_transactions_that_it_cannot_read() -> None:
     description = TransactionSummary(TableMapCache(), SearchCriteria(kind="delete"))
     description.add_event(compressed_transaction(b"no zstd frame", 50))
-    assert description.matches
+    assert description.matches_search_criteria
     assert description.rows() is None
 
 

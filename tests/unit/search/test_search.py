@@ -10,18 +10,18 @@ from hypothesis import strategies as st
 from kingbus.relay import walk
 from kingbus.search import moments, scanner
 from kingbus.search.criteria import FoundTransaction, SearchCriteria
-from kingbus.search.ends import LogEndNotFoundError
+from kingbus.search.ends import RecoveryStopPointNotFoundError
 from kingbus.search.question import SearchRequest
-from kingbus.search.search import TransactionSearch, find_transactions_around
+from kingbus.search.search import TransactionSearch, find_transactions_around_time
 from kingbus.search.whole_log import open_log_with_archive
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from tests.support.archived_node import ArchivedNode, small_chunks
 from tests.support.changes import START, Change, change, load, run
 from tests.support.recovery.searches import found, new_file, numbers
 from tests.support.relay_logs import BinlogFile, gtids
 from tests.support.relay_node import RelayNode
 
-ORDERS = Table("shop", "orders")
+ORDERS = QualifiedTableName("shop", "orders")
 
 
 def places_of(files: Sequence[BinlogFile]) -> dict[int, tuple[int, int]]:
@@ -85,7 +85,9 @@ async def test_search_follows_a_table_through_renames(
     await archived.archive_all()
     archived.purge(1)
     log = await open_log_with_archive(node.relay, archived.archiver)
-    answer = await found(log, tables=(Table("shop", name),), since=since and since * 1_000_000)
+    answer = await found(
+        log, tables=(QualifiedTableName("shop", name),), since=since and since * 1_000_000
+    )
     assert numbers(answer) == wanted
 
 
@@ -121,7 +123,7 @@ async def test_load_data_is_found_as_an_insert() -> None:
     node, file = RelayNode(), new_file(1, 0)
     load(file, 1, "LOAD DATA INFILE 'x' INTO TABLE orders", "updates_shop")
     node.hold(file)
-    table = Table("updates_shop", "orders")
+    table = QualifiedTableName("updates_shop", "orders")
     assert numbers(await found(node.relay, tables=(table,), kind="insert")) == [1]
     assert numbers(await found(node.relay, tables=(table,), kind="update")) == []
 
@@ -137,7 +139,9 @@ transactions = st.lists(
 )
 
 
-def touches(transaction: Sequence[Change] | str, table: Table | None, kind: str) -> bool:
+def touches(
+    transaction: Sequence[Change] | str, table: QualifiedTableName | None, kind: str
+) -> bool:
     """What is expected, by the transaction as it was made."""
     if isinstance(transaction, str):
         done, text = {
@@ -150,7 +154,7 @@ def touches(transaction: Sequence[Change] | str, table: Table | None, kind: str)
         return True
     return any(
         (not kind or kind == done)
-        and (table is None or table.may_be_same_table(Table(*text.split("."))))
+        and (table is None or table.may_be_same_table(QualifiedTableName(*text.split("."))))
         for done, text, _ in transaction
     )
 
@@ -158,7 +162,10 @@ def touches(transaction: Sequence[Change] | str, table: Table | None, kind: str)
 @given(
     files=st.lists(transactions, min_size=1, max_size=3),
     size=st.integers(1, 12),
-    tables=st.lists(st.sampled_from([ORDERS, Table("store", "*"), Table("a", "b")]), max_size=2),
+    tables=st.lists(
+        st.sampled_from([ORDERS, QualifiedTableName("store", "*"), QualifiedTableName("a", "b")]),
+        max_size=2,
+    ),
     kind=st.sampled_from(["", "ddl", "insert", "update", "delete"]),
     kept=st.sampled_from([0, 100, 1 << 20]),
     step=st.sampled_from([1, 500, 1 << 20]),
@@ -167,7 +174,7 @@ def touches(transaction: Sequence[Change] | str, table: Table | None, kind: str)
 def test_search_returns_exactly_the_matching_transactions_from_log_and_archive(
     files: list[list[Sequence[Change] | str]],
     size: int,
-    tables: list[Table],
+    tables: list[QualifiedTableName],
     kind: str,
     kept: int,
     step: int,
@@ -243,7 +250,7 @@ async def test_a_search_filters_by_an_inclusive_time_range_or_a_gtid_set(node: R
     assert not await found(node.relay, gtids=gtids("b:1"))
     looking = TransactionSearch(node.relay, SearchCriteria(gtids=gtids("a:9")), limit=9)
     await looking.step()
-    assert looking.progress.size < 5000
+    assert looking.scan_progress.size < 5000
 
 
 async def test_search_stops_at_the_result_limit(node: RelayNode) -> None:
@@ -267,12 +274,14 @@ async def test_the_transactions_just_before_and_after_a_given_time_are_found(
 ) -> None:
     """The last one up to it, and the first one after it, in whichever file."""
     for second in range(1, 22):
-        before, after = await find_transactions_around(node.relay, (START + second) * 1_000_000 + 5)
+        before, after = await find_transactions_around_time(
+            node.relay, (START + second) * 1_000_000 + 5
+        )
         assert before is not None
         assert numbers([before]) == [min(second, 20)]
         assert numbers([after] if after else []) == ([second + 1] if second < 20 else [])
-    with pytest.raises(LogEndNotFoundError, match="before the oldest transaction"):
-        await find_transactions_around(node.relay, START * 1_000_000)
+    with pytest.raises(RecoveryStopPointNotFoundError, match="before the oldest transaction"):
+        await find_transactions_around_time(node.relay, START * 1_000_000)
 
 
 async def test_transactions_that_arrive_during_a_search_are_not_included(node: RelayNode) -> None:
@@ -323,5 +332,5 @@ async def test_tables_are_found_by_wildcards_and_exclusions(
 
 def test_single_table_name_starting_with_an_exclamation_mark_is_not_an_exclusion() -> None:
     assert SearchRequest({"table": "!a.b"}, limit=1).criteria == SearchCriteria(
-        tables=(Table("!a", "b"),)
+        tables=(QualifiedTableName("!a", "b"),)
     )

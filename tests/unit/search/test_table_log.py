@@ -7,13 +7,13 @@ from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from kingbus.search.table_log import BinlogChunk, read_table_transactions
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from tests.support.changes import change, run
 from tests.support.recovery.searches import found, new_file, numbers
 from tests.support.relay_logs import packets_of
 from tests.support.relay_node import RelayNode
 
-OWN = Table("shop", "orders")
+OWN = QualifiedTableName("shop", "orders")
 
 
 @seed(1)

@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from kingbus.search.times import LocalZone, TimeError, parse_time
+from kingbus.search.times import LocalTimeZone, TimeParseError, parse_time
 
 BERLIN = ZoneInfo("Europe/Berlin")
 NOW = datetime(2026, 12, 23, 14, 0, tzinfo=UTC)
@@ -99,13 +99,13 @@ def test_alternative_time_formats_are_parsed_to_the_expected_timestamp(
     ],
 )
 def test_invalid_times_are_refused(text: str, why: str) -> None:
-    with pytest.raises(TimeError, match=why) as caught:
+    with pytest.raises(TimeParseError, match=why) as caught:
         moment(text)
     assert caught.value.hint
 
 
 def test_an_ambiguous_daylight_saving_time_is_refused_and_both_times_are_named() -> None:
-    with pytest.raises(TimeError) as caught:
+    with pytest.raises(TimeParseError) as caught:
         moment("2026-10-25 02:30")
     told = re.findall(r"2026-\S+", caught.value.hint)
     assert list(map(moment, told)) == ["2026-10-25T00:30:00", "2026-10-25T01:30:00"]
@@ -118,9 +118,9 @@ def test_local_time_is_parsed_using_the_tz_environment_variable(
     for name in ("Europe/Berlin", "CET-1CEST,M3.5.0,M10.5.0/3"):
         monkeypatch.setenv("TZ", name)
         time.tzset()
-        assert moment("2026-07-01 12:00", LocalZone()) == "2026-07-01T10:00:00"
-        assert moment("2026-10-25 02:30 CET", LocalZone()) == "2026-10-25T01:30:00"
-        with pytest.raises(TimeError, match="came twice"):
-            moment("2026-10-25 02:30", LocalZone())
+        assert moment("2026-07-01 12:00", LocalTimeZone()) == "2026-07-01T10:00:00"
+        assert moment("2026-10-25 02:30 CET", LocalTimeZone()) == "2026-10-25T01:30:00"
+        with pytest.raises(TimeParseError, match="came twice"):
+            moment("2026-10-25 02:30", LocalTimeZone())
     monkeypatch.undo()
     time.tzset()

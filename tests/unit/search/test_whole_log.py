@@ -6,10 +6,10 @@ import threading
 import pytest
 import trio
 
-from kingbus.archive.errors import StoreError
+from kingbus.archive.errors import ArchiveStorageError
 from kingbus.search.criteria import SearchCriteria
 from kingbus.search.search import TransactionSearch
-from kingbus.search.whole_log import STORE_RETRY_TOTAL_SECONDS, open_log_with_archive
+from kingbus.search.whole_log import ARCHIVE_RETRY_TOTAL_SECONDS, open_log_with_archive
 from tests.support.archive.files import archived
 from tests.support.archived_node import ArchivedNode
 
@@ -34,7 +34,7 @@ async def test_search_raises_when_the_archive_store_hangs(
     search = await search_of(node, 10)
     monkeypatch.setattr(node.store, "get", lambda *_: ended.wait())
     try:
-        with pytest.raises(StoreError, match="has not answered for 10 s"):
+        with pytest.raises(ArchiveStorageError, match="has not answered for 10 s"):
             await search.step()
     finally:
         ended.set()
@@ -50,7 +50,7 @@ async def test_search_retries_and_completes_after_a_brief_archive_store_outage(
     async with trio.open_nursery() as nursery:
 
         async def come_back() -> None:
-            await trio.sleep(STORE_RETRY_TOTAL_SECONDS / 2)
+            await trio.sleep(ARCHIVE_RETRY_TOTAL_SECONDS / 2)
             node.store.calls_left = 1 << 30
 
         nursery.start_soon(come_back)
@@ -65,5 +65,5 @@ async def test_search_raises_when_the_archive_store_stays_unreachable(
     node = await ready()
     search = await search_of(node)
     node.store.calls_left = 0
-    with pytest.raises(StoreError, match="away"):
+    with pytest.raises(ArchiveStorageError, match="away"):
         await search.step()

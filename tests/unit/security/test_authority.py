@@ -7,21 +7,21 @@ from pathlib import Path
 import pytest
 
 from kingbus.security.authority import (
-    MEMBER_ROLE,
-    TRUSTED_FUTURE_GENERATIONS,
+    MEMBER_ORGANIZATIONAL_UNIT,
+    TRUSTED_FUTURE_CA_GENERATIONS,
     ClusterCertificateAuthority,
     MemberCertificateIdentity,
     trusted_authorities_pem,
 )
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 
 NOW = datetime.now(UTC)
-OURS = ClusterSecret.from_key_bytes(b"k" * 32)
+OURS = ClusterKeyring.from_key_bytes(b"k" * 32)
 
 
 def context(
     directory: Path,
-    secret: ClusterSecret,
+    secret: ClusterKeyring,
     *,
     server: bool,
     generation: int = 1,
@@ -30,9 +30,11 @@ def context(
 ) -> ssl.SSLContext:
     """Of a member that shows its own certificate and wants one of the other."""
     who = MemberCertificateIdentity(
-        cluster_id=0xC, member_id=0xA if server else 0xB, role=MEMBER_ROLE
+        cluster_id=0xC, member_id=0xA if server else 0xB, role=MEMBER_ORGANIZATIONAL_UNIT
     )
-    issued = ClusterCertificateAuthority.derive_from_cluster_key(secret, generation).issue(who, now)
+    issued = ClusterCertificateAuthority.derive_from_cluster_key(
+        secret, generation
+    ).issue_member_certificate(who, now)
     file = directory / f"{server}.pem"
     file.write_text(issued.key.reveal() + issued.certificate)
     made = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
@@ -74,12 +76,12 @@ def test_tls_handshake_gives_both_peers_the_others_member_id_cluster_id_and_role
     """Both ends see the other's id, cluster and role."""
     seen = identities(context(tmp_path, OURS, server=False), context(tmp_path, OURS, server=True))
     assert [each.member_id for each in seen] == [0xA, 0xB]
-    assert {(each.cluster_id, each.role) for each in seen} == {(0xC, MEMBER_ROLE)}
+    assert {(each.cluster_id, each.role) for each in seen} == {(0xC, MEMBER_ORGANIZATIONAL_UNIT)}
 
 
 def test_tls_handshake_fails_for_a_certificate_from_another_cluster(tmp_path: Path) -> None:
     """Another key makes another authority."""
-    stranger = context(tmp_path, ClusterSecret.from_key_bytes(b"s" * 32), server=False)
+    stranger = context(tmp_path, ClusterKeyring.from_key_bytes(b"s" * 32), server=False)
     with pytest.raises(ssl.SSLError):
         identities(stranger, context(tmp_path, OURS, server=True))
 
@@ -87,7 +89,7 @@ def test_tls_handshake_fails_for_a_certificate_from_another_cluster(tmp_path: Pa
 def test_tls_trusts_newer_rotated_cas_but_not_older_cas(tmp_path: Path) -> None:
     """So a change needs no moment at which all members do the same."""
     ahead = context(
-        tmp_path, OURS, server=False, generation=1 + TRUSTED_FUTURE_GENERATIONS, trusts_from=1
+        tmp_path, OURS, server=False, generation=1 + TRUSTED_FUTURE_CA_GENERATIONS, trusts_from=1
     )
     identities(ahead, context(tmp_path, OURS, server=True))
     behind = context(tmp_path, OURS, server=False)
@@ -106,7 +108,7 @@ def test_ca_certificate_is_derived_deterministically_from_cluster_key_and_genera
     """Its fingerprint stands for all of them, and differs by key and by generation."""
     prints = {
         ClusterCertificateAuthority.derive_from_cluster_key(secret, generation).fingerprint
-        for secret in (OURS, ClusterSecret.from_key_bytes(b"s" * 32))
+        for secret in (OURS, ClusterKeyring.from_key_bytes(b"s" * 32))
         for generation in (1, 2)
     }
     assert len(prints) == 4

@@ -12,11 +12,11 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from kingbus.security.certificate_files import (
     CaCertificateBundle,
     CertificateError,
-    read_authorities,
-    read_authorities_of_clients,
+    read_ca_bundle,
     read_certificate_and_key,
+    read_client_ca_bundle_with_crls,
 )
-from kingbus.security.reloaded_files import ReloadedFiles
+from kingbus.security.reloaded_files import CertificateFileReloader
 from tests.support.certificates import certificate
 from tests.support.issued import (
     EXPIRED,
@@ -51,10 +51,10 @@ def test_a_path_with_a_null_byte_is_a_certificate_error() -> None:
     """The log may name one for a source, and then every member looks for it."""
     path = Path("a\0b")
     with pytest.raises(CertificateError, match="embedded null"):
-        ReloadedFiles(
+        CertificateFileReloader(
             "tls.source",
             [path],
-            lambda: read_authorities(path),
+            lambda: read_ca_bundle(path),
             CaCertificateBundle.validity_problem,
         )
 
@@ -119,10 +119,10 @@ def test_swapped_mismatched_or_encrypted_certificate_files_get_specific_errors(
     der(cert)
     assert "is binary (DER or PKCS #12), not PEM" in told(cert, key)
     with pytest.raises(CertificateError, match="holds a private key, not a certificate"):
-        read_authorities(other_key)
+        read_ca_bundle(other_key)
     cut_off(other_cert)
     with pytest.raises(CertificateError, match="is not complete: it ends in the middle of a cert"):
-        read_authorities(other_cert)
+        read_ca_bundle(other_cert)
 
 
 def test_ca_certificates_can_be_read_from_a_pipe() -> None:
@@ -131,7 +131,7 @@ def test_ca_certificates_can_be_read_from_a_pipe() -> None:
     os.write(writing, OTHER_AUTHORITY.certificate().encode())
     os.close(writing)
     try:
-        assert read_authorities(Path(f"/dev/fd/{reading}")).chain
+        assert read_ca_bundle(Path(f"/dev/fd/{reading}")).chain
     finally:
         os.close(reading)
 
@@ -144,17 +144,17 @@ def test_invalid_dates_and_mismatched_hosts_of_a_certificate_are_reported(tmp_pa
         read_certificate_and_key(*old).validity_problem(now).startswith(f"{old[0]} expired on 20")
     )
     assert "is not valid before 20" in read_certificate_and_key(*coming).validity_problem(now)
-    assert read_authorities(old[0]).validity_problem(now).startswith(f"{old[0]} expired on 20")
+    assert read_ca_bundle(old[0]).validity_problem(now).startswith(f"{old[0]} expired on 20")
 
     pair = read_certificate_and_key(
         *issue(tmp_path, names=["n1.example", "*.kb.example"], name="named")
     )
     assert pair.validity_problem(now) == ""
     for fits in ("n1.example", "N1.EXAMPLE", "x.kb.example"):
-        pair.check_host(fits)
+        pair.check_valid_for_host(fits)
     for host in ("n2.example", "kb.example", "a.b.kb.example", "10.0.0.1"):
         with pytest.raises(CertificateError, match=f"is for n1.example, .*, not for {host}"):
-            pair.check_host(host)
+            pair.check_valid_for_host(host)
 
 
 def test_revocation_lists_are_read_and_expired_or_damaged_lists_are_reported(
@@ -165,23 +165,23 @@ def test_revocation_lists_are_read_and_expired_or_damaged_lists_are_reported(
     (cert, _), file = issue(tmp_path), authority_file(tmp_path)
     authority, now = file.read_text(), datetime.now(UTC)
     file.write_text(authority + revocation_list(cert) + revocation_list(cert, days=-1))
-    found = read_authorities_of_clients(file)
+    found = read_client_ca_bundle_with_crls(file)
     serial = x509.load_pem_x509_certificate(cert.read_bytes()).serial_number
-    assert [each.serials for each in found.revocation_lists] == [{serial}, {serial}]
+    assert [each.revoked_serial_numbers for each in found.revocation_lists] == [{serial}, {serial}]
     assert f"{file} has a revocation list that expired on" in found.validity_problem(now)
     file.write_text(authority + revocation_list(cert).replace("CRL-----\n", "CRL-----\nAAAA", 1))
     with pytest.raises(CertificateError, match=f"{file} has a revocation list that is damaged"):
-        read_authorities_of_clients(file)
+        read_client_ca_bundle_with_crls(file)
     file.write_text(authority + revocation_list(cert, authority=OTHER_AUTHORITY))
     with pytest.raises(CertificateError, match="but not the certificate that signed it"):
-        read_authorities_of_clients(file)
-    assert not read_authorities(file).revocation_lists
+        read_client_ca_bundle_with_crls(file)
+    assert not read_ca_bundle(file).revocation_lists
 
 
 def test_replaced_certificate_files_are_reloaded_unless_they_are_broken(tmp_path: Path) -> None:
     """The old certificate stays until there is a whole new pair that is valid."""
     cert, key = issue(tmp_path)
-    kept = ReloadedFiles(
+    kept = CertificateFileReloader(
         "tls.server", (cert, key), lambda: read_certificate_and_key(cert, key), _outdated
     )
     first = kept.value.fingerprint

@@ -13,17 +13,17 @@ from kingbus.security.authority import (
     ADMIN_API_ROLE,
     AuthorityLineage,
     ClusterCertificateAuthority,
-    FormerAuthority,
     MemberCertificateIdentity,
+    ReplacedCaCertificates,
     TrustedAuthorities,
     is_pinned_ca_or_successor,
     trusted_authorities_pem,
 )
-from kingbus.security.certificate_files import load_pem
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.certificate_files import load_pem_into_tls_context
+from kingbus.security.secrets import ClusterKeyring
 from tests.support.issued import issue_to_client
 
-FIRST, SECOND = ClusterSecret.from_key_bytes(b"1" * 32), ClusterSecret.from_key_bytes(b"2" * 32)
+FIRST, SECOND = ClusterKeyring.from_key_bytes(b"1" * 32), ClusterKeyring.from_key_bytes(b"2" * 32)
 STEPS = [
     ClusterCertificateAuthority.derive_from_cluster_key(FIRST),
     ClusterCertificateAuthority.derive_from_cluster_key(FIRST, 7),
@@ -31,8 +31,10 @@ STEPS = [
     ClusterCertificateAuthority.derive_from_cluster_key(SECOND, 2),
 ]
 """The generation has changed some times, then the key, then the generation again."""
-FORMER = tuple(before.with_successor(after) for before, after in itertools.pairwise(STEPS))
-NOW = AuthorityLineage(trust=TrustedAuthorities(secret=SECOND, generation=2), former=FORMER[::-1])
+FORMER = tuple(before.cross_sign_successor_ca(after) for before, after in itertools.pairwise(STEPS))
+NOW = AuthorityLineage(
+    trusted_authorities=TrustedAuthorities(secret=SECOND, generation=2), former=FORMER[::-1]
+)
 
 
 def shakes_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> bool:
@@ -57,9 +59,13 @@ def admin_api() -> ssl.SSLContext:
     """As `AdminTls` makes it."""
     who = MemberCertificateIdentity(cluster_id=1, member_id=2, role=ADMIN_API_ROLE)
     names = [to_subject_alt_name("localhost")]
-    issued = NOW.trust.authority.issue(who, datetime.now(UTC), hosts=names)
+    issued = NOW.trusted_authorities.authority.issue_member_certificate(
+        who, datetime.now(UTC), hosts=names
+    )
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    load_pem(context, (issued.certificate + NOW.chain()).encode(), issued.key.reveal().encode())
+    load_pem_into_tls_context(
+        context, (issued.certificate + NOW.chain()).encode(), issued.key.reveal().encode()
+    )
     return context
 
 
@@ -74,7 +80,7 @@ def test_clients_that_trust_a_pre_rotation_ca_can_still_connect(
 
 
 def test_client_trusting_another_clusters_ca_fails_the_handshake() -> None:
-    other = trusted_authorities_pem(ClusterSecret.from_key_bytes(b"3" * 32), 1)
+    other = trusted_authorities_pem(ClusterKeyring.from_key_bytes(b"3" * 32), 1)
     assert not shakes_hands(ssl.create_default_context(cadata=other), admin_api())
 
 
@@ -93,7 +99,9 @@ def test_client_certificate_from_the_previous_ca_is_accepted_after_rotation(tmp_
 
 def test_pinned_ca_fingerprint_also_accepts_successor_cas_after_rotation() -> None:
     """It stands for what has followed it, and only for that."""
-    present = x509.load_pem_x509_certificate(NOW.trust.authority.certificate().encode())
+    present = x509.load_pem_x509_certificate(
+        NOW.trusted_authorities.authority.certificate().encode()
+    )
     for authority in STEPS:
         assert is_pinned_ca_or_successor(present, NOW.former, authority.fingerprint)
     first = STEPS[0].fingerprint
@@ -101,18 +109,20 @@ def test_pinned_ca_fingerprint_also_accepts_successor_cas_after_rotation() -> No
     assert not is_pinned_ca_or_successor(present, NOW.former[1:], first)
     assert not is_pinned_ca_or_successor(present, NOW.former, "ab" * 32)
     assert not is_pinned_ca_or_successor(
-        present, (FormerAuthority(certificate=b"", successor_certificate=b""),), first
+        present, (ReplacedCaCertificates(certificate=b"", successor_certificate=b""),), first
     )
 
 
 def test_a_members_certificate_cannot_act_as_a_ca() -> None:
     """Who has been a member has a certificate of the authority, and could sign with its key."""
     thief = ClusterCertificateAuthority.derive_from_cluster_key(
-        ClusterSecret.from_key_bytes(b"4" * 32)
+        ClusterKeyring.from_key_bytes(b"4" * 32)
     )
     now, known = datetime.now(UTC), STEPS[0]
-    leaf = known.issue_client("n3", thief.key.public_key(), now=now, until=now + timedelta(days=1))
-    forged = FormerAuthority(
+    leaf = known.issue_client_certificate(
+        "n3", thief.key.public_key(), now=now, until=now + timedelta(days=1)
+    )
+    forged = ReplacedCaCertificates(
         certificate=ssl.PEM_cert_to_DER_cert(known.certificate()),
         successor_certificate=ssl.PEM_cert_to_DER_cert(leaf),
     )

@@ -2,9 +2,14 @@
 
 import pytest
 
-from kingbus.security.requirement import REQUIRE_NONE, AccountTlsRequirement, ConnectionTls, secured
+from kingbus.security.requirement import (
+    REQUIRE_NONE,
+    AccountTlsRequirement,
+    ConnectionTlsProperties,
+    secured,
+)
 
-PLAIN = ConnectionTls()
+PLAIN = ConnectionTlsProperties()
 TLS = secured("TLSv1.3", "TLS_AES_256_GCM_SHA384", None)
 SUBJECT = ((("countryName", "SE"),), (("organizationName", "Bj\u00f6rk"),), (("commonName", "a"),))
 CERTIFICATE = {
@@ -31,10 +36,12 @@ KNOWN = secured("TLSv1.3", "c", CERTIFICATE)
     ],
 )
 def test_each_tls_requirement_admits_only_matching_connections(
-    requirement: AccountTlsRequirement, met_by: list[ConnectionTls]
+    requirement: AccountTlsRequirement, met_by: list[ConnectionTlsProperties]
 ) -> None:
-    assert [each for each in (PLAIN, TLS, KNOWN) if requirement.is_met(each)] == met_by
-    assert not (requirement.needs_certificate and {PLAIN, TLS} & set(met_by))
+    assert [
+        each for each in (PLAIN, TLS, KNOWN) if requirement.is_met_by_connection(each)
+    ] == met_by
+    assert not (requirement.needs_client_certificate and {PLAIN, TLS} & set(met_by))
     assert AccountTlsRequirement.stored(requirement.to_record() or NONE_STORED) == requirement
 
 

@@ -2,25 +2,30 @@
 
 import pytest
 
-from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTls
-from kingbus.security.revocations import CLOCK_TOLERANCE_SECONDS, Revocations
+from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTlsProperties
+from kingbus.security.revocations import REVOCATION_CLOCK_SKEW_SECONDS, RevokedClientCertificates
 
 NOW = 1_800_000_000
-REVOKED = Revocations(times={"app": NOW})
+REVOKED = RevokedClientCertificates(times={"app": NOW})
 
 
 def shown(
     issued: int, name: str = "app", issuer: str = "/CN=kingbus cluster CA 12ab"
-) -> ConnectionTls:
+) -> ConnectionTlsProperties:
     """A certificate is valid from a day before it was issued."""
-    return ConnectionTls(name=name, issuer=issuer, valid_from=issued - 86400, is_verified=True)
+    return ConnectionTlsProperties(
+        name=name,
+        issuer=issuer,
+        certificate_valid_from=issued - 86400,
+        has_verified_certificate=True,
+    )
 
 
 @pytest.mark.parametrize(
     ("client", "is_revoked"),
     [
         (shown(NOW - 10), True),
-        (shown(NOW + CLOCK_TOLERANCE_SECONDS), True),
+        (shown(NOW + REVOCATION_CLOCK_SKEW_SECONDS), True),
         (shown(REVOKED.earliest_valid_issue_time("app")), False),
         (shown(NOW - 10, name="other"), False),
         (shown(NOW - 10, issuer="/CN=our own CA"), False),
@@ -28,7 +33,7 @@ def shown(
     ],
 )
 def test_revoking_a_name_invalidates_only_certificates_issued_before_the_revocation(
-    client: ConnectionTls, is_revoked: bool
+    client: ConnectionTlsProperties, is_revoked: bool
 ) -> None:
     """Also by a leader whose clock was ahead, and none that is issued later."""
     assert REVOKED.is_certificate_revoked(client) == is_revoked

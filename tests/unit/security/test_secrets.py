@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from kingbus.pb import command_pb2
 from kingbus.security.secrets import (
+    ClusterKeyring,
     ClusterKeyWriteError,
-    ClusterSecret,
     Secret,
     SecretError,
     WrongKeyError,
@@ -24,20 +24,20 @@ def test_encrypted_secret_decrypts_only_with_the_same_key_and_purpose(
     text: str, purpose: str
 ) -> None:
     """Seal and open are inverse; another key or another purpose is refused."""
-    secret = ClusterSecret.generate()
-    sealed = secret.seal(text, purpose)
+    secret = ClusterKeyring.generate_random_key()
+    sealed = secret.encrypt_text(text, purpose)
 
     assert secret.open(sealed, purpose) == text
     with pytest.raises(WrongKeyError):
         secret.open(sealed, purpose + "x")
     with pytest.raises(WrongKeyError):
-        ClusterSecret.generate().open(sealed, purpose)
+        ClusterKeyring.generate_random_key().open(sealed, purpose)
 
 
 def test_tampered_ciphertext_or_nonce_raises_wrong_key_error() -> None:
     """A flipped bit of the ciphertext, or a nonce of the wrong size, is a wrong key error."""
-    secret = ClusterSecret.generate()
-    sealed = secret.seal("hello", "p")
+    secret = ClusterKeyring.generate_random_key()
+    sealed = secret.encrypt_text("hello", "p")
     for changed in (
         command_pb2.Sealed(
             key_id=sealed.key_id,
@@ -53,14 +53,14 @@ def test_tampered_ciphertext_or_nonce_raises_wrong_key_error() -> None:
 def test_cluster_key_file_has_mode_0600_and_round_trips(tmp_path: Path) -> None:
     """The key file has mode 0600, holds the key, and a wider mode is refused."""
     path = tmp_path / "cluster.key"
-    secret = ClusterSecret.generate()
+    secret = ClusterKeyring.generate_random_key()
     secret.store(path)
 
     assert path.stat().st_mode & 0o777 == 0o600
-    assert ClusterSecret.load(path) == secret
+    assert ClusterKeyring.load(path) == secret
     path.chmod(0o640)
     with pytest.raises(SecretError, match="readable by other users"):
-        ClusterSecret.load(path)
+        ClusterKeyring.load(path)
 
 
 @pytest.mark.process
@@ -68,14 +68,14 @@ def test_storing_a_cluster_key_on_a_full_disk_fails_and_keeps_the_old_key(tmp_pa
     """What was kept stays as it is, and one error names file and cause."""
     with small_disk(tmp_path / "disk", megabytes=1) as disk:
         path = disk.path / "cluster.key"
-        present = ClusterSecret.generate()
+        present = ClusterKeyring.generate_random_key()
         present.store(path)
         disk.fill()
         with pytest.raises(
             ClusterKeyWriteError, match=r"in .*cluster.key: No space left on device"
         ):
-            ClusterSecret.generate().store(path)
-        assert ClusterSecret.load(path) == present
+            ClusterKeyring.generate_random_key().store(path)
+        assert ClusterKeyring.load(path) == present
         assert {each.name for each in disk.path.iterdir()} == {"cluster.key", FILLER}
 
 
@@ -87,16 +87,16 @@ def test_malformed_key_file_error_names_the_file(tmp_path: Path, content: bytes)
     path.chmod(0o600)
 
     with pytest.raises(SecretError, match=r"cluster\.key"):
-        ClusterSecret.load(path)
+        ClusterKeyring.load(path)
 
 
 def test_key_check_value_verifies_only_with_the_matching_cluster_key() -> None:
     """The announced check verifies with its key and no other, even under a forged id."""
-    secret = ClusterSecret.generate()
+    secret = ClusterKeyring.generate_random_key()
     announced = secret.announce()
     secret.verify(announced)
 
-    other = ClusterSecret(key_id=secret.key_id, key=ClusterSecret.generate().key)
+    other = ClusterKeyring(key_id=secret.key_id, key=ClusterKeyring.generate_random_key().key)
     with pytest.raises(WrongKeyError):
         other.verify(announced)
 
@@ -104,7 +104,7 @@ def test_key_check_value_verifies_only_with_the_matching_cluster_key() -> None:
 def test_secrets_are_hidden_in_repr_str_and_format() -> None:
     """Neither the text of a Secret nor the key shows in repr, str or format."""
     secret = Secret("hunter2")
-    key = ClusterSecret.generate()
+    key = ClusterKeyring.generate_random_key()
 
     for text in (repr(secret), str(secret), f"{secret}", repr([secret])):
         assert "hunter2" not in text

@@ -10,14 +10,14 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from kingbus.mysql.constants import SERVER_CAPABILITIES, Capability
-from kingbus.mysql.packet import encode_payload
+from kingbus.mysql.packet import frame_payload_as_packets
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.servers.wire.clear_login import (
-    PasswordDemand,
     PasswordWithheldError,
+    RequestedPasswordForm,
     check_password_may_be_sent,
 )
 from tests.support.password_asker import PasswordAsker, greeting_of
@@ -41,7 +41,7 @@ def test_garbage_server_greeting_fails_the_login_with_a_source_error(payload: by
 
         async def greet() -> None:
             async with await listener.accept() as client:
-                await client.send_all(encode_payload(payload, 0)[0])
+                await client.send_all(frame_payload_as_packets(payload, 0)[0])
 
         async with listener, trio.open_nursery() as nursery:
             nursery.start_soon(greet)
@@ -150,9 +150,9 @@ async def test_plaintext_password_is_sent_only_to_a_trusted_server(way: str, tls
         assert server.has("sesame") == (is_trusted and (tls or "sha2" in way))
 
 
-@pytest.mark.parametrize("demand", PasswordDemand)
+@pytest.mark.parametrize("demand", RequestedPasswordForm)
 def test_verify_ca_mode_allows_sending_a_cleartext_password_over_tls(
-    demand: PasswordDemand,
+    demand: RequestedPasswordForm,
 ) -> None:
     check_password_may_be_sent(demand, is_trusted=False, tls_mode="verify-ca", is_encrypted=True)
 

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.dialect import ReplicationSqlDialect
 
 
 @pytest.mark.parametrize(
@@ -20,9 +20,11 @@ def test_replication_statements_name_the_channel_in_each_flavors_syntax(
     flavor: str, version: str, attach: str, start: str
 ) -> None:
     """MySQL names the channel at the end, MariaDB the connection after the verb."""
-    dialect = Dialect.from_flavor_and_version(flavor, version)
-    assert dialect.has_channels
+    dialect = ReplicationSqlDialect.from_flavor_and_version(flavor, version)
+    assert dialect.supports_multiple_channels
     told = dialect.for_channel(dialect.attach("h", 3390, "u", "p"), "it's")
     assert re.search(attach, told), told
     assert dialect.for_channel(dialect.start, "it's").startswith(start)
-    assert not Dialect.from_flavor_and_version(MYSQL, "5.6.24").has_channels
+    assert not ReplicationSqlDialect.from_flavor_and_version(
+        MYSQL, "5.6.24"
+    ).supports_multiple_channels

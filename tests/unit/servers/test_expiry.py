@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 import pymysql
 import pytest
 
-from kingbus.servers.expiry import NO_BINLOG_RETENTION, RDS_RETENTION_QUERY
+from kingbus.servers.expiry import BINLOG_RETENTION_DELETE_AT_ONCE, RDS_RETENTION_QUERY
 from kingbus.servers.questions import SourceQueries
 
 MONTH = {"binlog_expire_logs_seconds": "2592000"}
@@ -19,11 +19,16 @@ DENIED = "denied"
     [
         ("8.0.39", MONTH | {"basedir": "/usr/"}, "never asked", 2592000),
         ("8.0.39", NEVER, "never asked", 0),
-        ("8.0.39-azure", NEVER, "never asked", NO_BINLOG_RETENTION),
-        ("8.0.39", NEVER | {"aad_auth_only": "OFF"}, "never asked", NO_BINLOG_RETENTION),
+        ("8.0.39-azure", NEVER, "never asked", BINLOG_RETENTION_DELETE_AT_ONCE),
+        (
+            "8.0.39",
+            NEVER | {"aad_auth_only": "OFF"},
+            "never asked",
+            BINLOG_RETENTION_DELETE_AT_ONCE,
+        ),
         ("8.0.39-azure", MONTH, "never asked", 2592000),
         ("8.0.39", RDS, "24", 86400),
-        ("8.0.39", RDS, None, NO_BINLOG_RETENTION),
+        ("8.0.39", RDS, None, BINLOG_RETENTION_DELETE_AT_ONCE),
         ("8.0.39", RDS, DENIED, 0),
         ("8.0.39", MONTH | {"aurora_version": "3.08.0"}, None, 86400),
     ],

@@ -11,7 +11,7 @@ from kingbus.procedures.rejoin import rights as rejoin
 from kingbus.procedures.seed import rights as seed
 from kingbus.procedures.shared import rights as promotion
 from kingbus.procedures.undo import rights as undo
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.privileges import (
     GLOBAL_PRIVILEGE_LEVEL,
     GROUP_MEMBERS_PRIVILEGES,
@@ -19,18 +19,18 @@ from kingbus.servers.privileges import (
     SEE_REPLICATION,
     WORKER_STATUS_PRIVILEGES,
     Grants,
-    PrivilegeNeed,
-    PrivilegeNeeds,
+    PrivilegeRequirement,
+    PrivilegeRequirements,
     format_grant_clauses,
 )
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from tests.support.manual import text_of
 
 PAGES = Path(__file__).parents[3] / "docs" / "operating"
 SERVERS = {
-    "MySQL 8 and 9": Dialect.from_version_string("8.4.2"),
-    "MySQL 5.7": Dialect.from_version_string("5.7.20"),
-    "MariaDB": Dialect.from_version_string("10.11.18-MariaDB"),
+    "MySQL 8 and 9": ReplicationSqlDialect.from_version_string("8.4.2"),
+    "MySQL 5.7": ReplicationSqlDialect.from_version_string("5.7.20"),
+    "MariaDB": ReplicationSqlDialect.from_version_string("10.11.18-MariaDB"),
 }
 LISTS = {
     "recovery": (restore.REQUIRED_RECOVERY_PRIVILEGES, restore.OPTIONAL_RECOVERY_PRIVILEGES),
@@ -48,20 +48,26 @@ FAILOVER = {
 """The rows of the promotion's table after the first, whose privileges they do not repeat."""
 
 
-def listed(needs: list[PrivilegeNeed], dialect: Dialect) -> str:
+def listed(needs: list[PrivilegeRequirement], dialect: ReplicationSqlDialect) -> str:
     words = []
     for need in needs:
-        place = f" on `{need.on}`" if need.on is not None and need.on.schema else ""
+        place = (
+            f" on `{need.privilege_level}`"
+            if need.privilege_level is not None and need.privilege_level.schema
+            else ""
+        )
         words += [f"`{name}`{place}" for name in need.privilege_names_for(dialect)]
     return ", ".join(dict.fromkeys(words))
 
 
-def table(always: PrivilegeNeeds, sometimes: PrivilegeNeeds) -> str:
+def table(always: PrivilegeRequirements, sometimes: PrivilegeRequirements) -> str:
     rows = ["| server | the user needs |", "|---|---|"]
     for server, dialect in SERVERS.items():
         parts = [listed(list(always), dialect)]
-        for purpose in dict.fromkeys(need.purpose for need in sometimes):
-            if names := listed([need for need in sometimes if need.purpose == purpose], dialect):
+        for purpose in dict.fromkeys(need.task_description for need in sometimes):
+            if names := listed(
+                [need for need in sometimes if need.task_description == purpose], dialect
+            ):
                 parts.append(f"to {purpose}: {names}")
         rows.append(f"| {server} | {'; '.join(parts)} |")
     return "\n".join(rows) + "\n"
@@ -76,7 +82,7 @@ def test_the_manual_lists_the_declared_privileges(page: str) -> None:
 
 def test_the_manual_lists_the_privileges_of_promotion_and_rejoin() -> None:
     shown = {need for needs in FAILOVER.values() for need in needs}
-    assert shown >= {*promotion.OPTIONAL_PROMOTION_PRIVILEGES, *rejoin.OPTIONAL_PRIVILEGES}
+    assert shown >= {*promotion.OPTIONAL_PROMOTION_PRIVILEGES, *rejoin.OPTIONAL_REJOIN_PRIVILEGES}
     dialects = SERVERS["MySQL 8 and 9"], SERVERS["MariaDB"]
     always = {
         each: listed(list(promotion.REQUIRED_PROMOTION_PRIVILEGES), each) for each in dialects
@@ -98,21 +104,22 @@ def test_guard_account_is_granted_all_privileges_that_its_procedures_need(server
         promotion.REQUIRED_PROMOTION_PRIVILEGES
         + promotion.OPTIONAL_PROMOTION_PRIVILEGES
         + rejoin.REQUIRED_PRIVILEGES
-        + rejoin.OPTIONAL_PRIVILEGES
+        + rejoin.OPTIONAL_REJOIN_PRIVILEGES
     )
     needs += seed.REQUIRED_SEED_PRIVILEGES + seed.OPTIONAL_SEED_PRIVILEGES
     (granted,) = format_grant_clauses(
-        tuple(each for each in needs if each.on == GLOBAL_PRIVILEGE_LEVEL), SERVERS[server]
+        tuple(each for each in needs if each.privilege_level == GLOBAL_PRIVILEGE_LEVEL),
+        SERVERS[server],
     )
     # The GRANT is replicated. 8.0 knows only SET_USER_ID, and 8.4 only SET_ANY_DEFINER.
     statement = f"GRANT {granted} TO guard".replace("SET_ANY_DEFINER", "SUPER")
-    assert Grants(lines=[statement]).satisfies_needs(needs, SERVERS[server])
+    assert Grants(lines=[statement]).has_required_privileges(needs, SERVERS[server])
     assert statement in " ".join(text_of("guard").split())
 
 
 def test_show_grants_lines_are_parsed_into_table_privileges() -> None:
     def allow(*lines: str) -> bool:
-        return Grants(lines=lines).has_privilege("TRIGGER", Table("my_shop", "t"))
+        return Grants(lines=lines).has_privilege("TRIGGER", QualifiedTableName("my_shop", "t"))
 
     everything = "GRANT ALL PRIVILEGES ON *.* TO u"
     assert allow(everything)
@@ -135,15 +142,15 @@ def test_show_grants_lines_are_parsed_into_table_privileges() -> None:
 )
 def test_wildcards_apply_only_in_schema_level_grants(on: str, allows: bool) -> None:
     grants = Grants(lines=[f"GRANT TRIGGER ON {on} TO u"])
-    assert grants.has_privilege("TRIGGER", Table("my-shop", "t")) == allows
+    assert grants.has_privilege("TRIGGER", QualifiedTableName("my-shop", "t")) == allows
 
 
 def test_a_partial_revoke_limits_only_the_global_grant() -> None:
     lines = ["GRANT SELECT ON *.* TO u", "REVOKE SELECT ON `my_shop`.* FROM u"]
     grants = Grants(lines=[*lines, "GRANT SELECT ON `my_shop`.`t` TO u"])
-    assert grants.has_privilege("SELECT", Table("my_shop", "t"))
-    assert grants.has_privilege("SELECT", Table("my-shop", "u"))
-    assert not grants.has_privilege("SELECT", Table("my_shop", "u"))
+    assert grants.has_privilege("SELECT", QualifiedTableName("my_shop", "t"))
+    assert grants.has_privilege("SELECT", QualifiedTableName("my-shop", "u"))
+    assert not grants.has_privilege("SELECT", QualifiedTableName("my_shop", "u"))
 
 
 @pytest.mark.parametrize(("schema", "sees_all"), [("shop", False), ("mysql", True)])
@@ -152,7 +159,9 @@ def test_partial_revoke_fails_the_check_that_all_tables_are_visible(
 ) -> None:
     lines = ["GRANT ALL PRIVILEGES ON *.* TO u", f"REVOKE ALL PRIVILEGES ON `{schema}`.* FROM u"]
     assert (
-        Grants(lines=lines).satisfies_needs(restore.INSPECTION_PRIVILEGES, SERVERS["MySQL 8 and 9"])
+        Grants(lines=lines).has_required_privileges(
+            restore.INSPECTION_PRIVILEGES, SERVERS["MySQL 8 and 9"]
+        )
         == sees_all
     )
     assert Grants(lines=lines).has_privilege("PROCESS")
@@ -180,7 +189,7 @@ def test_missing_privilege_error_lists_every_purpose_of_the_privilege() -> None:
 def test_the_privilege_for_replica_status_depends_on_the_mariadb_version(
     version: str, name: str
 ) -> None:
-    dialect = Dialect.from_version_string(f"{version}-MariaDB")
+    dialect = ReplicationSqlDialect.from_version_string(f"{version}-MariaDB")
     assert format_grant_clauses(SEE_REPLICATION, dialect) == [f"{name} ON *.*"]
 
 
@@ -188,7 +197,7 @@ def test_a_refusal_suggests_granting_only_the_missing_privileges() -> None:
     lines = ["GRANT RELOAD, SUPER ON *.* TO `a`@`%`", "GRANT `r`@`%` TO `a`@`%`"]
     lines.append("GRANT ALL PRIVILEGES ON `shop`.* TO `a`@`%`")
     grants, dialect = Grants(lines=lines, account="a@%"), SERVERS["MySQL 8 and 9"]
-    assert grants.satisfies_needs(promotion.REQUIRED_PROMOTION_PRIVILEGES, dialect)
+    assert grants.has_required_privileges(promotion.REQUIRED_PROMOTION_PRIVILEGES, dialect)
     with pytest.raises(
         KingbusError, match="at db that are needed to install the semi-sync plugin"
     ) as refusal:
@@ -203,5 +212,5 @@ def test_a_refusal_suggests_granting_only_the_missing_privileges() -> None:
 
 def test_mariadb_10_4_needs_super_instead_of_fine_grained_privileges() -> None:
     assert format_grant_clauses(
-        PROMOTION_PRIVILEGES, Dialect.from_version_string("10.4.34-MariaDB")
+        PROMOTION_PRIVILEGES, ReplicationSqlDialect.from_version_string("10.4.34-MariaDB")
     ) == ["REPLICATION CLIENT, SUPER, RELOAD ON *.*"]

@@ -3,13 +3,13 @@
 import pytest
 
 from kingbus.mysql.versions import server_flavor_of
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.semi_sync import (
-    SAFE_SETTINGS,
+    LOSSLESS_SEMI_SYNC_SETTINGS,
+    build_uninstalled_semi_sync_state,
+    find_unacknowledged_commits_problem,
+    find_unsafe_settings_problem,
     parse_semi_sync_state,
-    semi_sync_plugin_for_version,
-    unsafe_commits_problem,
-    weak_settings_problem,
 )
 
 SWITCH_ON = "kingbus source semi-sync on --as USER"
@@ -35,7 +35,7 @@ def test_semi_sync_is_safe_only_if_the_source_must_wait_for_the_relay(
     semi_sync = parse_semi_sync_state(
         {f"{prefix}enabled": enabled, count: str(needed)}, {f"{prefix}status": status}
     )
-    found = unsafe_commits_problem("db:1", semi_sync, others=others)
+    found = find_unacknowledged_commits_problem("db:1", semi_sync, others=others)
     assert (found and found.code) == code
     assert code != "semi-sync-shared" or f"{count} = {others + 1}" in found.advice
 
@@ -47,12 +47,12 @@ def test_semi_sync_is_safe_only_if_the_source_must_wait_for_the_relay(
 def test_a_server_without_the_semi_sync_plugin_is_told_which_plugin_to_install(
     version: str, word: str
 ) -> None:
-    found = unsafe_commits_problem("db:1", parse_semi_sync_state({}, {}), others=0)
+    found = find_unacknowledged_commits_problem("db:1", parse_semi_sync_state({}, {}), others=0)
     assert (found.code, found.action) == ("semi-sync-off", SWITCH_ON)
     assert (
         f"semisync_{word}.so"
-        in semi_sync_plugin_for_version(
-            Dialect.from_flavor_and_version(server_flavor_of(version), version)
+        in build_uninstalled_semi_sync_state(
+            ReplicationSqlDialect.from_flavor_and_version(server_flavor_of(version), version)
         ).install_plugin_statement
     )
 
@@ -73,7 +73,7 @@ def test_weak_semi_sync_setting_causes_a_warning_but_does_not_mark_commits_unsaf
 ) -> None:
     variable = f"rpl_semi_sync_source_{name}"
     semi_sync = parse_semi_sync_state({"rpl_semi_sync_source_enabled": "ON", variable: value}, {})
-    assert unsafe_commits_problem("db:1", semi_sync, others=0) is None
-    found = weak_settings_problem("db:1", semi_sync, is_in_group=is_in_group)
+    assert find_unacknowledged_commits_problem("db:1", semi_sync, others=0) is None
+    found = find_unsafe_settings_problem("db:1", semi_sync, is_in_group=is_in_group)
     assert (found and found.action) == (remedy and SWITCH_ON)
-    assert not remedy or (variable in found.text and SAFE_SETTINGS[name] == remedy)
+    assert not remedy or (variable in found.text and LOSSLESS_SEMI_SYNC_SETTINGS[name] == remedy)

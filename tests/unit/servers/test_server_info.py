@@ -20,17 +20,17 @@ from kingbus.pb.command_pb2 import (
 from kingbus.servers.errors import ReplicationImpossibleError
 from kingbus.servers.group import ReplicationGroup
 from kingbus.servers.server_info import (
-    expiry_variables_seconds,
+    compute_binlog_expiry_seconds,
     parse_gtid_owned,
     source_setting_warnings,
 )
 from kingbus.servers.session_plan import (
     address_to_report_to_source,
     choose_start_binlog_file,
-    flavor_mismatch_problem,
-    mode_change_problem,
+    describe_invalid_source_config,
+    describe_source_flavor_mismatch,
+    explain_impossible_mode_change,
     plan_replication_session,
-    source_config_problem,
     start_set,
 )
 from kingbus.servers.wire.commands import (
@@ -40,7 +40,7 @@ from kingbus.servers.wire.commands import (
     mariadb_start_gtid_position,
     to_gtid_resume_point,
 )
-from kingbus.source.choice.mode_change import settings_for_new_session
+from kingbus.source.choice.mode_change import build_settings_for_new_session
 from kingbus.state.relay_state import RelayState
 from tests.support.decisions import as_source
 from tests.support.events import BinlogFile, packets_of
@@ -183,7 +183,7 @@ def test_com_register_slave_bytes_match_those_captured_from_a_real_replica():
 )
 def test_unsupported_source_settings_are_refused_with_a_reason(changed, words):
     """Each setting that would do nothing is refused in one sentence."""
-    reason = source_config_problem(config(**changed))
+    reason = describe_invalid_source_config(config(**changed))
     assert words in reason and bool(reason) == bool(words), reason
 
 
@@ -250,26 +250,29 @@ def test_file_position_replication_resumes_only_from_the_same_server():
     assert as_source(strange, GtidSet(), known=last, mode="position").allows_replication
     assert as_source(other, GtidSet(), known=last, mode="position").code == "other-server"
     for first in ("gtid", ""):
-        assert "started in mode gtid and cannot continue in mode p" in mode_change_problem(
-            begun(first), wanted
+        assert (
+            "started in mode gtid and cannot continue in mode p"
+            in explain_impossible_mode_change(begun(first), wanted)
         )
-    refusal = mode_change_problem(begun("position"), config(mode=""))
+    refusal = explain_impossible_mode_change(begun("position"), config(mode=""))
     assert "started in mode position and cannot continue in mode g" in refusal
 
 
 def test_switching_to_gtid_mode_requires_a_stored_transaction_with_a_gtid():
     state, wanted = begun("position"), config(mode="")
-    assert "has a transaction with a GTID" in mode_change_problem(state, wanted)
+    assert "has a transaction with a GTID" in explain_impossible_mode_change(state, wanted)
     state.executed = gtids(f"{UUID}:5")
-    assert mode_change_problem(state, wanted) == ""
-    assert settings_for_new_session(state, wanted, lowest_version=9) == {
+    assert explain_impossible_mode_change(state, wanted) == ""
+    assert build_settings_for_new_session(state, wanted, lowest_version=9) == {
         "gtids_by_position": f"{UUID}:5"
     }
-    assert settings_for_new_session(state, config(mode="position"), lowest_version=9) == {}
+    assert build_settings_for_new_session(state, config(mode="position"), lowest_version=9) == {}
     with pytest.raises(ReplicationImpossibleError, match="all members are upgraded"):
-        settings_for_new_session(state, wanted, lowest_version=8)
+        build_settings_for_new_session(state, wanted, lowest_version=8)
     state.files[-1].start.previous_gtids = gtids(f"{UUID}:1-4").encode()
-    assert "wrote GTIDs before the relay's first file" in mode_change_problem(state, wanted)
+    assert "wrote GTIDs before the relay's first file" in explain_impossible_mode_change(
+        state, wanted
+    )
 
 
 def test_position_mode_never_requests_a_dump_by_gtid_set():
@@ -330,16 +333,18 @@ def test_the_sources_flavor_must_match_the_configuration_and_the_log():
     reason = unfit_source(source_info(), own_id=99, own_uuid=OTHER, flavor="mariadb")
     assert reason == "the source is a mysql server (9.7.4), and a mariadb source is configured"
     assert (
-        flavor_mismatch_problem("", config())
-        == flavor_mismatch_problem("mysql", config(flavor=""))
+        describe_source_flavor_mismatch("", config())
+        == describe_source_flavor_mismatch("mysql", config(flavor=""))
         == ""
     )
-    assert flavor_mismatch_problem("mariadb", config(flavor="mariadb")) == ""
-    assert flavor_mismatch_problem("mariadb", config(flavor="")) == ""
+    assert describe_source_flavor_mismatch("mariadb", config(flavor="mariadb")) == ""
+    assert describe_source_flavor_mismatch("mariadb", config(flavor="")) == ""
     assert "a mariadb source is" in unfit_source(source_info(), flavor="", start_from="0-1-5")
-    reason = flavor_mismatch_problem("mariadb", config())
+    reason = describe_source_flavor_mismatch("mariadb", config())
     assert "relays a mariadb source and cannot continue with a mysql source" in reason
-    assert "relays a mysql source" in flavor_mismatch_problem("mysql", config(flavor="mariadb"))
+    assert "relays a mysql source" in describe_source_flavor_mismatch(
+        "mysql", config(flavor="mariadb")
+    )
 
 
 @pytest.mark.parametrize(
@@ -351,8 +356,10 @@ def test_the_sources_flavor_must_match_the_configuration_and_the_log():
         ("0-1-30,0-2-31..60", ""),  # the last of the domain counts, whoever wrote it
         (
             "",
-            "purged transactions up to GTID position 0-1-40, which the relay lacks: "
-            "it has up to nothing",
+            (
+                "purged transactions up to GTID position 0-1-40, which the relay lacks: "
+                "it has up to nothing"
+            ),
         ),
         ("0-1-39", "it has up to 0-1-39"),
         ("0-2-121", "the source lacks: 0-2-121..121"),
@@ -518,4 +525,4 @@ def test_binlog_epoch_counter_increases_when_the_source_server_changes():
 )
 def test_binlog_retention_is_read_from_the_variables_of_every_server_version(told, seconds):
     """As servers of all versions tell it."""
-    assert expiry_variables_seconds(told) == seconds
+    assert compute_binlog_expiry_seconds(told) == seconds

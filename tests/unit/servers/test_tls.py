@@ -18,10 +18,10 @@ def test_a_new_client_certificate_is_used_for_the_next_connection(tmp_path: Path
         mode="verify-ca", ca=str(authority_file(tmp_path)), cert=str(cert), key=str(key)
     )
     contexts = SourceTlsContextCache()
-    first = contexts.context(tls)
-    assert contexts.context(tls) is first
+    first = contexts.get_tls_context(tls)
+    assert contexts.get_tls_context(tls) is first
     issue(tmp_path)
-    second = contexts.context(tls)
+    second = contexts.get_tls_context(tls)
     assert second is not first
     (state,) = contexts.states()
     assert (state.certificate_purpose, state.file, state.problem) == ("source", str(cert), "")
@@ -31,7 +31,7 @@ def test_a_new_client_certificate_is_used_for_the_next_connection(tmp_path: Path
     contexts.refresh([tls])
     (state,) = contexts.states()
     assert f"{key} is empty" in state.problem
-    assert contexts.context(tls) is second
+    assert contexts.get_tls_context(tls) is second
     contexts.refresh([])
     assert contexts.states() == []
 
@@ -43,7 +43,7 @@ def test_a_ca_file_can_be_a_pipe_that_is_readable_only_once(tmp_path: Path) -> N
     os.write(other, text)
     os.close(other)
     try:
-        context = SourceTlsContextCache().context(
+        context = SourceTlsContextCache().get_tls_context(
             TlsOptions(mode="verify-ca", ca=f"/proc/self/fd/{end}")
         )
     finally:
@@ -59,7 +59,7 @@ def test_a_missing_tls_file_is_shown_in_the_status_and_fails_the_connection(tmp_
     (state,) = contexts.states()
     assert "missing.pem: No such file" in state.problem
     with pytest.raises(ReplicationImpossibleError, match="No such file"):
-        contexts.context(tls)
+        contexts.get_tls_context(tls)
     authority_file(tmp_path).rename(tmp_path / "missing.pem")
     contexts.refresh([tls])
     assert contexts.states() == []

@@ -10,7 +10,7 @@ from kingbus.servers.errors import (
     SourceRefusedError,
     SourceUnreachableError,
 )
-from kingbus.source.monitor.address import AddressMonitor
+from kingbus.source.monitor.address import ServerAddressPollState
 
 
 class Server:
@@ -18,7 +18,7 @@ class Server:
 
     def __init__(self, error: Exception | None) -> None:
         self.error, self.logins, self.stored = error, 0, SourceConfig()
-        self.monitor = AddressMonitor(
+        self.monitor = ServerAddressPollState(
             "db:1", stored=lambda: self.stored, changed=lambda: None, refused_seconds=60
         )
 
@@ -66,7 +66,7 @@ async def test_a_revoked_privilege_stays_reported_and_does_not_stop_polling(auto
         SourcePrivilegeError("revoked"), trio.current_time()
     )
     assert await server.connects_within(5)
-    assert server.monitor.login_retry_state.problem("db:1") is not None
+    assert server.monitor.login_retry_state.build_refused_login_problem("db:1") is not None
 
 
 async def test_unreachable_server_is_retried_with_exponential_backoff(autojump_clock):

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from kingbus.servers.semi_sync import parse_semi_sync_state
-from kingbus.servers.survey import SourceSurvey
+from kingbus.servers.survey import SourceConfigurationReport
 from kingbus.source.choice.advice import SettingCheckResult, check_source_settings
 from tests.support.source.server_info import source_info
 
@@ -21,11 +21,11 @@ RIGHT = {
     "rpl_semi_sync_source_wait_point": "AFTER_SYNC",
     "sync_binlog": "1",
 }
-SURVEY = SourceSurvey(variables=RIGHT, encryption="TLSv1.3", replicas={7: "db2:3306"})
+SURVEY = SourceConfigurationReport(variables=RIGHT, tls_version="TLSv1.3", replicas={7: "db2:3306"})
 
 
 def checks(
-    survey: SourceSurvey = SURVEY,
+    survey: SourceConfigurationReport = SURVEY,
     *,
     clock: float = 1000.0,
     own_id: int = 0,
@@ -129,15 +129,20 @@ def test_a_setting_that_the_receiver_would_refuse_is_an_error() -> None:
 def test_rds_binlog_retention_hours_are_checked_and_null_is_an_error() -> None:
     """NULL is its default, and keeps nothing."""
     for hours, verdict in (("NULL", "error"), ("5", "warning"), ("48", "ok"), (None, "warning")):
-        found = checks(replace(SURVEY, is_rds=True, rds_retention=hours))["retention"]
+        found = checks(replace(SURVEY, is_rds=True, rds_binlog_retention_hours=hours))["retention"]
         assert found.verdict == verdict, hours
         assert bool(found.hint) == (verdict != "ok")
     aurora = replace(
-        SURVEY, is_rds=True, rds_retention="NULL", variables=RIGHT | {"aurora_version": "3.08.0"}
+        SURVEY,
+        is_rds=True,
+        rds_binlog_retention_hours="NULL",
+        variables=RIGHT | {"aurora_version": "3.08.0"},
     )
     assert checks(aurora)["retention"].verdict == "warning"
     variables = RIGHT | {"binlog_row_image": "MINIMAL"}
-    found = checks(replace(SURVEY, is_rds=True, rds_retention="48", variables=variables))
+    found = checks(
+        replace(SURVEY, is_rds=True, rds_binlog_retention_hours="48", variables=variables)
+    )
     assert "parameter group" in found["binlog_row_image"].hint
 
 
@@ -169,7 +174,7 @@ def test_source_check_warns_about_log_replica_updates_off_and_binlog_do_db_filte
 
 
 def test_clock_skew_and_an_unencrypted_remote_connection_cause_warnings() -> None:
-    plain = replace(SURVEY, encryption="")
+    plain = replace(SURVEY, tls_version="")
     assert checks(plain, address="db:3306")["tls"].verdict == "warning"
     assert checks(plain, address="127.0.0.1:3306")["tls"].verdict == "ok"
     late = checks(clock=1030.4)["clock"]

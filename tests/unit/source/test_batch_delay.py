@@ -3,14 +3,14 @@
 import pytest
 
 from kingbus.source.stream.batch_delay import (
-    BACKLOG_THRESHOLD_BYTES,
+    BACKLOG_BATCH_DELAY_SECONDS_MAX,
+    BACKLOG_BURST_BYTES_MIN,
     DELAY_PER_PENDING_BATCH_SECONDS,
     DISK_PAGE_BYTES,
     DISK_WRITE_WAIT_SECONDS_MAX,
+    SKIP_READ_PAUSE_BYTES_MIN,
     SMALL_BATCH_INTERVAL_FACTOR,
     SMALL_BATCHES_IN_FLIGHT_MAX,
-    STREAM_BATCH_DELAY_SECONDS_MAX,
-    STREAMING_THRESHOLD_BYTES,
     EventBatchTimer,
 )
 
@@ -77,21 +77,21 @@ def test_no_batching_delay_applies_when_no_events_were_received():
 
 def test_a_burst_of_events_is_batched_until_it_ends():
     gathering = EventBatchTimer()
-    gathering.received(STREAMING_THRESHOLD_BYTES, 1.0)
+    gathering.received(BACKLOG_BURST_BYTES_MIN, 1.0)
     assert pause_after(gathering, 10, 1.0).is_source_streaming
-    assert pause_after(gathering, STREAMING_THRESHOLD_BYTES, 1.001).is_source_streaming
+    assert pause_after(gathering, BACKLOG_BURST_BYTES_MIN, 1.001).is_source_streaming
     assert pause_after(gathering, TRANSACTION, 1.002) is None
 
 
 def test_batching_delay_for_a_continuous_event_stream_is_capped():
     gathering = EventBatchTimer()
-    assert pause_after(gathering, STREAMING_THRESHOLD_BYTES, 0.0).is_source_streaming
-    assert pause_after(gathering, STREAMING_THRESHOLD_BYTES, STREAM_BATCH_DELAY_SECONDS_MAX) is None
+    assert pause_after(gathering, BACKLOG_BURST_BYTES_MIN, 0.0).is_source_streaming
+    assert pause_after(gathering, BACKLOG_BURST_BYTES_MIN, BACKLOG_BATCH_DELAY_SECONDS_MAX) is None
 
 
 def test_batching_does_not_delay_a_source_that_waits_for_an_acknowledgement():
     assert (
-        pause_after(EventBatchTimer(), 10 * STREAMING_THRESHOLD_BYTES, 1.0, is_awaited=True) is None
+        pause_after(EventBatchTimer(), 10 * BACKLOG_BURST_BYTES_MIN, 1.0, is_awaited=True) is None
     )
 
 
@@ -113,5 +113,5 @@ def test_batching_delay_is_skipped_for_waiting_commits_large_transactions_and_ba
     gathering = EventBatchTimer(0.01)
     assert rest_after(gathering, TRANSACTION, is_awaited=True) is None
     assert rest_after(gathering, TRANSACTION, is_midway=True) is None
-    assert rest_after(gathering, BACKLOG_THRESHOLD_BYTES, TRANSACTION) is None
+    assert rest_after(gathering, SKIP_READ_PAUSE_BYTES_MIN, TRANSACTION) is None
     assert rest_after(gathering, DISK_PAGE_BYTES) == 0.01

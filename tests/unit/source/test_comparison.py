@@ -9,14 +9,14 @@ from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.group import ReplicationGroup
 from kingbus.source.choice.candidates import examination_to_assessment
 from kingbus.source.choice.decision import (
+    CandidateServerReport,
     HistoryComparison,
     RelaySourceState,
-    ServerReport,
     SourceDecisionContext,
     decide_source_action,
 )
 from kingbus.source.choice.fitness import PromotionAssessment, rank_for_failover
-from kingbus.source.choice.flavors import server_gtid_sets
+from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.inquiry import ServerExamination
 from kingbus.state.relay_state import RelayState
 from tests.support.source.server_info import OTHER, UUID, source_info
@@ -42,12 +42,12 @@ def judge(
         required_gtids=state.executed if had is None else had,
         is_empty=False,
     )
-    report = ServerReport(
+    report = CandidateServerReport(
         address=told.address, info=told, replicates_from_relay=is_replica, proof=HistoryComparison()
     )
     decision = decide_source_action(known, report, SourceDecisionContext(is_failover=True))
     return examination_to_assessment(
-        ServerExamination(relay_source_state=known, report=report, decision=decision)
+        ServerExamination(relay_source_state=known, report=report, source_decision=decision)
     )
 
 
@@ -114,13 +114,13 @@ def test_candidate_lacks_a_mariadb_domain_only_if_it_lacks_the_domains_last_gtid
     told = candidate("0-1-5,0-2-7", version="10.11.18-MariaDB")
     assert (
         str(
-            server_gtid_sets(told).find_gtids_missing_at_server(
+            create_server_gtid_comparer(told).find_gtids_missing_at_server(
                 GtidSet.parse("0-1-1..5:8..9,0-2-6..7"), None
             )
         )
         == "0-1-8..9"
     )
-    assert not server_gtid_sets(told).find_gtids_missing_at_server(
+    assert not create_server_gtid_comparer(told).find_gtids_missing_at_server(
         GtidSet.parse("0-1-6,0-2-7"), None
     )
 

@@ -4,10 +4,10 @@ import pytest
 
 from kingbus.binlog.event_types import EventType
 from kingbus.source.choice.content import (
-    COMPARED_BYTES_MAX,
-    TransactionSample,
+    COMPARED_TRANSACTION_BYTES_MAX,
+    ComparableTransactionPrefix,
     TransactionSampleBuilder,
-    compute_fingerprint,
+    compute_transaction_fingerprint,
     is_different_transaction,
     matches_fingerprint,
 )
@@ -33,12 +33,14 @@ def rows(
     ]
 
 
-def read(parts: list, *, time: int = 1_700_000_000, version: str = "5.7.44") -> TransactionSample:
+def read(
+    parts: list, *, time: int = 1_700_000_000, version: str = "5.7.44"
+) -> ComparableTransactionPrefix:
     file = BinlogFile("bin.000001", version=OLD, created=time).transaction(bytes(16), 1, parts)
     first, *rest = (each.event[:-4] for each in file.events)
     reader = TransactionSampleBuilder(first, server_version=version)
     all(map(reader.add_event, rest))
-    return reader.sample
+    return reader.build_transaction_sample
 
 
 def statement(text: bytes) -> list:
@@ -62,7 +64,7 @@ STORED = [BEGIN, *rows(b"row1row2"), XID]
     ],
 )
 def test_transactions_are_compared_by_table_row_values_and_timestamp(
-    found: TransactionSample, is_other: bool
+    found: ComparableTransactionPrefix, is_other: bool
 ) -> None:
     assert is_different_transaction(read(STORED), found, is_origin=False) == is_other
 
@@ -89,7 +91,7 @@ def test_transaction_comparison_reads_only_the_first_bytes_of_a_large_transactio
     data = bytes(range(250)) * 4000
     many = read([BEGIN, *rows(*(data[at : at + 8000] for at in range(0, len(data), 8000))), XID])
     one = read([BEGIN, *rows(data), XID])
-    assert not many.is_complete and len(one.changes[0].data) == COMPARED_BYTES_MAX
+    assert not many.is_complete and len(one.changes[0].data) == COMPARED_TRANSACTION_BYTES_MAX
     assert not is_different_transaction(many, one, is_origin=False)
     assert is_different_transaction(many, read([BEGIN, *rows(b"x" + data), XID]), is_origin=False)
 
@@ -101,9 +103,11 @@ def test_empty_and_housekeeping_transactions_are_recognized() -> None:
         [BEGIN, *rows(b"1", schema=b"mysql"), XID],
         [BEGIN, *rows(b"1", table=b"heartbeat"), XID],
     ):
-        assert read(parts).is_housekeeping and not read(parts).is_empty
-    assert not read(STORED).is_housekeeping
-    assert not read([BEGIN, *rows(b"1", table=b"heartbeat"), *rows(b"2"), XID]).is_housekeeping
+        assert read(parts).is_maintenance_or_heartbeat and not read(parts).is_empty
+    assert not read(STORED).is_maintenance_or_heartbeat
+    assert not read(
+        [BEGIN, *rows(b"1", table=b"heartbeat"), *rows(b"2"), XID]
+    ).is_maintenance_or_heartbeat
 
 
 @pytest.mark.parametrize(
@@ -117,8 +121,8 @@ def test_empty_and_housekeeping_transactions_are_recognized() -> None:
     ],
 )
 def test_transaction_fingerprint_matches_the_same_transaction_without_storing_rows(
-    found: TransactionSample, is_same: bool
+    found: ComparableTransactionPrefix, is_same: bool
 ) -> None:
-    fingerprint = compute_fingerprint(read(STORED))
+    fingerprint = compute_transaction_fingerprint(read(STORED))
     assert matches_fingerprint(found, fingerprint) == is_same
     assert b"row1" not in fingerprint.SerializeToString()

@@ -18,10 +18,10 @@ from kingbus.servers.server_info import SourceInfo
 from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import (
     DECISION_TABLE_ROWS,
+    CandidateServerReport,
     HistoryComparison,
     OldSourceReport,
     RelaySourceState,
-    ServerReport,
     SourceDecision,
     SourceDecisionContext,
     decide_source_action,
@@ -74,10 +74,10 @@ def asked(
         required_gtids=GtidSet.parse(had) if had else executed,
         purged=GtidSet.parse(purged),
         is_empty=False,
-        live_domains=domains,
+        undeleted_gtid_domain_ids=domains,
         differing={differing: HistoryDiffers(source_uuid=differing, reason="x")},
     )
-    report = ServerReport(
+    report = CandidateServerReport(
         address=told.address, info=told, replicates_from_relay=is_attached, proof=proof
     )
     return decide_source_action(known, report, SourceDecisionContext(**context))
@@ -86,7 +86,7 @@ def asked(
 def failed(error: Exception) -> SourceDecision:
     known = RelaySourceState(config=SourceConfig(), choice=SourceChoice())
     return decide_source_action(
-        known, ServerReport(address="a:1", failure=error), SourceDecisionContext()
+        known, CandidateServerReport(address="a:1", failure=error), SourceDecisionContext()
     )
 
 
@@ -406,7 +406,7 @@ class Estate:
         told, source = self.info(at), self.source
         if told is None:
             return failed(SourceUnreachableError("down"))
-        report = ServerReport(
+        report = CandidateServerReport(
             address=told.address,
             info=told,
             replicates_from_relay=at.upstream is self and not at.is_stopped,
@@ -421,7 +421,7 @@ class Estate:
             former=OldSourceReport(
                 address=self.choice.address,
                 info=self.info(source),
-                is_attached=source.upstream is self,
+                is_replica_of_relay=source.upstream is self,
             ),
         )
         decision = decide_source_action(known, report, context)
@@ -551,7 +551,9 @@ def test_source_reached_at_a_new_address_keeps_its_primary_or_replica_role(
 ) -> None:
     choice = SourceChoice(address="vip:1", server_uuid=A, reason=reason, is_replica=was_replica)
     known = RelaySourceState(config=SourceConfig(), choice=choice)
-    report = ServerReport(address="a:1", info=server(A, read_only=True, replication="running"))
+    report = CandidateServerReport(
+        address="a:1", info=server(A, read_only=True, replication="running")
+    )
     moved = derive_source_choice(
         known, report, SourceDecision(action="change", code=SourceDecisionCode.PEER)
     )

@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.privileges import ALL_PRIVILEGES_GRANTS
-from kingbus.servers.replica_status import ReplicaStatus, ThreadError
+from kingbus.servers.replica_status import ReplicaStatus, ReplicationThreadError
 from kingbus.source.choice.fitness import (
     PromotionAssessment,
     assess_promotion_fitness,
@@ -21,7 +21,7 @@ ENTRY = DatabaseInstance(address="b:1", identity="b", may_promote=True)
 LINK = ReplicaStatus(address="relay:1", receives="Yes", applies=True)
 FACTS = DatabaseServerFacts(
     address="b:1",
-    dialect=Dialect.from_version_string("8.4.2"),
+    dialect=ReplicationSqlDialect.from_version_string("8.4.2"),
     uuid="b",
     server_id=2,
     executed=GtidSet(),
@@ -54,7 +54,10 @@ def linked(**changes: Any) -> dict[str, DatabaseServerFacts]:
         ({"facts": replace(FACTS, is_applier_blocked=True)}, "blocked"),
         (linked(receives="No"), "stopped"),
         (linked(applies=False), "stopped"),
-        (linked(receives="Connecting", receive_error=ThreadError(1045, "denied")), "stopped"),
+        (
+            linked(receives="Connecting", receive_error=ReplicationThreadError(1045, "denied")),
+            "stopped",
+        ),
         (linked(address="elsewhere:1"), "stopped"),
     ],
 )
@@ -68,7 +71,7 @@ def test_each_server_state_gets_the_expected_promotion_verdict(
 
 
 def test_the_lag_of_a_replica_that_cannot_connect_is_unknown() -> None:
-    facts = linked(receives="Connecting", receive_error=ThreadError(2003))["facts"]
+    facts = linked(receives="Connecting", receive_error=ReplicationThreadError(2003))["facts"]
     found = assess_promotion_fitness(ENTRY, facts, READY, ours=frozenset({"relay:1"}))
     assert found.is_promotable
     assert (found.seconds_behind, found.reason) == (None, "b:1 cannot connect to relay:1")

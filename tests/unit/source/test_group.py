@@ -5,10 +5,10 @@ import pytest
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.servers.group import (
     ReplicationGroup,
-    add_group_to_variables,
-    known_group_members,
+    add_group_members_to_variables,
+    explain_need_to_switch_member,
+    list_stored_group_members,
     parse_replication_group,
-    reason_to_leave_member,
 )
 
 A, B, C = ("50b5308f-e4f4-11f1-a9f2-02fc0000000" + each for each in "abc")
@@ -58,24 +58,32 @@ def test_discovered_group_replication_members_are_stored_per_source() -> None:
     group = parse_replication_group(
         rows("ONLINE", "ONLINE", "ONLINE"), A, read_only=False, name="g"
     )
-    known = add_group_to_variables({"x": "1"}, group, {}, found_by=stored)
+    known = add_group_members_to_variables({"x": "1"}, group, {}, found_by=stored)
     source = ReceiverSession(source_address=stored, variables=known)
-    assert known_group_members(CONFIG, source) == ["db1:3306", "db2:3306", "db3:3306"]
-    assert known_group_members(SourceConfig(addresses=["other:3306"]), source) == []
-    assert known_group_members(CONFIG, ReceiverSession()) == known_group_members(CONFIG, None) == []
+    assert list_stored_group_members(CONFIG, source) == ["db1:3306", "db2:3306", "db3:3306"]
+    assert list_stored_group_members(SourceConfig(addresses=["other:3306"]), source) == []
+    assert (
+        list_stored_group_members(CONFIG, ReceiverSession())
+        == list_stored_group_members(CONFIG, None)
+        == []
+    )
 
     for silent in (None, STOPPED):
-        assert add_group_to_variables({"x": "1"}, silent, known, found_by="db2:3306") == known
-    assert add_group_to_variables({"x": "1"}, NONE, known, found_by=stored) == {"x": "1"}
+        assert (
+            add_group_members_to_variables({"x": "1"}, silent, known, found_by="db2:3306") == known
+        )
+    assert add_group_members_to_variables({"x": "1"}, NONE, known, found_by=stored) == {"x": "1"}
     fewer = parse_replication_group(rows("ONLINE", "ONLINE"), B, read_only=False, name="g")
-    now = ReceiverSession(variables=add_group_to_variables({}, fewer, known, found_by="db2:3306"))
-    assert known_group_members(CONFIG, now) == ["db1:3306", "db2:3306"]
+    now = ReceiverSession(
+        variables=add_group_members_to_variables({}, fewer, known, found_by="db2:3306")
+    )
+    assert list_stored_group_members(CONFIG, now) == ["db1:3306", "db2:3306"]
 
 
 def test_relay_leaves_a_source_that_quit_its_replication_group_for_another_member() -> None:
     for group in (STOPPED, OUTSIDE):
-        assert reason_to_leave_member(group, ["db1:3306", "db2:3306"])
+        assert explain_need_to_switch_member(group, ["db1:3306", "db2:3306"])
         # The last member may be used alone; another one is not the last.
-        assert not reason_to_leave_member(group, ["db1:3306"])
-        assert reason_to_leave_member(group, ["db1:3306"], is_present=False)
-        assert not reason_to_leave_member(group, [], is_present=False)
+        assert not explain_need_to_switch_member(group, ["db1:3306"])
+        assert explain_need_to_switch_member(group, ["db1:3306"], is_present=False)
+        assert not explain_need_to_switch_member(group, [], is_present=False)

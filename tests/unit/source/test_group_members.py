@@ -114,7 +114,7 @@ async def test_writable_server_that_left_the_group_is_not_chosen_automatically(
         monkeypatch.setitem(
             system_variables.SYSTEM_VARIABLE_DEFINITIONS,
             name,
-            system_variables._constant_variable(value),
+            system_variables._define_constant_variable(value),
         )
     async with pulling_from_a_group() as (pull, first, other):
         see(first, [])

@@ -10,16 +10,16 @@ from kingbus.binlog.mariadb_gtid import (
     split_domain_server_key,
 )
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession
-from kingbus.source.choice.content import TransactionSample, is_different_transaction
-from kingbus.source.choice.flavors import server_gtid_sets
+from kingbus.source.choice.content import ComparableTransactionPrefix, is_different_transaction
+from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.history import (
     DivergenceKind,
-    HistoryDiffersError,
+    SourceHistoryDivergedError,
     describe_divergence_remedies,
     differing,
     get_divergence_kind,
 )
-from kingbus.source.choice.samples import dump_request_for
+from kingbus.source.choice.samples import build_transaction_fetch_request
 from kingbus.state.contents import copy_protobuf_message
 from tests.support.decisions import as_source
 from tests.support.events import OLD
@@ -46,17 +46,17 @@ def test_missing_gtids_count_as_lost_only_if_the_source_itself_wrote_them(
 ) -> None:
     """Only that is lost; what others wrote may yet come."""
     now = source_info(gtid_owned=gtids(owned) if owned else GtidSet())
-    assert server_gtid_sets(now).find_irrecoverable_gtids(gtids(executed), KNOWN) == (
+    assert create_server_gtid_comparer(now).find_irrecoverable_gtids(gtids(executed), KNOWN) == (
         gtids(lost) if lost else GtidSet()
     )
 
 
 def test_empty_gtid_set_after_reset_master_is_not_yet_treated_as_data_loss() -> None:
     """Between RESET BINARY LOGS AND GTIDS and SET GLOBAL gtid_purged."""
-    assert not server_gtid_sets(source_info(gtid_executed=GtidSet())).find_irrecoverable_gtids(
-        gtids(f"{SOURCE}:1-12"), KNOWN
-    )
-    assert server_gtid_sets(
+    assert not create_server_gtid_comparer(
+        source_info(gtid_executed=GtidSet())
+    ).find_irrecoverable_gtids(gtids(f"{SOURCE}:1-12"), KNOWN)
+    assert create_server_gtid_comparer(
         source_info(gtid_executed=gtids(f"{SOURCE}:1"))
     ).find_irrecoverable_gtids(gtids(f"{SOURCE}:1-12"), KNOWN)
 
@@ -64,10 +64,10 @@ def test_empty_gtid_set_after_reset_master_is_not_yet_treated_as_data_loss() -> 
 def test_gtids_missing_on_a_rebuilt_former_source_do_not_count_as_lost() -> None:
     """One that was a source before, and is built anew as a replica."""
     present = ReceiverSession(source_uuid=OTHER)
-    assert not server_gtid_sets(source_info()).find_irrecoverable_gtids(
+    assert not create_server_gtid_comparer(source_info()).find_irrecoverable_gtids(
         gtids(f"{SOURCE}:1-12"), present
     )
-    assert not server_gtid_sets(source_info()).find_irrecoverable_gtids(
+    assert not create_server_gtid_comparer(source_info()).find_irrecoverable_gtids(
         gtids(f"{SOURCE}:1-12"), None
     )
 
@@ -87,7 +87,7 @@ def test_missing_mariadb_gtids_count_as_lost_if_they_have_the_sources_server_id(
     """A domain that is gone altogether lost nothing."""
     now = mariadb_info(server_id=1)
     known = ReceiverSession(source_uuid="mariadb-server-1")
-    assert server_gtid_sets(now).find_irrecoverable_gtids(gtids(executed), known) == (
+    assert create_server_gtid_comparer(now).find_irrecoverable_gtids(gtids(executed), known) == (
         gtids(lost) if lost else GtidSet()
     )
 
@@ -118,10 +118,13 @@ def test_gtids_skipped_by_a_prematurely_promoted_mariadb_server_count_as_lost(
 def test_last_gtid_written_by_a_server_is_found_for_each_tag_and_domain() -> None:
     """What others wrote behind it does not matter."""
     had = gtids(f"{SOURCE}:1-5:7-9:x:1-2,{OTHER}:1-50")
-    assert server_gtid_sets(source_info()).list_last_own_gtids(had) == [(OWN, "", 9), (OWN, "x", 2)]
+    assert create_server_gtid_comparer(source_info()).list_last_locally_written_gtids(had) == [
+        (OWN, "", 9),
+        (OWN, "x", 2),
+    ]
     had = gtids("0-1-90,0-2-95,3-1-4,7-1-3")
     now = mariadb_info(server_id=1, gtid_executed=gtids("0-1-90,0-2-95,3-1-4"))
-    assert server_gtid_sets(now).list_last_own_gtids(had) == [
+    assert create_server_gtid_comparer(now).list_last_locally_written_gtids(had) == [
         (make_domain_server_key(0, 1), "", 90),
         (make_domain_server_key(3, 1), "", 4),
     ]
@@ -131,10 +134,10 @@ def test_lagging_galera_node_sharing_the_sources_server_id_has_no_lost_gtids() -
     """So one that lags lost nothing, and what another wrote there cannot be told apart."""
     known = ReceiverSession(source_uuid="mariadb-server-1")
     had, now = gtids("0-1-95"), gtids("0-1-90")
-    assert server_gtid_sets(mariadb_info(server_id=1, gtid_executed=now)).find_irrecoverable_gtids(
-        had, known
-    )
-    assert not server_gtid_sets(
+    assert create_server_gtid_comparer(
+        mariadb_info(server_id=1, gtid_executed=now)
+    ).find_irrecoverable_gtids(had, known)
+    assert not create_server_gtid_comparer(
         mariadb_info(server_id=1, gtid_executed=now, is_galera=True)
     ).find_irrecoverable_gtids(had, known)
 
@@ -145,7 +148,7 @@ def test_transaction_sampled_for_the_divergence_check_reports_its_gtid() -> None
     assert str(sample()) == f"{SOURCE}:3"
 
 
-def stamped(original: int, immediate: int | None = None) -> TransactionSample:
+def stamped(original: int, immediate: int | None = None) -> ComparableTransactionPrefix:
     """A GTID event with these times of commit."""
     event = bytearray(sample(OLD).event[:44])
     event += bytes(61 - len(event)) if len(event) < 61 else b""
@@ -155,7 +158,7 @@ def stamped(original: int, immediate: int | None = None) -> TransactionSample:
     event[61:] = (first | flag).to_bytes(7, "little")
     if immediate is not None:
         event += original.to_bytes(7, "little")
-    return TransactionSample(event=bytes(event) + b"\xfc\x00\x01")
+    return ComparableTransactionPrefix(event=bytes(event) + b"\xfc\x00\x01")
 
 
 def test_original_commit_timestamp_is_parsed_with_or_without_an_immediate_timestamp() -> None:
@@ -185,7 +188,10 @@ def test_original_commit_timestamp_is_parsed_with_or_without_an_immediate_timest
     ],
 )
 def test_divergence_is_detected_by_comparing_one_sampled_transaction(
-    stored: TransactionSample, found: TransactionSample, is_origin: bool, other: bool
+    stored: ComparableTransactionPrefix,
+    found: ComparableTransactionPrefix,
+    is_origin: bool,
+    other: bool,
 ) -> None:
     """The server it came from has it byte for byte, others have the time of the commit."""
     assert is_different_transaction(stored, found, is_origin=is_origin) is other
@@ -197,13 +203,13 @@ def test_divergence_check_samples_only_transactions_still_in_the_sources_binlogs
     assert [
         number
         for number in range(1, 13)
-        if server_gtid_sets(now).has_gtid_in_binlog((OWN, "", number))
+        if create_server_gtid_comparer(now).has_gtid_in_binlog((OWN, "", number))
     ] == [*range(3, 11)]
 
 
 def test_divergence_check_requests_one_transaction_by_omitting_its_gtid_from_the_set() -> None:
     """By a set that lacks only it; the dump ends with the log."""
-    told, command, body = dump_request_for(
+    told, command, body = build_transaction_fetch_request(
         sample(), source_info(), gtids(f"{SOURCE}:1-3"), server_id=7, also=GtidSet()
     )
     assert (told, command) == (None, 0x1E)
@@ -214,7 +220,7 @@ def test_divergence_check_requests_one_transaction_by_omitting_its_gtid_from_the
 def test_mariadb_divergence_check_requests_a_transaction_by_the_preceding_gtid() -> None:
     """The last GTID of the domain before it, whoever wrote it, and the end of the others."""
     events = [each.event for each in some_of_everything().events if each.event[4] == 162]
-    stored = TransactionSample(event=events[-1][:-4])
+    stored = ComparableTransactionPrefix(event=events[-1][:-4])
     key, _, number = stored.gtid
     domain, server = split_domain_server_key(key)
     before = f"{domain}-77-{number - 1}"
@@ -224,7 +230,9 @@ def test_mariadb_divergence_check_requests_a_transaction_by_the_preceding_gtid()
     now = mariadb_info(
         gtid_executed=gtids(f"{domain}-{server}-{number + 5},5-1-7"), gtid_purged=GtidSet()
     )
-    told, command, body = dump_request_for(stored, now, executed, server_id=7, also=GtidSet())
+    told, command, body = build_transaction_fetch_request(
+        stored, now, executed, server_id=7, also=GtidSet()
+    )
     assert told == f"{before},5-1-7"
     assert (command, body[:6]) == (0x12, bytes.fromhex("04000000 0100"))
 
@@ -242,9 +250,9 @@ def test_gap_after_source_divergence_contains_only_gtids_the_relay_never_served(
     executed: str, gap: str
 ) -> None:
     """Which is there only once the source has passed all that the relay gave out."""
-    assert server_gtid_sets(source_info()).find_gtids_after_divergence(gtids(executed)) == (
-        gtids(gap) if gap else GtidSet()
-    )
+    assert create_server_gtid_comparer(source_info()).find_gtids_after_divergence(
+        gtids(executed)
+    ) == (gtids(gap) if gap else GtidSet())
 
 
 @pytest.mark.parametrize(
@@ -260,13 +268,13 @@ def test_gap_after_mariadb_divergence_contains_only_gtids_newer_than_the_relays(
     executed: str, gap: str
 ) -> None:
     """Its replicas say how far they are, and not what they have."""
-    found = server_gtid_sets(mariadb_info()).find_gtids_after_divergence(gtids(executed))
+    found = create_server_gtid_comparer(mariadb_info()).find_gtids_after_divergence(gtids(executed))
     assert found == (gtids(gap) if gap else GtidSet())
 
 
 def test_history_divergence_error_names_the_lost_gtids_and_each_remedy() -> None:
     """In one line, whoever shows it."""
-    text = HistoryDiffersError(
+    text = SourceHistoryDivergedError(
         differing(source_info(), DivergenceKind.LOST, gtids(f"{SOURCE}:4"))
     ).explain()
     assert text.startswith("db:3306 no longer has transactions that the relay received from it: ")
@@ -278,13 +286,19 @@ def test_mariadb_relay_position_is_the_last_gtid_in_log_order_not_the_highest() 
     """Its source, a replica, wrote 4 to 9 itself; then the primary's 4 and 5 came."""
     had, position = GtidSet.parse("0-1-5,0-2-4..9"), MariadbGtidPosition.parse("0-1-5")
     primary = mariadb_info(gtid_executed=GtidSet.parse("0-1-12"))
-    assert not server_gtid_sets(primary).find_gtids_missing_at_server(had, None, position)
-    assert not server_gtid_sets(primary).find_irrecoverable_gtids(had, None, position)
+    assert not create_server_gtid_comparer(primary).find_gtids_missing_at_server(
+        had, None, position
+    )
+    assert not create_server_gtid_comparer(primary).find_irrecoverable_gtids(had, None, position)
     other = mariadb_info(gtid_executed=GtidSet.parse("0-1-4,0-2-9"))
     assert (
-        str(server_gtid_sets(other).find_gtids_missing_at_server(had, None, position)) == "0-1-5..5"
+        str(create_server_gtid_comparer(other).find_gtids_missing_at_server(had, None, position))
+        == "0-1-5..5"
     )
-    assert str(server_gtid_sets(other).find_irrecoverable_gtids(had, None, position)) == "0-1-5..5"
+    assert (
+        str(create_server_gtid_comparer(other).find_irrecoverable_gtids(had, None, position))
+        == "0-1-5..5"
+    )
     for purged, before, gap in (
         ("0-1-7", "", "0-1-6..7"),
         ("0-2-9", "", ""),
@@ -295,7 +309,12 @@ def test_mariadb_relay_position_is_the_last_gtid_in_log_order_not_the_highest() 
             gtid_purged=GtidSet.parse(purged), position=MariadbGtidPosition.parse("0-1-8")
         )
         assert (
-            str(server_gtid_sets(told).find_purged_missing_gtids(had, GtidSet.parse(before))) == gap
+            str(
+                create_server_gtid_comparer(told).find_purged_missing_gtids(
+                    had, GtidSet.parse(before)
+                )
+            )
+            == gap
         )
 
 

@@ -6,20 +6,20 @@ import pytest
 import trio
 
 from kingbus.pb.command_pb2 import MemberAttributes, SourceChoice, SourceConfig
-from kingbus.servers.semi_sync import SemiSync
-from kingbus.servers.server_info import SourcePoll
+from kingbus.servers.semi_sync import SemiSyncState
+from kingbus.servers.server_info import SourcePollResult
 from kingbus.source.keeper import (
-    SafetyRecorder,
-    record_safety_after_error,
+    CommitSafetyRecorder,
+    record_commit_loss_risk_after_error,
     record_semi_sync_off_at_start,
 )
-from kingbus.source.status import AcknowledgedPosition, DumpProgress, SessionSnapshot
+from kingbus.source.status import DumpProgress, ReplicationSessionSnapshot, SemiSyncAckPosition
 from tests.support.admin.fakes import Pair
 
 CONFIG = SourceConfig(addresses=["a:1"], started=True, semi_sync=True)
-ON = SemiSync(word="source", settings={"enabled": "ON"}, clients=1)
+ON = SemiSyncState(word="source", settings={"enabled": "ON"}, clients=1)
 OFF = replace(ON, settings={"enabled": "OFF"})
-USED = AcknowledgedPosition(source_waits_for_acks=True, file="bin.1", position=4)
+USED = SemiSyncAckPosition(source_waits_for_acks=True, file="bin.1", position=4)
 
 
 @pytest.mark.parametrize("version", [12, 13])
@@ -31,8 +31,8 @@ async def test_semi_sync_safety_changes_are_written_to_raft_only_if_all_members_
     state, receiver = pair.shared.state, pair.n1.receiver
     state.members[pair.n2.node.id] = MemberAttributes(command_version=version)
     await receiver.records.store_source_choice(SourceChoice(address="a:1"))
-    facts = SessionSnapshot(address="a:1")
-    keeper = SafetyRecorder(
+    facts = ReplicationSessionSnapshot(address="a:1")
+    keeper = CommitSafetyRecorder(
         receiver.records, CONFIG, facts=lambda: facts, clock=lambda: 0, is_on=True
     )
 
@@ -57,11 +57,16 @@ async def test_semi_sync_safety_changes_are_written_to_raft_only_if_all_members_
     ]
     for semi_sync, quiet, _ in story:
         await trio.sleep(1)
-        pulses = (*facts.recent_source_polls, SourcePoll(read_only=False, semi_sync=semi_sync))
+        pulses = (
+            *facts.recent_source_polls,
+            SourcePollResult(read_only=False, semi_sync=semi_sync),
+        )
         facts = replace(
             facts,
             recent_source_polls=pulses,
-            dump=DumpProgress(seconds_since_idle_heartbeat=quiet, acknowledged_position=USED),
+            dump_progress=DumpProgress(
+                seconds_since_idle_heartbeat=quiet, acknowledged_position=USED
+            ),
         )
         await keeper.record_latest_poll()
         found.append(logged())
@@ -72,5 +77,5 @@ async def test_semi_sync_safety_changes_are_written_to_raft_only_if_all_members_
     restarted = replace(receiver.info, has_semi_sync=True, semi_sync=False)
     await record_semi_sync_off_at_start(receiver.records, CONFIG, restarted)
     assert ("restart" in state.choice.unsafe, logged()) == (is_kept, "unsafe" if is_kept else "")
-    await record_safety_after_error(receiver.records)
+    await record_commit_loss_risk_after_error(receiver.records)
     assert (state.to_record().version == 13) == is_kept

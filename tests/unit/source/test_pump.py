@@ -9,22 +9,22 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from kingbus import metrics
-from kingbus.binlog.errors import StreamEndedError
+from kingbus.binlog.errors import ReplicationStreamEndedError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.semi_sync import build_ack_packet
 from kingbus.errors import KingbusError
-from kingbus.node.errors import ProposalLostError
+from kingbus.node.errors import ProposalLeadershipLostError
 from kingbus.pb.command_pb2 import Command, ReceiverSession
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceUnreachableError
 from kingbus.source.stream.dated_stream import TimestampedIngestStream
-from kingbus.source.stream.pipeline import SessionOverError
+from kingbus.source.stream.pipeline import ReplicationSessionEndedError
 from kingbus.source.stream.pump import (
     FAST_PATH_METRICS_INTERVAL_SECONDS,
     BinlogDumpReader,
-    ReserveFullError,
+    ReservedDiskSpaceFullError,
 )
-from kingbus.state.command import COMMAND_VERSION, MIN_VERSION_FOR_SKIPPED_RANGES
+from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX, MIN_VERSION_FOR_SKIPPED_RANGES
 from tests.support.events import BinlogFile, frame, query
 from tests.support.solo_node import SoloNode
 
@@ -57,13 +57,13 @@ class Session:
         self.file, self.source = BinlogFile("bin.000001").begin(), theirs
         self.node = SoloNode().lead()
         self.is_full, self.error, self._number = False, None, 1
-        self.scope, self.version = trio.CancelScope(), COMMAND_VERSION
+        self.scope, self.version = trio.CancelScope(), COMMAND_FORMAT_VERSION_MAX
         self.has_headers = self.asks = True
         self.begin_session()
         connection = SourceConnection(None, "source:3306", "repl", 1)
         connection._socket = ours
         stream = TimestampedIngestStream(
-            self.node.state.resume_point(),
+            self.node.state.get_replication_resume_position(),
             clock=lambda: self.file.time,
             is_understood=lambda: True,
             clock_difference=0,
@@ -165,7 +165,7 @@ async def test_receiver_metrics_eventually_count_all_received_events(autojump_cl
         if ending == "closed":
             session.source.shutdown(socket.SHUT_WR)
             await wait_all_tasks_blocked()
-            assert isinstance(session.error, StreamEndedError)
+            assert isinstance(session.error, ReplicationStreamEndedError)
         elif ending == "quiet":
             await trio.sleep(FAST_PATH_METRICS_INTERVAL_SECONDS * 1.1)
             assert since(before) == [3, 0, 3, 15, 3, 3]
@@ -291,7 +291,10 @@ async def test_no_semi_sync_ack_is_sent_for_events_that_were_not_committed_to_th
             session.begin_session()
             session.node.commit()
         await wait_all_tasks_blocked()
-        assert isinstance(session.error, ProposalLostError if fate == "lost" else SessionOverError)
+        assert isinstance(
+            session.error,
+            ProposalLeadershipLostError if fate == "lost" else ReplicationSessionEndedError,
+        )
         assert session.heard() == b""
 
 
@@ -313,7 +316,7 @@ async def test_receiver_disconnects_without_storing_events_when_the_disk_quota_i
         session.is_full = True
         await session.send(session.transaction())
         await trio.sleep(6)
-        assert isinstance(session.error, ReserveFullError)
+        assert isinstance(session.error, ReservedDiskSpaceFullError)
         assert session.node.state.executed.count() == 1
 
 

@@ -27,7 +27,7 @@ def test_a_receiver_is_caught_up_after_a_heartbeat_or_fresh_events() -> None:
     catching_up.record_event_timestamp(1001, 1061)
     assert catching_up.is_caught_up(1002)
     assert not catching_up.is_caught_up(1010)
-    catching_up.note_heartbeat(1010)
+    catching_up.record_source_heartbeat(1010)
     assert catching_up.is_caught_up(1011)
 
 

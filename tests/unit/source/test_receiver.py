@@ -15,7 +15,7 @@ import trio
 import trio.testing
 
 from kingbus import metrics
-from kingbus.accounts.users import new_user, user_from_stored_record
+from kingbus.accounts.users import build_user_record, user_from_stored_record
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.mysql import server
@@ -28,15 +28,15 @@ from kingbus.pb.command_pb2 import (
     ServerConfig,
 )
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
-from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, ClusterSecret
+from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, ClusterKeyring
 from kingbus.servers.questions import SourceQueries
 from kingbus.source.choice import candidates
 from kingbus.source.choice.candidates import SourceCheckError
 from kingbus.source.monitor import watch as source_watch
 from kingbus.source.receiver import ReceiverTimings
-from kingbus.sql.status_values import status_values
+from kingbus.sql.status_values import compute_status_variables
 from kingbus.sql.system_variables import SYSTEM_VARIABLE_DEFINITIONS
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.support.events import MODERN, OLD, BinlogFile, query
 from tests.support.mariadb_events import MariaDBFile, some_of_everything
 from tests.support.replicas.served_properties import MemoryConnections, MemorySource
@@ -65,7 +65,7 @@ async def test_changed_source_password_is_reported_while_the_dump_keeps_running(
             return [each.code for each in pull.receiver.status().problems]
 
         await pull.until_status("running")
-        source.server.set_users([user_from_stored_record(new_user("repl", "another"))])
+        source.server.set_users([user_from_stored_record(build_user_record("repl", "another"))])
         await pull.until(lambda: codes() == ["source-password"])
         assert pull.receiver.status().status == "running"
 
@@ -81,7 +81,7 @@ async def test_failover_candidates_are_still_monitored_while_the_source_rejects_
     async with serving(other), pulling(source) as pull:
         pull.node.configure(pull.config(source.address, other.address))
         await pull.until_status("running")
-        source.server.set_users([user_from_stored_record(new_user("repl", "another"))])
+        source.server.set_users([user_from_stored_record(build_user_record("repl", "another"))])
         await pull.until(
             lambda: "source-password" in [each.code for each in pull.receiver.status().problems]
         )
@@ -196,7 +196,7 @@ async def test_a_listener_started_later_is_registered_with_the_source():
         listener = ServerConfig(
             member_id=pull.node.member_id, started=True, address="127.0.0.1:3391"
         )
-        proposal = await pull.node.propose(encode(Command(server_config=listener)))
+        proposal = await pull.node.propose(encode_command(Command(server_config=listener)))
         await proposal.applied()
         await pull.until(lambda: 3391 in ports(), "the port")
         assert len(source.requests) == 1
@@ -865,12 +865,18 @@ async def test_a_failed_source_check_reports_the_sources_own_error():
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2")
     async with serving(source):
         pull = Pull()
-        info = await pull.receiver.candidates.check_source(pull.config(source.address), PASSWORD)
+        info = await pull.receiver.candidates.find_usable_source_server(
+            pull.config(source.address), PASSWORD
+        )
         assert info.server_uuid == SOURCE_UUID and str(info.gtid_executed) == f"{A_TEXT}:1-2"
         with pytest.raises(SourceCheckError, match="Access denied for user 'repl'"):
-            await pull.receiver.candidates.check_source(pull.config(source.address), "wrong")
+            await pull.receiver.candidates.find_usable_source_server(
+                pull.config(source.address), "wrong"
+            )
         with pytest.raises(SourceCheckError, match="must be HOST:PORT"):
-            await pull.receiver.candidates.check_source(pull.config("nowhere"), PASSWORD)
+            await pull.receiver.candidates.find_usable_source_server(
+                pull.config("nowhere"), PASSWORD
+            )
         assert source.requests == [] and pull.node.sessions() == 0
 
     async def talk_nonsense(stream):
@@ -881,7 +887,9 @@ async def test_a_failed_source_check_reports_the_sources_own_error():
         listeners = await nursery.start(trio.serve_tcp, talk_nonsense, 0)
         port = listeners[0].socket.getsockname()[1]
         with pytest.raises(SourceCheckError, match=f"127.0.0.1:{port}"):
-            await pull.receiver.candidates.check_source(pull.config(f"127.0.0.1:{port}"), PASSWORD)
+            await pull.receiver.candidates.find_usable_source_server(
+                pull.config(f"127.0.0.1:{port}"), PASSWORD
+            )
         nursery.cancel_scope.cancel()
 
 
@@ -915,10 +923,12 @@ async def test_source_check_timeout_is_fatal_only_when_configuring_a_new_source(
         pull = Pull()
         config = pull.config(f"127.0.0.1:{silent.getsockname()[1]}", started=False)
         with pytest.raises(SourceCheckError, match="no answer within") as caught:
-            await pull.receiver.candidates.check_source(config, PASSWORD)
+            await pull.receiver.candidates.find_usable_source_server(config, PASSWORD)
         assert "kingbus source set" in caught.value.hint
         pull.node.configure(config)
-        assert (await pull.receiver.candidates.check_source(config, PASSWORD)).version == ""
+        assert (
+            await pull.receiver.candidates.find_usable_source_server(config, PASSWORD)
+        ).version == ""
 
 
 async def test_a_silent_source_is_shown_in_the_status_before_the_login_times_out():
@@ -941,7 +951,11 @@ async def test_source_password_encrypted_with_another_key_puts_the_receiver_in_e
     async with pulling(source) as pull:
         await pull.until_status("running")
         foreign = pull.config(source.address)
-        foreign.password.CopyFrom(ClusterSecret.generate().seal("secret", SOURCE_PASSWORD_PURPOSE))
+        foreign.password.CopyFrom(
+            ClusterKeyring.generate_random_key().encrypt_text(
+                "secret", SOURCE_PASSWORD_CIPHER_CONTEXT
+            )
+        )
         pull.node.configure(foreign)
         await pull.until_status("error", "the stored password cannot be read")
 
@@ -1173,7 +1187,7 @@ async def test_gap_accepted_during_receiver_startup_starts_a_new_epoch_and_a_gti
         await pull.until_whole(file)
         pull.node.is_holding = True
         gap = AcceptGap(gtids=GtidSet.parse(f"{A_TEXT}:3-5").encode())
-        await pull.node.propose(encode(Command(accept_gap=gap)))
+        await pull.node.propose(encode_command(Command(accept_gap=gap)))
         source.end()
         await pull.until(lambda: pull.node.under_way == 2, "a session behind the gap")
         pull.node.is_holding = False
@@ -1248,7 +1262,7 @@ async def test_semi_sync_ack_metrics_are_counted_per_channel(name: str, other: s
         assert counted(name)[0] == 1 and counted(name)[1] > before[1]
         for channel in (name, other):
             connections = MemoryConnections(channel_name=channel)
-            shown = status_values(connections)["Rpl_semi_sync_replica_status"]
+            shown = compute_status_variables(connections)["Rpl_semi_sync_replica_status"]
             assert shown == ("ON" if channel == name else "OFF")
     assert counted(name)[0] == 0
     assert counted(other) == others

@@ -5,16 +5,19 @@ import itertools
 import pytest
 
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.servers.semi_sync import SAFE_SETTINGS, unsafe_commits_problem
+from kingbus.servers.semi_sync import (
+    LOSSLESS_SEMI_SYNC_SETTINGS,
+    find_unacknowledged_commits_problem,
+)
 from kingbus.source.monitor import safety
-from kingbus.source.monitor.safety import CommitSafety
+from kingbus.source.monitor.safety import FailoverCommitSafety
 
 SAFE, UNKNOWN, UNSAFE = (
-    CommitSafety(is_safe=True),
-    CommitSafety(),
-    CommitSafety(unsafe="it was off"),
+    FailoverCommitSafety(is_safe=True),
+    FailoverCommitSafety(),
+    FailoverCommitSafety(unsafe="it was off"),
 )
-FOR_GOOD = {"enabled": "ON", **SAFE_SETTINGS}
+FOR_GOOD = {"enabled": "ON", **LOSSLESS_SEMI_SYNC_SETTINGS}
 TEN_SECONDS = FOR_GOOD | {"timeout": "10000"}
 NOT_ALONE = FOR_GOOD | {"wait_no_replica": "OFF"}
 OFF = FOR_GOOD | {"enabled": "OFF"}
@@ -30,10 +33,10 @@ def test_commits_are_reported_safe_only_once_the_relay_has_caught_up_with_the_so
     for before, holds, broken, has_caught_up in itertools.product(
         RECORDS,
         (True, False, None),
-        (None, unsafe_commits_problem("a:1", None, others=0)),
+        (None, find_unacknowledged_commits_problem("a:1", None, others=0)),
         (True, False),
     ):
-        now = safety.assess_safety_with_semi_sync(
+        now = safety.assess_semi_sync_commit_safety(
             before, holds=holds, breach=broken, has_caught_up=has_caught_up
         )
         if broken:
@@ -46,9 +49,9 @@ def test_without_semi_sync_commits_are_unsafe_and_lag_counts_as_data_loss():
     """A lag that hovers changes nothing, since each change is an entry of the log."""
     record, lost = UNKNOWN, []
     for lag in (0, 1, None, 4, 5, 4, None, 600, 1, 0, 4):
-        record = safety.assess_safety_when_async(record, seconds_behind=lag)
+        record = safety.assess_async_commit_safety(record, seconds_behind=lag)
         lost.append(int(bool(record.unsafe)))
-        assert not safety.assess_safety_when_async(SAFE, seconds_behind=lag).is_safe, lag
+        assert not safety.assess_async_commit_safety(SAFE, seconds_behind=lag).is_safe, lag
     assert lost == [0, 0, 0, 0, 1, 1, 1, 1, 1, 0, 0]
 
 
@@ -56,7 +59,7 @@ def test_commits_are_safe_after_a_source_error_only_if_semi_sync_cannot_time_out
     stopped = SourceConfig(semi_sync=True)
     for record, settings in itertools.product(RECORDS, SETTINGS):
         now, holds = choice(record, settings), record == SAFE and settings == FOR_GOOD
-        after = safety.assess_safety_after_error(now)
+        after = safety.assess_commit_safety_after_error(now)
         assert (after.is_safe, bool(after.unsafe)) == (holds, not holds), now
         assert bool(safety.known_loss(now, stopped, unseen_seconds=11)) != holds, now
     assert not safety.known_loss(choice(SAFE, TEN_SECONDS), stopped, unseen_seconds=9)
@@ -98,7 +101,7 @@ def test_newly_promoted_source_inherits_its_predecessors_semi_sync_settings(own,
         != may
     )
     assert bool(safety.known_loss(now, SourceConfig(semi_sync=True), unseen_seconds=11)) != may
-    assert safety.assess_safety_after_error(now).is_safe == may
+    assert safety.assess_commit_safety_after_error(now).is_safe == may
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.mysql.packet import encode_payload
+from kingbus.mysql.packet import frame_payload_as_packets
 from kingbus.replicas.dump.request import DumpRefusedError
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.source.choice import inquiry
@@ -35,7 +35,9 @@ class Sent:
 
 
 def refusal(code: int, text: str = "no") -> bytes:
-    return encode_payload(b"\xff" + code.to_bytes(2, "little") + b"#HY000" + text.encode(), 1)[0]
+    return frame_payload_as_packets(
+        b"\xff" + code.to_bytes(2, "little") + b"#HY000" + text.encode(), 1
+    )[0]
 
 
 @pytest.mark.parametrize(
@@ -60,8 +62,8 @@ async def test_fetching_a_transaction_for_comparison_raises_if_the_dump_is_inter
 @pytest.mark.parametrize(
     "data",
     [
-        encode_payload(b"\xfe\0\0\2\0", 1)[0],
-        encode_payload(b"\0" + sample(number=4).event, 1)[0],
+        frame_payload_as_packets(b"\xfe\0\0\2\0", 1)[0],
+        frame_payload_as_packets(b"\0" + sample(number=4).event, 1)[0],
         refusal(1236, PURGED),
         refusal(1235),
     ],
@@ -71,7 +73,7 @@ async def test_fetching_a_transaction_for_comparison_fails_if_the_dump_omits_it(
 ) -> None:
     shown = FetchedTransaction()
     await read_fetched_transaction(Sent(data), sample(), shown)
-    assert shown.sample is None and shown.refusal
+    assert shown.transaction_sample is None and shown.refusal
 
 
 class Disturbed(ScriptedSource):
@@ -152,4 +154,4 @@ async def test_history_comparison_rejects_a_different_server_uuid_at_the_source_
             config=pull.config(source.address), address=source.address
         )
         examined = await pull.receiver.inquiry.examine(login, SourceDecisionContext)
-        assert "became another server" in examined.decision.text
+        assert "became another server" in examined.source_decision.text

@@ -58,7 +58,7 @@ async def test_the_timeout_for_comparing_candidates_is_configurable(
 
 def test_the_longest_candidate_check_fits_within_the_forwarding_timeout() -> None:
     assert (
-        candidates.SLOW_LOGIN_SECONDS_MAX + candidates.LAG_LOOKUP_SECONDS_MAX
+        candidates.ADMIN_REQUEST_LOGIN_SECONDS_MAX + candidates.CANDIDATE_LAG_LOOKUP_SECONDS_MAX
         < forwarding.FORWARDED_CALL_SECONDS_MAX
     )
 

@@ -38,7 +38,9 @@ async def test_receiver_stays_stopped_after_the_source_loses_already_relayed_tra
         pull.node.configure(pull.config(source.address))
         await pull.until_status("error", f"{SOURCE_UUID}:4-5")
         with pytest.raises(SourceCheckError, match="4-5"):
-            await pull.receiver.candidates.check_source(pull.config(source.address), PASSWORD)
+            await pull.receiver.candidates.find_usable_source_server(
+                pull.config(source.address), PASSWORD
+            )
         assert pull.node.sessions() == sessions
         assert all(request.non_blocking for request in source.requests[asked:])
         assert pull.node.files()[file.name] == b"\xfebin" + b"".join(e.event for e in file.events)
@@ -56,7 +58,9 @@ async def test_gtids_that_the_source_reused_for_other_transactions_are_reported_
             put_back.transaction(UUID(SOURCE_UUID).bytes, number, DDL)
         now_has(source, put_back, "1-4")
         with pytest.raises(SourceCheckError, match=f"{SOURCE_UUID}:3-5"):
-            await pull.receiver.candidates.check_source(pull.config(source.address), PASSWORD)
+            await pull.receiver.candidates.find_usable_source_server(
+                pull.config(source.address), PASSWORD
+            )
         assert GtidSet.decode(pull.node.state.differing.records()[0].lost) == GtidSet.parse(
             f"{SOURCE_UUID}:3-5"
         )
@@ -184,7 +188,7 @@ async def test_source_start_resumes_replication_after_the_lost_data_was_restored
             await pull.receiver.wait_until_suspended()
             now_has(source, file, "1-5")
             config = pull.config(source.address)
-            info = await pull.receiver.candidates.check_source(config, PASSWORD)
+            info = await pull.receiver.candidates.find_usable_source_server(config, PASSWORD)
         assert info.server_uuid == SOURCE_UUID
         assert not pull.node.state.differing
         pull.node.configure(pull.config(source.address))

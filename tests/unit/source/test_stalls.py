@@ -5,22 +5,22 @@ from dataclasses import replace
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.servers.semi_sync import SemiSync
-from kingbus.servers.server_info import SourcePoll
-from kingbus.source.monitor.lapses import missing_replicas_problem
+from kingbus.servers.semi_sync import SemiSyncState
+from kingbus.servers.server_info import SourcePollResult
+from kingbus.source.monitor.lapses import find_too_few_ack_replicas_problem
 from kingbus.source.monitor.stalls import (
-    POLL_HISTORY_LENGTH,
+    SEMI_SYNC_POLL_HISTORY_LENGTH,
     detect_lost_acknowledgements,
     diagnose_waiting_commits,
 )
 
 A = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
 NONE, SEVEN, EIGHT = GtidSet(), GtidSet.parse(f"{A}:7"), GtidSet.parse(f"{A}:8")
-PLAIN = SourcePoll(read_only=False)
+PLAIN = SourcePollResult(read_only=False)
 
 
 def pulse(*, clients=1, waiting=0, acknowledged=5, is_waiting=True, **settings):
-    state = SemiSync(
+    state = SemiSyncState(
         word="source",
         settings={"enabled": "ON", **settings},
         is_waiting=is_waiting,
@@ -41,8 +41,8 @@ ALONE, HELD, LOGGING = pulse(clients=0), pulse(waiting=3), replace(PLAIN, loggin
         ([ALONE] * 2, False, NONE, "kingbus source set --semi-sync"),
         ([PLAIN, PLAIN, ALONE, ALONE], True, NONE, "kingbus source semi-sync on"),
         ([pulse(wait_for_replica_count="2")] * 2, True, NONE, "other semi-sync replicas"),
-        ([HELD] * POLL_HISTORY_LENGTH, True, NONE, "the members' disks"),
-        ([LOGGING] * POLL_HISTORY_LENGTH, False, SEVEN, "free space"),
+        ([HELD] * SEMI_SYNC_POLL_HISTORY_LENGTH, True, NONE, "the members' disks"),
+        ([LOGGING] * SEMI_SYNC_POLL_HISTORY_LENGTH, False, SEVEN, "free space"),
     ],
 )
 def test_stalled_commit_report_never_advises_disabling_semi_sync_or_killing_sessions(
@@ -85,18 +85,27 @@ def test_no_stall_is_reported_while_commits_proceed(acknowledges):
 
 
 def test_source_that_commits_without_waiting_for_semi_sync_is_reported():
-    found = {name for name, pulses in CALM.items() if missing_replicas_problem("a:1", pulses)}
+    found = {
+        name for name, pulses in CALM.items() if find_too_few_ack_replicas_problem("a:1", pulses)
+    }
     assert found == {"timed out", "does not wait alone"}
-    assert "semi-sync on" in missing_replicas_problem("a:1", CALM["timed out"]).action
+    assert "semi-sync on" in find_too_few_ack_replicas_problem("a:1", CALM["timed out"]).action
     needs_two = pulse(clients=0, is_waiting=False, wait_for_replica_count="2")
-    assert missing_replicas_problem("a:1", [needs_two] * 2).action.endswith("replica_count = 1")
+    assert find_too_few_ack_replicas_problem("a:1", [needs_two] * 2).action.endswith(
+        "replica_count = 1"
+    )
 
 
 def test_lost_semi_sync_acks_are_reported_only_if_commits_wait_or_have_timed_out():
     found = {name for name, pulses in CALM.items() if detect_lost_acknowledgements("a:1", pulses)}
     assert not found
-    assert detect_lost_acknowledgements("a:1", [HELD] * POLL_HISTORY_LENGTH).code == "commits-wait"
-    fallen_back = [pulse(is_waiting=False)] * POLL_HISTORY_LENGTH
+    assert (
+        detect_lost_acknowledgements("a:1", [HELD] * SEMI_SYNC_POLL_HISTORY_LENGTH).code
+        == "commits-wait"
+    )
+    fallen_back = [pulse(is_waiting=False)] * SEMI_SYNC_POLL_HISTORY_LENGTH
     assert detect_lost_acknowledgements("a:1", fallen_back).code == "semi-sync-timed-out"
-    needs_another = [pulse(clients=2, waiting=3, wait_for_replica_count="2")] * POLL_HISTORY_LENGTH
+    needs_another = [
+        pulse(clients=2, waiting=3, wait_for_replica_count="2")
+    ] * SEMI_SYNC_POLL_HISTORY_LENGTH
     assert detect_lost_acknowledgements("a:1", needs_another) is None

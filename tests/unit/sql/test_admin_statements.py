@@ -8,15 +8,15 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.accounts.users import RIGHTS_OF_PRIVILEGE, rights_from_privileges
+from kingbus.accounts.users import RIGHTS_BY_MYSQL_PRIVILEGE, rights_from_privileges
 from kingbus.mysql.errors import MySQLError
 from kingbus.security.requirement import REQUIRE_NONE, AccountTlsRequirement
 from kingbus.sql.admin_statements import (
     CHANGE_SOURCE_OPTION_NAMES,
     PRIVILEGES,
     AccountSpecification,
-    ChangeSource,
-    Flush,
+    ChangeSourceStatement,
+    FlushStatement,
     ReplicaControlStatement,
     UserStatement,
 )
@@ -54,8 +54,8 @@ def user(
             "RESET SLAVE ALL FOR CHANNEL ''",
             ReplicaControlStatement(action="RESET", is_reset_all=True),
         ),
-        ("FLUSH BINARY LOGS", Flush(flush_targets="BINARY LOGS")),
-        ("FLUSH LOCAL PRIVILEGES, STATUS", Flush(flush_targets="PRIVILEGES, STATUS")),
+        ("FLUSH BINARY LOGS", FlushStatement(flush_targets="BINARY LOGS")),
+        ("FLUSH LOCAL PRIVILEGES, STATUS", FlushStatement(flush_targets="PRIVILEGES, STATUS")),
         (
             """CREATE USER 'a'@'%' IDENTIFIED BY 'x',
             `b` IDENTIFIED WITH caching_sha2_password BY 'y',
@@ -164,7 +164,7 @@ def test_change_source_options_are_parsed_under_their_new_names(first: str) -> N
         "REQUIRE_TABLE_PRIMARY_KEY_CHECK=STREAM FOR CHANNEL 'c'"
     )
 
-    assert parsed == ChangeSource(
+    assert parsed == ChangeSourceStatement(
         options=(
             ("SOURCE_HOST", "h"),
             ("SOURCE_PORT", 3307),
@@ -239,7 +239,7 @@ def test_invalid_and_unsupported_statements_are_refused(sql: str, code: int) -> 
 
 def test_every_mysql_privilege_maps_to_a_relay_permission() -> None:
     """What the grammar takes and what is mapped are the same names."""
-    assert set(RIGHTS_OF_PRIVILEGE) == PRIVILEGES
+    assert set(RIGHTS_BY_MYSQL_PRIVILEGE) == PRIVILEGES
 
 
 KNOWN = """

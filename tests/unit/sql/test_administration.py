@@ -8,13 +8,13 @@ from kingbus.accounts.users import (
     REPLICATION,
     RIGHT_MONITOR,
     RIGHT_PROCESS,
-    RIGHTS_OF_PRIVILEGE,
+    RIGHTS_BY_MYSQL_PRIVILEGE,
     privileges_from_rights,
     rights_from_privileges,
 )
-from kingbus.mysql.errors import MySQLError, access_denied
+from kingbus.mysql.errors import MySQLError, access_denied_error
 from kingbus.sql.admin_statements import AccountSpecification, UserStatement
-from kingbus.sql.administration import SourceChange
+from kingbus.sql.administration import SourceSettingsChange
 from kingbus.sql.queries import Session, execute_sql_statement
 from kingbus.sql.replica_status import ReplicaStatusValues
 from tests.support.replicas.served_properties import (
@@ -102,7 +102,7 @@ async def test_change_replication_source_sets_only_the_given_options() -> None:
     await ask("CHANGE MASTER TO MASTER_PASSWORD='q'", on)
 
     assert source.administration.asked == [
-        SourceChange(
+        SourceSettingsChange(
             host="10.0.0.1",
             port=3307,
             user="u",
@@ -111,7 +111,7 @@ async def test_change_replication_source_sets_only_the_given_options() -> None:
             ssl_ca="/ca.pem",
             ssl_verify=False,
         ),
-        SourceChange(password="q"),
+        SourceSettingsChange(password="q"),
     ]
     assert "q" not in repr(source.administration.asked[1])
 
@@ -197,7 +197,7 @@ async def test_create_grant_revoke_and_drop_user_each_issue_one_user_change() ->
         UserStatement(
             action="revoke",
             users=(AccountSpecification(user="a"),),
-            rights=RIGHTS_OF_PRIVILEGE["ALL"],
+            rights=RIGHTS_BY_MYSQL_PRIVILEGE["ALL"],
         ),
         UserStatement(action="drop", users=(AccountSpecification(user="a"),)),
     ]
@@ -257,7 +257,7 @@ async def test_a_lagging_member_rechecks_the_login_before_any_change() -> None:
     on, source = administrator()
 
     def refuse() -> None:
-        raise access_denied("eve", "10.0.0.1", using_password=True)
+        raise access_denied_error("eve", "10.0.0.1", using_password=True)
 
     on.revalidate_login = refuse
     for sql in CHANGES:
@@ -340,10 +340,10 @@ def test_privileges_commonly_granted_to_tools_do_not_confer_admin_rights(manual:
 
 def test_grant_all_gives_every_relay_permission() -> None:
     """And ALL is all of them."""
-    every = frozenset().union(*RIGHTS_OF_PRIVILEGE.values())
+    every = frozenset().union(*RIGHTS_BY_MYSQL_PRIVILEGE.values())
     assert (
         every
-        == RIGHTS_OF_PRIVILEGE["ALL"]
+        == RIGHTS_BY_MYSQL_PRIVILEGE["ALL"]
         == {REPLICATION, ADMIN, OPERATE, RIGHT_MONITOR, RIGHT_PROCESS}
     )
 

@@ -9,11 +9,11 @@ from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.mysql.errors import MySQLError
-from kingbus.sql.budget import STEPS_PER_YIELD, StatementBudget
+from kingbus.sql.budget import WORK_UNITS_PER_YIELD, StatementResourceBudget
 from kingbus.sql.conditions import apply_sql_operator
 from kingbus.sql.gtid_functions import (
     PIECE_CHARS,
-    format_gtid_set_in_budget,
+    format_gtid_set_on_one_line,
     gtid_subtract,
     parse_gtid_set_in_budget,
     split_gtid_set_text,
@@ -185,7 +185,7 @@ def test_gtid_set_parsed_in_chunks_equals_the_set_parsed_whole(text: str) -> Non
         for piece in split_gtid_set_text(text):
             together.update(GtidSet.parse(piece))
         assert together == whole
-        assert await format_gtid_set_in_budget(whole, StatementBudget()) == str(whole)
+        assert await format_gtid_set_on_one_line(whole, StatementResourceBudget()) == str(whole)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("kingbus.sql.gtid_functions.PIECE_CHARS", 40)
@@ -196,10 +196,10 @@ async def test_long_gtid_set_is_parsed_correctly_in_chunks() -> None:
     """With tags behind it, and a second server."""
     text = f"{MANY}:tag:1-5, {UUID[:-1]}2:7,{UUID}:3"
     assert len(text) > 10 * PIECE_CHARS
-    found = await parse_gtid_set_in_budget(text, StatementBudget())
+    found = await parse_gtid_set_in_budget(text, StatementResourceBudget())
 
     assert found == GtidSet.parse(text)
-    assert await gtid_subtract(text, MANY, StatementBudget()) == str(
+    assert await gtid_subtract(text, MANY, StatementResourceBudget()) == str(
         GtidSet.parse(f"{UUID}:3:tag:1-5,{UUID[:-1]}2:7")
     )
 
@@ -208,16 +208,16 @@ async def test_long_gtid_set_is_parsed_correctly_in_chunks() -> None:
 async def test_a_long_gtid_set_with_an_error_is_rejected(wrong: str) -> None:
     """Wherever the fault is."""
     with pytest.raises(MySQLError) as caught:
-        await parse_gtid_set_in_budget(wrong, StatementBudget())
+        await parse_gtid_set_in_budget(wrong, StatementResourceBudget())
     assert caught.value.code in {1772, 3170}
 
 
 async def test_statement_cpu_limit_counts_the_work_of_all_operations() -> None:
     """Whoever draws from it, the sum counts."""
-    budget = StatementBudget()
-    budget.charge_steps(STEPS_PER_YIELD - 1, "one")
+    budget = StatementResourceBudget()
+    budget.charge_work_units(WORK_UNITS_PER_YIELD - 1, "one")
     assert not budget.should_yield
-    budget.charge_steps(1, "another")
+    budget.charge_work_units(1, "another")
     assert budget.should_yield
     await budget.turn()
     assert not budget.should_yield

@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.mysql.errors import MySQLError
 from kingbus.sql import statements
-from kingbus.sql.admin_statements import ReplicaControlStatement, UserAction, UserStatement
+from kingbus.sql.admin_statements import ReplicaControlStatement, UserStatement, UserStatementKind
 from kingbus.sql.statements import ShowStatement, Statement, parse_sql_statement
 from tests.support.replicas.served_properties import MemorySource
 from tests.support.sql.sessions import ask, session
@@ -57,7 +57,10 @@ def test_privilege_test_examples_cover_every_statement_type() -> None:
     """A new one needs an example here."""
     known = {f"SHOW {what}" for what in ("variables", "status")}
     known |= {f"SHOW {what}" for _, what in statements._SHOW_KINDS_BY_KEYWORDS}
-    known |= {*get_args(UserAction), *get_args(ReplicaControlStatement.__annotations__["action"])}
+    known |= {
+        *get_args(UserStatementKind),
+        *get_args(ReplicaControlStatement.__annotations__["action"]),
+    }
     others = set(get_args(Statement)) - {ShowStatement, UserStatement, ReplicaControlStatement}
     known |= {each.__name__ for each in others}
     examples = [sql for text in NEEDED.values() for sql in listed(text)]

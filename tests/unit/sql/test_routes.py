@@ -3,10 +3,10 @@
 import pytest
 
 from kingbus.mysql.errors import MySQLError
-from kingbus.sql.routes import Route, choose_statement_route, may_show_events
+from kingbus.sql.routes import StatementRoute, choose_statement_route, may_reveal_binlog_events
 
 ROUTES = {
-    Route.RELAY: (
+    StatementRoute.RELAY: (
         "SHOW VARIABLES LIKE 'rpl_semi_sync_master_enabled'",
         "SHOW BINLOG EVENTS",
         "SET PASSWORD = 'x'",
@@ -16,30 +16,33 @@ ROUTES = {
         "CREATE OR REPLACE USER somebody",
         "SHOW BINLOG EVENTS LIMIT ?",
     ),
-    Route.BOTH: (
+    StatementRoute.BOTH: (
         "set @master_binlog_checksum= @@global.binlog_checksum",
         "set @slave_uuid=uuid()",
         "SET @master_heartbeat_period = 1, net_write_timeout = 5",
     ),
-    Route.KILL: ("/* driver */ KILL QUERY 7",),
-    Route.GTID_POSITION: ("SELECT binlog_gtid_pos('binlog.000001', 4)",),
-    Route.SOURCE_NAMES: (
+    StatementRoute.KILL: ("/* driver */ KILL QUERY 7",),
+    StatementRoute.GTID_POSITION: ("SELECT binlog_gtid_pos('binlog.000001', 4)",),
+    StatementRoute.SOURCE_NAMES: (
         "EXECUTE IMMEDIATE 'SHOW MASTER STATUS'",
         "SELECT local INTO @f FROM performance_schema.log_status",
         "SELECT BINLOG_GTID_POS(@f, 4)",
     ),
-    Route.POSITION: ("SHOW MASTER STATUS",),
-    Route.LOG_TABLE: ("SELECT local->>'$.a' FROM `performance_schema`.`log_status`",),
-    Route.STATUS: ("SHOW STATUS LIKE 'binlog_snapshot_%'",),
-    Route.VARIABLES: ("SHOW VARIABLES", "SHOW GLOBAL VARIABLES WHERE value SOUNDS LIKE {x 'a'}"),
-    Route.GRANTS: (
+    StatementRoute.POSITION: ("SHOW MASTER STATUS",),
+    StatementRoute.LOG_TABLE: ("SELECT local->>'$.a' FROM `performance_schema`.`log_status`",),
+    StatementRoute.STATUS: ("SHOW STATUS LIKE 'binlog_snapshot_%'",),
+    StatementRoute.VARIABLES: (
+        "SHOW VARIABLES",
+        "SHOW GLOBAL VARIABLES WHERE value SOUNDS LIKE {x 'a'}",
+    ),
+    StatementRoute.GRANTS: (
         "SHOW CREATE USER",
         "SHOW GRANTS FOR CURRENT_USER",
         "SHOW GRANTS FOR CURRENT_USER() USING r",
     ),
-    Route.SLAVE_STATUS: ("SHOW SLAVE STATUS",),
-    Route.FILES: ("SHOW MASTER LOGS",),
-    Route.SOURCE: (
+    StatementRoute.SLAVE_STATUS: ("SHOW SLAVE STATUS",),
+    StatementRoute.FILES: ("SHOW MASTER LOGS",),
+    StatementRoute.SOURCE: (
         "",
         "SELECT @@GLOBAL.SERVER_ID",
         "SELECT id FROM information_schema.processlist",
@@ -78,7 +81,9 @@ NOT_KNOWN = (
 
 
 @pytest.mark.parametrize("route", ROUTES)
-def test_statements_are_routed_to_the_relay_or_the_source_as_expected(route: Route) -> None:
+def test_statements_are_routed_to_the_relay_or_the_source_as_expected(
+    route: StatementRoute,
+) -> None:
     assert [sql for sql in ROUTES[route] if choose_statement_route(sql).route is not route] == []
 
 
@@ -95,9 +100,12 @@ def test_only_known_statements_are_answered_locally_while_the_source_is_down() -
 
 def test_replica_identity_queries_are_answered_by_the_relay_not_the_source() -> None:
     for sql in ("SELECT @@GLOBAL.SERVER_UUID", "SHOW VARIABLES LIKE 'SERVER_ID'"):
-        assert choose_statement_route(sql, is_server=True).route is Route.RELAY
+        assert choose_statement_route(sql, is_server=True).route is StatementRoute.RELAY
     # Other programs with MySQL's client library log in with the same attributes.
-    assert choose_statement_route("SELECT @@server_uuid", is_server=True).route is Route.SOURCE
+    assert (
+        choose_statement_route("SELECT @@server_uuid", is_server=True).route
+        is StatementRoute.SOURCE
+    )
 
 
 @pytest.mark.parametrize(
@@ -118,10 +126,10 @@ def test_statements_that_modify_the_sources_binlog_are_not_forwarded(sql: str) -
 
 
 def test_show_binlog_events_is_detected_in_comments_and_dynamic_sql() -> None:
-    assert may_show_events("SHOW /*!50000BINLOG*/ /*!99999 STATUS */ EVENTS")
-    assert may_show_events("/*!99999 SELECT */ SHOW RELAYLOG -- x\nEVENTS")
-    assert may_show_events("BEGIN NOT ATOMIC EXECUTE IMMEDIATE @text; END")
-    assert may_show_events("CALL sys.execute_prepared_stmt(@text)")
-    assert not may_show_events("SHOW BINLOG STATUS")
-    assert not may_show_events("SHOW CREATE TABLE `execute`")
-    assert not may_show_events("SHOW VARIABLES LIKE 'gtid_executed'")
+    assert may_reveal_binlog_events("SHOW /*!50000BINLOG*/ /*!99999 STATUS */ EVENTS")
+    assert may_reveal_binlog_events("/*!99999 SELECT */ SHOW RELAYLOG -- x\nEVENTS")
+    assert may_reveal_binlog_events("BEGIN NOT ATOMIC EXECUTE IMMEDIATE @text; END")
+    assert may_reveal_binlog_events("CALL sys.execute_prepared_stmt(@text)")
+    assert not may_reveal_binlog_events("SHOW BINLOG STATUS")
+    assert not may_reveal_binlog_events("SHOW CREATE TABLE `execute`")
+    assert not may_reveal_binlog_events("SHOW VARIABLES LIKE 'gtid_executed'")

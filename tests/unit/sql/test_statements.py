@@ -11,17 +11,23 @@ from kingbus.mysql.errors import MySQLError
 from kingbus.sql.conditions import LikePattern, apply_sql_operator
 from kingbus.sql.statements import (
     DoStatement,
-    Kill,
+    KillStatement,
     NoOpStatement,
-    PurgeLogs,
+    PurgeBinaryLogsStatement,
     SetStatement,
     ShowStatement,
     TransactionControlStatement,
     UnsupportedAdminStatement,
-    Use,
+    UseStatement,
     parse_sql_statement,
 )
-from kingbus.sql.syntax_tree import Call, Literal, Select, SystemVariable, UserVariable
+from kingbus.sql.syntax_tree import (
+    FunctionCall,
+    Literal,
+    SelectStatement,
+    SystemVariable,
+    UserVariable,
+)
 
 
 def code(sql: str) -> int:
@@ -45,7 +51,7 @@ def test_select_columns_are_labelled_by_their_text_or_alias() -> None:
         "SELECT @@GLOBAL.SERVER_ID, @a AS `b c`, 'x' 'y', version() v LIMIT 1;"
     )
 
-    assert isinstance(statement, Select)
+    assert isinstance(statement, SelectStatement)
     labels = [label for _, label in statement.items]
     assert labels == ["@@GLOBAL.SERVER_ID", "b c", "y", "v"]
     assert statement.items[0][0] == SystemVariable("global", "server_id")
@@ -69,7 +75,7 @@ def test_comments_are_skipped_and_conditional_comments_are_parsed(sql: str) -> N
     """Comments are skipped, conditional ones are read."""
     statement = parse_sql_statement(sql)
 
-    assert isinstance(statement, Select)
+    assert isinstance(statement, SelectStatement)
     assert statement.items[0][0] == Literal(1)
 
 
@@ -190,32 +196,37 @@ def test_mariadb_set_statement_prefix_is_parsed_and_ignored():
             ShowStatement(show_kind="variables", scope="global", pattern="BINLOG_CHECKSUM"),
         ),
         ("SHOW SESSION STATUS", ShowStatement(show_kind="status", scope="session")),
-        ("KILL 16", Kill(thread_id=16, query_only=False)),
-        ("KILL CONNECTION 16", Kill(thread_id=16, query_only=False)),
-        ("KILL QUERY 16;", Kill(thread_id=16, query_only=True)),
-        ("USE `mysql`", Use(database="mysql")),
-        ("BEGIN", TransactionControlStatement(is_open=True)),
-        ("START TRANSACTION READ ONLY", TransactionControlStatement(is_open=True)),
-        ("COMMIT WORK AND NO CHAIN", TransactionControlStatement(is_open=False)),
-        ("ROLLBACK AND CHAIN", TransactionControlStatement(is_open=True)),
+        ("KILL 16", KillStatement(thread_id=16, query_only=False)),
+        ("KILL CONNECTION 16", KillStatement(thread_id=16, query_only=False)),
+        ("KILL QUERY 16;", KillStatement(thread_id=16, query_only=True)),
+        ("USE `mysql`", UseStatement(database="mysql")),
+        ("BEGIN", TransactionControlStatement(leaves_transaction_open=True)),
+        ("START TRANSACTION READ ONLY", TransactionControlStatement(leaves_transaction_open=True)),
+        ("COMMIT WORK AND NO CHAIN", TransactionControlStatement(leaves_transaction_open=False)),
+        ("ROLLBACK AND CHAIN", TransactionControlStatement(leaves_transaction_open=True)),
         ("ROLLBACK TO SAVEPOINT x", NoOpStatement()),
         ("RELEASE SAVEPOINT x", NoOpStatement()),
         ("UNLOCK TABLES", NoOpStatement()),
-        ("PURGE BINARY LOGS TO './bin.000002'", PurgeLogs(to="./bin.000002")),
-        ("purge master logs to 'x';", PurgeLogs(to="x")),
+        ("PURGE BINARY LOGS TO './bin.000002'", PurgeBinaryLogsStatement(to="./bin.000002")),
+        ("purge master logs to 'x';", PurgeBinaryLogsStatement(to="x")),
         (
             "PURGE BINARY LOGS BEFORE '2026-11-21 16:00:00'",
-            PurgeLogs(before_time=Literal("2026-11-21 16:00:00")),
+            PurgeBinaryLogsStatement(before_time=Literal("2026-11-21 16:00:00")),
         ),
         (
             "PURGE BINARY LOGS BEFORE NOW() - INTERVAL 3 DAY",
-            PurgeLogs(before_time=Call("now", ()), interval_seconds=3 * 86400),
+            PurgeBinaryLogsStatement(
+                before_time=FunctionCall("now", ()), interval_seconds=3 * 86400
+            ),
         ),
         (
             "PURGE BINARY LOGS BEFORE DATE_SUB(NOW(), INTERVAL 90 MINUTE)",
-            PurgeLogs(before_time=Call("now", ()), interval_seconds=5400),
+            PurgeBinaryLogsStatement(before_time=FunctionCall("now", ()), interval_seconds=5400),
         ),
-        ("RESET MASTER", UnsupportedAdminStatement(name="RESET MASTER", privilege="RELOAD")),
+        (
+            "RESET MASTER",
+            UnsupportedAdminStatement(name="RESET MASTER", required_privilege="RELOAD"),
+        ),
     ],
 )
 def test_statements_are_parsed_in_old_and_new_syntax(sql: str, statement: object) -> None:
@@ -382,7 +393,7 @@ def test_pathological_sql_input_parses_within_two_seconds(sql: str) -> None:
 
 def matches_like(pattern: str, text: str) -> bool:
     like = LikePattern(pattern)
-    return like.is_full_match(like.advance_match(text))
+    return like.has_reached_pattern_end(like.advance_match(text))
 
 
 def naive_like(pattern: str, text: str) -> bool:

@@ -1,14 +1,14 @@
 """What a replica says of itself, wherever it is shown."""
 
 from kingbus import metrics
-from kingbus.mysql.commands import RegisterReplica, encode_register_replica
+from kingbus.mysql.commands import RegisterReplicaCommand, encode_register_replica
 from tests.support.replicas.binlog_server import PASSWORD, begin_dump, connect, serving, until
 
 
 async def test_client_supplied_names_are_sanitized_and_limited_in_length() -> None:
     """An odd host name is shown, not acted upon, and an endless uuid names the replica no less."""
     register = encode_register_replica(
-        RegisterReplica(server_id=71, host="\x1b[2J", port=33071, source_id=0)
+        RegisterReplicaCommand(server_id=71, host="\x1b[2J", port=33071, source_id=0)
     )
     async with serving() as server, await connect(server) as client:
         await client.login("repl", PASSWORD)

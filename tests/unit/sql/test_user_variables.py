@@ -3,10 +3,10 @@
 import pytest
 
 from kingbus.mysql import memory
-from kingbus.mysql.commands import GTID_SERVERS_MAX
-from kingbus.mysql.errors import MemoryExceededError, TooManyServersError
+from kingbus.mysql.commands import DUMP_GTID_SET_UUIDS_MAX
+from kingbus.mysql.errors import ClientMemoryExceededError, TooManyGtidUuidsError
 from kingbus.sql.user_variables import (
-    VALUE_BYTES_MAX,
+    VARIABLE_VALUE_BYTES_MAX,
     VARIABLES_TOTAL_BYTES_MAX,
     TooManyVariablesError,
     UserVariables,
@@ -29,13 +29,13 @@ def test_user_variable_names_count_towards_the_client_memory_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Once each, and until the connection is reset."""
-    shared = memory.ClientMemory(100)
+    shared = memory.ClientMemoryLimiter(100)
     monkeypatch.setattr("kingbus.sql.user_variables.Share", lambda: memory.Share(shared))
     variables = UserVariables()
 
     variables.set("a" * 64, "xyz")
     variables.set("A" * 64, 1)
-    with pytest.raises(MemoryExceededError):
+    with pytest.raises(ClientMemoryExceededError):
         variables.set("b" * 64, 1)
     variables.set("c", "x")
     assert shared.held == 66
@@ -47,8 +47,8 @@ def test_user_variable_names_count_towards_the_client_memory_limit(
 def test_user_variable_names_do_not_count_towards_the_4_mib_value_limit() -> None:
     """Values alone may have all 4 MiB."""
     variables = UserVariables()
-    for number in range(VARIABLES_TOTAL_BYTES_MAX // VALUE_BYTES_MAX):
-        variables.set(f"v{number}", "x" * VALUE_BYTES_MAX)
+    for number in range(VARIABLES_TOTAL_BYTES_MAX // VARIABLE_VALUE_BYTES_MAX):
+        variables.set(f"v{number}", "x" * VARIABLE_VALUE_BYTES_MAX)
     with pytest.raises(TooManyVariablesError):
         variables.set("more", "x")
 
@@ -62,13 +62,13 @@ def test_mariadb_gtid_position_variable_limits_the_number_of_domains(
 ) -> None:
     """It is parsed on the event loop."""
     variables = UserVariables()
-    most = ",".join(f"{domain}-1-1" for domain in range(GTID_SERVERS_MAX))
+    most = ",".join(f"{domain}-1-1" for domain in range(DUMP_GTID_SET_UUIDS_MAX))
     assert getattr(variables, attribute) is None
 
     variables.set(name, most)
     assert getattr(variables, attribute) == most
-    variables.set(name, f"{most},{GTID_SERVERS_MAX}-1-1")
-    with pytest.raises(TooManyServersError):
+    variables.set(name, f"{most},{DUMP_GTID_SET_UUIDS_MAX}-1-1")
+    with pytest.raises(TooManyGtidUuidsError):
         getattr(variables, attribute)
 
 
@@ -76,7 +76,7 @@ async def test_session_variables_count_towards_the_client_memory_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Dozens of them can hold 4,096 characters each."""
-    shared = memory.ClientMemory()
+    shared = memory.ClientMemoryLimiter()
     monkeypatch.setattr("kingbus.sql.system_variables.Share", lambda: memory.Share(shared))
     on = session()
 

@@ -95,10 +95,10 @@ def test_state_format_version_5_is_required_only_while_backups_are_recorded() ->
 
 def test_backup_contains_the_gtids_in_its_gtid_set_or_up_to_its_mariadb_position() -> None:
     """MariaDB's names the last transaction of each domain, from whichever server."""
-    backup = backups.Backup(gtids("a:1-5"), 1)
-    assert backup.contains(gtids("a:2-5"))
-    assert not backup.contains(gtids("a:5-6"))
-    backup = backups.Backup(GtidSet.parse("0-1-5,1-1-3"), 1)
-    assert backup.contains(GtidSet.parse("0-2-4"))
-    assert not backup.contains(GtidSet.parse("1-2-4"))
-    assert not backup.contains(GtidSet.parse("2-1-1"))
+    backup = backups.RegisteredBackup(gtids("a:1-5"), 1)
+    assert backup.contains_gtids(gtids("a:2-5"))
+    assert not backup.contains_gtids(gtids("a:5-6"))
+    backup = backups.RegisteredBackup(GtidSet.parse("0-1-5,1-1-3"), 1)
+    assert backup.contains_gtids(GtidSet.parse("0-2-4"))
+    assert not backup.contains_gtids(GtidSet.parse("1-2-4"))
+    assert not backup.contains_gtids(GtidSet.parse("2-1-1"))

@@ -16,14 +16,14 @@ from kingbus.pb.command_pb2 import (
     UserChanges,
 )
 from kingbus.state.command import (
-    COMMAND_VERSION,
+    COMMAND_FORMAT_VERSION_MAX,
     MIN_VERSION_FOR_TABLE_WILDCARDS,
     MIN_VERSION_FOR_USER_TABLE_FILTER,
     MalformedCommandError,
     UnknownCommandVersionError,
-    decode,
-    downgrade_session,
-    encode,
+    decode_command,
+    downgrade_session_to_version_1,
+    encode_command,
     split_entry_data,
     version_needed,
 )
@@ -34,9 +34,9 @@ def test_raft_command_and_its_packets_round_trip_through_encoding(
     packets: bytes, sequence: int
 ) -> None:
     """Command and packets survive the round trip, and split finds the packets without parsing."""
-    data = encode(Command(event_batch=EventBatch(sequence=sequence)), packets)
+    data = encode_command(Command(event_batch=EventBatch(sequence=sequence)), packets)
 
-    command, raw = decode(data)
+    command, raw = decode_command(data)
     body, offset = split_entry_data(data)
 
     assert (command.version, command.event_batch.sequence) == (1, sequence)
@@ -46,9 +46,9 @@ def test_raft_command_and_its_packets_round_trip_through_encoding(
 
 def test_decoding_a_command_returns_its_packets_as_a_zero_copy_memoryview() -> None:
     """Encoding does not copy the packets back into the command."""
-    data = bytearray(encode(Command(event_batch=EventBatch(sequence=1)), b"abc"))
+    data = bytearray(encode_command(Command(event_batch=EventBatch(sequence=1)), b"abc"))
 
-    _, raw = decode(data)
+    _, raw = decode_command(data)
     data[-1] = ord("z")
 
     assert bytes(raw) == b"abz"
@@ -64,28 +64,30 @@ def test_decoding_a_command_returns_its_packets_as_a_zero_copy_memoryview() -> N
         b"\x03\x00\x00\x00\xff\xff\xff",
         b"\x00\x00\x00\x00",
         b"\x02\x00\x00\x00\x08\x01",
-        encode(Command(purge=Purge(first_index=1))) + b"tail",
+        encode_command(Command(purge=Purge(first_index=1))) + b"tail",
     ],
 )
 def test_malformed_commands_are_refused(data: bytes) -> None:
     """Short, oversized, unparsable and kindless data give one clear error."""
     with pytest.raises(MalformedCommandError):
-        decode(data)
+        decode_command(data)
 
 
 def test_decoding_a_newer_command_version_raises_an_error_naming_the_version() -> None:
     """A command of a later version is not passed over, even when its kind is unknown here."""
-    body = Command(version=COMMAND_VERSION + 1).SerializeToString()
+    body = Command(version=COMMAND_FORMAT_VERSION_MAX + 1).SerializeToString()
 
-    with pytest.raises(UnknownCommandVersionError, match=f"version {COMMAND_VERSION + 1}"):
-        decode(len(body).to_bytes(4, "little") + body)
+    with pytest.raises(
+        UnknownCommandVersionError, match=f"version {COMMAND_FORMAT_VERSION_MAX + 1}"
+    ):
+        decode_command(len(body).to_bytes(4, "little") + body)
 
 
 @given(st.binary(max_size=64))
 def test_decoding_random_bytes_raises_only_malformed_or_unknown_version_errors(data: bytes) -> None:
     """Whatever the bytes are, the answer is a command or one of the two errors."""
     try:
-        command, _ = decode(data)
+        command, _ = decode_command(data)
     except (MalformedCommandError, UnknownCommandVersionError):
         return
     assert command.WhichOneof("kind") is not None
@@ -128,7 +130,7 @@ def test_encoded_raft_command_carries_the_minimum_version_needed_to_read_it(
 ) -> None:
     """A member of the previous version reads everything that is not new, and refuses the rest."""
     fresh = Command.FromString(command.SerializeToString())
-    assert decode(encode(fresh))[0].version == version
+    assert decode_command(encode_command(fresh))[0].version == version
     assert (version > 1) == (version_needed(command) > 1)
 
 
@@ -142,10 +144,10 @@ def test_receiver_session_uses_the_old_command_format_only_in_mysql_gtid_mode() 
     reduced.
     """
     session = ReceiverSession(source_uuid="u", mode="gtid", gtid_mode="ON", variables={"a": "b"})
-    downgrade_session(session)
+    downgrade_session_to_version_1(session)
     assert session == ReceiverSession(source_uuid="u")
     for other in (ReceiverSession(mode="position"), ReceiverSession(flavor="mariadb")):
-        downgrade_session(other)
+        downgrade_session_to_version_1(other)
         assert version_needed(Command(receiver_session=other)) == 2
 
 

@@ -39,7 +39,7 @@ def test_resolving_a_source_divergence_does_not_append_to_existing_binlogs() -> 
     applied = held_whole()
     applied.apply(differs())
     applied.apply(differs(settled=True))
-    assert applied.state.epoch == 2 and not applied.state.has_file_of_current_source
+    assert applied.state.epoch == 2 and not applied.state.is_newest_file_of_current_source
 
 
 def test_source_divergence_survives_serialization_and_raises_the_state_version() -> None:

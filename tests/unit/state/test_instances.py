@@ -14,11 +14,11 @@ from kingbus.state.instances import (
     DatabaseInstance,
     InvalidInstanceChangeError,
     edit,
+    list_former_sources_to_rejoin,
     list_instances,
-    list_sources_to_rejoin,
     record_former_source_rejoined,
     record_roles_after_source_change,
-    remove,
+    remove_database_instance,
 )
 
 
@@ -44,7 +44,7 @@ def test_instance_list_from_an_older_version_is_read_and_stays_backward_compatib
     assert roles(choice) == {"a:1": "source", "b:1": "replica", "c:1": "former-source"}
     assert [each.may_promote for each in entries(choice).values()] == [True, False, True]
     record_former_source_rejoined(choice, "c")
-    remove(choice, "c:1")
+    remove_database_instance(choice, "c:1")
     choice = build_record_for_new_source(
         choice, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER
     )
@@ -69,15 +69,15 @@ def test_failover_updates_the_source_and_former_source_roles():
 def test_old_source_needing_manual_repair_is_omitted_from_the_automatic_rejoin_list(found):
     choice = old_choice()
     edit(choice, entries(choice)["c:1"], {"started": 1})
-    assert list_sources_to_rejoin(choice) == ["c:1"]
+    assert list_former_sources_to_rejoin(choice) == ["c:1"]
     edit(choice, entries(choice)["c:1"], found)
-    assert list_sources_to_rejoin(choice) == []
+    assert list_former_sources_to_rejoin(choice) == []
 
 
 def test_server_with_replication_filters_is_marked_as_missing_data_until_reseeded():
     choice = old_choice()
     for _ in range(2):
-        remove(choice, "b:1")
+        remove_database_instance(choice, "b:1")
         edit(choice, entries(choice)["b:1"], {"identity": "b", "role": "replica"})
         assert entries(choice)["b:1"].suspect
     for role in ("seeding", "replica"):

@@ -7,8 +7,8 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import Command, SourceChoice, SourceConfig
 from kingbus.state.choice import REASON_FAILOVER, build_record_for_new_source
-from kingbus.state.command import MIN_VERSION_FOR_SOURCE_RECORD, decode, encode
-from kingbus.state.promotion import get_unfinished_promotion, is_transition_allowed
+from kingbus.state.command import MIN_VERSION_FOR_SOURCE_RECORD, decode_command, encode_command
+from kingbus.state.promotion import get_unfinished_promotion, is_phase_transition_allowed
 from kingbus.state.relay_state import RelayState
 
 STATES = ("begun", "switched", "done", "calling-off", "called-off")
@@ -23,7 +23,9 @@ def state_with(**fields):
 
 
 def test_promotion_state_transitions_only_move_forward():
-    steps = {pair for pair in itertools.product(STATES, STATES) if is_transition_allowed(*pair)}
+    steps = {
+        pair for pair in itertools.product(STATES, STATES) if is_phase_transition_allowed(*pair)
+    }
     assert steps - {(each, each) for each in STATES} == {
         ("begun", "switched"),
         ("switched", "done"),
@@ -31,7 +33,8 @@ def test_promotion_state_transitions_only_move_forward():
         ("calling-off", "called-off"),
     }
     assert all(
-        is_transition_allowed(each, each) and not is_transition_allowed("", each) for each in STATES
+        is_phase_transition_allowed(each, each) and not is_phase_transition_allowed("", each)
+        for each in STATES
     )
     found = [
         each for each in STATES if get_unfinished_promotion(SourceChoice(promotion={"state": each}))
@@ -89,10 +92,10 @@ def test_commits_are_no_longer_safe_once_the_relay_stops_acknowledging():
 def test_older_members_reject_a_promotion_record_only_if_it_uses_newer_fields(fields):
     """As an entry and in a snapshot, also after a change of the source."""
     state, version = state_with(**fields), 13 if fields else MIN_VERSION_FOR_SOURCE_RECORD
-    assert decode(encode(Command(source_choice=state.choice)))[0].version == version
+    assert decode_command(encode_command(Command(source_choice=state.choice)))[0].version == version
     record = state.to_record()
     assert record.version == version and RelayState.from_record(record).choice == state.choice
     now = build_record_for_new_source(
         state.choice, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER
     )
-    assert decode(encode(Command(source_choice=now)))[0].version <= version
+    assert decode_command(encode_command(Command(source_choice=now)))[0].version <= version

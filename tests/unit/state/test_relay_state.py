@@ -33,8 +33,12 @@ from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state import batches, packed_sets
 from kingbus.state.batches import compress_closed_file_gtids
 from kingbus.state.changes import CommandResult
-from kingbus.state.command import COMMAND_VERSION, version_needed
-from kingbus.state.records import STATE_VERSION, UnknownStateVersionError, build_state_record
+from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX, version_needed
+from kingbus.state.records import (
+    STATE_FORMAT_VERSION_MAX,
+    UnknownStateVersionError,
+    build_state_record,
+)
 from kingbus.state.relay_state import RelayState
 from tests.support.relay_logs import (
     UUID_A,
@@ -361,7 +365,10 @@ def test_a_purge_removes_whole_files_and_never_the_open_file() -> None:
     assert not middle.is_accepted
     done = applied.apply(Command(purge=Purge(first_index=changes.index + 100)))
 
-    assert (done.deleted_files, done.deleted_batch_indexes) == ([1], range(2, changes.index))
+    assert (done.deleted_file_ordinals, done.deleted_batch_indexes) == (
+        [1],
+        range(2, changes.index),
+    )
     assert list(applied.rows) == [changes.index]
     assert applied.state.purged == gtids("a:1-3")
     assert [row.ordinal for row in applied.state.files] == [2]
@@ -478,7 +485,7 @@ def test_compressed_and_plain_gtid_sets_give_the_same_relay_state(
         compress_closed_file_gtids(state)
         for each in (state, restarted):
             assert each.digest() == bare.state.digest()
-            assert [each.get_row_with_gtid_sets(row) for row in each.files] == bare.state.files
+            assert [each.get_file_row_with_gtid_sets(row) for row in each.files] == bare.state.files
             for row, as_was in zip(each.files, bare.state.files, strict=True):
                 assert each.previous_gtids(row) == as_was.previous_gtids
                 assert not row.previous_gtids or row in (each.files[0], each.files[-1])
@@ -489,7 +496,7 @@ def test_compressed_and_plain_gtid_sets_give_the_same_relay_state(
                 )
         mine, theirs = (each.apply(Command(purge=purge)) for each in (applied, bare))
         assert (mine.is_accepted, mine.file_rows) == (theirs.is_accepted, theirs.file_rows)
-        for ordinal in mine.deleted_files:
+        for ordinal in mine.deleted_file_ordinals:
             del applied.file_rows[ordinal]
     assert applied.state.purged == bare.state.purged
     assert applied.state.digest() == bare.state.digest()
@@ -505,7 +512,9 @@ def test_binlog_metadata_read_before_a_purge_still_returns_its_previous_gtids(
     assert row is not None and not row.previous_gtids
     before = state.previous_gtids(row)
     assert applied.apply(Command(purge=Purge(first_index=row.first_index))).is_accepted
-    assert state.previous_gtids(row) == before == state.get_row_with_gtid_sets(row).previous_gtids
+    assert (
+        state.previous_gtids(row) == before == state.get_file_row_with_gtid_sets(row).previous_gtids
+    )
 
 
 def test_large_gtid_sets_of_closed_files_use_little_memory() -> None:
@@ -526,7 +535,7 @@ def test_large_gtid_sets_of_closed_files_use_little_memory() -> None:
     for row in between:
         stored = applied.file_rows[row.ordinal]
         assert stored.ByteSize() > 2 * 16 * 20_000
-        assert applied.state.get_row_with_gtid_sets(row) == stored
+        assert applied.state.get_file_row_with_gtid_sets(row) == stored
         packed = applied.state.packed_sets._sets[row.ordinal]
         assert packed[1] is None, "the same bytes are kept once"
         assert len(packed[0]) * 4 < len(stored.previous_gtids)
@@ -684,13 +693,13 @@ def test_latest_listener_config_and_attributes_are_kept_per_member() -> None:
 
 def test_state_record_with_a_newer_format_version_raises_unknown_state_version_error() -> None:
     """The error says which version this program knows."""
-    with pytest.raises(UnknownStateVersionError, match=f"knows version {STATE_VERSION}"):
-        RelayState.from_record(StateRecord(version=STATE_VERSION + 1))
+    with pytest.raises(UnknownStateVersionError, match=f"knows version {STATE_FORMAT_VERSION_MAX}"):
+        RelayState.from_record(StateRecord(version=STATE_FORMAT_VERSION_MAX + 1))
 
 
 def test_state_format_version_is_never_lower_than_the_command_format_version() -> None:
     """A record takes its version from what commands put into it."""
-    assert STATE_VERSION >= COMMAND_VERSION
+    assert STATE_FORMAT_VERSION_MAX >= COMMAND_FORMAT_VERSION_MAX
 
 
 @pytest.mark.parametrize(
@@ -762,7 +771,7 @@ def test_resuming_by_position_rereads_the_last_stored_transaction_to_verify_it()
     applied.batch(cutter, file, packets[:6])
     session = applied.session().session
 
-    point = applied.state.resume_point()
+    point = applied.state.get_replication_resume_position()
 
     assert (point.by_position, point.session, point.epoch) == (True, session, 1)
     assert (point.file_name, point.position) == (file.name, packets[3].event.end)
@@ -777,11 +786,11 @@ def test_resuming_by_position_rereads_the_last_stored_transaction_to_verify_it()
 def test_empty_relay_or_changed_source_resumes_by_gtid() -> None:
     """There is no file of this epoch in which to continue."""
     applied, file, packets, cutter = opened()
-    assert applied.state.resume_point().dump_position == file.events[1].end
+    assert applied.state.get_replication_resume_position().dump_position == file.events[1].end
     applied.batch(cutter, file, packets)
     applied.session(epoch=2, uuid=UUID_B)
 
-    point = applied.state.resume_point()
+    point = applied.state.get_replication_resume_position()
 
     assert (point.by_position, point.file_name, point.creation_time_by_stored_file) == (
         False,
@@ -799,11 +808,11 @@ def test_binlog_that_overlaps_already_stored_transactions_is_resumed_by_gtid() -
     cutter = applied.session(epoch=2, uuid=UUID_B)
     other = BinlogFile("b.000001", UUID_B, gtids("a:1-2"))
     applied.batch(cutter, other, packets_of(other.events))
-    assert not applied.state.resume_point().by_position
+    assert not applied.state.get_replication_resume_position().by_position
 
     third = BinlogFile("b.000002", UUID_B, gtids("a:1-3"))
     applied.batch(cutter, third, packets_of(third.events))
-    assert applied.state.resume_point().by_position
+    assert applied.state.get_replication_resume_position().by_position
 
 
 def u32s(*numbers: int) -> bytes:

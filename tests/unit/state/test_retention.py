@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.retention import (
     NodeDiskUsage,
-    ReplicaRetentionNeed,
+    OldestBinlogNeededByReplica,
     RetentionClock,
     RetentionPolicy,
-    compute_database_budget,
+    compute_rocksdb_disk_budget,
     decide_automatic_purge,
     estimate_file_receive_times,
     limit_segment_size,
@@ -66,7 +66,7 @@ def worlds(draw):
     needs = draw(
         st.lists(
             st.builds(
-                ReplicaRetentionNeed,
+                OldestBinlogNeededByReplica,
                 replica=st.sampled_from("abcd"),
                 index=st.sampled_from(starts),
                 seen_seconds_ago=st.floats(0, 200),
@@ -207,7 +207,7 @@ def test_disk_quota_overrides_replica_needs_and_the_minimum_file_count():
     """An attached replica that needs the oldest file is cut off, and named."""
     disk = usage(400, 400, 50, reserve=900)
     files = rows(1, 11, 21)
-    need = ReplicaRetentionNeed(replica="r1", index=1, seen_seconds_ago=0)
+    need = OldestBinlogNeededByReplica(replica="r1", index=1, seen_seconds_ago=0)
     made = decide_automatic_purge(
         files,
         reserve_index=disk.oldest_index_that_fits(),
@@ -233,7 +233,7 @@ def test_purging_by_age_waits_for_a_replica_only_for_a_limited_time():
     policy = RetentionPolicy(file_age_seconds_max=10, absent_replica_wait_seconds=3600)
 
     def first(seen_seconds_ago):
-        need = ReplicaRetentionNeed(replica="r", index=11, seen_seconds_ago=seen_seconds_ago)
+        need = OldestBinlogNeededByReplica(replica="r", index=11, seen_seconds_ago=seen_seconds_ago)
         return decide_automatic_purge(
             files, reserve_index=1, policy=policy, needs=[need], now=1000.0
         ).first
@@ -245,7 +245,7 @@ def test_purging_by_age_waits_for_a_replica_only_for_a_limited_time():
 def test_a_replica_that_needs_purged_files_does_not_block_purging():
     """It was cut off earlier."""
     files = rows(11, 21)
-    need = ReplicaRetentionNeed(replica="r", index=5, seen_seconds_ago=0)
+    need = OldestBinlogNeededByReplica(replica="r", index=5, seen_seconds_ago=0)
     policy = RetentionPolicy(file_age_seconds_max=1)
     made = decide_automatic_purge(files, reserve_index=1, policy=policy, needs=[need], now=1000.0)
     assert (made.first, made.replicas_losing_files) == (files[1], ())
@@ -254,8 +254,8 @@ def test_a_replica_that_needs_purged_files_does_not_block_purging():
 def test_a_manual_purge_stops_before_files_that_are_being_read():
     """As in MySQL, what an attached replica reads stays, and what an absent one needs goes."""
     files = rows(1, 11, 21, 31)
-    reading = ReplicaRetentionNeed(replica="r", index=11, seen_seconds_ago=1)
-    away = ReplicaRetentionNeed(replica="s", index=1, seen_seconds_ago=60)
+    reading = OldestBinlogNeededByReplica(replica="r", index=11, seen_seconds_ago=1)
+    away = OldestBinlogNeededByReplica(replica="s", index=1, seen_seconds_ago=60)
     assert purge_to(files, files[3], [reading, away], 5).first == files[1]
     made = purge_to(files, files[3], [away], 5)
     assert (made.first, made.reason, made.replicas_losing_files) == (files[3], "by hand", ("s",))
@@ -314,14 +314,14 @@ def test_disk_quota_always_fits_four_log_segments_and_the_index(reserve, wanted)
     """Any reserve that is not tiny has room for four segments and its index."""
     size = limit_segment_size(reserve, wanted)
     assert size <= wanted
-    assert compute_database_budget(reserve) <= reserve // 4
+    assert compute_rocksdb_disk_budget(reserve) <= reserve // 4
     if reserve >= 8 << 20:
-        assert 4 * size + compute_database_budget(reserve) <= reserve
+        assert 4 * size + compute_rocksdb_disk_budget(reserve) <= reserve
 
 
 def test_index_gets_64_mib_plus_two_percent_of_the_disk_quota():
     """The share is as designed, except for small reserves."""
-    assert compute_database_budget(20 << 30) == (64 << 20) + int((20 << 30) * 0.02)
-    assert compute_database_budget(48 << 20) == 12 << 20
+    assert compute_rocksdb_disk_budget(20 << 30) == (64 << 20) + int((20 << 30) * 0.02)
+    assert compute_rocksdb_disk_budget(48 << 20) == 12 << 20
     assert limit_segment_size(48 << 20, 8 << 20) == 8 << 20
     assert limit_segment_size(20 << 30, 256 << 20) == 256 << 20

@@ -10,7 +10,7 @@ from kingbus.state import suspects
 from kingbus.state.choice import (
     REASON_FAILOVER,
     build_record_for_new_source,
-    record_restored_server,
+    record_gtids_skipped_in_restore,
 )
 from kingbus.state.command import MIN_VERSION_FOR_SUSPECT_SERVERS, min_version_for_source_choice
 from kingbus.state.instances import (
@@ -18,20 +18,20 @@ from kingbus.state.instances import (
     edit,
     list_instances,
     mark_wiped_servers_suspect,
-    remove,
+    remove_database_instance,
     stays_closed,
 )
 from kingbus.state.suspects import (
-    ServerObservation,
+    ServerDurabilityReport,
     TableComparisonResult,
     find_server_record,
-    get_suspect_reason,
+    get_reason_rows_may_differ,
     note_sighting,
 )
 
 LAX = "innodb_flush_log_at_trx_commit=0"
 FILTER = "Replicate_Ignore_Table=shop.orders"
-REPLICA = ServerObservation(identity="b", address="b:1", started=100, omissions="")
+REPLICA = ServerDurabilityReport(identity="b", address="b:1", started=100, omissions="")
 MISTAKE = GtidSet.parse("3e11fa47-71ca-11e1-9e33-c80aa9429562:7")
 
 
@@ -46,7 +46,7 @@ def choice():
 def verify(choice, identity="b", **fields):
     number = find_server_record(choice, identity).suspect_number
     given = {"against": "a", "suspect_number": number, "difference": "", "is_complete": True}
-    return suspects.record_verification_result(
+    return suspects.record_table_comparison_result(
         choice, TableComparisonResult(identity=identity, **given | fields), 5
     )
 
@@ -67,7 +67,7 @@ def test_restarted_server_is_flagged_for_possible_data_loss_unless_proven_intact
 ):
     note_sighting(choice, replace(REPLICA, lax_flushing=before))
     note_sighting(choice, replace(REPLICA, started=200, lax_flushing=after, shutdown=shutdown))
-    assert (LAX in get_suspect_reason(choice, "b")) == is_marked
+    assert (LAX in get_reason_rows_may_differ(choice, "b")) == is_marked
     assert find_server_record(choice, "b").started == 200
 
 
@@ -77,7 +77,7 @@ def test_restarted_server_has_a_data_loss_warning_unless_it_shut_down_cleanly(ch
     note_sighting(choice, restarted)
     record = find_server_record(choice, "b")
     assert (record.suspect, record.binlog) == ("", "bin.1")
-    assert suspects.describe_data_loss_risk(choice, "b") == suspects.UNEXAMINED_RESTART_WARNING
+    assert suspects.describe_data_loss_risk(choice, "b") == suspects.POSSIBLE_CRASH_WARNING
     note_sighting(choice, replace(restarted, shutdown="last-orderly"))
     assert not suspects.describe_data_loss_risk(choice, "b")
 
@@ -86,7 +86,7 @@ def test_clean_restart_does_not_clear_a_data_loss_warning_from_an_earlier_restar
     for started, shutdown in ((100, None), (200, None), (300, None), (300, "last-orderly")):
         seen = replace(REPLICA, lax_flushing=LAX, started=started, shutdown=shutdown)
         note_sighting(choice, seen)
-    assert LAX in get_suspect_reason(choice, "b")
+    assert LAX in get_reason_rows_may_differ(choice, "b")
 
 
 def test_successful_data_comparison_clears_the_data_loss_warning_from_a_restart(choice):
@@ -109,13 +109,13 @@ def test_data_mismatch_updates_the_data_loss_reason_and_clears_the_verification_
 def test_replica_is_not_flagged_for_differing_from_a_non_promotable_server(choice):
     edit(choice, list_instances(choice, None)[1], {"may_promote": False})
     verify(choice, against="c", difference="shop.orders differs")
-    assert not get_suspect_reason(choice, "b")
+    assert not get_reason_rows_may_differ(choice, "b")
 
 
 def test_data_loss_flag_survives_restart_address_change_and_failover_until_reseed(choice):
     note_sighting(choice, replace(REPLICA, omissions=FILTER))
     note_sighting(choice, replace(REPLICA, started=200))
-    remove(choice, "b:1")
+    remove_database_instance(choice, "b:1")
     choice = build_record_for_new_source(
         choice, GtidSet(), address="c:1", server_uuid="c", reason=REASON_FAILOVER
     )
@@ -126,40 +126,43 @@ def test_data_loss_flag_survives_restart_address_change_and_failover_until_resee
     assert min_version_for_source_choice(choice) == MIN_VERSION_FOR_SUSPECT_SERVERS
     for role in ("seeding", "replica"):
         edit(choice, list_instances(choice, None)[1], {"role": role})
-    assert not get_suspect_reason(choice, "b")
+    assert not get_reason_rows_may_differ(choice, "b")
 
 
 def test_replication_filter_on_the_source_does_not_flag_it_for_data_loss(choice):
     note_sighting(choice, replace(REPLICA, identity="a", address="a:1", omissions=FILTER))
-    assert not get_suspect_reason(choice, "a")
+    assert not get_reason_rows_may_differ(choice, "a")
 
 
 def test_removing_and_adding_a_server_does_not_clear_its_data_loss_flag(choice):
     edit(choice, list_instances(choice, None)[0], {"is_wiped": True})
-    assert get_suspect_reason(choice, "b") == suspects.WIPED_SERVER_REASON, (
+    assert get_reason_rows_may_differ(choice, "b") == suspects.WIPED_SERVER_REASON, (
         "as version 0.4.0 has stored it"
     )
     mark_wiped_servers_suspect(choice)
     edit(choice, list_instances(choice, None)[0], {"role": "replica"})
-    assert get_suspect_reason(choice, "b") == suspects.WIPED_SERVER_REASON
+    assert get_reason_rows_may_differ(choice, "b") == suspects.WIPED_SERVER_REASON
 
 
 def test_failover_to_a_recovered_server_flags_the_other_servers_for_data_loss(choice):
-    before = record_restored_server(choice, "b", MISTAKE)
-    assert get_suspect_reason(before, "b") == suspects.SKIPPED_TRANSACTIONS_REASON
+    before = record_gtids_skipped_in_restore(choice, "b", MISTAKE)
+    assert get_reason_rows_may_differ(before, "b") == suspects.SKIPPED_TRANSACTIONS_REASON
     after = build_record_for_new_source(
         before, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER
     )
     after.left_out = MISTAKE.encode()
     suspects.mark_servers_with_extra_rows(before, after)
-    assert [bool(get_suspect_reason(after, each)) for each in "bc"] == [False, True]
+    assert [bool(get_reason_rows_may_differ(after, each)) for each in "bc"] == [False, True]
 
 
 def test_successful_verification_clears_the_data_loss_flag_and_records_the_time(choice):
     choice.filtered.add(server_uuid="b", user="cdc")
     suspects.mark_server_suspect(choice, "b", "it has crashed")
     assert "no longer suspect" in verify(choice)
-    assert (get_suspect_reason(choice, "b"), find_server_record(choice, "b").verified_at) == ("", 5)
+    assert (
+        get_reason_rows_may_differ(choice, "b"),
+        find_server_record(choice, "b").verified_at,
+    ) == ("", 5)
 
 
 @pytest.mark.parametrize("obstacle", ["some tables", "suspect reference", "marked", "filter"])
@@ -172,19 +175,22 @@ def test_inconclusive_verification_does_not_clear_the_data_loss_flag(choice, obs
     if obstacle == "suspect reference":
         suspects.mark_server_suspect(choice, "a", "it has crashed")
     verify(choice, suspect_number=number, is_complete=obstacle != "some tables")
-    assert FILTER in get_suspect_reason(choice, "b")
+    assert FILTER in get_reason_rows_may_differ(choice, "b")
     assert not find_server_record(choice, "b").verified_at
 
 
 def test_data_mismatch_flags_the_replica_and_not_the_source(choice):
     verify(choice, "a", against="b", difference="shop.orders differs")
-    assert [get_suspect_reason(choice, each) for each in "ab"] == ["", "shop.orders differs"]
+    assert [get_reason_rows_may_differ(choice, each) for each in "ab"] == [
+        "",
+        "shop.orders differs",
+    ]
     verify(choice, "c", against="b", difference="shop.orders differs")
-    assert not get_suspect_reason(choice, "c")
+    assert not get_reason_rows_may_differ(choice, "c")
 
 
 def test_crashed_source_with_unsafe_flush_settings_stays_read_only_until_used_again(choice):
-    source = ServerObservation(identity="a", address="a:1", started=100, lax_flushing=LAX)
+    source = ServerDurabilityReport(identity="a", address="a:1", started=100, lax_flushing=LAX)
     note_sighting(choice, source)
     note_sighting(choice, replace(source, started=200, shutdown="crash"))
     assert stays_closed(choice)
@@ -196,6 +202,6 @@ def test_full_list_of_servers_with_data_loss_raises_instead_of_evicting_one(choi
     note_sighting(choice, replace(REPLICA, identity="unmarked", address="d:1"))
     for number in range(suspects.SERVER_HISTORY_RECORDS_MAX):
         suspects.mark_server_suspect(choice, f"server-{number}", "it has crashed")
-    with pytest.raises(suspects.TooManySuspectsError):
+    with pytest.raises(suspects.TooManySuspectServersError):
         suspects.mark_server_suspect(choice, "b", "it has crashed")
     assert all(each.suspect for each in choice.servers)

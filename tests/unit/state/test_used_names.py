@@ -39,12 +39,12 @@ def test_range_encoded_binlog_names_behave_like_a_plain_list(
 ) -> None:
     listed = sorted(epochs.items()) if is_sorted else list(epochs.items())
     order = [name for name, _ in listed]
-    used = UsedBinlogNames.from_runs(UsedBinlogNames(listed).runs)
+    used = UsedBinlogNames.from_name_ranges(UsedBinlogNames(listed).runs)
     assert list(used.items()) == listed
     assert [used.name(used.ordinal(name)) for name in order] == order
     assert not any(name in used for name in others.keys() - epochs.keys())
     for count in range(len(listed) + 1):
-        resumed = UsedBinlogNames.from_runs(used.list_name_ranges_before(count + 1))
+        resumed = UsedBinlogNames.from_name_ranges(used.list_name_ranges_before(count + 1))
         assert list(resumed) == order[:count]
         for name, epoch in listed[count:]:
             resumed.add(name, epoch)

@@ -4,13 +4,13 @@ import pytest
 
 from kingbus.statements.alterations import DdlTableEffects, analyze_ddl_effects
 from kingbus.statements.column_specs import ColumnSpec
-from kingbus.statements.statement import read_statement
+from kingbus.statements.statement import parse_statement_text
 
 REAL_AS_FLOAT, EMPTY_STRING_IS_NULL = 1, 1 << 32
 
 
 def read(text: str, sql_mode: int = 0) -> DdlTableEffects:
-    return analyze_ddl_effects(read_statement(text, "shop", sql_mode=sql_mode))
+    return analyze_ddl_effects(parse_statement_text(text, "shop", sql_mode=sql_mode))
 
 
 def added(definition: str, sql_mode: int = 0) -> ColumnSpec:
@@ -79,7 +79,7 @@ def test_sql_mode_affects_the_parsed_column_type_and_default() -> None:
 
 def test_table_options_and_partitioning_after_the_columns_are_parsed() -> None:
     assert not read("ALTER TABLE t ADD x INT PARTITION BY KEY (id)").changes_primary_key
-    assert read("CREATE TABLE t (a TEXT) ENGINE=InnoDB, CHARSET=latin1").charset == "latin1"
+    assert read("CREATE TABLE t (a TEXT) ENGINE=InnoDB, CHARSET=latin1").default_charset == "latin1"
 
 
 def test_alter_table_parser_lists_columns_whose_default_is_set_or_dropped() -> None:
@@ -92,4 +92,4 @@ def test_alter_table_parser_lists_columns_whose_default_is_set_or_dropped() -> N
 
 def test_column_length_with_thousands_of_digits_is_unparsable_unless_zero_padded() -> None:
     assert read(f"ALTER TABLE t ADD x CHAR({'9' * 5000})").row_change_reason
-    assert added(f"CHAR({'0' * 5000}7)").sizes == [7]
+    assert added(f"CHAR({'0' * 5000}7)").type_size_arguments == [7]

@@ -17,7 +17,7 @@ from kingbus.filtering.statements import FilterAction, decide_on_statement
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.mistakes.log.later_ddl import DdlStatementReader
 from kingbus.procedures.mistakes.log.later_log import LaterChangeCollector
-from kingbus.procedures.mistakes.log.mistakes import TableChanges, UnwantedTransactions
+from kingbus.procedures.mistakes.log.mistakes import UnwantedTableChanges, UnwantedTransactions
 from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 from kingbus.recovery.dependence import DependencyTracer
 from kingbus.search.criteria import SearchCriteria
@@ -28,7 +28,7 @@ from kingbus.statements.reader import (
     NO_BACKSLASH_ESCAPES,
     UTF8MB4_COLLATION_ID,
 )
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from tests.support.spelling import KEYWORDS, SPELLINGS
 
 # {t} is the table, {u} another one, and {s} a string that ends only in the statement's mode.
@@ -99,13 +99,13 @@ def query(text: str, sql_mode: int = 0) -> bytes:
     return head.encode() + body
 
 
-def search_finds(table: Table, event: bytes) -> bool:
+def search_finds(table: QualifiedTableName, event: bytes) -> bool:
     description = TransactionSummary(TableMapCache(), SearchCriteria(tables=(table,)))
     description.add_event(event)
-    return description.matches
+    return description.matches_search_criteria
 
 
-def filter_heeds(table: Table, text: str, sql_mode: int) -> bool:
+def filter_heeds(table: QualifiedTableName, text: str, sql_mode: int) -> bool:
     patterns = TablePatterns.parse(str(table))
     ruling = decide_on_statement(
         text.encode(),
@@ -117,18 +117,18 @@ def filter_heeds(table: Table, text: str, sql_mode: int) -> bool:
     return ruling.action is not FilterAction.DROP
 
 
-def recovery_warns(table: Table, event: bytes) -> bool:
+def recovery_warns(table: QualifiedTableName, event: bytes) -> bool:
     tracer = DependencyTracer()
-    tracer.begin(left_out="0-1-1")
+    tracer.begin_transaction(left_out="0-1-1")
     tracer.trace_event(query(f"DROP TABLE `{table.name}`"))
-    later = tracer.begin()
+    later = tracer.begin_transaction()
     tracer.trace_event(event)
-    return bool(later.dependence)
+    return bool(later.certainty)
 
 
-def undo_heeds(table: Table, event: bytes) -> bool:
+def undo_heeds(table: QualifiedTableName, event: bytes) -> bool:
     mistake, ddl = UnwantedTransactions(io.BytesIO()), DdlStatementReader([{"gtid": "0-1-2"}])
-    mistake.uses[table] = TableChanges(turn=1)
+    mistake.uses[table] = UnwantedTableChanges(turn=1)
     later = LaterChangeCollector(mistake, ())
     later.cutter.has_checksums = False
     later.cutter.feed(event)
@@ -138,14 +138,14 @@ def undo_heeds(table: Table, event: bytes) -> bool:
     return table in later.unread or bool(course.steps)
 
 
-def spelled(template: str) -> Iterator[tuple[Table, str, int]]:
+def spelled(template: str) -> Iterator[tuple[QualifiedTableName, str, int]]:
     """Yield the statement in each mode and spelling, with the table's name going round."""
     names = itertools.cycle(KEYWORDS)
     for mode, spell in itertools.product(MODES, SPELLINGS):
         name = next(names)
         own, other = mode.quoted.format(name), mode.quoted.format("u")
         text = template.format(t=own, u=other, s=mode.string, long=LONG)
-        yield Table("shop", name), spell(text), mode.sql_mode
+        yield QualifiedTableName("shop", name), spell(text), mode.sql_mode
 
 
 @pytest.mark.parametrize(

@@ -4,9 +4,13 @@ import pytest
 
 from kingbus.statements.parser import StatementEffect
 from kingbus.statements.reader import NO_BACKSLASH_ESCAPES, TOKENS_MAX
-from kingbus.statements.statement import Table, read_statement, select_tables_read_by_statement
+from kingbus.statements.statement import (
+    QualifiedTableName,
+    parse_statement_text,
+    select_tables_read_by_statement,
+)
 
-T = Table("shop", "t")
+T = QualifiedTableName("shop", "t")
 COLUMNS = "".join(f"ADD line_{number} VARCHAR(100), " for number in range(100))
 
 
@@ -30,7 +34,10 @@ COLUMNS = "".join(f"ADD line_{number} VARCHAR(100), " for number in range(100))
 def test_alter_table_clauses_are_classified_by_their_possible_effect_on_the_table(
     clauses: str, alters: bool
 ) -> None:
-    assert read_statement(f"ALTER TABLE shop.`t` {clauses}", "").may_alter(T) == alters
+    assert (
+        parse_statement_text(f"ALTER TABLE shop.`t` {clauses}", "").may_run_ddl_on_table(T)
+        == alters
+    )
 
 
 @pytest.mark.parametrize(
@@ -64,17 +71,17 @@ def test_alter_table_clauses_are_classified_by_their_possible_effect_on_the_tabl
     ],
 )
 def test_each_statement_is_classified_by_its_effect(text: str, effect: StatementEffect) -> None:
-    assert read_statement(text, "shop").effect is effect
+    assert parse_statement_text(text, "shop").effect is effect
 
 
 def test_unparsable_statement_is_assumed_to_alter_any_table() -> None:
-    statement = read_statement("ALTER TABLE other.u COMMENT 'cut off", "")
-    assert statement.may_alter(T)
+    statement = parse_statement_text("ALTER TABLE other.u COMMENT 'cut off", "")
+    assert statement.may_run_ddl_on_table(T)
     assert statement.may_drop_constraint
 
 
 def test_a_huge_truncated_insert_is_classified_by_its_beginning() -> None:
-    found = read_statement("INSERT INTO t VALUES " + "(1)," * TOKENS_MAX + "('cut", "shop")
+    found = parse_statement_text("INSERT INTO t VALUES " + "(1)," * TOKENS_MAX + "('cut", "shop")
     assert (found.effect, found.tables) == (StatementEffect.WRITES, (T,))
 
 
@@ -89,13 +96,16 @@ def test_a_huge_truncated_insert_is_classified_by_its_beginning() -> None:
 def test_dropped_constraint_is_detected_at_the_end_of_a_long_alter_table(
     clause: str, drops: bool
 ) -> None:
-    assert read_statement(f"ALTER TABLE t {COLUMNS}{clause}", "shop").may_drop_constraint == drops
+    assert (
+        parse_statement_text(f"ALTER TABLE t {COLUMNS}{clause}", "shop").may_drop_constraint
+        == drops
+    )
 
 
 def test_no_backslash_escapes_mode_changes_where_a_string_literal_ends() -> None:
     text = r"ALTER TABLE u COMMENT 'c:\', RENAME t -- '"
-    assert not read_statement(text, "shop").may_alter(T)
-    assert read_statement(text, "shop", sql_mode=NO_BACKSLASH_ESCAPES).may_alter(T)
+    assert not parse_statement_text(text, "shop").may_run_ddl_on_table(T)
+    assert parse_statement_text(text, "shop", sql_mode=NO_BACKSLASH_ESCAPES).may_run_ddl_on_table(T)
 
 
 @pytest.mark.parametrize(
@@ -122,4 +132,4 @@ def test_the_tables_that_a_statement_reads_are_found(text: str, names: str) -> N
 
 def test_statement_with_a_sql_mode_override_is_parsed_under_every_possible_mode() -> None:
     text = r"SET STATEMENT sql_mode='' FOR ALTER TABLE u COMMENT 'c:\', RENAME t -- '"
-    assert read_statement(text, "shop").may_alter(T)
+    assert parse_statement_text(text, "shop").may_run_ddl_on_table(T)

@@ -3,9 +3,9 @@
 import pytest
 
 from kingbus.statements.history import TableHistory
-from kingbus.statements.statement import Table, read_statement
+from kingbus.statements.statement import QualifiedTableName, parse_statement_text
 
-T = Table("shop", "t")
+T = QualifiedTableName("shop", "t")
 GHOST = "CREATE TABLE _t_gho LIKE t; ALTER TABLE _t_gho ADD x INT"
 SWAP = "RENAME TABLE t TO _t_del, _t_gho TO t"
 
@@ -13,7 +13,7 @@ SWAP = "RENAME TABLE t TO _t_del, _t_gho TO t"
 def history_of(script: str) -> TableHistory:
     history = TableHistory()
     for text in script.split("; "):
-        history.add_ddl_statement(read_statement(text, "shop"))
+        history.add_ddl_statement(parse_statement_text(text, "shop"))
     return history
 
 
@@ -31,7 +31,7 @@ def test_a_tables_name_is_tracked_through_renames(script: str, name: str) -> Non
     history = history_of(script)
     course = history.get_schema_history(T, 0)
     assert (str(course.table), course.row_change_reasons) == (name, ())
-    assert history.get_table_name_at(Table(*name.split(".")), history.now, 0) == T
+    assert history.get_table_name_at(QualifiedTableName(*name.split(".")), history.now, 0) == T
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.statements.phrases import SearchPhrase
+from kingbus.statements.phrases import SqlSearchPhrase
 from tests.support.changes import run
 from tests.support.recovery.searches import found, new_file
 from tests.support.relay_node import RelayNode
@@ -62,7 +62,7 @@ async def test_search_phrases_typed_by_the_user_match_the_logged_sql_text(
 
 @given(st.text("aB.`' /*!;-#\\(", min_size=1))
 def test_search_prefilter_requires_only_words_from_the_search_phrase(typed: str) -> None:
-    phrase = SearchPhrase(typed)
+    phrase = SqlSearchPhrase(typed)
     assert all(word in typed.lower() for word in phrase.words)
     assert phrase.matches_statement(f"x{typed}x", "a")
     phrase.matches_statement(" ".join(phrase.words), "a")

@@ -4,14 +4,14 @@ import pytest
 
 from kingbus.statements.reach import ReferencedObjects, find_referenced_objects
 from kingbus.statements.reader import TOKENS_MAX
-from kingbus.statements.statement import read_statement
+from kingbus.statements.statement import parse_statement_text
 from tests.support.spelling import SPELLINGS
 
 ROWS = "INSERT INTO o VALUES " + "(1,'a')," * (TOKENS_MAX // 5)
 
 
 def reach(text: str) -> ReferencedObjects:
-    return find_referenced_objects(read_statement(text, "s"))
+    return find_referenced_objects(parse_statement_text(text, "s"))
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,10 @@ def reach(text: str) -> ReferencedObjects:
 def test_function_calls_in_a_statement_are_found_in_any_spelling(text: str, called: str) -> None:
     for spell in SPELLINGS:
         found = reach(spell(text))
-        assert (" ".join(map(str, found.functions)), found.is_incomplete) == (called, False)
+        assert (" ".join(map(str, found.possible_stored_functions)), found.is_incomplete) == (
+            called,
+            False,
+        )
 
 
 def test_tables_that_a_statement_reads_are_qualified_with_their_schema() -> None:
@@ -48,7 +51,7 @@ def test_tables_that_a_statement_reads_are_qualified_with_their_schema() -> None
 
 def test_function_call_detection_is_accurate_in_very_long_inserts() -> None:
     assert reach(ROWS + "(2,'b')") == reach(ROWS + "(2,NOW())") == ReferencedObjects()
-    assert reach(ROWS + "(2,f())").functions
+    assert reach(ROWS + "(2,f())").possible_stored_functions
 
 
 def test_an_unparsable_statement_is_assumed_to_call_functions() -> None:

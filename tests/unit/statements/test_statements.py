@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.statements.statement import Table, read_statement
+from kingbus.statements.statement import QualifiedTableName, parse_statement_text
 
 
 @pytest.mark.parametrize(
@@ -168,16 +168,22 @@ from kingbus.statements.statement import Table, read_statement
 def test_the_kind_and_the_tables_of_a_statement_are_parsed(
     text: str, kind: str, tables: str
 ) -> None:
-    found = read_statement(text, "shop")
+    found = parse_statement_text(text, "shop")
     assert (found.kind, " ".join(map(str, found.tables))) == (kind, tables)
 
 
 def test_drop_table_with_3000_names_is_parsed_completely() -> None:
     names = [f"x.t{number}" for number in range(3000)]
-    assert list(map(str, read_statement(f"DROP TABLE {', '.join(names)}", "").tables)) == names
+    assert (
+        list(map(str, parse_statement_text(f"DROP TABLE {', '.join(names)}", "").tables)) == names
+    )
 
 
 def test_tables_are_compared_without_case() -> None:
-    assert Table("Shop", "orders").may_be_same_table(Table("shop", "ORDERS"))
-    assert Table("shop", "*").may_be_same_table(Table("shop", "orders"))
-    assert not Table("shop", "orders").may_be_same_table(Table("store", "orders"))
+    assert QualifiedTableName("Shop", "orders").may_be_same_table(
+        QualifiedTableName("shop", "ORDERS")
+    )
+    assert QualifiedTableName("shop", "*").may_be_same_table(QualifiedTableName("shop", "orders"))
+    assert not QualifiedTableName("shop", "orders").may_be_same_table(
+        QualifiedTableName("store", "orders")
+    )

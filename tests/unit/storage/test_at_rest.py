@@ -12,35 +12,35 @@ from hypothesis import strategies as st
 
 from kingbus.crc import crc32
 from kingbus.raft.types import Entry, EntryType, entry_size
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from kingbus.storage.at_rest import (
     ENCODING_OVERHEAD_BYTES_MAX,
     PLAIN_LOG_ENCODING,
     RECORD_FLAG_COMPRESSED,
     RECORD_FLAG_ENCRYPTED,
     EntryEncoder,
-    Keyring,
     LogEncodingSettings,
     LogEncryptionKey,
+    LogEncryptionKeyring,
     decode_record_body,
 )
 from kingbus.storage.errors import (
     CorruptRecordError,
     DiskFullError,
     MissingEncryptionKeyError,
-    NewerFormatError,
+    NewerDataFormatError,
 )
 from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.log import LogStore, LogWrite
-from kingbus.storage.record import HEADER_BYTES, RECORD_HEADER_STRUCT, RecordKind
-from kingbus.storage.segment import read_header
-from kingbus.storage.verify import verify_log
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
+from kingbus.storage.record import RECORD_HEADER_BYTES, RECORD_HEADER_STRUCT, RecordKind
+from kingbus.storage.segment import read_segment_header
+from kingbus.storage.verify import verify_raft_log_records
 from tests.support.storage.logs import Logs, append, commit, entry
 from tests.support.storage.observation import FORMS, KEY
 
 NO_LIMIT = 1 << 60
-SECRET = ClusterSecret.from_key_bytes(bytes(range(32)))
-OTHER_KEY = LogEncryptionKey.of(ClusterSecret.from_key_bytes(bytes(32)))
+SECRET = ClusterKeyring.from_key_bytes(bytes(range(32)))
+OTHER_KEY = LogEncryptionKey.of(ClusterKeyring.from_key_bytes(bytes(32)))
 COMPRESSES, SEALS, BOTH = FORMS[1:]
 TEXT = b"a customer's name, an address, a number of a card; " * 20
 OPENING = {"segment_bytes": 64 << 10, "cache_bytes": 0}
@@ -49,16 +49,16 @@ OPENING = {"segment_bytes": 64 << 10, "cache_bytes": 0}
 def records(logs, path):
     """The entry records of a segment: offset, header fields, stored body."""
     data = bytes(logs.disk.names_now[path].data)
-    header = read_header(logs.disk, logs.disk.open(path), path)
+    header = read_segment_header(logs.disk, logs.disk.open(path), path)
     at, found = header.size, []
-    while at + HEADER_BYTES <= len(data):
+    while at + RECORD_HEADER_BYTES <= len(data):
         fields = RECORD_HEADER_STRUCT.unpack_from(data, at)
         if not fields[0]:
             break
-        body = data[at + HEADER_BYTES : at + HEADER_BYTES + fields[3]]
+        body = data[at + RECORD_HEADER_BYTES : at + RECORD_HEADER_BYTES + fields[3]]
         if fields[4] == RecordKind.ENTRY:
             found.append((at, fields, body))
-        at += HEADER_BYTES + fields[3]
+        at += RECORD_HEADER_BYTES + fields[3]
     return found
 
 
@@ -67,14 +67,14 @@ def put_body(logs, path, record, body):
     at, fields, old = record
     assert len(body) == len(old)
     data = logs.disk.names_now[path].data
-    data[at + HEADER_BYTES : at + HEADER_BYTES + len(body)] = body
+    data[at + RECORD_HEADER_BYTES : at + RECORD_HEADER_BYTES + len(body)] = body
     fields = [*fields[:2], crc32(body), *fields[3:]]
     while True:
         rest = RECORD_HEADER_STRUCT.pack(*fields)[4:]
         crc = crc32(rest)
-        data[at : at + HEADER_BYTES] = struct.pack("<I", crc) + rest
-        at += HEADER_BYTES + fields[3]
-        if not any(data[at : at + HEADER_BYTES]):
+        data[at : at + RECORD_HEADER_BYTES] = struct.pack("<I", crc) + rest
+        at += RECORD_HEADER_BYTES + fields[3]
+        if not any(data[at : at + RECORD_HEADER_BYTES]):
             return
         fields = list(RECORD_HEADER_STRUCT.unpack_from(data, at))
         fields[1] = crc
@@ -102,7 +102,9 @@ def test_entries_round_trip_with_any_compression_and_encryption_setting(lives, k
     """Type, term, data and checksum, of entries of all forms in one log, over any restarts."""
     logs, written = Logs(), []
     for term, (form, datas) in enumerate(lives, 1):
-        store = logs.open(segment_bytes=4096, cache_bytes=0, at_rest=form, keys=Keyring([KEY]))
+        store = logs.open(
+            segment_bytes=4096, cache_bytes=0, at_rest=form, keys=LogEncryptionKeyring([KEY])
+        )
         for data in datas:
             made = Entry(term, len(written) + 1, kinds[len(written) % len(kinds)], data)
             append(store, made, hard_state=commit(made.index, term=term))
@@ -112,7 +114,9 @@ def test_entries_round_trip_with_any_compression_and_encryption_setting(lives, k
         assert [each.checksum for each in found] == [crc32(each.data) for each in written]
         store.close()
 
-    *_, last = verify_log(logs.directory, files=logs.disk, keys=Keyring([KEY]))
+    *_, last = verify_raft_log_records(
+        logs.directory, files=logs.disk, keys=LogEncryptionKeyring([KEY])
+    )
     assert (last.problem, last.entries, last.unopened) == (None, len(written), 0)
 
 
@@ -138,10 +142,10 @@ def test_compressed_or_encrypted_entries_are_not_sent_straight_from_the_file(log
         (SEALS, 3),
         (PLAIN_LOG_ENCODING, 4),
     ):
-        store = logs.open(segment_bytes=64 << 10, at_rest=form, keys=Keyring([KEY]))
+        store = logs.open(segment_bytes=64 << 10, at_rest=form, keys=LogEncryptionKeyring([KEY]))
         append(store, entry(index, TEXT))
         store.close()
-    store = logs.open(segment_bytes=64 << 10, keys=Keyring([KEY]))
+    store = logs.open(segment_bytes=64 << 10, keys=LogEncryptionKeyring([KEY]))
     store.read(1, 5, NO_LIMIT)
 
     assert [store.stored(index) is not None for index in range(1, 5)] == [True, False, False, True]
@@ -162,7 +166,7 @@ def test_disk_space_check_includes_compression_and_encryption_overhead(form):
         entries = [entry(index, noise(40)) for index in range(2, 8)]
         try:
             append(store, entry(1, noise(filled)))
-            write = LogWrite(entries=entries)
+            write = RaftLogWriteRequest(entries=entries)
             store.write(write)
             written += 1
         except DiskFullError:
@@ -189,12 +193,12 @@ def test_disk_space_check_includes_compression_and_encryption_overhead(form):
 )
 def test_changing_compression_or_encryption_waits_for_space_for_a_new_segment(logs, before, after):
     """Though the entry would fit behind what is there; nothing is changed until then."""
-    store = logs.open(at_rest=before, keys=Keyring([KEY]))
+    store = logs.open(at_rest=before, keys=LogEncryptionKeyring([KEY]))
     append(store, entry(1, b"kept"))
     store.close()
     logs.disk.capacity = logs.disk._used() - 4096  # a start gives the segment ahead up
 
-    store = logs.open(at_rest=after, keys=Keyring([KEY]))
+    store = logs.open(at_rest=after, keys=LogEncryptionKeyring([KEY]))
     for _ in range(2):
         with pytest.raises(DiskFullError):
             append(store, entry(2, b"waits"))
@@ -229,11 +233,13 @@ def test_reopening_the_log_with_unchanged_encryption_settings_creates_no_new_seg
     store = logs.open(at_rest=form)
     append(store, entry(1, b"first"))
     store.close()
-    store = LogStore.open_for_reading(logs.directory, files=logs.disk, keys=Keyring([KEY]))
+    store = RaftLogStore.open_for_reading(
+        logs.directory, files=logs.disk, keys=LogEncryptionKeyring([KEY])
+    )
     found = store.form()
     store.close()
 
-    store = logs.open(at_rest=found, keys=Keyring([KEY]))
+    store = logs.open(at_rest=found, keys=LogEncryptionKeyring([KEY]))
     append(store, Entry(1, 2, EntryType.CONF_CHANGE_V2, b"second"))
 
     assert len(logs.segment_paths()) == 1
@@ -245,10 +251,12 @@ def test_opening_an_encrypted_log_without_its_key_names_the_missing_key_id(logs)
     store = logs.open(at_rest=SEALS)
     append(store, entry(1, b"first"))
     store.close()
-    for keys in (None, Keyring([OTHER_KEY])):
+    for keys in (None, LogEncryptionKeyring([OTHER_KEY])):
         with pytest.raises(MissingEncryptionKeyError, match=KEY.key_id):
-            LogStore.open_for_reading(logs.directory, files=logs.disk, keys=keys)
-    store = LogStore.open_for_reading(logs.directory, files=logs.disk, keys=Keyring([KEY]))
+            RaftLogStore.open_for_reading(logs.directory, files=logs.disk, keys=keys)
+    store = RaftLogStore.open_for_reading(
+        logs.directory, files=logs.disk, keys=LogEncryptionKeyring([KEY])
+    )
     assert store.read(1, 2, NO_LIMIT)[0].data == b"first"
 
 
@@ -258,9 +266,9 @@ def test_opening_an_encrypted_log_without_its_key_names_the_missing_key_id(logs)
 def test_only_entries_that_shrink_are_compressed(logs):
     """The files are smaller for text; what does not shrink, or is small, is found in them."""
     store = logs.open(**OPENING, at_rest=COMPRESSES)
-    before = store.bytes_used
+    before = store.total_record_bytes
     append(store, entry(1, TEXT))
-    assert store.bytes_used - before < len(TEXT) // 2
+    assert store.total_record_bytes - before < len(TEXT) // 2
     noise, small = logs.disk.random.randbytes(2000), b"small " * 20
     append(store, entry(2, noise), entry(3, small))
 
@@ -318,7 +326,7 @@ def test_changing_compression_or_encryption_starts_a_new_segment(logs):
         PLAIN_LOG_ENCODING,
         PLAIN_LOG_ENCODING,
     ):
-        store = logs.open(**OPENING, at_rest=form, keys=Keyring([KEY]))
+        store = logs.open(**OPENING, at_rest=form, keys=LogEncryptionKeyring([KEY]))
         files.append(len(logs.segment_paths()))
         append(store, entry(store.last_index() + 1, TEXT))
         append(store, entry(store.last_index() + 1, TEXT))
@@ -351,7 +359,8 @@ def test_compressed_or_encrypted_segment_has_a_version_that_older_releases_refus
     struct.pack_into("<I", data, 8, 4)
 
     with pytest.raises(
-        NewerFormatError, match="has format version 4; this version knows up to format version 3"
+        NewerDataFormatError,
+        match="has format version 4; this version knows up to format version 3",
     ):
         logs.open(**OPENING)
 
@@ -383,7 +392,7 @@ def test_encrypted_log_fails_to_open_without_its_key(logs):
 
     for options, held in (
         ({}, "none"),
-        ({"keys": Keyring([OTHER_KEY])}, OTHER_KEY.key_id),
+        ({"keys": LogEncryptionKeyring([OTHER_KEY])}, OTHER_KEY.key_id),
         ({"at_rest": LogEncodingSettings(key=OTHER_KEY)}, OTHER_KEY.key_id),
     ):
         with pytest.raises(MissingEncryptionKeyError) as caught:
@@ -391,15 +400,20 @@ def test_encrypted_log_fails_to_open_without_its_key(logs):
         assert f"{path} is sealed with cluster key {KEY.key_id}" in str(caught.value)
         assert f"this node's keys are: {held}" in str(caught.value)
         assert "cluster-key-file" in caught.value.explain()
-    assert logs.open(**OPENING, keys=Keyring([KEY, OTHER_KEY])).read(1, 2, NO_LIMIT)[0].data == TEXT
+    assert (
+        logs.open(**OPENING, keys=LogEncryptionKeyring([KEY, OTHER_KEY]))
+        .read(1, 2, NO_LIMIT)[0]
+        .data
+        == TEXT
+    )
 
 
 def test_log_store_keeps_only_the_encryption_keys_its_segments_need(logs):
     """What it has in memory opens this log and no other."""
-    store = logs.open(**OPENING, keys=Keyring([KEY, OTHER_KEY]))
+    store = logs.open(**OPENING, keys=LogEncryptionKeyring([KEY, OTHER_KEY]))
     assert list(store.keys) == []
     store.close()
-    store = logs.open(**OPENING, at_rest=SEALS, keys=Keyring([OTHER_KEY]))
+    store = logs.open(**OPENING, at_rest=SEALS, keys=LogEncryptionKeyring([OTHER_KEY]))
     assert list(store.keys) == [KEY]
 
 
@@ -407,11 +421,13 @@ def test_one_log_can_be_encrypted_with_two_keys(logs):
     """Each segment says which: a key may be replaced while what it sealed is still held."""
     for index, key in enumerate((KEY, OTHER_KEY, KEY), 1):
         store = logs.open(
-            **OPENING, at_rest=LogEncodingSettings(key=key), keys=Keyring([KEY, OTHER_KEY])
+            **OPENING,
+            at_rest=LogEncodingSettings(key=key),
+            keys=LogEncryptionKeyring([KEY, OTHER_KEY]),
         )
         append(store, entry(index, TEXT + bytes([index])))
         store.close()
-    store = logs.open(**OPENING, keys=Keyring([KEY, OTHER_KEY]))
+    store = logs.open(**OPENING, keys=LogEncryptionKeyring([KEY, OTHER_KEY]))
 
     found = store.read(1, 4, NO_LIMIT)
     assert [each.data for each in found] == [TEXT + bytes([index]) for index in (1, 2, 3)]
@@ -430,11 +446,11 @@ def test_bit_flip_in_an_encoded_record_body_fails_the_checksum(logs, form):
     _, (at, _, body), _ = records(logs, path)
 
     for offset in range(0, len(body), max(1, len(body) // 40)):
-        logs.disk.flip_bit(path, at + HEADER_BYTES + offset, offset % 8)
+        logs.disk.flip_bit(path, at + RECORD_HEADER_BYTES + offset, offset % 8)
         with pytest.raises(CorruptRecordError) as caught:
             store.read(2, 3, NO_LIMIT)
         assert (caught.value.path, caught.value.offset) == (path, at)
-        logs.disk.flip_bit(path, at + HEADER_BYTES + offset, offset % 8)
+        logs.disk.flip_bit(path, at + RECORD_HEADER_BYTES + offset, offset % 8)
     assert [each.data for each in store.read(1, 4, NO_LIMIT)] == [TEXT, TEXT + b"2", TEXT]
 
 
@@ -448,7 +464,7 @@ def test_a_forged_encrypted_record_is_detected_even_with_correct_checksums(logs,
     first, second, _ = records(logs, path)
     for forged in (bytes([second[2][0] ^ 1]) + second[2][1:], second[2][:-1] + b"x", first[2]):
         put_body(logs, path, second, forged)
-        store = logs.open(**OPENING, keys=Keyring([KEY]))
+        store = logs.open(**OPENING, keys=LogEncryptionKeyring([KEY]))
         assert store.read(1, 2, NO_LIMIT)[0].data == TEXT
         with pytest.raises(
             CorruptRecordError, match="entry 2: the encrypted entry was modified or moved"
@@ -456,7 +472,9 @@ def test_a_forged_encrypted_record_is_detected_even_with_correct_checksums(logs,
             store.read(2, 3, NO_LIMIT)
         assert (caught.value.path, caught.value.offset) == (path, second[0])
         store.abandon()  # closing would end the damaged segment
-        *_, last = verify_log(logs.directory, files=logs.disk, keys=Keyring([KEY]))
+        *_, last = verify_raft_log_records(
+            logs.directory, files=logs.disk, keys=LogEncryptionKeyring([KEY])
+        )
         assert last.problem is not None
         assert "entry 2: the encrypted entry was modified or moved" in str(last.problem)
         put_body(logs, path, second, second[2])
@@ -484,7 +502,7 @@ def test_without_the_key_verify_reports_what_it_could_not_decrypt(logs):
     append(store, entry(1, TEXT), entry(2, TEXT))
     store.close()
 
-    *_, last = verify_log(logs.directory, files=logs.disk)
+    *_, last = verify_raft_log_records(logs.directory, files=logs.disk)
     assert (last.problem, last.entries, last.unopened) == (None, 2, 2)
 
 
@@ -499,7 +517,7 @@ def test_decompressed_record_cannot_exceed_its_recorded_size():
 @given(stored=st.binary(max_size=100), flags=st.integers(0, 7))
 def test_decoding_random_bytes_as_an_encoded_record_raises_value_error(stored, flags):
     """Whatever lies there: ValueError, no other failure and no data."""
-    cipher = Keyring([KEY]).cipher(KEY.key_id, bytes(16))
+    cipher = LogEncryptionKeyring([KEY]).get_segment_cipher(KEY.key_id, bytes(16))
     if flags & (RECORD_FLAG_COMPRESSED | RECORD_FLAG_ENCRYPTED):
         with pytest.raises(
             ValueError, match=r"the (stored |encrypted )?entry|the zstd-compressed data"
@@ -510,7 +528,7 @@ def test_decoding_random_bytes_as_an_encoded_record_raises_value_error(stored, f
 @given(data=st.binary(min_size=1, max_size=2000), form=st.sampled_from(FORMS[1:]))
 def test_compression_and_encryption_add_bounded_overhead_per_entry(data, form):
     """What is told beforehand is what is stored, and never much more than the data."""
-    packer = EntryEncoder(form, Keyring([KEY]), bytes)
+    packer = EntryEncoder(form, LogEncryptionKeyring([KEY]), bytes)
     packed = packer.pack(data, None)
     if packed is not None:
         stored, checksum = packer.finish(packed, bytes(16), index=1, term=1, entry_type=0)
@@ -520,7 +538,7 @@ def test_compression_and_encryption_add_bounded_overhead_per_entry(data, form):
 
 def test_each_segment_is_encrypted_with_its_own_derived_key():
     """So that the nonces of one segment are all that may not meet."""
-    keys = Keyring([KEY])
+    keys = LogEncryptionKeyring([KEY])
     packer = EntryEncoder(SEALS, keys, bytes)  # the same nonce each time
     stored = []
     for segment in (b"a" * 16, b"b" * 16):
@@ -534,7 +552,7 @@ def test_compressed_and_encrypted_segments_work_on_a_real_file_system(tmp_path: 
     """Compressed and sealed, over segments, purge, truncation and restarts."""
 
     def open_log(form):
-        return LogStore.open(
+        return RaftLogStore.open(
             tmp_path / "log", segment_bytes=1 << 16, reserve_bytes=1 << 30, at_rest=form
         )
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kingbus.pb.record_pb2 import BatchRow
-from kingbus.storage.ballast import DiskBallastFile, ballast_bytes
+from kingbus.storage.ballast import DiskBallastFile, compute_ballast_file_bytes
 from kingbus.storage.database import Database, DatabaseWriteBatch
 from kingbus.storage.errors import FatalStorageError, NotEnoughSpaceError
 from kingbus.storage.state_store import StateDatabaseWrite, StateStore
@@ -48,8 +48,8 @@ def test_emergency_disk_space_file_survives_a_restart():
 
 def test_emergency_disk_space_file_is_sized_by_the_segment_size():
     """Enough for the database to be opened, and not much of a small disk."""
-    assert ballast_bytes(1 << 20) == 8 << 20
-    assert ballast_bytes(256 << 20) == ballast_bytes(4 << 30) == 64 << 20
+    assert compute_ballast_file_bytes(1 << 20) == 8 << 20
+    assert compute_ballast_file_bytes(256 << 20) == compute_ballast_file_bytes(4 << 30) == 64 << 20
 
 
 class FullOnce(Database):
@@ -79,10 +79,12 @@ def test_database_write_on_a_full_disk_succeeds_after_emergency_space_is_release
     store.write(StateDatabaseWrite(applied=1, batches=[(1, BatchRow(file=1))]))
     database.full = True
 
-    store.write(StateDatabaseWrite(applied=2, batches=[(2, BatchRow(file=2))], deleted_batches=[7]))
+    store.write(
+        StateDatabaseWrite(applied=2, batches=[(2, BatchRow(file=2))], deleted_batch_indexes=[7])
+    )
 
     assert not ballast.is_held
-    assert [index for index, _ in store.batch_rows(0, 0, 10)] == [1, 2]
+    assert [index for index, _ in store.read_batch_metadata_rows(0, 0, 10)] == [1, 2]
     assert store.applied() == 2
     store.close()
 
@@ -171,7 +173,7 @@ def test_rocksdb_survives_a_full_disk_by_releasing_the_emergency_space(tmp_path)
         def read():
             while not stop.is_set():
                 try:
-                    assert store.batch_rows(0, 0, 10)[0][0] == 1
+                    assert store.read_batch_metadata_rows(0, 0, 10)[0][0] == 1
                 except Exception as error:  # noqa: BLE001 - told to the test
                     failures.append(error)
                     return
@@ -193,7 +195,9 @@ def test_rocksdb_survives_a_full_disk_by_releasing_the_emergency_space(tmp_path)
         store.close()
         store = StateStore.open(disk.path / "state", ballast=ballast)
         assert store.applied() == index
-        assert [each for each, _ in store.batch_rows(0, 0, 1 << 20)] == list(range(1, index + 1))
+        assert [each for each, _ in store.read_batch_metadata_rows(0, 0, 1 << 20)] == list(
+            range(1, index + 1)
+        )
         assert not ballast.try_reserve_space()
         disk.empty()
         assert ballast.try_reserve_space()

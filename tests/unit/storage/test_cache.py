@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from kingbus.raft.types import Entry, EntryType, entry_size, limit_size
 from kingbus.storage.cache import (
-    CACHED_APPLIED_BYTES_MAX,
+    CACHED_APPLIED_ENTRY_BYTES_MAX,
     CACHED_ENTRIES_MAX,
     CACHED_ENTRY_OVERHEAD_BYTES,
     EntryCache,
@@ -61,7 +61,7 @@ def test_entry_cache_is_limited_by_entry_count():
 def test_entry_cache_trims_only_applied_entries() -> None:
     cache, data = (
         EntryCache(1 << 30),
-        bytes(CACHED_APPLIED_BYTES_MAX // 8 - CACHED_ENTRY_OVERHEAD_BYTES),
+        bytes(CACHED_APPLIED_ENTRY_BYTES_MAX // 8 - CACHED_ENTRY_OVERHEAD_BYTES),
     )
     cache.add([Entry(1, index, EntryType.NORMAL, data) for index in range(5, 21)])
     for applied, first in ((0, 5), (12, 5), (13, 6), (20, 13)):

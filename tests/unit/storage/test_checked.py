@@ -25,7 +25,7 @@ def test_verified_ranges_contain_exactly_the_added_indexes(
             checked.add(index, index + count)
             expected |= set(range(index, index + count))
         else:
-            checked.forget_before(index)
+            checked.drop_ranges_before_index(index)
             expected = {each for each in expected if each >= index}
         assert [each for each in range(80) if each in checked] == sorted(expected)
         assert len(checked) == len([each for each in expected if each - 1 not in expected])

@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.raft.types import Entry, EntryType, HardState
-from kingbus.storage.at_rest import Keyring
+from kingbus.storage.at_rest import LogEncryptionKeyring
 from kingbus.storage.errors import CorruptRecordError, StorageError
-from kingbus.storage.verify import verify_log
+from kingbus.storage.verify import verify_raft_log_records
 from tests.support.storage.logs import Logs, append, commit, entry
 from tests.support.storage.observation import FORMS, KEY, observe
 
@@ -20,7 +20,7 @@ NO_LIMIT = 1 << 60
 places = st.integers(0, 2**40).map(lambda seed: Random(seed).random())
 
 
-OPENING = {"segment_bytes": 2048, "keys": Keyring([KEY])}
+OPENING = {"segment_bytes": 2048, "keys": LogEncryptionKeyring([KEY])}
 
 
 def filled(seed):
@@ -103,7 +103,9 @@ def test_log_with_an_overwritten_byte_range_raises_or_returns_correct_data(
 def test_verify_detects_any_flipped_bit_in_the_log(seed, place, bit):
     """Below the end of the records there is no bit that may change unnoticed."""
     logs, _ = filled(seed)
-    assert [report.problem for report in verify_log(logs.directory, files=logs.disk)][-1] is None
+    assert [report.problem for report in verify_raft_log_records(logs.directory, files=logs.disk)][
+        -1
+    ] is None
     paths = logs.segment_paths()
     ends = [logs.size(path) for path in paths[:-1]]
     ends.append(len(bytes(logs.disk.names_now[paths[-1]].data).rstrip(b"\0")))
@@ -114,7 +116,7 @@ def test_verify_detects_any_flipped_bit_in_the_log(seed, place, bit):
     logs.disk.flip_bit(paths[0], offset, bit)
 
     # How far it got says little: what the damaged record had replaced may have been longer.
-    *_, last = verify_log(logs.directory, files=logs.disk)
+    *_, last = verify_raft_log_records(logs.directory, files=logs.disk)
 
     assert last.problem is not None
 
@@ -123,7 +125,7 @@ def test_corruption_after_the_last_fsync_marker_is_truncated_as_a_torn_write(log
     """Nothing says that the last write was finished, so it is cut off, and that is told."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"first"))
-    end = store.bytes_used
+    end = store.total_record_bytes
     append(store, entry(2, b"second"))
     logs.disk.kill_process()
     logs.disk.flip_bit(logs.segment_paths()[0], end + 68 + 36 + 2, 3)
@@ -143,7 +145,7 @@ def test_corruption_before_an_fsync_marker_is_reported(logs, how):
     """A second after the last write the log knows that all of it was durable."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"first"))
-    end = store.bytes_used
+    end = store.total_record_bytes
     append(store, entry(2, b"second"))
     assert store.note_idle()
     logs.disk.kill_process()
@@ -170,7 +172,7 @@ def test_corruption_in_any_write_but_the_last_is_not_mistaken_for_a_torn_tail(lo
     """Without any idleness too, only the newest write can be taken for unfinished."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"first"))
-    end = store.bytes_used
+    end = store.total_record_bytes
     append(store, entry(2, b"second"))
     append(store, entry(3, b"third"))
     logs.disk.kill_process()
@@ -184,7 +186,7 @@ def test_corruption_in_unsynced_writes_is_treated_as_a_torn_tail(logs):
     """Of two writes without a sync the disk may have lost the first: that is a tail, no damage."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"first"))
-    end = store.bytes_used
+    end = store.total_record_bytes
     append(store, entry(2, b"second"), must_sync=False)
     append(store, entry(3, b"third"), must_sync=False)
     logs.disk.kill_process()
@@ -201,7 +203,7 @@ def test_fsync_marker_bytes_inside_entry_data_are_ignored(logs):
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"first"))
     path = logs.segment_paths()[0]
-    end = store.bytes_used
+    end = store.total_record_bytes
     append(store, entry(2, b"x"))
     store.note_idle()
     mark = bytes(logs.disk.names_now[path].data[end : end + 68])

@@ -18,7 +18,7 @@ from kingbus.storage.errors import (
     DamagedDatabaseError,
     DirectoryInUseError,
     FatalStorageError,
-    NewerFormatError,
+    NewerDataFormatError,
     NotEnoughSpaceError,
     StorageError,
 )
@@ -89,12 +89,12 @@ def test_scan_over_a_corrupt_block_raises_instead_of_returning_fewer_rows(path: 
     database = Database(path)
     try:
         with pytest.raises(DamagedDatabaseError, match="checksum"):
-            database.scan(b"0", b"9", limit=KEYS)
+            database.scan_key_range(b"0", b"9", limit=KEYS)
         with pytest.raises(DamagedDatabaseError, match="checksum"):
             database.last(b"0", b"000003")
         with pytest.raises(DamagedDatabaseError, match="checksum"):
             database.get(b"%06d" % 3)
-        assert len(database.scan(b"%06d" % (KEYS // 2), b"9", limit=KEYS)) == KEYS // 2
+        assert len(database.scan_key_range(b"%06d" % (KEYS // 2), b"9", limit=KEYS)) == KEYS // 2
     finally:
         database.close()
     assert "is damaged" in (path / DAMAGE_MARKER_FILE).read_text()
@@ -132,7 +132,11 @@ LOCK = "IO error: While lock file: /d/LOCK: "
         ("IO error: While open a file: /d/9.sst: Too many open files", StorageError, "LimitNOFILE"),
         ("IO error: While appending: /d/9.log: No space left on device", NotEnoughSpaceError, ""),
         ("IO error: While pread: /d/blocks/9.sst: Input/output error", StorageError, "cannot open"),
-        ("Corruption: written by a newer version of RocksDB?", NewerFormatError, "later version"),
+        (
+            "Corruption: written by a newer version of RocksDB?",
+            NewerDataFormatError,
+            "later version",
+        ),
         ("Corruption: block checksum mismatch", DamagedDatabaseError, "is damaged"),
     ],
 )
@@ -214,7 +218,7 @@ def test_a_database_can_be_reopened_although_threads_read_while_it_closed(path: 
 
     def read(database: Database, has_read: threading.Event) -> None:
         while True:
-            assert len(database.scan(b"", b"9", limit=KEYS)) == KEYS
+            assert len(database.scan_key_range(b"", b"9", limit=KEYS)) == KEYS
             has_read.set()
 
     for _ in range(10):

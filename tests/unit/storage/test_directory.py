@@ -11,16 +11,16 @@ from hypothesis import strategies as st
 
 from kingbus.raft.types import HardState
 from kingbus.storage.crash_scan import discard_torn
-from kingbus.storage.directory import FORMAT_VERSION, DataDirectory, NodeIdentity
+from kingbus.storage.directory import DATA_DIRECTORY_FORMAT_VERSION, DataDirectory, NodeIdentity
 from kingbus.storage.errors import (
     CorruptRecordError,
     DirectoryInUseError,
     DiskFullError,
-    NewerFormatError,
+    NewerDataFormatError,
     StorageError,
-    WrongIdentityError,
+    WrongNodeIdentityError,
 )
-from kingbus.storage.log import LogStore
+from kingbus.storage.log import RaftLogStore
 from tests.support.small_disk import small_disk
 from tests.support.storage.logs import append, entry
 
@@ -39,15 +39,15 @@ sys.stdin.read()
 
 
 def open_log(directory):
-    return LogStore.open(directory.log_path, segment_bytes=4096, reserve_bytes=1 << 20)
+    return RaftLogStore.open(directory.log_path, segment_bytes=4096, reserve_bytes=1 << 20)
 
 
 def test_member_identity_survives_reopening_the_data_directory(tmp_path):
     """It is there at the next opening, exactly."""
     with DataDirectory.open_or_create(tmp_path / "a" / "b") as directory:
         assert directory.identity is None
-        directory.set_identity(IDENTITY)
-        directory.set_identity(IDENTITY)
+        directory.write_identity_file(IDENTITY)
+        directory.write_identity_file(IDENTITY)
         assert directory.identity == IDENTITY
 
     with DataDirectory.open_existing(tmp_path / "a" / "b") as directory:
@@ -59,18 +59,18 @@ def test_member_identity_survives_reopening_the_data_directory(tmp_path):
 def test_data_directory_refuses_a_different_member_name_or_id(tmp_path):
     """Every part is compared, and the error names both."""
     with DataDirectory.open_or_create(tmp_path) as directory:
-        directory.check_identity(name="anything")
-        directory.set_identity(IDENTITY)
-        directory.check_identity(name="n1", member_id=0xAB, cluster_id=2**64 - 1)
+        directory.require_matching_identity(name="anything")
+        directory.write_identity_file(IDENTITY)
+        directory.require_matching_identity(name="n1", member_id=0xAB, cluster_id=2**64 - 1)
 
-        with pytest.raises(WrongIdentityError, match="with name n1, not n2"):
-            directory.check_identity(name="n2")
-        with pytest.raises(WrongIdentityError, match="member id 00000000000000ab, not 0000000"):
-            directory.check_identity(member_id=1)
-        with pytest.raises(WrongIdentityError, match="cluster id ffffffffffffffff"):
-            directory.check_identity(cluster_id=1)
-        with pytest.raises(WrongIdentityError):
-            directory.set_identity(NodeIdentity(name="n2", member_id=1, cluster_id=1))
+        with pytest.raises(WrongNodeIdentityError, match="with name n1, not n2"):
+            directory.require_matching_identity(name="n2")
+        with pytest.raises(WrongNodeIdentityError, match="member id 00000000000000ab, not 0000000"):
+            directory.require_matching_identity(member_id=1)
+        with pytest.raises(WrongNodeIdentityError, match="cluster id ffffffffffffffff"):
+            directory.require_matching_identity(cluster_id=1)
+        with pytest.raises(WrongNodeIdentityError):
+            directory.write_identity_file(NodeIdentity(name="n2", member_id=1, cluster_id=1))
 
 
 @pytest.mark.process
@@ -137,7 +137,7 @@ def test_corrupt_first_write_that_was_synced_is_not_treated_as_a_torn_write(tmp_
     with DataDirectory.open_or_create(tmp_path) as directory:
         log = open_log(directory)
         append(log, entry(1), entry(2), hard_state=HardState(1, 0, 2))
-        end = log.bytes_used
+        end = log.total_record_bytes
         log.close()
         (path,) = directory.log_path.glob("*-*.segment")
         data = bytearray(path.read_bytes())
@@ -171,7 +171,7 @@ def test_data_directory_with_a_newer_format_version_is_refused(tmp_path):
 
     for _ in range(2):
         with pytest.raises(
-            NewerFormatError,
+            NewerDataFormatError,
             match="has format version 7; this version knows up to format version 1",
         ):
             DataDirectory.open_or_create(tmp_path)
@@ -209,12 +209,12 @@ def test_invalid_format_file_gives_an_error_naming_the_directory(tmp_path_factor
     problem = ""
     try:
         DataDirectory.open_or_create(directory).close()
-    except (CorruptRecordError, NewerFormatError) as error:
+    except (CorruptRecordError, NewerDataFormatError) as error:
         problem = str(error)
     if problem:
         assert str(directory) in problem
     else:
-        assert int(data) == FORMAT_VERSION
+        assert int(data) == DATA_DIRECTORY_FORMAT_VERSION
 
 
 def test_write_file_replaces_atomically_with_the_requested_mode(tmp_path):
@@ -250,7 +250,7 @@ def test_cluster_identity_replaced_by_a_forced_recovery_survives_reopening(tmp_p
     """With the clusters that it was before; replicas are served under the first of them."""
     later = replace(IDENTITY, cluster_id=7, origin_id=5, former_ids=(5, 6))
     with DataDirectory.open_or_create(tmp_path) as directory:
-        directory.set_identity(IDENTITY)
+        directory.write_identity_file(IDENTITY)
         assert directory.identity.original_cluster_id == IDENTITY.cluster_id
         directory.replace_identity(later)
     with DataDirectory.open_existing(tmp_path) as directory:

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from kingbus.storage.errors import DirectoryInUseError
-from kingbus.storage.files import DescriptorPool, LocalFileSystem, write_all
+from kingbus.storage.files import LocalFileSystem, ReadOnlyDescriptorPool, write_all_buffers
 from tests.support.storage.simulated_disk import SimulatedDisk
 
 
@@ -32,7 +32,7 @@ def test_a_file_returns_the_bytes_that_were_written(place):
     buffers = [random.randbytes(random.randint(0, 40)) for _ in range(3000)]
     whole = b"".join(buffers)
 
-    end = write_all(files, fd, buffers, 10)
+    end = write_all_buffers(files, fd, buffers, 10)
 
     assert end == 10 + len(whole) == files.size(fd)
     assert files.pread(fd, len(whole) + 99, 10) == whole
@@ -46,7 +46,7 @@ def test_preallocated_file_space_reads_as_zeros(place):
     files, directory = place
     fd = files.open(directory / "a", create=True)
     files.allocate(fd, 1 << 20)
-    write_all(files, fd, [b"x" * 10], 0)
+    write_all_buffers(files, fd, [b"x" * 10], 0)
     assert files.size(fd) == 1 << 20
     found = files.find_next_data_offset(fd, 500_000)
     assert found is None or not files.pread(fd, 1 << 20, 500_000).strip(b"\0")
@@ -104,7 +104,7 @@ def test_zero_byte_pwritev_raises_eio_instead_of_looping(tmp_path):
     files = Stuck()
     fd = files.open(tmp_path / "a", create=True)
     with pytest.raises(OSError, match="no byte was written") as raised:
-        write_all(files, fd, [b"x"], 0)
+        write_all_buffers(files, fd, [b"x"], 0)
     files.close(fd)
     assert raised.value.errno == errno.EIO
 
@@ -116,7 +116,7 @@ def test_descriptor_pool_limits_idle_open_files(tmp_path):
     for path in paths:
         path.write_bytes(path.name.encode())
     before = open_descriptors()
-    pool = DescriptorPool(files, limit=3)
+    pool = ReadOnlyDescriptorPool(files, limit=3)
 
     for path in paths * 2:
         with pool.borrow_descriptor(path) as fd, pool.borrow_descriptor(path) as other:
@@ -131,7 +131,7 @@ def test_descriptors_of_a_removed_file_are_closed(tmp_path):
     """Idle ones at once, one in use when its reader is done; the reader is not disturbed."""
     files, path = LocalFileSystem(), tmp_path / "a"
     path.write_bytes(b"data")
-    pool = DescriptorPool(files)
+    pool = ReadOnlyDescriptorPool(files)
     with pool.borrow_descriptor(path) as first:
         with pool.borrow_descriptor(path):
             pass
@@ -149,7 +149,7 @@ def test_descriptor_pool_raises_on_a_miss_when_opening_files_is_disallowed(tmp_p
     """Since opening may wait; one that is open is given at once."""
     path = tmp_path / "file"
     path.write_bytes(b"data")
-    pool = DescriptorPool(LocalFileSystem())
+    pool = ReadOnlyDescriptorPool(LocalFileSystem())
     with pytest.raises(BlockingIOError), pool.borrow_descriptor(path, may_open=False):
         pass
     with (

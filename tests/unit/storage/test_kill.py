@@ -11,9 +11,9 @@ import pytest
 from kingbus.pb.record_pb2 import BatchRow
 from kingbus.raft.types import Entry, EntryType, HardState
 from kingbus.storage.directory import DataDirectory
-from kingbus.storage.log import LogStore, LogWrite
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.storage.state_store import StateDatabaseWrite, StateStore
-from kingbus.storage.verify import verify_log
+from kingbus.storage.verify import verify_raft_log_records
 from tests.support.storage.logs import Writing
 
 SEGMENT_BYTES = 1 << 16
@@ -24,14 +24,14 @@ def data_of(index, term):
 
 
 def open_log(directory):
-    return LogStore.open(directory.log_path, segment_bytes=SEGMENT_BYTES, reserve_bytes=1 << 30)
+    return RaftLogStore.open(directory.log_path, segment_bytes=SEGMENT_BYTES, reserve_bytes=1 << 30)
 
 
 def write_for_ever(path, seed):
     """Acknowledge each write on standard output, once it is durable, as `first last term`."""
     random = Random(seed)
     directory = DataDirectory.open_or_create(path)
-    log, state = open_log(directory), StateStore.open(directory.state_path)
+    log, state = open_log(directory), StateStore.open(directory.rocksdb_path)
     while True:
         held = log.initial_state()[0]
         if steady := held.term > 0 and random.random() < 0.5:
@@ -46,7 +46,7 @@ def write_for_ever(path, seed):
             for index in range(first, last + 1)
         ]
         commit = random.randint(first - 1, last)
-        write = LogWrite(entries=entries, hard_state=HardState(term, 1, commit))
+        write = RaftLogWriteRequest(entries=entries, hard_state=HardState(term, 1, commit))
         writing = Writing(log, write, steady=steady)
         writing.write()
         writing.publish()
@@ -90,13 +90,13 @@ def test_acknowledged_log_entries_survive_a_killed_process(tmp_path):
                     terms = {index: held for index, held in terms.items() if index < first}
                     terms |= dict.fromkeys(range(first, last + 1), term)
 
-        assert [report.problem for report in verify_log(tmp_path / "log")][-1] is None
+        assert [report.problem for report in verify_raft_log_records(tmp_path / "log")][-1] is None
         with DataDirectory.open_or_create(tmp_path) as directory:
-            log, state = open_log(directory), StateStore.open(directory.state_path)
+            log, state = open_log(directory), StateStore.open(directory.rocksdb_path)
             held = log.initial_state()[0]
             found = {e.index: e for e in log.read(1, log.last_index() + 1, 1 << 60)}
             applied = state.applied()
-            rows = state.batch_rows(0, 0, 1 << 30)
+            rows = state.read_batch_metadata_rows(0, 0, 1 << 30)
             log.close()
             state.close()
         begun = max(segment_first_indexes(tmp_path / "log"))

@@ -23,11 +23,11 @@ from kingbus.storage.errors import (
     FatalStorageError,
     NotEnoughSpaceError,
     StorageError,
-    WrongIdentityError,
+    WrongNodeIdentityError,
 )
 from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.log import LogStore, LogWrite
-from kingbus.storage.record import BODY_BYTES_MAX, HEADER_BYTES, pack_header
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
+from kingbus.storage.record import RECORD_BODY_BYTES_MAX, RECORD_HEADER_BYTES, encode_record_header
 from kingbus.storage.replay import SegmentScanner
 from kingbus.storage.segment import POINT_BYTES, PREALLOCATED_SEGMENT_FILE, Segment
 from tests.support.storage.logs import append, commit, entry
@@ -178,7 +178,7 @@ def test_entry_above_the_maximum_record_size_is_refused(logs):
     store = logs.open()
 
     with pytest.raises(StorageError, match="a record holds at most"):
-        append(store, entry(1, bytes(BODY_BYTES_MAX + 1)))
+        append(store, entry(1, bytes(RECORD_BODY_BYTES_MAX + 1)))
 
 
 def test_segments_with_only_hard_state_records_roll_over_and_are_deleted(logs):
@@ -189,7 +189,7 @@ def test_segments_with_only_hard_state_records_roll_over_and_are_deleted(logs):
     store.note_idle()
 
     assert len(logs.segment_paths()) == 1
-    assert store.bytes_used < 4096 * 2
+    assert store.total_record_bytes < 4096 * 2
     store.close()
     assert logs.open(segment_bytes=4096).initial_state()[0] == HardState(499, 1, 0)
 
@@ -238,13 +238,13 @@ def test_purge_deletes_segment_files_below_the_new_first_index(logs):
     store = logs.open(segment_bytes=4096)
     for index in range(1, 21):
         append(store, entry(index, b"x" * 1500), hard_state=commit(index - 1))
-    used = store.bytes_used
+    used = store.total_record_bytes
 
     store.truncate_before(15)
 
     assert store.first_index() == 15
     assert store.term(14) == 1
-    assert store.bytes_used < used
+    assert store.total_record_bytes < used
     assert len(logs.segment_paths()) < 6
     with pytest.raises(CompactedError):
         store.entries(14, 16, NO_LIMIT)
@@ -278,14 +278,14 @@ def test_a_reader_of_a_removed_segment_gets_an_error(logs, reopened):
     if reopened:
         store.close()
         store = logs.open(segment_bytes=4096, cache_bytes=0)
-    located = store._segment_at
+    located = store._find_segment_containing
 
     def locate_and_purge(index):
         found = located(index)
         store.truncate_before(15)
         return found
 
-    store._segment_at = locate_and_purge
+    store._find_segment_containing = locate_and_purge
 
     with pytest.raises(CompactedError):
         store.read(2, 4, NO_LIMIT)
@@ -323,7 +323,7 @@ def test_a_snapshot_with_committed_entries_survives_a_power_loss_at_any_step(log
     """A follower that catches up gathers them into one write; no part of it may block a start."""
     snapshot = Snapshot(50, 3, ConfState((1, 2)), b"", 50)
     entries = [entry(index, b"x" * 1500, term=3) for index in range(51, 61)]
-    write = LogWrite(snapshot=snapshot, entries=entries, hard_state=HardState(3, 2, 60))
+    write = RaftLogWriteRequest(snapshot=snapshot, entries=entries, hard_state=HardState(3, 2, 60))
     found = set()
     for operations in itertools.count():
         logs.disk = SimulatedDisk(seed=operations)
@@ -385,7 +385,7 @@ def test_fdatasync_failure_is_fatal_and_blocks_all_later_log_writes(logs):
     """It is never tried again, and no later write is taken."""
     store = logs.open()
     logs.disk.errors["fdatasync"] = errno.EIO
-    write = LogWrite(entries=[entry(1)])
+    write = RaftLogWriteRequest(entries=[entry(1)])
     with pytest.raises(FatalStorageError, match="injected into fdatasync"):
         store.write(write)
     syncs = logs.disk.counts["fdatasync"]
@@ -405,7 +405,7 @@ def test_restart_after_a_failed_fdatasync_rewrites_the_unsynced_data(logs, start
     whose own sync failed."""
     store = logs.open()
     append(store, entry(1, b"a" * 700), hard_state=commit(1))
-    write = LogWrite(entries=(entry(2, b"b" * 700),), hard_state=HardState(2, 3, 2))
+    write = RaftLogWriteRequest(entries=(entry(2, b"b" * 700),), hard_state=HardState(2, 3, 2))
     logs.disk.errors["fdatasync"] = errno.EIO
     with pytest.raises(FatalStorageError):
         store.write(write)
@@ -447,7 +447,7 @@ def test_append_on_a_full_disk_leaves_the_log_unchanged_and_can_be_retried(logs)
     logs.disk.capacity = 3 * 4096
     store = logs.open(reserve_bytes=8 * 4096)
     append(store, entry(1, b"kept"))
-    write = LogWrite(entries=[entry(2, bytes(9000))], hard_state=commit(1, term=2))
+    write = RaftLogWriteRequest(entries=[entry(2, bytes(9000))], hard_state=commit(1, term=2))
 
     for _ in range(3):
         with pytest.raises(DiskFullError, match="is full"):
@@ -550,7 +550,7 @@ def test_log_reports_no_room_near_the_disk_quota_and_room_again_after_a_purge(lo
         assert index < 100
         index += 1
         append(store, entry(index, bytes(500)), hard_state=commit(index - 1))
-    assert 3 * 4096 < store.bytes_used < 5 * 4096
+    assert 3 * 4096 < store.total_record_bytes < 5 * 4096
 
     append(store, entry(index + 1, b"the core's own"), hard_state=commit(index))
     store.truncate_before(index - 5)
@@ -573,7 +573,7 @@ def test_raft_log_disk_usage_stays_within_its_quota(logs):
     assert 15 * 4096 < largest <= reserve - index_bytes
     assert not store.has_room(pending)
     starts, sizes = store.segment_sizes()
-    assert (starts[0], sum(sizes)) == (1, store.bytes_used)
+    assert (starts[0], sum(sizes)) == (1, store.total_record_bytes)
 
     store.index_bytes = 0
     assert store.has_room(pending)
@@ -616,9 +616,9 @@ def test_log_refuses_to_open_with_another_cluster_or_member_id(logs):
     """A segment tells whose it is; unknown ids are not compared."""
     logs.open(cluster_id=0xABC, member_id=1).close()
 
-    with pytest.raises(WrongIdentityError, match="belongs to cluster abc, not def"):
+    with pytest.raises(WrongNodeIdentityError, match="belongs to cluster abc, not def"):
         logs.open(cluster_id=0xDEF, member_id=1)
-    with pytest.raises(WrongIdentityError, match="belongs to member 1, not 2"):
+    with pytest.raises(WrongNodeIdentityError, match="belongs to member 1, not 2"):
         logs.open(cluster_id=0xABC, member_id=2)
     logs.open().close()
 
@@ -642,7 +642,7 @@ def test_a_closed_log_refuses_to_write(logs):
     store.close()
 
     with pytest.raises(StorageError, match="closed"):
-        store.write(LogWrite(entries=[entry(1)]))
+        store.write(RaftLogWriteRequest(entries=[entry(1)]))
 
 
 def test_a_gap_in_entry_indexes_violates_an_invariant(logs):
@@ -650,9 +650,9 @@ def test_a_gap_in_entry_indexes_violates_an_invariant(logs):
     store = logs.open()
 
     with pytest.raises(AssertionError):
-        store.write(LogWrite(entries=[entry(2)]))
+        store.write(RaftLogWriteRequest(entries=[entry(2)]))
     with pytest.raises(FatalStorageError):
-        store.write(LogWrite(entries=[entry(1)]))
+        store.write(RaftLogWriteRequest(entries=[entry(1)]))
 
 
 # Records of an earlier life
@@ -662,7 +662,7 @@ def test_opening_the_log_zeroes_the_bytes_of_a_torn_tail(logs):
     """The bytes of a cut tail are gone before anything is appended."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"one"))
-    end = store.bytes_used
+    end = store.total_record_bytes
     append(store, entry(2, b"x" * 2000), entry(3, b"two"), must_sync=False)
     path = logs.segment_paths()[0]
     logs.disk.names_now[path].data[end : end + 512] = bytes(512)  # a lost sector
@@ -671,7 +671,7 @@ def test_opening_the_log_zeroes_the_bytes_of_a_torn_tail(logs):
     store = logs.open(segment_bytes=8192)
 
     assert store.torn_tail is not None
-    assert store.torn_tail.cut_bytes > 1500
+    assert store.torn_tail.invalid_bytes > 1500
     assert not any(logs.disk.names_now[path].data[end:])
     assert store.last_index() == 1
 
@@ -680,9 +680,9 @@ def test_stale_record_from_before_a_crash_does_not_reappear_after_a_later_append
     """It verifies by itself and its index fits, but it does not follow the record before it."""
     store = logs.open(segment_bytes=8192)
     path = logs.segment_paths()[0]
-    start = store.bytes_used
+    start = store.total_record_bytes
     append(store, entry(1, b"old old old"))
-    old_end = store.bytes_used
+    old_end = store.total_record_bytes
     append(store, entry(2, b"to come back?"), must_sync=False)
     data = logs.disk.names_now[path].data
     old_tail = bytes(data[old_end:])
@@ -690,7 +690,7 @@ def test_stale_record_from_before_a_crash_does_not_reappear_after_a_later_append
     logs.disk.kill_process()
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"new new new"))
-    assert store.bytes_used == old_end
+    assert store.total_record_bytes == old_end
     data = logs.disk.names_now[path].data
     data[old_end:] = old_tail
     logs.disk.kill_process()
@@ -708,7 +708,7 @@ def test_recovery_scan_stops_at_a_record_with_a_lower_term(logs):
     store = logs.open()
     append(store, entry(1, term=5))
     appender = store._appender
-    header, _ = pack_header(
+    header, _ = encode_record_header(
         previous=appender._previous,
         body_crc=0,
         length=0,
@@ -718,7 +718,7 @@ def test_recovery_scan_stops_at_a_record_with_a_lower_term(logs):
         term=4,
     )
     path = logs.segment_paths()[0]
-    end = store.bytes_used
+    end = store.total_record_bytes
     logs.disk.names_now[path].data[end : end + len(header)] = header
     segment: Segment = store._segments[-1]
     fd = logs.disk.open(path)
@@ -734,7 +734,9 @@ def test_recovery_scan_stops_at_a_record_with_a_lower_term(logs):
 
 def test_readers_see_whole_entries_while_the_log_is_written(tmp_path):
     """Threads that read committed entries get what was written, across rolls and truncations."""
-    store = LogStore.open(tmp_path, segment_bytes=64 << 10, reserve_bytes=1 << 30, cache_bytes=0)
+    store = RaftLogStore.open(
+        tmp_path, segment_bytes=64 << 10, reserve_bytes=1 << 30, cache_bytes=0
+    )
     committed = 0
     done = threading.Event()
     problems, reads = [], []
@@ -781,7 +783,7 @@ def test_the_log_works_on_a_real_file_system(tmp_path):
     """Rolls, truncation, purge and reopening, through the operating system."""
 
     def open_log():
-        return LogStore.open(tmp_path / "log", segment_bytes=1 << 16, reserve_bytes=1 << 30)
+        return RaftLogStore.open(tmp_path / "log", segment_bytes=1 << 16, reserve_bytes=1 << 30)
 
     store = open_log()
     data = {i: Random(i).randbytes(i * 991 % 9000) for i in range(1, 201)}
@@ -808,7 +810,7 @@ def test_unusable_log_directory_raises_storage_error(tmp_path):
     (tmp_path / "file").write_text("not a directory")
 
     with pytest.raises(StorageError, match="cannot open the log in"):
-        LogStore.open(
+        RaftLogStore.open(
             tmp_path / "file" / "log",
             segment_bytes=4096,
             reserve_bytes=8192,
@@ -908,7 +910,7 @@ def test_opening_an_entry_by_offset_fails_if_another_record_is_at_that_offset(lo
         replace(stored, first=1, index=2),
         replace(stored, index=1),
         replace(stored, offset=stored.offset + 1),
-        replace(stored, offset=stored.offset + HEADER_BYTES + len(BIG)),
+        replace(stored, offset=stored.offset + RECORD_HEADER_BYTES + len(BIG)),
         replace(stored, offset=1 << 21),
     ):
         with pytest.raises(CorruptRecordError), wrong.opened():

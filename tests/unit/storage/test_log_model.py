@@ -16,9 +16,9 @@ from hypothesis.stateful import (
 )
 
 from kingbus.raft.types import ConfState, Entry, EntryType, HardState, Snapshot
-from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, Keyring
+from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, LogEncryptionKeyring
 from kingbus.storage.errors import DiskFullError, FatalStorageError
-from kingbus.storage.log import LogStore, LogWrite
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from tests.support.storage.logs import Writing
 from tests.support.storage.observation import FORMS, KEY, State, observe
 from tests.support.storage.simulated_disk import PowerLostError, SimulatedDisk
@@ -55,14 +55,14 @@ class LogMachine(RuleBasedStateMachine):
         self.open()
 
     def open(self):
-        self.store = LogStore.open(
+        self.store = RaftLogStore.open(
             DIRECTORY,
             segment_bytes=SEGMENT_BYTES,
             reserve_bytes=1 << 30,
             cache_bytes=self.random.choice((0, 2000, 1 << 20)),
             files=self.disk,
             at_rest=self.random.choice(self.forms),
-            keys=Keyring([KEY]),
+            keys=LogEncryptionKeyring([KEY]),
         )
 
     def body(self, size):
@@ -130,7 +130,9 @@ class LogMachine(RuleBasedStateMachine):
     @rule(sync=st.booleans(), **WRITE_ARGUMENTS)
     def write(self, sync, **arguments):
         entries, hard_state, states = self.plan(**arguments)
-        write = self.writing(LogWrite(entries=entries, hard_state=hard_state, must_sync=sync))
+        write = self.writing(
+            RaftLogWriteRequest(entries=entries, hard_state=hard_state, must_sync=sync)
+        )
         before = self.now
         write.write()
         assert before == observe_visible(self.store, before), "visible before publish"
@@ -142,7 +144,7 @@ class LogMachine(RuleBasedStateMachine):
     @rule(operations=st.integers(0, 25), **WRITE_ARGUMENTS)
     def write_and_lose_power(self, operations, **arguments):
         entries, hard_state, states = self.plan(**arguments)
-        write = self.writing(LogWrite(entries=entries, hard_state=hard_state))
+        write = self.writing(RaftLogWriteRequest(entries=entries, hard_state=hard_state))
         self.disk.operations_left = operations
         try:
             write.write()
@@ -157,7 +159,7 @@ class LogMachine(RuleBasedStateMachine):
         """What the next start finds in memory has to be on the disk before it counts."""
         entries, hard_state, states = self.plan(**arguments)
         self.disk.errors[sync] = errno.EIO
-        write = self.writing(LogWrite(entries=entries, hard_state=hard_state))
+        write = self.writing(RaftLogWriteRequest(entries=entries, hard_state=hard_state))
         try:
             write.write()
         except FatalStorageError:
@@ -175,7 +177,7 @@ class LogMachine(RuleBasedStateMachine):
     def write_on_a_full_disk(self, room, inside, retry, **arguments):
         """Nothing of it shows; tried again it is as if it had gone through at once."""
         entries, hard_state, states = self.plan(**arguments)
-        write = self.writing(LogWrite(entries=entries, hard_state=hard_state))
+        write = self.writing(RaftLogWriteRequest(entries=entries, hard_state=hard_state))
         before = self.now
         self.disk.capacity = self.disk._used() + room
         if inside:
@@ -270,7 +272,7 @@ class LogMachine(RuleBasedStateMachine):
         conf_state = ConfState((1, 2, 3))
         snapshot = Snapshot(index=index, term=term, conf_state=conf_state)
         hard_state = HardState(term, 0, index + is_committed)
-        write = LogWrite(entries=[entry], hard_state=hard_state, snapshot=snapshot)
+        write = RaftLogWriteRequest(entries=[entry], hard_state=hard_state, snapshot=snapshot)
         restarted = State(
             start=index,
             start_term=term,

@@ -12,19 +12,19 @@ from kingbus.crc import crc32
 from kingbus.raft.types import ConfState, Entry, EntryType, Snapshot, limit_size
 from kingbus.state.command import head_bytes
 from kingbus.state.retention import NodeDiskUsage
-from kingbus.storage.at_rest import Keyring
+from kingbus.storage.at_rest import LogEncryptionKeyring
 from kingbus.storage.errors import CorruptRecordError, MissingEncryptionKeyError, StorageError
 from kingbus.storage.note_seal import decrypt_span_summary
-from kingbus.storage.packing import Packing
-from kingbus.storage.repair import CannotRepairError, repair_log
-from kingbus.storage.segment import PACKING_TEMP_FILE
-from kingbus.storage.verify import verify_log
+from kingbus.storage.packing import SegmentCompactor
+from kingbus.storage.repair import UnrepairableRecordError, repair_stopped_node_log
+from kingbus.storage.segment import COMPACTION_TEMP_FILE
+from kingbus.storage.verify import verify_raft_log_records
 from tests.support.storage.logs import Logs, append, commit, entry
 from tests.support.storage.observation import FORMS, KEY
 from tests.support.storage.simulated_disk import PowerLostError
 
 ALL = 1 << 60
-KEYS = Keyring([KEY])
+KEYS = LogEncryptionKeyring([KEY])
 PLAIN, COMPRESSES, SEALS, BOTH = FORMS
 TEXT = b"a customer's name; "
 
@@ -47,7 +47,7 @@ def written(logs, entries=ENTRIES, **options):
 
 
 def packing(store):
-    return Packing(store, head_bytes, block_bytes=400)
+    return SegmentCompactor(store, head_bytes, block_bytes=400)
 
 
 def pack(store, applied=ALL, job=None):
@@ -55,7 +55,7 @@ def pack(store, applied=ALL, job=None):
     job = job or packing(store)
     while job.step(applied):
         pass
-    return [segment.header.packed for segment, _ in store.closed_segments()]
+    return [segment.header.packed for segment, _ in store.list_closed_segments()]
 
 
 def read_all(store):
@@ -63,18 +63,20 @@ def read_all(store):
 
 
 def verified(logs, keys=KEYS):
-    return list(verify_log(logs.directory, files=logs.disk, keys=keys))[-1]
+    return list(verify_raft_log_records(logs.directory, files=logs.disk, keys=keys))[-1]
 
 
 def has_copy(logs):
-    return PACKING_TEMP_FILE in logs.disk.names(logs.directory)
+    return COMPACTION_TEMP_FILE in logs.disk.names(logs.directory)
 
 
 def tails_of(store, entries, places):
-    """What `read_tails` gives for these entries, and what it should."""
+    """What `read_entry_payloads` gives for these entries, and what it should."""
     tails = [each.data[head_bytes(each.data) :] for each in entries]
     columns = [each.index for each in entries], list(map(len, tails)), places
-    return store.read_tails(*(np.array(each, np.int64) for each in columns)), b"".join(tails)
+    return store.read_entry_payloads(*(np.array(each, np.int64) for each in columns)), b"".join(
+        tails
+    )
 
 
 @settings(max_examples=25)
@@ -107,12 +109,14 @@ def test_segment_compaction_reduces_disk_usage_by_removing_per_entry_overhead(lo
     """The reserve sees that, also after a start."""
     entries = [command(index, tail=Random(index).randbytes(400)) for index in range(1, 120)]
     store = written(logs, entries, segment_bytes=64 << 10)
-    used, spare = store.bytes_used, store.unused_disk_budget_bytes
-    assert pack(store, job=Packing(store, head_bytes)) == [True]
+    used, spare = store.total_record_bytes, store.unused_disk_budget_bytes
+    assert pack(store, job=SegmentCompactor(store, head_bytes)) == [True]
 
     (_, stop), (size, _) = store.segment_sizes()
     assert size == logs.size(logs.segment_paths()[0]) < 410 * (stop - 1)
-    assert used - store.bytes_used == store.unused_disk_budget_bytes - spare > 170 * (stop - 1)
+    assert (
+        used - store.total_record_bytes == store.unused_disk_budget_bytes - spare > 170 * (stop - 1)
+    )
     saved = store.saved_bytes
     store.close()
     assert logs.open().saved_bytes == saved != {}
@@ -132,7 +136,7 @@ def test_only_small_committed_and_applied_entries_are_compacted(logs):
 def test_end_of_an_unencrypted_entry_is_readable_before_and_after_segment_compaction(logs, form):
     """Packed ones need no places; the others have none if their entries must be opened."""
     store = written(logs, at_rest=form)
-    _, places = store.read_with_offsets(1, 41, ALL)
+    _, places = store.read_entries_with_end_offsets(1, 41, ALL)
     found, expected = tails_of(store, ENTRIES, places)
     assert found == (None if form.key else expected)
 
@@ -142,7 +146,10 @@ def test_end_of_an_unencrypted_entry_is_readable_before_and_after_segment_compac
     for some in (ENTRIES[:30], ENTRIES[2:30:3], ENTRIES[4:5]):
         found, expected = tails_of(store, some, [0] * len(some))
         assert found == expected
-    assert store.read_tails(np.array([1, 3]), np.full(2, len(TEXT) + 1), np.zeros(2, int)) is None
+    assert (
+        store.read_entry_payloads(np.array([1, 3]), np.full(2, len(TEXT) + 1), np.zeros(2, int))
+        is None
+    )
 
 
 def test_encrypted_entries_stay_encrypted_after_segment_compaction(logs):
@@ -320,7 +327,7 @@ def repair(logs, entries=ENTRIES):
         return entries[lo - 1 : hi - 1][:3]
 
     options = {"files": logs.disk, "keys": KEYS, "head_bytes": head_bytes}
-    return list(repair_log(logs.directory, fetch, **options))
+    return list(repair_stopped_node_log(logs.directory, fetch, **options))
 
 
 @pytest.mark.parametrize("form", [PLAIN, BOTH])
@@ -335,7 +342,7 @@ def test_corruption_in_a_compacted_segment_is_reported_and_repaired(logs, form):
             del logs.disk.names_now[path].data[300:]
         else:
             logs.disk.flip_bit(path, min(at, logs.size(path) - 1), at % 8)
-        if at is None or at < store.closed_segments()[1][0].index.offsets[-1]:
+        if at is None or at < store.list_closed_segments()[1][0].index.offsets[-1]:
             with pytest.raises(CorruptRecordError, match=path.name):
                 read_all(store)
         store.close()
@@ -358,7 +365,7 @@ def test_corrupt_segment_is_not_repaired_from_a_peer_whose_raft_log_differs(
     data = logs.disk.names_now[logs.segment_paths()[0]].data
     data[150] ^= 1
     data[-1] ^= not keeps_index
-    with pytest.raises(CannotRepairError, match=r"the peer did not send|the other node"):
+    with pytest.raises(UnrepairableRecordError, match=r"the peer did not send|the other node"):
         repair(logs, peer)
 
 

@@ -11,12 +11,12 @@ import pytest
 from kingbus.raft.types import Entry, EntryType, HardState
 from kingbus.storage.at_rest import PLAIN_LOG_ENCODING
 from kingbus.storage.errors import CorruptRecordError, StorageError
-from kingbus.storage.live_repair import repair_segment
-from kingbus.storage.packing import Packing
+from kingbus.storage.live_repair import repair_segment_from_peer
+from kingbus.storage.packing import SegmentCompactor
 from kingbus.storage.record import RecordKind
-from kingbus.storage.repair import CannotRepairError, repair_log
-from kingbus.storage.segment import PREALLOCATED_SEGMENT_FILE, REPAIR_TEMP_FILE, read_header
-from kingbus.storage.verify import verify_log
+from kingbus.storage.repair import UnrepairableRecordError, repair_stopped_node_log
+from kingbus.storage.segment import PREALLOCATED_SEGMENT_FILE, REPAIR_TEMP_FILE, read_segment_header
+from kingbus.storage.verify import verify_raft_log_records
 from tests.support.storage.logs import Logs, append
 from tests.support.storage.observation import FORMS, observe
 from tests.support.storage.simulated_disk import PowerLostError
@@ -65,7 +65,9 @@ class Member(Logs):
 
     def repair(self, fetch=None):
         return list(
-            repair_log(self.directory, fetch or self.fetch, files=self.disk, keys=self.keys)
+            repair_stopped_node_log(
+                self.directory, fetch or self.fetch, files=self.disk, keys=self.keys
+            )
         )
 
     def data(self, path):
@@ -75,11 +77,13 @@ class Member(Logs):
         return {path: bytes(self.data(path)) for path in self.segment_paths()}
 
     def problem(self):
-        return [report.problem for report in verify_log(self.directory, files=self.disk)][-1]
+        return [
+            report.problem for report in verify_raft_log_records(self.directory, files=self.disk)
+        ][-1]
 
     def records(self, path):
         """Offset, kind and length of each record of a segment that is well."""
-        data, at = self.data(path), read_header(self.disk, self.disk.open(path), path).size
+        data, at = self.data(path), read_segment_header(self.disk, self.disk.open(path), path).size
         while any(data[at : at + 36]):
             length, kind = int.from_bytes(data[at + 12 : at + 16], "little"), data[at + 16]
             yield at, RecordKind(kind), length
@@ -201,14 +205,14 @@ def test_a_peer_with_a_different_log_is_not_used_for_repair():
         before = member.images()
         member.peer = {index: change(entry) for index, entry in member.peer.items()}
 
-        with pytest.raises(CannotRepairError):
+        with pytest.raises(UnrepairableRecordError):
             member.repair()
         assert member.images() == before
 
     member = Member(seed=1)
     del member.data(member.segment_paths()[1])[200:]
     member.peer = {}
-    with pytest.raises(CannotRepairError, match="the peer did not send entry"):
+    with pytest.raises(UnrepairableRecordError, match="the peer did not send entry"):
         member.repair()
 
 
@@ -227,7 +231,7 @@ def test_a_peer_with_a_different_entry_in_the_middle_is_not_used_for_repair():
     entry = member.peer[index]
     member.peer[index] = Entry(entry.term - 1, index, entry.type, entry.data)
 
-    with pytest.raises(CannotRepairError, match=f"had term {entry.term} on this node"):
+    with pytest.raises(UnrepairableRecordError, match=f"had term {entry.term} on this node"):
         member.repair()
 
 
@@ -311,7 +315,7 @@ def test_segments_can_be_repaired_while_the_log_is_open(form, is_packed, number)
         member = sound.copy()
         store = member.open(segment_bytes=SEGMENT_BYTES, at_rest=form, cache_bytes=0)
         store.truncate_before(3)
-        packing = Packing(store, len, block_bytes=1000)
+        packing = SegmentCompactor(store, len, block_bytes=1000)
         while is_packed and packing.step(member.says.last):
             pass
         before, path = observe(store), member.segment_paths()[number]
@@ -320,7 +324,7 @@ def test_segments_can_be_repaired_while_the_log_is_open(form, is_packed, number)
         store.note_idle()
 
         for damage in store.damages.all():
-            repair_segment(store, damage.segment, member.fetch, len)
+            repair_segment_from_peer(store, damage.segment, member.fetch, len)
 
         assert not store.damages.all()
         assert observe(store) == before
@@ -338,7 +342,7 @@ def test_segment_repair_at_a_full_disk_quota_reuses_preallocated_space():
         append(store, Entry(13, index, data=bytes(900)))
     assert PREALLOCATED_SEGMENT_FILE in member.disk.names(member.directory)
     store.index_bytes += store.unused_disk_budget_bytes
-    segment, seen = store.closed_segments()[1][0], []
+    segment, seen = store.list_closed_segments()[1][0], []
     header, size = segment.header, segment.file_bytes
     del member.data(segment.path)[700:]
 
@@ -350,7 +354,7 @@ def test_segment_repair_at_a_full_disk_quota_reuses_preallocated_space():
         )
         return member.fetch(lo, hi)
 
-    repair_segment(store, segment, fetch, len)
+    repair_segment_from_peer(store, segment, fetch, len)
 
     assert seen[-1] == {REPAIR_TEMP_FILE}
     assert store.unused_disk_budget_bytes == size - segment.file_bytes

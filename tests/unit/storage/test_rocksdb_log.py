@@ -10,7 +10,7 @@ import pytest
 
 from kingbus.storage.database import Database
 from kingbus.storage.errors import CorruptRecordError
-from kingbus.storage.rocksdb_log import check_rocksdb_logs
+from kingbus.storage.rocksdb_log import reject_logs_that_hang_rocksdb
 
 _HEADER = struct.Struct("<IHB")
 BLOCK = 32 << 10
@@ -72,7 +72,7 @@ def test_logs_written_by_rocksdb_pass_the_check(killed: Path) -> None:
     whole = log.read_bytes()
     for end in range(0, len(whole), 97):
         log.write_bytes(whole[:end])
-        check_rocksdb_logs(killed)
+        reject_logs_that_hang_rocksdb(killed)
 
 
 @pytest.mark.parametrize("kind", [5, 6, 7, 8, 11])

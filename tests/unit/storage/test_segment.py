@@ -7,15 +7,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.storage.errors import CorruptRecordError, NewerFormatError
+from kingbus.storage.errors import CorruptRecordError, NewerDataFormatError
 from kingbus.storage.segment import (
     SegmentHeader,
-    SegmentIndex,
-    pack_footer,
-    parse_segment_sequence,
-    read_footer,
-    read_header,
-    segment_name,
+    SegmentOffsetIndex,
+    encode_segment_footer,
+    format_segment_file_name,
+    parse_segment_sequence_number,
+    read_segment_footer,
+    read_segment_header,
 )
 from tests.support.storage.simulated_disk import SimulatedDisk
 
@@ -30,7 +30,7 @@ HEADER = SegmentHeader(
     member_id=7,
 )
 TRANSFORMED = replace(HEADER, transforms=True, key_id="00c0ffee00c0ffee")
-PATH = Path("/log") / segment_name(3, 70)
+PATH = Path("/log") / format_segment_file_name(3, 70)
 
 # (how many entries to take back, size of the new one, rise of the term)
 steps = st.lists(
@@ -67,7 +67,7 @@ def check(index, records):
 @given(steps=steps)
 def test_segment_index_locates_every_entry(steps):
     """From the point before it, through records in order, to any entry that was not replaced."""
-    index, records = SegmentIndex(70), {}
+    index, records = SegmentOffsetIndex(70), {}
     apply(index, records, steps)
 
     check(index, records)
@@ -76,14 +76,14 @@ def test_segment_index_locates_every_entry(steps):
 @given(first=steps, second=steps)
 def test_merging_a_segment_index_continuation_equals_adding_entries_directly(first, second):
     """What a write gathers aside and merges later equals what it would have added directly."""
-    index, records = SegmentIndex(70), {}
+    index, records = SegmentOffsetIndex(70), {}
     offset = apply(index, records, first)
     tail = index.new_empty_continuation()
     before = index.encode()
     apply(tail, records, second, offset)
     assert index.encode() == before
 
-    index.merge(tail)
+    index.merge_newer_offsets(tail)
 
     check(index, records)
     again = index.new_empty_continuation()
@@ -93,13 +93,13 @@ def test_merging_a_segment_index_continuation_equals_adding_entries_directly(fir
 @given(steps=steps)
 def test_segment_index_round_trips_through_the_footer(steps):
     """The footer gives back the same index and the place where the records end."""
-    index = SegmentIndex(70)
+    index = SegmentOffsetIndex(70)
     apply(index, {}, steps)
     disk = SimulatedDisk()
     fd = disk.open(PATH, create=True)
-    disk.pwritev(fd, [b"records " * 20 + pack_footer(index, 160, 12345)], 0)
+    disk.pwritev(fd, [b"records " * 20 + encode_segment_footer(index, 160, 12345)], 0)
 
-    assert read_footer(disk, fd) == (index, 160)
+    assert read_segment_footer(disk, fd) == (index, 160)
 
 
 @given(data=st.binary(max_size=200))
@@ -109,7 +109,7 @@ def test_random_bytes_are_not_accepted_as_a_segment_footer(data):
     fd = disk.open(PATH, create=True)
     disk.pwritev(fd, [data + b"."], 0)
 
-    assert read_footer(disk, fd) is None
+    assert read_segment_footer(disk, fd) is None
 
 
 def test_a_segment_header_round_trips():
@@ -118,7 +118,7 @@ def test_a_segment_header_round_trips():
     fd = disk.open(PATH, create=True)
     disk.pwritev(fd, [HEADER.pack()[0]], 0)
 
-    assert read_header(disk, fd, PATH) == HEADER
+    assert read_segment_header(disk, fd, PATH) == HEADER
 
 
 def test_segment_header_with_a_newer_format_version_is_refused():
@@ -130,9 +130,10 @@ def test_segment_header_with_a_newer_format_version_is_refused():
     disk.pwritev(fd, [data], 0)
 
     with pytest.raises(
-        NewerFormatError, match="has format version 4; this version knows up to format version 3"
+        NewerDataFormatError,
+        match="has format version 4; this version knows up to format version 3",
     ):
-        read_header(disk, fd, PATH)
+        read_segment_header(disk, fd, PATH)
 
 
 @pytest.mark.parametrize("header", [HEADER, TRANSFORMED])
@@ -143,7 +144,7 @@ def test_a_header_round_trips_with_its_encoding_and_size(header):
     packed, _ = header.pack()
     disk.pwritev(fd, [packed, bytes(100)], 0)
 
-    assert read_header(disk, fd, PATH) == header
+    assert read_segment_header(disk, fd, PATH) == header
     assert len(packed) == header.size
 
 
@@ -160,13 +161,13 @@ def test_segment_header_with_any_flipped_bit_is_rejected(header, offset, bit):
     data[offset % len(data)] ^= 1 << bit
     disk.pwritev(fd, [data], 0)
 
-    with pytest.raises((CorruptRecordError, NewerFormatError)):
-        read_header(disk, fd, PATH)
+    with pytest.raises((CorruptRecordError, NewerDataFormatError)):
+        read_segment_header(disk, fd, PATH)
 
 
 def test_segment_file_names_sort_by_sequence_number():
     """And only segments have such names."""
-    assert parse_segment_sequence(segment_name(12, 4711)) == 12
-    assert segment_name(9, 900) < segment_name(10, 5)
+    assert parse_segment_sequence_number(format_segment_file_name(12, 4711)) == 12
+    assert format_segment_file_name(9, 900) < format_segment_file_name(10, 5)
     for name in ("next.segment", "LOCK", "synced", "1-2", "a-2.segment", "1-2.segment.old", ""):
-        assert parse_segment_sequence(name) is None
+        assert parse_segment_sequence_number(name) is None

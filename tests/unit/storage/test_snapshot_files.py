@@ -6,12 +6,12 @@ from kingbus.pb.record_pb2 import Members, RelayState
 from kingbus.raft.types import ConfState, HardState, Snapshot
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import StorageError
-from kingbus.storage.log import LogWrite
+from kingbus.storage.log import RaftLogWriteRequest
 from kingbus.storage.snapshot_files import (
     UnreadableSnapshotError,
-    finish_interrupted_snapshot,
-    pack_snapshot,
-    unpack_snapshot,
+    decode_snapshot_payload,
+    encode_snapshot_payload,
+    resume_snapshot_install,
 )
 from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 from tests.support.storage.logs import append, entry
@@ -19,7 +19,9 @@ from tests.support.storage.simulated_disk import PowerLostError
 
 MEMBERS = Members(cluster_id=1, index=60)
 STATE = RelayState(version=1, index=50, epoch=4)
-SNAPSHOT = Snapshot(50, 3, ConfState((1, 2)), pack_snapshot(MEMBERS, STATE.SerializeToString()), 60)
+SNAPSHOT = Snapshot(
+    50, 3, ConfState((1, 2)), encode_snapshot_payload(MEMBERS, STATE.SerializeToString()), 60
+)
 VOTE = HardState(7, 2, 30)
 
 
@@ -38,17 +40,17 @@ def database(tmp_path):
 
 def test_snapshot_data_round_trips_and_invalid_data_raises():
     """Membership and state; anything else is refused, also of a later version."""
-    assert unpack_snapshot(SNAPSHOT) == (MEMBERS, STATE.SerializeToString())
+    assert decode_snapshot_payload(SNAPSHOT) == (MEMBERS, STATE.SerializeToString())
     for data in (b"\xff\xff", b"", b"\x08\x02"):
         with pytest.raises(UnreadableSnapshotError, match="index 5"):
-            unpack_snapshot(Snapshot(5, 1, ConfState(), data))
+            decode_snapshot_payload(Snapshot(5, 1, ConfState(), data))
 
 
 def test_snapshot_recovery_changes_nothing_if_no_install_was_interrupted(logs, directory, database):
     """Without a mark neither log nor database changes."""
     store = logs.open()
     append(store, entry(1), hard_state=VOTE.__class__(7, 2, 1))
-    assert finish_interrupted_snapshot(directory, database, store) is None
+    assert resume_snapshot_install(directory, database, store) is None
     assert (store.first_index(), store.last_index(), database.applied()) == (1, 1, 0)
 
 
@@ -58,7 +60,7 @@ def test_finishing_an_interrupted_install_raises_the_term_to_the_snapshot_term(
     """A member that joins may crash before it has written any; with term 0 it could not vote."""
     store = logs.open()
     database.begin_snapshot_install(SNAPSHOT)
-    finish_interrupted_snapshot(directory, database, store)
+    resume_snapshot_install(directory, database, store)
     assert store.initial_state()[0] == HardState(SNAPSHOT.term, 0, SNAPSHOT.index)
 
 
@@ -79,7 +81,7 @@ def test_a_snapshot_install_survives_a_power_loss_at_any_log_operation(logs, dir
         database.begin_snapshot_install(SNAPSHOT)
         logs.disk.operations_left = crashes
         try:
-            write = LogWrite(snapshot=SNAPSHOT, hard_state=HardState(7, 2, 50))
+            write = RaftLogWriteRequest(snapshot=SNAPSHOT, hard_state=HardState(7, 2, 50))
             store.write(write)
             store.publish(write)
             store.note_idle()
@@ -96,13 +98,13 @@ def test_a_snapshot_install_survives_a_power_loss_at_any_log_operation(logs, dir
         # And once more, in the middle of repeating it.
         logs.disk.operations_left = crashes // 2
         try:
-            finish_interrupted_snapshot(directory, database, again)
+            resume_snapshot_install(directory, database, again)
         except (PowerLostError, StorageError):
             assert database.installing() == SNAPSHOT
         logs.disk.lose_power()
 
         last = logs.open()
-        finish_interrupted_snapshot(directory, database, last)
+        resume_snapshot_install(directory, database, last)
         assert database.installing() is None
         assert (last.first_index(), last.last_index(), last.term(50)) == (51, 50, 3)
         assert last.initial_state() == (HardState(7, 2, 50), ConfState((1, 2)))
@@ -124,7 +126,7 @@ def test_entries_after_an_installed_snapshot_are_kept(logs, directory, database)
     store.abandon()
     store = logs.open()
 
-    assert finish_interrupted_snapshot(directory, database, store) == SNAPSHOT
+    assert resume_snapshot_install(directory, database, store) == SNAPSHOT
     assert (store.first_index(), store.last_index()) == (51, 51)
     assert store.initial_state()[0] == HardState(7, 2, 51)
     assert database.applied() == 50

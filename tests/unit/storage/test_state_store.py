@@ -16,16 +16,16 @@ from kingbus.storage.database import Database
 from kingbus.storage.errors import (
     CorruptRecordError,
     DirectoryInUseError,
-    NewerFormatError,
+    NewerDataFormatError,
     StorageError,
 )
 from kingbus.storage.keys import (
     FORMAT_VERSION_KEY,
     MEMBERS_KEY,
-    batch_key,
-    checkpoint_key,
-    extract_key_number,
-    file_key,
+    batch_metadata_key,
+    binlog_file_metadata_key,
+    extract_key_index_or_ordinal,
+    latest_relay_state_key,
 )
 from kingbus.storage.state_store import BUFFERED_BATCH_ROWS_MAX, StateDatabaseWrite, StateStore
 
@@ -50,8 +50,8 @@ def test_new_state_store_has_no_applied_index_checkpoint_members_or_rows(store):
     assert store.applied() == 0
     assert store.checkpoint() is None
     assert store.members() is None
-    assert store.batch_rows(0, 0, 10) == []
-    assert store.last_batch_row(0, 10) is None
+    assert store.read_batch_metadata_rows(0, 0, 10) == []
+    assert store.find_batch_row_at_or_before(0, 10) is None
     assert store.file_rows(0) == []
 
 
@@ -74,10 +74,10 @@ def test_all_written_state_is_read_back_after_reopening(tmp_path):
 
     store = StateStore.open(tmp_path)
 
-    assert store.applied_with_term() == (8, 2)
+    assert store.read_applied_index_and_term() == (8, 2)
     assert store.checkpoint() == state
     assert store.members() == members
-    assert store.batch_rows(0, 0, 10) == rows(7, 8)
+    assert store.read_batch_metadata_rows(0, 0, 10) == rows(7, 8)
     assert store.batch_row(0, 8) == rows(8)[0][1]
     assert store.batch_row(0, 9) is None
     assert [row.name for row in store.file_rows(0)] == ["binlog.1", "binlog.2"]
@@ -90,13 +90,13 @@ def test_batch_rows_are_returned_in_log_index_order(store):
     store.write(StateDatabaseWrite(applied=1, batches=rows(*reversed(wanted))))
     store.write(StateDatabaseWrite(applied=2, channel=1, batches=rows(3)))
 
-    assert indexes(store.batch_rows(0, 0, 100)) == wanted
-    assert indexes(store.batch_rows(0, 256, 2)) == [256, 65_536]
-    assert indexes(store.batch_rows(1, 0, 100)) == [3]
-    assert store.last_batch_row(0, 65_535)[0] == 256
-    assert store.last_batch_row(0, 0) is None
-    assert store.last_batch_row(1, 2**64 - 1)[0] == 3
-    assert store.last_batch_row(2, 9) is None
+    assert indexes(store.read_batch_metadata_rows(0, 0, 100)) == wanted
+    assert indexes(store.read_batch_metadata_rows(0, 256, 2)) == [256, 65_536]
+    assert indexes(store.read_batch_metadata_rows(1, 0, 100)) == [3]
+    assert store.find_batch_row_at_or_before(0, 65_535)[0] == 256
+    assert store.find_batch_row_at_or_before(0, 0) is None
+    assert store.find_batch_row_at_or_before(1, 2**64 - 1)[0] == 3
+    assert store.find_batch_row_at_or_before(2, 9) is None
 
 
 @pytest.mark.parametrize("gone", [range(3, 6), [3, 4, 5, 99]])
@@ -106,10 +106,12 @@ def test_state_write_applies_deletes_before_puts(store, gone):
         StateDatabaseWrite(applied=8, batches=rows(*range(1, 9)), files=[FileRow(ordinal=4)])
     )
     store.write(
-        StateDatabaseWrite(applied=9, deleted_batches=gone, batches=rows(4), deleted_files=[4, 5])
+        StateDatabaseWrite(
+            applied=9, deleted_batch_indexes=gone, batches=rows(4), deleted_file_ordinals=[4, 5]
+        )
     )
 
-    assert indexes(store.batch_rows(0, 0, 100)) == [1, 2, 4, 6, 7, 8]
+    assert indexes(store.read_batch_metadata_rows(0, 0, 100)) == [1, 2, 4, 6, 7, 8]
     assert store.file_rows(0) == []
 
 
@@ -128,8 +130,8 @@ def test_closing_releases_the_lock(tmp_path):
     for _ in range(3):
         store = StateStore.open(tmp_path)
         store.write(StateDatabaseWrite(applied=1, batches=rows(1, 2, 3)))
-        assert len(store.batch_rows(0, 0, 1)) == 1
-        assert store.last_batch_row(0, 2) is not None
+        assert len(store.read_batch_metadata_rows(0, 0, 1)) == 1
+        assert store.find_batch_row_at_or_before(0, 2) is not None
         with pytest.raises(DirectoryInUseError):
             StateStore.open(tmp_path)
         store.close()
@@ -147,7 +149,7 @@ def test_state_store_with_a_newer_format_version_is_refused(tmp_path):
     database.close()
 
     for _ in range(2):
-        with pytest.raises(NewerFormatError, match="has format 2"):
+        with pytest.raises(NewerDataFormatError, match="has format 2"):
             StateStore.open(tmp_path)
 
 
@@ -189,10 +191,19 @@ def test_rocksdb_keeps_a_single_info_log_file_across_reopenings(tmp_path):
 )
 def test_database_keys_sort_by_channel_and_then_by_number(first, second):
     """By channel, then by number; and the kinds of rows never meet."""
-    for make in (batch_key, file_key):
+    for make in (batch_metadata_key, binlog_file_metadata_key):
         assert (make(*first) < make(*second)) == (first < second)
-        assert extract_key_number(make(*first)) == first[1]
-    assert len({batch_key(*first)[:1], file_key(*first)[:1], checkpoint_key(first[0])[:1]}) == 3
+        assert extract_key_index_or_ordinal(make(*first)) == first[1]
+    assert (
+        len(
+            {
+                batch_metadata_key(*first)[:1],
+                binlog_file_metadata_key(*first)[:1],
+                latest_relay_state_key(first[0])[:1],
+            }
+        )
+        == 3
+    )
 
 
 SNAPSHOT = Snapshot(50, 3, ConfState((1, 2), (3,)), b"data", 60)
@@ -218,7 +229,7 @@ def test_state_saved_at_a_binlogs_start_is_deleted_when_the_binlog_is_purged(sto
     assert store.start(0, 2) == RelayState(index=6)
     assert store.start(1, 2) is None
 
-    store.write(StateDatabaseWrite(applied=9, deleted_files=[1]))
+    store.write(StateDatabaseWrite(applied=9, deleted_file_ordinals=[1]))
 
     assert store.start(0, 1) is None
     assert store.start(0, 2) == RelayState(index=6)
@@ -234,17 +245,17 @@ def test_snapshot_install_replaces_the_whole_state_atomically(tmp_path):
     store = StateStore.open(tmp_path)
     assert store.installing() == SNAPSHOT
     assert store.applied() == 8
-    assert indexes(store.batch_rows(0, 0, 10)) == [7, 8]
+    assert indexes(store.read_batch_metadata_rows(0, 0, 10)) == [7, 8]
 
     state, members = RelayState(index=50, epoch=4), Members(cluster_id=1, index=60)
     store.finish_snapshot_install(SNAPSHOT, state=state, members=members)
 
     for _ in range(2):
         assert store.installing() is None
-        assert store.applied_with_term() == (50, 3)
+        assert store.read_applied_index_and_term() == (50, 3)
         assert store.checkpoint() == state
         assert store.members() == members
-        assert store.batch_rows(0, 0, 10) == []
+        assert store.read_batch_metadata_rows(0, 0, 10) == []
         assert store.file_rows(0) == []
         assert store.start(0, 1) is store.start(0, 2) is None
         store.close()
@@ -269,7 +280,9 @@ def after_a_crash(store, tmp_path):
     """The applied index and the rows that a process finds if this one dies now."""
     found = StateStore.open_for_reading(shutil.copytree(store.path, tmp_path / "copy"))
     try:
-        return found.applied_with_term(), indexes(found.batch_rows(0, 0, 1000))
+        return found.read_applied_index_and_term(), indexes(
+            found.read_batch_metadata_rows(0, 0, 1000)
+        )
     finally:
         found.close()
         shutil.rmtree(tmp_path / "copy")
@@ -278,11 +291,11 @@ def after_a_crash(store, tmp_path):
 def test_buffered_index_rows_are_flushed_before_any_read_sync_or_close(store, tmp_path):
     snapshot = Snapshot(index=90, term=4, conf_state=ConfState())
     uses = [
-        store.write_deferred,
+        store.write_buffered_rows,
         store.applied,
         partial(store.batch_row, 0, 1),
-        partial(store.batch_rows, 0, 1, 1),
-        partial(store.last_batch_row, 0, 1),
+        partial(store.read_batch_metadata_rows, 0, 1, 1),
+        partial(store.find_batch_row_at_or_before, 0, 1),
         store.sync,
         partial(store.begin_snapshot_install, snapshot),
         store.close,
@@ -296,12 +309,18 @@ def test_buffered_index_rows_are_flushed_before_any_read_sync_or_close(store, tm
 
 def test_later_delete_or_snapshot_install_overrides_buffered_index_rows(store):
     defer(store, 1, 2, 3)
-    store.write(StateDatabaseWrite(applied=4, term=5, deleted_batches=range(2, 4)))
-    assert (store.applied_with_term(), indexes(store.batch_rows(0, 0, 9))) == ((4, 5), [1])
+    store.write(StateDatabaseWrite(applied=4, term=5, deleted_batch_indexes=range(2, 4)))
+    assert (
+        store.read_applied_index_and_term(),
+        indexes(store.read_batch_metadata_rows(0, 0, 9)),
+    ) == ((4, 5), [1])
     defer(store, 5)
     snapshot = Snapshot(index=90, term=6, conf_state=ConfState())
     store.finish_snapshot_install(snapshot, state=RelayState(index=90), members=Members())
-    assert (store.applied_with_term(), store.batch_rows(0, 0, 9)) == ((90, 6), [])
+    assert (store.read_applied_index_and_term(), store.read_batch_metadata_rows(0, 0, 9)) == (
+        (90, 6),
+        [],
+    )
 
 
 def test_buffered_index_rows_are_flushed_when_the_buffer_limit_is_reached(store, tmp_path):
@@ -314,6 +333,6 @@ def test_reader_threads_see_all_previously_buffered_index_rows(store):
         reads = []
         for index in range(1, 500):
             defer(store, index)
-            reads.append(threads.submit(store.last_batch_row, 0, index))
+            reads.append(threads.submit(store.find_batch_row_at_or_before, 0, index))
     assert [each.result()[0] for each in reads] == list(range(1, 500))
     assert store.applied() == 499

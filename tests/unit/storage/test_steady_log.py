@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 from kingbus.crc import crc32
 from kingbus.raft.types import ConfState, Entry, EntryType, HardState
 from kingbus.storage import files
-from kingbus.storage.at_rest import Keyring
+from kingbus.storage.at_rest import LogEncryptionKeyring
 from kingbus.storage.errors import DiskFullError, FatalStorageError
-from kingbus.storage.log import LogStore, LogWrite
+from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from tests.support.storage.logs import Logs, Writing, append, commit, entry
 from tests.support.storage.observation import FORMS, KEY, observe
 
@@ -44,7 +44,9 @@ class Side:
 
     def open(self):
         self.logs.disk.kill_process()
-        self.store = self.logs.open(at_rest=self.form, keys=Keyring([KEY]), cache_bytes=3000)
+        self.store = self.logs.open(
+            at_rest=self.form, keys=LogEncryptionKeyring([KEY]), cache_bytes=3000
+        )
 
     def prepare(self, unusual):
         store, held = self.store, self.store.initial_state()[0]
@@ -77,7 +79,9 @@ class Side:
             held.vote + (unusual == "vote"),
             index - 1 if commits else held.commit,
         )
-        write = LogWrite(entries=[Entry(state.term, index, kind, data)], hard_state=state)
+        write = RaftLogWriteRequest(
+            entries=[Entry(state.term, index, kind, data)], hard_state=state
+        )
         writing, before = Writing(store, write, steady=self.steady), store.last_index()
         try:
             writing.write()
@@ -107,7 +111,7 @@ class Side:
             "cached": [store.cached(index, index + 1, 1) for index in indexes],
             "terms": [store.term(index) for index in indexes],
             "state": observe(store),
-            "sizes": (store.segment_sizes(), store.bytes_used, store.is_out_of_room),
+            "sizes": (store.segment_sizes(), store.total_record_bytes, store.is_out_of_room),
             "at rest": replace(store.get_encoding_status(), seconds=0.0),
         }
 
@@ -161,7 +165,9 @@ def calls_of_a_write(store, index):
 
 
 def test_fast_path_write_stays_within_its_function_call_budget(tmp_path):
-    store = LogStore.open(tmp_path, segment_bytes=1 << 16, reserve_bytes=1 << 20, cache_bytes=3000)
+    store = RaftLogStore.open(
+        tmp_path, segment_bytes=1 << 16, reserve_bytes=1 << 20, cache_bytes=3000
+    )
     append(store, entry(1), hard_state=commit(0))
     counts = [len(calls_of_a_write(store, index)) for index in range(2, 12)]
     store.close()
@@ -180,7 +186,7 @@ def test_fast_path_append_is_one_write_and_one_sync_in_every_encoding(logs, form
 def test_truncation_frees_segments_in_another_thread(tmp_path):
     """The writing thread never has the last descriptor of a large segment, and none is leaked."""
     size = files.BACKGROUND_CLOSE_BYTES_MIN
-    store = LogStore.open(tmp_path, segment_bytes=size, reserve_bytes=1 << 30)
+    store = RaftLogStore.open(tmp_path, segment_bytes=size, reserve_bytes=1 << 30)
     append(store, entry(1, bytes(size)), entry(2), hard_state=commit(2))
     first = min(tmp_path.glob("0*.segment"))
 
@@ -189,13 +195,13 @@ def test_truncation_frees_segments_in_another_thread(tmp_path):
         return f"{first} (deleted)" in links
 
     gate = Event()
-    files._closer.submit(gate.wait)
+    files._file_closing_executor.submit(gate.wait)
     try:
         store.truncate_before(2)
         assert not first.exists()
         assert is_held()
     finally:
         gate.set()
-    files._closer.submit(int).result()
+    files._file_closing_executor.submit(int).result()
     assert not is_held()
     store.close()

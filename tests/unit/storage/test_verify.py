@@ -4,8 +4,8 @@ import pytest
 
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import CorruptRecordError, DirectoryInUseError, StorageError
-from kingbus.storage.log import LogStore
-from kingbus.storage.verify import verify_log
+from kingbus.storage.log import RaftLogStore
+from kingbus.storage.verify import verify_raft_log_records
 from tests.support.storage.logs import append, commit, entry
 
 
@@ -18,14 +18,14 @@ def test_verify_counts_all_entries_of_an_intact_log_and_changes_nothing(logs):
     store.close()
     before = {path: bytes(inode.data) for path, inode in logs.disk.names_now.items()}
 
-    reports = list(verify_log(logs.directory, files=logs.disk))
+    reports = list(verify_raft_log_records(logs.directory, files=logs.disk))
 
-    done = [report.done_bytes for report in reports]
+    done = [report.verified_bytes for report in reports]
     assert done == sorted(done)
     assert done[-1] == reports[-1].total_bytes
     assert (reports[-1].entries, reports[-1].last_index) == (21, 20)
     assert reports[-1].problem is None
-    assert reports[-1].tail_bytes == 0
+    assert reports[-1].torn_tail_bytes == 0
     assert {path: bytes(inode.data) for path, inode in logs.disk.names_now.items()} == before
 
 
@@ -38,7 +38,7 @@ def test_the_first_damaged_location_is_reported(logs):
     path = logs.segment_paths()[3]
     logs.disk.flip_bit(path, 2000, 1)
 
-    *_, last = verify_log(logs.directory, files=logs.disk)
+    *_, last = verify_raft_log_records(logs.directory, files=logs.disk)
 
     assert isinstance(last.problem, CorruptRecordError)
     assert last.problem.path == path
@@ -52,31 +52,31 @@ def test_verify_reports_an_unsynced_tail_without_treating_it_as_corruption(logs)
     store = logs.open(segment_bytes=8192)
     append(store, entry(1))
     append(store, entry(2, bytes(500)))
-    end = store.bytes_used
+    end = store.total_record_bytes
     logs.disk.kill_process()
     logs.disk.flip_bit(logs.segment_paths()[0], end - 3, 1)
 
-    *_, last = verify_log(logs.directory, files=logs.disk)
+    *_, last = verify_raft_log_records(logs.directory, files=logs.disk)
 
     assert last.problem is None
-    assert 0 < last.tail_bytes < 600
+    assert 0 < last.torn_tail_bytes < 600
     assert last.last_index == 1
 
 
 def test_verify_refuses_a_log_that_is_locked_or_missing(tmp_path):
     """One clear error, before anything is read."""
     with DataDirectory.open_or_create(tmp_path) as directory:
-        log = LogStore.open(directory.log_path, segment_bytes=4096, reserve_bytes=8192)
+        log = RaftLogStore.open(directory.log_path, segment_bytes=4096, reserve_bytes=8192)
         with pytest.raises(DirectoryInUseError):
-            list(verify_log(directory.log_path))
+            list(verify_raft_log_records(directory.log_path))
         log.close()
 
-    assert [report.problem for report in verify_log(tmp_path / "log")][-1] is None
+    assert [report.problem for report in verify_raft_log_records(tmp_path / "log")][-1] is None
     with pytest.raises(StorageError, match="cannot read the log"):
-        list(verify_log(tmp_path / "typo"))
+        list(verify_raft_log_records(tmp_path / "typo"))
     (tmp_path / "empty").mkdir()
     with pytest.raises(StorageError, match="holds no log"):
-        list(verify_log(tmp_path / "empty"))
+        list(verify_raft_log_records(tmp_path / "empty"))
 
 
 def test_verify_names_the_corrupt_segment_and_not_an_already_purged_segment(logs):
@@ -92,7 +92,9 @@ def test_verify_names_the_corrupt_segment_and_not_an_already_purged_segment(logs
     assert logs.segment_paths()[-1] == last
     logs.disk.flip_bit(last, damaged, 3)
 
-    problem = [report.problem for report in verify_log(logs.directory, files=logs.disk)][-1]
+    problem = [
+        report.problem for report in verify_raft_log_records(logs.directory, files=logs.disk)
+    ][-1]
     assert (problem.path, "had been durable" in str(problem)) == (last, True)
     with pytest.raises(CorruptRecordError, match="had been durable"):
         logs.open()

@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
-from kingbus.storage.at_rest import Keyring
+from kingbus.storage.at_rest import LogEncryptionKeyring
 from kingbus.storage.errors import FatalStorageError
-from kingbus.storage.log import LogWrite
+from kingbus.storage.log import RaftLogWriteRequest
 from kingbus.storage.zeros_ahead import ZERO_FILL_BYTES_MAX, ZERO_FILL_PAUSE_WRITES
 from tests.support.storage.logs import Logs, Writing, append, commit, entry
 from tests.support.storage.observation import FORMS, KEY
@@ -66,7 +66,9 @@ def write(store, size, *, steady, index=None, term=1):
     """Write and publish one entry, by default after the last one, and return its data."""
     index = index or store.last_index() + 1
     data = Random(index * term).randbytes(size)
-    whole = LogWrite(entries=[entry(index, data, term=term)], hard_state=commit(0, term=term))
+    whole = RaftLogWriteRequest(
+        entries=[entry(index, data, term=term)], hard_state=commit(0, term=term)
+    )
     writing = Writing(store, whole, steady=steady)
     writing.write()
     writing.publish()
@@ -87,7 +89,7 @@ def test_prewriting_zeros_avoids_file_system_journal_commits_for_small_writes(st
         write(store, size, steady=steady)
     counts = logs.disk.counts
     assert counts["journal commits"] <= counts["fdatasync"] // 10
-    assert counts["zeros"] <= store.bytes_used + ZERO_FILL_BYTES_MAX
+    assert counts["zeros"] <= store.total_record_bytes + ZERO_FILL_BYTES_MAX
 
 
 @both_paths
@@ -174,7 +176,7 @@ def test_zero_filling_is_skipped_if_segment_preallocation_failed(steady):
     logs.disk.errors["allocate"] = errno.ENOSPC
     store = logs.open(segment_bytes=1 << 16)
     write(store, 1000, steady=steady)
-    assert logs.size(logs.segment_paths()[-1]) == store.bytes_used
+    assert logs.size(logs.segment_paths()[-1]) == store.total_record_bytes
 
 
 @both_paths
@@ -199,7 +201,7 @@ def test_power_loss_at_any_system_call_keeps_every_synced_entry(steady, keep, fo
             while len(written) < 9:
                 written.append(write(store, 500, steady=steady))
         logs.disk.lose_power(keep=keep)
-        found = stored_data(logs.open(at_rest=form, keys=Keyring([KEY])))
+        found = stored_data(logs.open(at_rest=form, keys=LogEncryptionKeyring([KEY])))
         assert found in (written, [*written, Random(len(written) + 1).randbytes(500)])
         if len(written) == 9:
             break

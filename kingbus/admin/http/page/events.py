@@ -15,12 +15,12 @@ from kingbus.accounts.roles import (
     READ_TOKEN_CALLER,
 )
 from kingbus.admin.api import replies
-from kingbus.admin.common.operation import Operation, Route
-from kingbus.admin.journal.news import KIND_SOURCE
+from kingbus.admin.common.operation import AdminOperation, Route
+from kingbus.admin.journal.news import JOURNAL_KIND_SOURCE
 from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT
 
 STATUS_PAGE_EVENTS_MAX: Final = 50
-OLD_SOURCE_LINES_MAX: Final = 10
+FORMER_SOURCE_TIMELINE_LINES_MAX: Final = 10
 """The most journal entries about former source servers that the status page shows in its timeline
 of the last failover. Without a limit, a server that keeps going up and down would flood the
 timeline.
@@ -63,7 +63,7 @@ _PAST_TENSE_BY_VERB: Final = {
 """The past tense of the verbs that begin API route summaries, for status page sentences such as
 "ana removed a member". For any other verb the page writes "ana told kingbus to ...".
 """
-_OBJECT_NAME_FIELDS: Final = ("name", "to", "address", "mysql_addr", "mysql_addrs", "uuid", "id")
+_REQUEST_TARGET_FIELDS: Final = ("name", "to", "address", "mysql_addr", "mysql_addrs", "uuid", "id")
 """The request body fields that identify the target of an admin request, such as a user's name. The
 status page shows the first of these fields that is set.
 """
@@ -85,7 +85,7 @@ class Event(TypedDict):
     text: str
 
 
-def route_summaries_by_action(operations: Iterable[Operation]) -> dict[str, str]:
+def route_summaries_by_action(operations: Iterable[AdminOperation]) -> dict[str, str]:
     """Map each route's audit log action, such as `PUT /path`, to the route's summary."""
     routes = (each for each in operations if isinstance(each, Route) and each.summary)
     return {f"{each.method} {each.path}": each.summary for each in routes}
@@ -119,7 +119,7 @@ def failover_steps(journal: Sequence[replies.JournalData]) -> list[Event]:
     The whole journal is searched, because newer events soon push these entries out of the page's
     list of recent events.
     """
-    lines = [each for each in journal if each.kind == KIND_SOURCE]
+    lines = [each for each in journal if each.kind == JOURNAL_KIND_SOURCE]
     promotions = {
         at: found.group("id", "channel")
         for at, each in enumerate(lines)
@@ -130,7 +130,9 @@ def failover_steps(journal: Sequence[replies.JournalData]) -> list[Event]:
     last = promotions[max(promotions)]
     steps, channel = [at for at, each in promotions.items() if each == last], last[1]
     receiver = [at for at in range(steps[0], steps[-1]) if lines[at].subject == (channel or "")]
-    old_source = _find_old_source_line_indexes(lines, steps[0], channel)[-OLD_SOURCE_LINES_MAX:]
+    old_source = _find_old_source_line_indexes(lines, steps[0], channel)[
+        -FORMER_SOURCE_TIMELINE_LINES_MAX:
+    ]
     return [_journal_line_to_event(lines[at]) for at in sorted({*steps, *receiver, *old_source})]
 
 
@@ -189,7 +191,7 @@ def _action_verb_phrases(line: replies.AuditData, summary: str | None) -> tuple[
 def _describe_request_target(body: object) -> str:
     if not isinstance(body, dict):
         return ""
-    name: object = next((body[field] for field in _OBJECT_NAME_FIELDS if body.get(field)), [])
+    name: object = next((body[field] for field in _REQUEST_TARGET_FIELDS if body.get(field)), [])
     words = [str(each) for each in (name if isinstance(name, list) else [name])]
     words += [f"{field} {body[field]}" for field in ("user", "channel") if body.get(field)]
     return f" ({', '.join(words)})" if words else ""

@@ -10,7 +10,7 @@ from typing import Final, TypedDict
 
 from kingbus.health.checks.finding import LISTED_NAMES_MAX
 from kingbus.health.site import ChannelServersSummary
-from kingbus.health.verdict import OK, Verdict
+from kingbus.health.verdict import OK, ClusterHealthVerdict
 
 HEADLINE_FAILED_OVER: Final = "FAILED OVER"
 HEADLINE_AT_RISK: Final = "AT RISK"
@@ -29,7 +29,9 @@ class Headline(TypedDict):
     notes: list[str]
 
 
-def build_headline(verdict: Verdict, sites: Sequence[ChannelServersSummary]) -> Headline:
+def build_headline(
+    verdict: ClusterHealthVerdict, sites: Sequence[ChannelServersSummary]
+) -> Headline:
     """Build the status page's headline. If the cluster's health is not OK, show that. Otherwise
     show any recent failover, commits that semi-sync no longer protects, unready automatic failover,
     or unhealthy database server.
@@ -40,12 +42,12 @@ def build_headline(verdict: Verdict, sites: Sequence[ChannelServersSummary]) -> 
     risks = [
         _prefix_with_channel(site, text)
         for site in sites
-        for text in _lost_protection_sentences(site)
+        for text in _describe_lost_failover_protection(site)
     ]
     troubles = [
         _prefix_with_channel(site, text)
         for site in sites
-        for text in _troubled_server_sentences(site)
+        for text in _describe_servers_with_problems(site)
     ]
     if verdict.status != OK or not (failovers or risks or troubles):
         return Headline(
@@ -62,7 +64,7 @@ def build_headline(verdict: Verdict, sites: Sequence[ChannelServersSummary]) -> 
     )
 
 
-def _lost_protection_sentences(site: ChannelServersSummary) -> Iterator[str]:
+def _describe_lost_failover_protection(site: ChannelServersSummary) -> Iterator[str]:
     # Add this sentence only for the severities `warning` and `degraded`. In worse states the
     # headline already says that commits are blocked or that the cluster has no leader.
     if site["commits"]["severity"] in {"warning", "degraded"}:
@@ -71,7 +73,7 @@ def _lost_protection_sentences(site: ChannelServersSummary) -> Iterator[str]:
         yield "Automatic failover is not ready."
 
 
-def _troubled_server_sentences(site: ChannelServersSummary) -> Iterator[str]:
+def _describe_servers_with_problems(site: ChannelServersSummary) -> Iterator[str]:
     troubled = [row for row in site["instances"] if row["severity"] != "ok"]
     if len(troubled) >= LISTED_NAMES_MAX:
         yield f"{len(troubled)} of {len(site['instances'])} instances have a problem."

@@ -12,20 +12,20 @@ import trio
 from kingbus.admin.http.page import events, reach
 from kingbus.admin.http.page.headline import build_headline
 from kingbus.admin.http.page.replica_rows import add_instance_addresses, build_replica_rows
-from kingbus.admin.service.operations import Operations
+from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.admin.status.examiner import HealthCheckResult
 from kingbus.admin.status.history import SAMPLE_INTERVAL_SECONDS, ThroughputAndLagSample
 from kingbus.api_types import ClusterStatusData
-from kingbus.health.checks.finding import Finding, group_findings
+from kingbus.health.checks.finding import HealthFinding, condense_findings_for_display
 from kingbus.health.report import SourceStatus
 from kingbus.health.site import summarize_channels
 from kingbus.health.status_rows import receiver_status_by_channel
-from kingbus.health.summary import ReplicaNames, cut_off_urgency_key
+from kingbus.health.summary import ReplicaDisplayNames, soonest_purge_sort_key
 from kingbus.problems import Severity
 from kingbus.texts import quote_shell_word
 
 PAGE_REFRESH_SECONDS: Final = 1.0
-REPLICAS_COLLECTED_PER_SECOND: Final = 400
+REPLICAS_PER_EXTRA_REFRESH_SECOND: Final = 400
 """Slows the status page's refresh in large clusters: the pause between refreshes grows by one
 second for this many replicas, up to `PAGE_REFRESH_SECONDS_MAX`.
 """
@@ -50,19 +50,19 @@ itself ignores `tls` and `current_gtid`, which remain for scripts that read the 
 """
 
 
-class LivePageData:
+class StatusPageDataCache:
     """Collects the cluster state for the status web page, and caches it as JSON so that all
     browsers share one collection.
     """
 
-    def __init__(self, operations: Operations) -> None:
+    def __init__(self, operations: AdminOperationRegistry) -> None:
         self._operations = operations
         self._summaries = events.route_summaries_by_action(operations)
         self._asking = trio.Lock()
         self._made = b""
         self._good_until = float("-inf")
 
-    async def snapshot(self) -> bytes:
+    async def get_cluster_state_json(self) -> bytes:
         """Return the cluster state for the status web page as encoded JSON, refreshing it if the
         cache has expired. Until the next refresh the same bytes object is returned, so callers can
         detect new data with `is`.
@@ -88,7 +88,7 @@ class LivePageData:
             return json.dumps(data, separators=(",", ":")).encode(), len(data["replicas"])
 
         self._made, replicas = await trio.to_thread.run_sync(make)
-        pause = max(PAGE_REFRESH_SECONDS / 2, replicas / REPLICAS_COLLECTED_PER_SECOND)
+        pause = max(PAGE_REFRESH_SECONDS / 2, replicas / REPLICAS_PER_EXTRA_REFRESH_SECOND)
         self._good_until = trio.current_time() + min(pause, PAGE_REFRESH_SECONDS_MAX)
 
     def _collect_history_data(self, samples: Sequence[ThroughputAndLagSample]) -> dict[str, Any]:
@@ -96,7 +96,7 @@ class LivePageData:
         throughput and lag samples, and the oldest stored and archived binlog files.
         """
         operations = self._operations
-        names = operations.channels.names()
+        names = operations.channels.list_channel_names()
         audit, journal = (
             operations.audit.last(events.STATUS_PAGE_EVENTS_MAX),
             operations.journal.events(),
@@ -107,7 +107,9 @@ class LivePageData:
             ),
             "failover_steps": events.failover_steps(journal),
             "history": {"step_seconds": SAMPLE_INTERVAL_SECONDS, "samples": samples},
-            "logs": {name: reach.log_file_range(operations.channel(name)) for name in names},
+            "logs": {
+                name: reach.local_binlog_file_range(operations.channel(name)) for name in names
+            },
             "archived": reach.archive_file_range(operations.channel("")),
         }
 
@@ -124,7 +126,10 @@ def build_status_page_data(examination: HealthCheckResult, now: float) -> dict[s
     # cluster even if the viewer's shell is logged in to another.
     own = urls.get(report["node"]["name"])
     options = {"admin": quote_shell_word(own[0])} if own else {}
-    findings = [each.with_options(**options) for each in group_findings(examination.findings)]
+    findings = [
+        each.copy_with_connection_options(**options)
+        for each in condense_findings_for_display(examination.findings)
+    ]
     rising = sorted(examination.findings, key=lambda each: get_args(Severity).index(each.severity))
     worst: dict[str, str] = {each.subject: each.severity for each in rising}
     sites, sources = (
@@ -153,20 +158,22 @@ def build_status_page_data(examination: HealthCheckResult, now: float) -> dict[s
             add_instance_addresses(build_replica_rows(status, worst, archive), instances)
         ),
         "archive": archive and {"recoverable_until": archive["recoverable_until"]},
-        **_legacy_keys(status, examination.findings),
+        **_build_legacy_json_fields(status, examination.findings),
     }
 
 
-def _legacy_keys(status: ClusterStatusData, findings: Sequence[Finding]) -> dict[str, Any]:
+def _build_legacy_json_fields(
+    status: ClusterStatusData, findings: Sequence[HealthFinding]
+) -> dict[str, Any]:
     """Build the JSON keys that the status page's data stream (`/live`) had in kingbus 0.2.0. The
     page no longer uses them, but users' scripts may.
     """
-    names = ReplicaNames.in_cluster(status)
+    names = ReplicaDisplayNames.from_cluster_status(status)
     return {
-        "warnings": [each.text for each in group_findings(findings)],
+        "warnings": [each.text for each in condense_findings_for_display(findings)],
         "away": [
             {**each, "name": names.name_of_replica(each)}
-            for each in sorted(status["away"], key=cut_off_urgency_key)
+            for each in sorted(status["away"], key=soonest_purge_sort_key)
         ],
         # `left_out` used to count the replicas that were omitted from a truncated list. Lists are
         # complete now, so the key is always 0 and remains only for scripts.

@@ -18,7 +18,7 @@ class Reach(TypedDict):
     files: int
 
 
-def log_file_range(channel: Channel) -> Reach | None:
+def local_binlog_file_range(channel: Channel) -> Reach | None:
     """Return the oldest binlog file and the number of files that this node stores for a channel, or
     None if it stores none.
     """

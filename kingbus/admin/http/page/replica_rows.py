@@ -11,7 +11,7 @@ from kingbus.api_types import (
     SeenReplicaData,
 )
 from kingbus.health import replica_states
-from kingbus.health.summary import ReplicaNames
+from kingbus.health.summary import ReplicaDisplayNames
 from kingbus.state.identity import derive_server_identity
 
 
@@ -47,7 +47,7 @@ def build_replica_rows(
     """Yield a row of the status page for each connected or disconnected replica. `worst` maps each
     replica, member or source to the severity of its worst problem.
     """
-    names = ReplicaNames.in_cluster(status)
+    names = ReplicaDisplayNames.from_cluster_status(status)
 
     def common(replica: ClusterReplicaData | SeenReplicaData, state: str) -> Any:
         name, left = names.name_of_replica(replica), replica["seconds_until_cut_off"]
@@ -65,7 +65,7 @@ def build_replica_rows(
 
     for each in status["replicas"]:
         lag = each["lag_seconds"]
-        yield common(each, replica_states.state_of_attached_replica(each)) | {
+        yield common(each, replica_states.state_of_connected_replica(each)) | {
             "node": each["node"],
             "server_id": each["server_id"],
             "lag_seconds": None if lag is None else round(lag, 1),
@@ -75,7 +75,7 @@ def build_replica_rows(
             "since": each["connect_time"],
         }
     for gone in status["away"]:
-        state = replica_states.state_of_absent_replica(gone, archive)
+        state = replica_states.state_of_disconnected_replica(gone, archive)
         row = common(gone, state) | {"since": gone["last_seen"]}
         if gone["is_cut_off"] and state != "cut off":
             # The replica needs binlog files that were purged, but is not shown as cut off, for

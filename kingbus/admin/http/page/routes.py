@@ -14,17 +14,17 @@ from typing import Final
 import trio
 from fastapi.responses import HTMLResponse, Response
 
-from kingbus.accounts.roles import Role
+from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api.errors import ForbiddenError, UnauthorizedError, UnavailableError
 from kingbus.admin.common.operation import (
     HttpRequestContext,
-    RawReply,
+    NonJsonReply,
     Route,
 )
 from kingbus.admin.http.access import AsgiSend
 from kingbus.admin.http.long_reply import StreamedReply
-from kingbus.admin.http.page.live import PAGE_REFRESH_SECONDS, LivePageData
-from kingbus.admin.service.operations import Operations
+from kingbus.admin.http.page.live import PAGE_REFRESH_SECONDS, StatusPageDataCache
+from kingbus.admin.service.operations import AdminOperationRegistry
 
 PAGE_VIEWERS_MAX: Final = 32
 STREAM_SECONDS_MAX: Final = 300.0
@@ -39,10 +39,10 @@ PAGE_SECURITY_HEADERS: Final = {
 _MEDIA_TYPES: Final = {".css": "text/css", ".js": "text/javascript"}
 
 
-def load_static_files() -> dict[str, RawReply]:
+def load_static_files() -> dict[str, NonJsonReply]:
     """Read the page's style sheet and scripts, and return them by URL path."""
     return {
-        f"/{file.name}": RawReply(
+        f"/{file.name}": NonJsonReply(
             content=file.read_bytes(), media_type=kind, headers=PAGE_SECURITY_HEADERS
         )
         for file in sorted(_PAGE_DIRECTORY.iterdir())
@@ -56,14 +56,14 @@ def static_file_routes() -> Iterator[Route]:
         yield _make_static_file_route(path, file)
 
 
-def _make_static_file_route(path: str, file: RawReply) -> Route:
-    def serve(_subject: object) -> RawReply:
+def _make_static_file_route(path: str, file: NonJsonReply) -> Route:
+    def serve(_subject: object) -> NonJsonReply:
         return file
 
     return Route(
         "GET",
         path,
-        role=Role.NONE,
+        role=AdminApiRole.NONE,
         summary="",
         reveals_no_channel_data=True,
         handler_method=serve,
@@ -80,24 +80,30 @@ class StatusPage:
 
     TAG = "node"
 
-    def __init__(self, operations: Operations, *, version: str) -> None:
+    def __init__(self, operations: AdminOperationRegistry, *, version: str) -> None:
         self._version = version
         self._node = operations.name
-        self._live = LivePageData(operations)
+        self._live = StatusPageDataCache(operations)
         self._viewers = trio.Semaphore(PAGE_VIEWERS_MAX)
         self._html = (_PAGE_DIRECTORY / "index.html").read_bytes()
 
-    @Route("GET", "/", role=Role.NONE, summary="A page for people", reveals_no_channel_data=True)
+    @Route(
+        "GET",
+        "/",
+        role=AdminApiRole.NONE,
+        summary="A page for people",
+        reveals_no_channel_data=True,
+    )
     def page(self) -> HTMLResponse:
         return HTMLResponse(self._html, headers=PAGE_SECURITY_HEADERS)
 
     @Route(
         "GET",
         "/live",
-        role=Role.READ,
+        role=AdminApiRole.READ,
         summary="The page's data, every second",
         description="Server-sent events, each a JSON object.",
-        responses={200: {"content": {"text/event-stream": {}}}},
+        extra_openapi_responses={200: {"content": {"text/event-stream": {}}}},
     )
     def stream(self, call: HttpRequestContext) -> Response:
         viewer = {"node": self._node, "name": call.caller.name, "role": str(call.caller.role)}
@@ -110,7 +116,7 @@ class _LiveEventStream(StreamedReply):
     listens.
     """
 
-    def __init__(self, live: LivePageData, first: bytes, viewers: trio.Semaphore) -> None:
+    def __init__(self, live: StatusPageDataCache, first: bytes, viewers: trio.Semaphore) -> None:
         busy = UnavailableError(
             f"{PAGE_VIEWERS_MAX} browsers are already viewing this node's status page, which is "
             "the limit",
@@ -129,7 +135,7 @@ class _LiveEventStream(StreamedReply):
         async def send_event(line: bytes) -> None:
             await send({"type": "http.response.body", "body": line + b"\n\n", "more_body": True})
 
-        await self.begin(send)
+        await self.send_status_and_headers(send)
         end = trio.current_time() + STREAM_SECONDS_MAX
         sent = b""
         # End the stream silently if the viewer's credentials are no longer accepted; the page's
@@ -141,7 +147,7 @@ class _LiveEventStream(StreamedReply):
                 # collection takes seconds if another node hangs, and the browser would otherwise
                 # conclude that this node is down.
                 await send_event(b": asking")
-                if (data := await self._live.snapshot()) is not sent:
+                if (data := await self._live.get_cluster_state_json()) is not sent:
                     await send_event(b"data: " + data)
                     sent = data
                 await trio.sleep(PAGE_REFRESH_SECONDS)

@@ -7,14 +7,14 @@ and ENUM or SET members. Small non-negative numbers and ASCII text mean the same
 
 from typing import Final
 
-from kingbus.procedures.mistakes.columns.former_types import INTEGER_BITS
-from kingbus.rows.column_map import UnknownDefinition, UnloggedColumnAttribute
+from kingbus.procedures.mistakes.columns.former_types import BITS_BY_INTEGER_TYPE
+from kingbus.rows.column_map import UnknownOldColumnDefinition, UnloggedColumnAttribute
 from kingbus.rows.sessions import NULL
 
-_NON_ASCII_CHARSETS: Final = frozenset({"ucs2", "utf16", "utf16le", "utf32", "swe7"})
+_ASCII_INCOMPATIBLE_CHARSETS: Final = frozenset({"ucs2", "utf16", "utf16le", "utf32", "swe7"})
 
 
-def is_value_ambiguous(unknown: UnknownDefinition, literal: str) -> bool:
+def value_depends_on_unknown_type(unknown: UnknownOldColumnDefinition, literal: str) -> bool:
     """Tell whether the logged value `literal` depends on the unknown part of its column's former
     definition. For example, the byte 0xFF is 255 in an unsigned TINYINT, but -1 in a signed
     TINYINT.
@@ -27,8 +27,10 @@ def is_value_ambiguous(unknown: UnknownDefinition, literal: str) -> bool:
     # If the column's former signedness is unknown, only values in the positive signed range are
     # unambiguous. The literal may have a fraction, because the column may be a DECIMAL now.
     if unknown.unlogged_attribute is UnloggedColumnAttribute.SIGN:
-        return not 0 <= int(literal.partition(".")[0]) < 1 << INTEGER_BITS[then.type] - 1
+        return not 0 <= int(literal.partition(".")[0]) < 1 << BITS_BY_INTEGER_TYPE[then.type] - 1
     raw = bytes.fromhex(literal[2:-1]) if literal.startswith("X") else literal[1:-1].encode()
     if unknown.unlogged_attribute is UnloggedColumnAttribute.PADDING:
         return len(raw) < then.max_length_bytes
-    return bool(raw) and (not raw.isascii() or b"\0" in raw or then.charset in _NON_ASCII_CHARSETS)
+    return bool(raw) and (
+        not raw.isascii() or b"\0" in raw or then.charset in _ASCII_INCOMPATIBLE_CHARSETS
+    )

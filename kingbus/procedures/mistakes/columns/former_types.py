@@ -15,11 +15,11 @@ from kingbus.rows.agreement import (
     LENGTH_PREFIX_BYTES_BY_BLOB_TYPE,
 )
 from kingbus.rows.definitions import ColumnDefinition
-from kingbus.rows.table_maps import VARCHAR_COMPRESSED, Column
+from kingbus.rows.table_maps import VARCHAR_COMPRESSED_COLUMN_TYPE, TableMapColumn
 from kingbus.statements.column_specs import ColumnSpec
 
 INTEGER_COLUMN_TYPES: Final = ("tinyint", "smallint", "mediumint", "int", "bigint")
-INTEGER_BITS: Final = dict(zip(INTEGER_COLUMN_TYPES, (8, 16, 24, 32, 64), strict=True))
+BITS_BY_INTEGER_TYPE: Final = dict(zip(INTEGER_COLUMN_TYPES, (8, 16, 24, 32, 64), strict=True))
 STRING_COLUMN_TYPES: Final = frozenset(
     {"char", "binary", "varchar", "varbinary", *LENGTH_PREFIX_BYTES_BY_BLOB_TYPE}
 )
@@ -34,17 +34,17 @@ _BYTES_PER_CHAR_BY_CHARSET: Final = {
     **dict.fromkeys(("eucjpms", "ujis", "utf8mb3", "utf8"), 3),
     **dict.fromkeys(("gb18030", "utf16", "utf16le", "utf32", "utf8mb4"), 4),
 }
-_UTF8MB3: Final = frozenset({"utf8", "utf8mb3"})
+_UTF8MB3_CHARSET_NAMES: Final = frozenset({"utf8", "utf8mb3"})
 _FLOAT_PRECISION_BITS: Final = 24
 _LOSSLESS_TYPE_CHANGES: Final = frozenset({("float", "double"), ("date", "datetime")})
 
 
-def definition_from_table_map(column: Column, like: ColumnDefinition) -> ColumnDefinition:
+def definition_from_table_map(column: TableMapColumn, like: ColumnDefinition) -> ColumnDefinition:
     """Reconstruct a column's former definition from its description in a table map event. Details
     that the event lacks are taken from the definition `like`.
     """
     words = [word for word, types in BINLOG_TYPES_BY_SQL_TYPE.items() if column.type in types]
-    high, low = divmod(column.metadata, 256)
+    high, low = divmod(column.type_metadata, 256)
     charset, octets, precision, scale = like.charset, 0, like.precision, like.scale
     if column.collation is not None and column.collation not in like.charset_collation_ids:
         is_shorter = (
@@ -57,9 +57,9 @@ def definition_from_table_map(column: Column, like: ColumnDefinition) -> ColumnD
             256**low - 1,
         )
     elif "varchar" in words:
-        octets = column.metadata - (column.type == VARCHAR_COMPRESSED)
+        octets = column.type_metadata - (column.type == VARCHAR_COMPRESSED_COLUMN_TYPE)
     elif "char" in words:
-        octets = column.char_bytes
+        octets = column.char_column_bytes_max
     elif "decimal" in words:
         precision, scale = low, high
     elif not {"date", *INTEGER_COLUMN_TYPES}.isdisjoint(words):
@@ -103,8 +103,11 @@ def definition_from_ddl(spec: ColumnSpec, now: ColumnDefinition) -> ColumnDefini
         word, charset = "longtext", "utf8mb4"
     if word in _BINARY_STRING_TYPES or word not in STRING_COLUMN_TYPES | ENUM_AND_SET_TYPES:
         charset = "binary"
-    size = next(iter(spec.sizes), {"decimal": 10, "bit": 1, "char": 1, "binary": 1}.get(word, 0))
-    scale = next(iter(spec.sizes[1:]), 0 if word == "decimal" else None)
+    size = next(
+        iter(spec.type_size_arguments),
+        {"decimal": 10, "bit": 1, "char": 1, "binary": 1}.get(word, 0),
+    )
+    scale = next(iter(spec.type_size_arguments[1:]), 0 if word == "decimal" else None)
     if word == "float" and scale is None and size > _FLOAT_PRECISION_BITS:
         word = "double"
     octets = size * _BYTES_PER_CHAR_BY_CHARSET.get(charset, 1)
@@ -121,7 +124,9 @@ def definition_from_ddl(spec: ColumnSpec, now: ColumnDefinition) -> ColumnDefini
     )
 
 
-def correct_charset_by_width(specified: ColumnDefinition, column: Column) -> ColumnDefinition:
+def correct_charset_by_byte_length(
+    specified: ColumnDefinition, column: TableMapColumn
+) -> ColumnDefinition:
     """Check the character set assumed for a CHAR or VARCHAR column against the byte length in the
     table map event. Return the definition with utf8mb3 if only that fits an assumed utf8mb4, or
     with "unknown" for any other mismatch.
@@ -138,24 +143,24 @@ def is_wider_integer(old: ColumnDefinition, new: ColumnDefinition) -> bool:
 
     Such a change can lose only negative values, and only if the new type is unsigned.
     """
-    return 0 < INTEGER_BITS.get(old.type, 0) < INTEGER_BITS.get(new.type, 0)
+    return 0 < BITS_BY_INTEGER_TYPE.get(old.type, 0) < BITS_BY_INTEGER_TYPE.get(new.type, 0)
 
 
-def value_loss_reason(old: ColumnDefinition, new: ColumnDefinition) -> str:
+def describe_lossy_type_change(old: ColumnDefinition, new: ColumnDefinition) -> str:
     """Return why changing a column's type from `old` to `new` may have altered stored values, such
     as "was narrowed". Return "" if the change preserves every value.
     """
     if new.is_unsigned and not old.is_unsigned:
         return "was made unsigned"
     if old.type in STRING_COLUMN_TYPES and new.type in STRING_COLUMN_TYPES:
-        return _text_loss_reason(old, new)
+        return _describe_lossy_text_type_change(old, new)
     if old.type in INTEGER_COLUMN_TYPES and new.type in INTEGER_COLUMN_TYPES:
         growth = INTEGER_COLUMN_TYPES.index(new.type) - INTEGER_COLUMN_TYPES.index(old.type)
         if not growth and old.is_unsigned != new.is_unsigned:
             return "was made signed"
         fits = growth >= 0
     elif old.type in INTEGER_COLUMN_TYPES and new.type == "decimal":
-        largest = 2 ** (INTEGER_BITS[old.type] - (not old.is_unsigned))
+        largest = 2 ** (BITS_BY_INTEGER_TYPE[old.type] - (not old.is_unsigned))
         fits = new.precision - (new.scale or 0) >= len(str(largest))
     elif old.type != new.type and (old.type, new.type) not in _LOSSLESS_TYPE_CHANGES:
         return f"was converted from {old.type} to {new.type}"
@@ -170,8 +175,11 @@ def value_loss_reason(old: ColumnDefinition, new: ColumnDefinition) -> str:
     return "" if fits else "was narrowed"
 
 
-def _text_loss_reason(old: ColumnDefinition, new: ColumnDefinition) -> str:
-    is_wider = old.charset in _UTF8MB3 and new.charset in {*_UTF8MB3, "utf8mb4"}
+def _describe_lossy_text_type_change(old: ColumnDefinition, new: ColumnDefinition) -> str:
+    is_wider = old.charset in _UTF8MB3_CHARSET_NAMES and new.charset in {
+        *_UTF8MB3_CHARSET_NAMES,
+        "utf8mb4",
+    }
     width = (
         1
         if old.type in LENGTH_PREFIX_BYTES_BY_BLOB_TYPE

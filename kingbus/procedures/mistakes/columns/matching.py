@@ -15,45 +15,54 @@ from kingbus.procedures.mistakes.columns.former_types import (
     ENUM_AND_SET_TYPES,
     INTEGER_COLUMN_TYPES,
     STRING_COLUMN_TYPES,
-    correct_charset_by_width,
+    correct_charset_by_byte_length,
     definition_from_ddl,
     definition_from_table_map,
+    describe_lossy_type_change,
     is_wider_integer,
     keeps_enum_member_numbers,
-    value_loss_reason,
 )
-from kingbus.procedures.mistakes.columns.places import ColumnOrder, find_possible_column_orders
-from kingbus.procedures.mistakes.columns.widening import make_literal_converter
+from kingbus.procedures.mistakes.columns.places import (
+    FormerColumnOrder,
+    find_possible_column_orders,
+)
+from kingbus.procedures.mistakes.columns.widening import make_old_to_new_literal_converter
 from kingbus.rows.agreement import (
     BINLOG_TYPES_BY_SQL_TYPE,
     check_table_map_matches,
     describe_column_difference,
-    has_same_members,
+    has_compatible_enum_members,
 )
-from kingbus.rows.column_map import ColumnMap, UnknownDefinition, UnloggedColumnAttribute
+from kingbus.rows.column_map import (
+    OldToCurrentColumnMap,
+    UnknownOldColumnDefinition,
+    UnloggedColumnAttribute,
+)
 from kingbus.rows.definitions import ColumnDefinition
 from kingbus.rows.errors import TableAlteredError
-from kingbus.rows.table_maps import Column, MappedTable
+from kingbus.rows.table_maps import DecodedTableMap, TableMapColumn
 from kingbus.statements.column_specs import ColumnSpec
 from kingbus.statements.course import (
     ColumnHistory,
     LoggedDdlStatement,
-    SchemaHistory,
+    TableDdlHistory,
     trace_column_changes,
 )
 
 _IF_EXISTS_CLAUSES_MAX: Final = 8
 _PAD_CHAR_SQL_MODE_BIT: Final = 1 << 31
 """The bit of PAD_CHAR_TO_FULL_LENGTH in the `sql_mode` that a Query event records."""
-_DROPPED_COLUMN: Final = ColumnDefinition(name="", type="", is_hidden=True, is_generated=True)
-_ZERO_TIME: Final = "'0000-00-00 00:00:00'"
+_DROPPED_COLUMN_PLACEHOLDER: Final = ColumnDefinition(
+    name="", type="", is_hidden=True, is_generated=True
+)
+_ZERO_DATETIME_LITERAL: Final = "'0000-00-00 00:00:00'"
 _IMPLICIT_DEFAULTS_BY_TYPE: Final = {
     **dict.fromkeys((*INTEGER_COLUMN_TYPES, "decimal", "float", "double", "bit", "year"), "0"),
     **dict.fromkeys((*STRING_COLUMN_TYPES, "set"), "''"),
     "enum": "1",
     "time": "'00:00:00'",
     "date": "'0000-00-00'",
-    "datetime": _ZERO_TIME,
+    "datetime": _ZERO_DATETIME_LITERAL,
 }
 """For each column type, the SQL literal that MySQL stores in existing rows when ALTER TABLE adds a
 NOT NULL column without a DEFAULT.
@@ -61,12 +70,12 @@ NOT NULL column without a DEFAULT.
 _DROP_INDEX_PATTERN: Final = re.compile(r"(?i)\bDROP\s+(?:INDEX|KEY|CONSTRAINT)\b")
 
 
-def map_columns(
-    course: SchemaHistory,
-    mapped: MappedTable,
+def map_logged_to_current_columns(
+    course: TableDdlHistory,
+    mapped: DecodedTableMap,
     defined: Sequence[ColumnDefinition],
     only: Collection[str] = (),
-) -> ColumnMap:
+) -> OldToCurrentColumnMap:
     """Work out which current column of a table corresponds to each column of the old table map
     event `mapped`, so that row events from before an ALTER TABLE can be decoded.
 
@@ -76,14 +85,14 @@ def map_columns(
     """
     if course.row_change_reasons:
         raise TableAlteredError(f"{mapped.schema}.{mapped.name} {course.row_change_reasons[0]}")
-    return _ColumnMatcher(course, mapped, defined, only).run()
+    return _LoggedToCurrentColumnMatcher(course, mapped, defined, only).build_column_map()
 
 
-class _ColumnMatcher:
+class _LoggedToCurrentColumnMatcher:
     def __init__(
         self,
-        course: SchemaHistory,
-        mapped: MappedTable,
+        course: TableDdlHistory,
+        mapped: DecodedTableMap,
         defined: Sequence[ColumnDefinition],
         only: Collection[str],
     ) -> None:
@@ -93,11 +102,11 @@ class _ColumnMatcher:
         self._defined = defined
         self._name = f"{mapped.schema}.{mapped.name}"
         self._places = {it.name.lower(): at for at, it in enumerate(defined) if not it.is_hidden}
-        self._changes_key = any(step.alteration.changes_primary_key for step in course.steps)
-        self._conversions = [step for step in course.steps if step.alteration.converts_charset]
-        self._found = ColumnMap()
+        self._changes_key = any(step.table_effects.changes_primary_key for step in course.steps)
+        self._conversions = [step for step in course.steps if step.table_effects.converts_charset]
+        self._found = OldToCurrentColumnMap()
 
-    def run(self) -> ColumnMap:
+    def build_column_map(self) -> OldToCurrentColumnMap:
         found, logged = self._found, self._mapped.columns
         columns, order = self._find_former_column_order()
         order += (None,) * (len(logged) - len(order))
@@ -105,7 +114,7 @@ class _ColumnMatcher:
             self._places[each.new_name.lower()] if each else None for each in order
         )
         found.logged_definitions = tuple(
-            self._former_definition(each, at) for at, each in enumerate(order)
+            self._former_column_definition(each, at) for at, each in enumerate(order)
         )
         kept = [at for at, each in enumerate(order) if each]
         unnamed = [replace(logged[at], has_logged_name=False) for at in kept]
@@ -114,7 +123,9 @@ class _ColumnMatcher:
         )
         for at, place in enumerate(found.places):
             if place is not None and (
-                widen := make_literal_converter(found.logged_definitions[at], self._defined[place])
+                widen := make_old_to_new_literal_converter(
+                    found.logged_definitions[at], self._defined[place]
+                )
             ):
                 found.literal_converters[at] = widen
         for each in columns:
@@ -123,7 +134,7 @@ class _ColumnMatcher:
                 and each.new_name
                 and not self._current_definition(each).is_generated
             ):
-                self._record_added_value(each)
+                self._record_added_column_default(each)
             elif each.old_name and each.new_name and not self._is_column_needed(each):
                 name = self._current_definition(each).name
                 found.unknown_value_reasons[name] = (
@@ -137,19 +148,20 @@ class _ColumnMatcher:
     def _current_definition(self, column: ColumnHistory) -> ColumnDefinition:
         return self._defined[self._places[column.new_name.lower()]]
 
-    def _make_altered_error(self, step: LoggedDdlStatement, reason: str) -> TableAlteredError:
+    def _make_table_altered_error(self, step: LoggedDdlStatement, reason: str) -> TableAlteredError:
         return TableAlteredError(f"{self._name} {step.describe_table_change(reason)}")
 
-    def _find_former_column_order(self) -> tuple[list[ColumnHistory], ColumnOrder]:
+    def _find_former_column_order(self) -> tuple[list[ColumnHistory], FormerColumnOrder]:
         readings = {
             tuple(each and each.new_name.lower() for each in order): (columns, order)
             for columns, order in reversed(
-                list(self._match_columns_by_name()) or list(self._match_columns_by_type())
+                list(self._former_orders_from_column_names())
+                or list(self._former_orders_from_column_types())
             )
         }
         if len(readings) == 1:
             return readings.popitem()[1]
-        steps = [step for step in self._course.steps if step.alteration.columns]
+        steps = [step for step in self._course.steps if step.table_effects.columns]
         if not steps or not self._places:
             check_table_map_matches(self._mapped, self._defined)
             raise TableAlteredError(
@@ -161,13 +173,15 @@ class _ColumnMatcher:
                 reason = f"the log does not show where column {each.old_name} stood"
                 if not any(it.has_logged_name for it in self._mapped.columns):
                     reason += "; binlog_row_metadata=FULL prevents this for future changes"
-                raise self._make_altered_error(each.moved_or_dropped_by, reason)
-        raise self._make_altered_error(
+                raise self._make_table_altered_error(each.moved_or_dropped_by, reason)
+        raise self._make_table_altered_error(
             steps[-1],
             "the log does not show which columns it had before this statement changed the table",
         )
 
-    def _match_columns_by_name(self) -> Iterator[tuple[list[ColumnHistory], ColumnOrder]]:
+    def _former_orders_from_column_names(
+        self,
+    ) -> Iterator[tuple[list[ColumnHistory], FormerColumnOrder]]:
         """Yield the table's former column order, taken from the column names in the table map event
         or else in the logged CREATE TABLE.
 
@@ -181,9 +195,10 @@ class _ColumnMatcher:
             if (
                 [each.new_name.lower() for each in columns if each.new_name] == list(self._places)
                 and len(by_name) == len(names) > 0
-                and self._may_have_had_columns(len(names))
+                and self._is_former_column_count_possible(len(names))
                 and all(
-                    self._column_fits_position(by_name[name], at) for at, name in enumerate(names)
+                    self._matches_logged_column_at(by_name[name], at)
+                    for at, name in enumerate(names)
                 )
             ):
                 yield (
@@ -194,9 +209,13 @@ class _ColumnMatcher:
                 )
                 return
 
-    def _match_columns_by_type(self) -> Iterator[tuple[list[ColumnHistory], ColumnOrder]]:
+    def _former_orders_from_column_types(
+        self,
+    ) -> Iterator[tuple[list[ColumnHistory], FormerColumnOrder]]:
         steps = self._course.steps
-        count = sum(each.is_conditional for step in steps for each in step.alteration.columns)
+        count = sum(
+            each.has_if_exists_clause for step in steps for each in step.table_effects.columns
+        )
         for guesses in (
             product((True, False), repeat=count) if count <= _IF_EXISTS_CLAUSES_MAX else ()
         ):
@@ -209,15 +228,15 @@ class _ColumnMatcher:
             if (
                 not by_name
                 and is_distinct
-                and self._may_have_had_columns(len(old))
+                and self._is_former_column_count_possible(len(old))
                 and _added_columns_are_last(columns)
             ):
                 orders = find_possible_column_orders(
-                    old, self._column_fits_position, self._is_column_needed
+                    old, self._matches_logged_column_at, self._is_column_needed
                 )
                 yield from ((columns, order) for order in orders)
 
-    def _may_have_had_columns(self, count: int) -> bool:
+    def _is_former_column_count_possible(self, count: int) -> bool:
         """Tell whether the table may have had `count` user-defined columns when the table map event
         was logged.
 
@@ -230,7 +249,7 @@ class _ColumnMatcher:
             return any(_DROP_INDEX_PATTERN.search(step.statement.text) for step in steps)
         return extra in {0, hidden} or (extra > 0 and bool(steps))
 
-    def _column_fits_position(self, column: ColumnHistory, at: int) -> bool:
+    def _matches_logged_column_at(self, column: ColumnHistory, at: int) -> bool:
         logged = self._mapped.columns[at]
         if logged.has_logged_name:
             return logged.name.lower() == column.old_name.lower()
@@ -249,18 +268,18 @@ class _ColumnMatcher:
         return bool(self._conversions) and now.charset != "binary"
 
     def _unmodified_column_definition(
-        self, column: ColumnHistory, logged: Column
+        self, column: ColumnHistory, logged: TableMapColumn
     ) -> ColumnDefinition:
         # Take the nullability from the table map if DDL has changed the primary key, because a new
         # primary key makes its columns NOT NULL.
         now = self._current_definition(column)
         return replace(now, is_nullable=logged.is_nullable) if self._changes_key else now
 
-    def _former_definition(self, column: ColumnHistory | None, at: int) -> ColumnDefinition:
+    def _former_column_definition(self, column: ColumnHistory | None, at: int) -> ColumnDefinition:
         logged = self._mapped.columns[at]
         if column is None:
             return replace(
-                definition_from_table_map(logged, _DROPPED_COLUMN),
+                definition_from_table_map(logged, _DROPPED_COLUMN_PLACEHOLDER),
                 name=logged.name,
                 charset="binary",
             )
@@ -285,7 +304,7 @@ class _ColumnMatcher:
             if logged.collation is not None:
                 like = replace(like, charset=now.charset)
             elif like.type in {"char", "varchar"} and not known.charset:
-                like = correct_charset_by_width(like, logged)
+                like = correct_charset_by_byte_length(like, logged)
             if like.type == now.type and now.type not in {
                 *INTEGER_COLUMN_TYPES,
                 "decimal",
@@ -294,7 +313,7 @@ class _ColumnMatcher:
             }:
                 like = replace(like, declared_type=now.declared_type)
         elif logged.collation is None and now.type in {"char", "varchar"}:
-            resized = correct_charset_by_width(now, logged)
+            resized = correct_charset_by_byte_length(now, logged)
             if not is_redefined or (
                 resized.charset == "utf8mb3" and self._ddl_specifies_charset(column)
             ):
@@ -302,11 +321,13 @@ class _ColumnMatcher:
         then = definition_from_table_map(logged, like)
         if not now.is_generated:
             for step, reason in self._find_lossy_type_changes(column, then):
-                raise self._make_altered_error(step, f"column {column.old_name} {reason}")
-            self._record_unknown_definitions(column, then, logged, is_redefined=is_redefined)
-            for step, pattern, reason in self._find_lost_value_patterns(column, then, logged):
-                refusal = str(self._make_altered_error(step, f"column {column.old_name} {reason}"))
-                self._found.lost_values.append((at, re.compile(pattern), refusal))
+                raise self._make_table_altered_error(step, f"column {column.old_name} {reason}")
+            self._record_unknown_type_attributes(column, then, logged, is_redefined=is_redefined)
+            for step, pattern, reason in self._find_partly_lossy_alterations(column, then, logged):
+                refusal = str(
+                    self._make_table_altered_error(step, f"column {column.old_name} {reason}")
+                )
+                self._found.values_changed_by_alter.append((at, re.compile(pattern), refusal))
         return then
 
     def _find_lossy_type_changes(
@@ -327,7 +348,7 @@ class _ColumnMatcher:
                 then.type == "char" != new.type and step.statement.sql_mode & _PAD_CHAR_SQL_MODE_BIT
             ):
                 yield step, "was padded with spaces because of PAD_CHAR_TO_FULL_LENGTH"
-            elif (reason := value_loss_reason(then, new)) and not (
+            elif (reason := describe_lossy_type_change(then, new)) and not (
                 column.old_name and is_wider_integer(then, new)
             ):
                 yield step, reason
@@ -341,8 +362,8 @@ class _ColumnMatcher:
             if not keeps_enum_member_numbers(old.enum_or_set_members, spec.enum_or_set_members):
                 yield step, "had its members (the ENUM or SET values) removed, renamed or reordered"
 
-    def _find_lost_value_patterns(
-        self, column: ColumnHistory, then: ColumnDefinition, logged: Column
+    def _find_partly_lossy_alterations(
+        self, column: ColumnHistory, then: ColumnDefinition, logged: TableMapColumn
     ) -> Iterator[tuple[LoggedDdlStatement, str, str]]:
         """Yield each ALTER TABLE that may have changed only some values of a column, such as the
         negative values of a column that became unsigned.
@@ -372,8 +393,13 @@ class _ColumnMatcher:
                     "held NULL, which it did not allow for a time, so the NULL was replaced",
                 )
 
-    def _record_unknown_definitions(
-        self, column: ColumnHistory, then: ColumnDefinition, logged: Column, *, is_redefined: bool
+    def _record_unknown_type_attributes(
+        self,
+        column: ColumnHistory,
+        then: ColumnDefinition,
+        logged: TableMapColumn,
+        *,
+        is_redefined: bool,
     ) -> None:
         """Record which parts of a column's former definition, such as its signedness or character
         set, neither the table map event nor the logged DDL reveals.
@@ -388,11 +414,11 @@ class _ColumnMatcher:
         steps = [column.definitions_by_statement[0][0]]
         lacking: list[UnloggedColumnAttribute] = []
         if now.type in ENUM_AND_SET_TYPES:
-            if not has_same_members(logged, now) or (
+            if not has_compatible_enum_members(logged, now) or (
                 len(column.definitions_by_statement[0][1].enum_or_set_members) < len(logged.members)
             ):
                 reason = f"column {column.old_name} had its members removed, renamed or reordered"
-                raise self._make_altered_error(steps[0], reason)
+                raise self._make_table_altered_error(steps[0], reason)
             lacking += [] if logged.members or known else [UnloggedColumnAttribute.MEMBERS]
         elif then.type in INTEGER_COLUMN_TYPES:
             lacking += (
@@ -406,25 +432,25 @@ class _ColumnMatcher:
             if not known and then.type == "char" and is_redefined:
                 lacking.append(UnloggedColumnAttribute.PADDING)
             steps = [step for step, _ in column.definitions_by_statement] + self._conversions
-        copying = [step for step in steps if not step.alteration.uses_in_place_algorithm]
+        copying = [step for step in steps if not step.table_effects.uses_in_place_algorithm]
         for what in lacking if copying else ():
             step = min(copying, key=lambda step: step.history_position)
             reason = f"the log does not show the former {what} of column {column.old_name}"
-            self._found.unknown_definitions.append(
-                UnknownDefinition(
+            self._found.unknown_old_definitions.append(
+                UnknownOldColumnDefinition(
                     unlogged_attribute=what,
                     current_column_index=self._places[column.new_name.lower()],
                     assumed_old_definition=then,
                     first_altering_step=step,
-                    refusal_message=str(self._make_altered_error(step, reason)),
+                    refusal_message=str(self._make_table_altered_error(step, reason)),
                 )
             )
 
     def _ddl_specifies_charset(self, column: ColumnHistory) -> bool:
-        of_table = any(step.alteration.charset for step in self._course.steps)
+        of_table = any(step.table_effects.default_charset for step in self._course.steps)
         return of_table or any(spec.charset for _, spec in column.definitions_by_statement)
 
-    def _record_added_value(self, column: ColumnHistory) -> None:
+    def _record_added_column_default(self, column: ColumnHistory) -> None:
         """Work out the value that ALTER TABLE ... ADD COLUMN stored in the existing rows, which is
         the column's default at that time. Save the value in the resulting column map, or else the
         reason why the value is unknown.
@@ -441,7 +467,7 @@ class _ColumnMatcher:
         reason = ""
         if value is None:
             reason = "was filled with values that are not in the log"
-        elif spec.type == "timestamp" and value not in {"NULL", "0", _ZERO_TIME}:
+        elif spec.type == "timestamp" and value not in {"NULL", "0", _ZERO_DATETIME_LITERAL}:
             reason = "has a default that depends on the session's time zone"
         elif value == "NULL" and not now.is_nullable:
             reason, step = (
@@ -461,7 +487,7 @@ class _ColumnMatcher:
             step, reason = next(self._find_lossy_type_changes(column, then), (step, reason))
         if reason or value is None:
             self._found.unknown_value_reasons[now.name] = str(
-                self._make_altered_error(step, f"column {now.name} {reason}")
+                self._make_table_altered_error(step, f"column {now.name} {reason}")
             )
         else:
             self._found.added_column_values[now.name] = value

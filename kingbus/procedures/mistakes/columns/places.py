@@ -10,12 +10,12 @@ from typing import Final, TypeAlias
 
 from kingbus.statements.course import ColumnHistory
 
-MOVED_COLUMNS_MAX: Final = 8
+SEARCHABLE_MOVED_COLUMNS_MAX: Final = 8
 """The maximum number of columns moved by ALTER TABLE for which the table's former column order is
 searched. Each moved column doubles the search time.
 """
 
-ColumnOrder: TypeAlias = tuple[ColumnHistory | None, ...]
+FormerColumnOrder: TypeAlias = tuple[ColumnHistory | None, ...]
 """A table's former column order, as in an old table map event. None stands for a column that has
 been dropped since, or whose values are not needed.
 """
@@ -30,7 +30,7 @@ def find_possible_column_orders(
     columns: Sequence[ColumnHistory],
     fits: Callable[[ColumnHistory, int], bool],
     matters: Callable[[ColumnHistory], bool] = bool,
-) -> list[ColumnOrder]:
+) -> list[FormerColumnOrder]:
     """Find the orders that a table's `columns` may have had before ALTER TABLE moved or dropped
     some of them. `fits` tells whether a column matches the type that was logged at a position.
 
@@ -39,11 +39,11 @@ def find_possible_column_orders(
     fixed = [each for each in columns if not each.moved_or_dropped_by]
     moved = frozenset(each for each in columns if each.moved_or_dropped_by and each.new_name)
     dropped = [each for each in columns if not each.new_name]
-    if len(moved) > MOVED_COLUMNS_MAX:
+    if len(moved) > SEARCHABLE_MOVED_COLUMNS_MAX:
         return []
-    states: dict[_ColumnSearchState, list[ColumnOrder]] = {(0, moved, len(dropped)): [()]}
+    states: dict[_ColumnSearchState, list[FormerColumnOrder]] = {(0, moved, len(dropped)): [()]}
     for place in range(len(columns)):
-        following: dict[_ColumnSearchState, list[ColumnOrder]] = defaultdict(list)
+        following: dict[_ColumnSearchState, list[FormerColumnOrder]] = defaultdict(list)
         for (count, left, gaps), orders in states.items():
             ways: list[tuple[ColumnHistory | None, _ColumnSearchState]] = [
                 (each, (count, left - {each}, gaps)) for each in left if fits(each, place)

@@ -21,7 +21,7 @@ _INTEGER_AND_BIT_TYPES: Final = frozenset(
 _NUMBER_LITERAL_PATTERN: Final = re.compile(r"'?(-?\d+(?:\.\d+)?)'?")
 
 
-def make_literal_converter(
+def make_old_to_new_literal_converter(
     then: ColumnDefinition, now: ColumnDefinition
 ) -> Callable[[str], str] | None:
     """Return a function that rewrites a non-NULL SQL literal of the column's former type `then` for

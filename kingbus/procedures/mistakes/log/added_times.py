@@ -9,11 +9,11 @@ from datetime import UTC, datetime
 
 from kingbus.binlog.header import EventHeader
 from kingbus.procedures.mistakes.log.timeline import DdlTimeline
-from kingbus.statements.course import SchemaHistory, trace_column_changes
+from kingbus.statements.course import TableDdlHistory, trace_column_changes
 
 
-def added_time_column_values(
-    course: SchemaHistory, timeline: DdlTimeline
+def iter_added_datetime_column_defaults(
+    course: TableDdlHistory, timeline: DdlTimeline
 ) -> Iterator[tuple[str, str]]:
     """Yield the name of each DATETIME or TIMESTAMP column that ALTER TABLE added, with an SQL
     expression for the value that existing rows received.
@@ -24,11 +24,17 @@ def added_time_column_values(
     for column in trace_column_changes(course.steps):
         if (
             column.old_name
-            or len({(it.type, sum(it.sizes)) for _, it in column.definitions_by_statement}) != 1
+            or len(
+                {
+                    (it.type, sum(it.type_size_arguments))
+                    for _, it in column.definitions_by_statement
+                }
+            )
+            != 1
         ):
             continue
         step, spec = column.definitions_by_statement[0]
-        query = timeline.ddl[step.history_position].query
+        query = timeline.ddl[step.history_position].query_event
         assert query is not None
         zone = f"_latin1 X'{query.time_zone.hex()}'" if query.time_zone else "@@GLOBAL.time_zone"
         # Check whether an online schema change tool added the column to a copy of the table. With
@@ -43,7 +49,9 @@ def added_time_column_values(
             moment = datetime.fromtimestamp(
                 EventHeader.decode(query.header_and_post_header).timestamp, UTC
             )
-            fraction = f"{query.microseconds:06d}"[: sum(spec.sizes)] or "0"
+            fraction = (
+                f"{query.start_time_microseconds:06d}"[: sum(spec.type_size_arguments)] or "0"
+            )
             text = f"'{moment:%Y-%m-%d %H:%M:%S}.{fraction}'"
             local = f"CONVERT_TZ({text}, '+00:00', {zone})"
             yield column.new_name, text if spec.type == "timestamp" else local

@@ -14,11 +14,11 @@ from functools import partial
 from itertools import groupby, zip_longest
 from typing import Final, NamedTuple
 
-from kingbus.rows.exact_rows import EventRowImages, RowImage
+from kingbus.rows.exact_rows import EventRowImages, SqlLiteralRowImage
 
-RowImagePair = tuple[RowImage, RowImage]
+RowImagePair = tuple[SqlLiteralRowImage, SqlLiteralRowImage]
 """The images of a row before and after one change. An image is empty if the row does not exist."""
-NumberedRowChanges = tuple[int, list[RowImagePair]]
+RowChangesWithTransactionNumber = tuple[int, list[RowImagePair]]
 """A list of row changes, paired with their position in the binlog. The position is the number of
 transactions to undo that had begun by then, which allows merging these changes with those of other
 transactions.
@@ -32,11 +32,11 @@ class LaterRowChange(NamedTuple):
     recover undo` does not revert, logged after the first transaction that it does revert.
     """
 
-    before: RowImage
-    after: RowImage
+    before: SqlLiteralRowImage
+    after: SqlLiteralRowImage
 
 
-class UndoRowChange(LaterRowChange):
+class EarlierUndoRowChange(LaterRowChange):
     """A row change that an earlier run of `kingbus recover undo` made.
 
     Such a change may put a row back to the values that the transactions being undone now had left.
@@ -76,8 +76,8 @@ class NetRowChange(NamedTuple):
     An image is empty if the row did not exist at that time.
     """
 
-    before_image: RowImage
-    after_image: RowImage
+    before_image: SqlLiteralRowImage
+    after_image: SqlLiteralRowImage
     has_interleaved_change: bool = False
     """Whether another transaction changed the same values of this row between two of the
     transactions to undo, so that the row cannot be restored safely.
@@ -106,7 +106,9 @@ class NetRowChange(NamedTuple):
     """
 
 
-def complete_after_image(before: RowImage, after: RowImage) -> RowImage:
+def complete_after_image(
+    before: SqlLiteralRowImage, after: SqlLiteralRowImage
+) -> SqlLiteralRowImage:
     """Complete an update's after-image with the unchanged values from its before-image."""
     return [new or old for old, new in zip(before, after, strict=True)]
 
@@ -115,7 +117,7 @@ def row_changes_of_event(rows: EventRowImages) -> Iterator[RowImagePair]:
     """Yield a (before-image, after-image) pair for each row of a decoded row event. The
     before-image of an INSERT and the after-image of a DELETE are empty.
     """
-    for before, after in zip_longest(rows.before, rows.after, fillvalue=RowImage()):
+    for before, after in zip_longest(rows.before, rows.after, fillvalue=SqlLiteralRowImage()):
         yield before, complete_after_image(before, after) if before and after else after
 
 
@@ -164,7 +166,9 @@ def columns_to_verify(change: NetRowChange, clocks: Collection[int]) -> set[int]
     return changed.difference(clocks) or changed
 
 
-def _row_images_agree(one: RowImage, other: RowImage, columns: Collection[int] = ()) -> bool:
+def _row_images_match_where_logged(
+    one: SqlLiteralRowImage, other: SqlLiteralRowImage, columns: Collection[int] = ()
+) -> bool:
     """Tell whether two row images have equal values at the indexes `columns`, or at all indexes if
     none are given. Values that the binlog omits are ignored.
     """
@@ -224,11 +228,11 @@ class KeyedRowTracker:
             )
             yield from self._read_net_changes(rows)
 
-    def _key_of(self, image: RowImage) -> str | None:
+    def _row_key_of_image(self, image: SqlLiteralRowImage) -> str | None:
         return "\t".join([image[at] for at in self._key]) if image else None
 
     def _record_change_to_undo(self, rows: sqlite3.Connection, step: RowImagePair) -> None:
-        old, new = map(self._key_of, step)
+        old, new = map(self._row_key_of_image, step)
         change, number = NetRowChange(*step), None
         query = "SELECT rowid, former, latter, broken, fate, written FROM r WHERE "
         query += "now = ?" if self._has_later else "new = ?"
@@ -257,7 +261,7 @@ class KeyedRowTracker:
         rows.execute(
             "REPLACE INTO r (rowid, old, new, now, former, latter, broken, fate, written)"
             " VALUES (?1, ?2, ?3, ?3, ?4, ?5, ?6, ?7, ?8)",
-            (number, self._key_of(change.before_image), new, *images, *facts),
+            (number, self._row_key_of_image(change.before_image), new, *images, *facts),
         )
 
     def _record_later_change(self, rows: sqlite3.Connection, step: RowImagePair) -> None:
@@ -266,7 +270,7 @@ class KeyedRowTracker:
 
         A new row that only temporarily reused a deleted row's key does not block the undo.
         """
-        start, end = map(self._key_of, step)
+        start, end = map(self._row_key_of_image, step)
         # Use `=` instead of IN when only one key value is searched, because SQLite builds a
         # temporary table for IN, which takes longer than the search itself.
         keys = "= ?2" if start in {end, None} else "IN (?1, ?2)"
@@ -278,9 +282,9 @@ class KeyedRowTracker:
             change = NetRowChange(_parse_row_image(former), _parse_row_image(left))
             fixed = columns_to_verify(change, self._clocks).union(self._key)
             was_left, is_left = (
-                _row_images_agree(change.after_image, each, fixed) for each in step
+                _row_images_match_where_logged(change.after_image, each, fixed) for each in step
             )
-            if isinstance(step, UndoRowChange) and is_left and not was_left:
+            if isinstance(step, EarlierUndoRowChange) and is_left and not was_left:
                 rows.execute("UPDATE r SET now = new, fate = 0 WHERE rowid = ?", (number,))
                 continue
             if not change.after_image and start and old == start != end:
@@ -294,13 +298,16 @@ class KeyedRowTracker:
             # Check whether the later transaction has already put back the values that the row had
             # before the transactions to undo, as a previous `kingbus recover undo` would.
             else:
-                key, is_hit = now, bool(old) and _row_images_agree(change.before_image, step[1])
+                key, is_hit = (
+                    now,
+                    bool(old) and _row_images_match_where_logged(change.before_image, step[1]),
+                )
             if is_hit:
                 fate = (
                     LaterRowOutcome.REWRITTEN if key in {None, old, new} else LaterRowOutcome.MOVED
                 )
                 rows.execute("UPDATE r SET now = ?, fate = ? WHERE rowid = ?", (key, fate, number))
-            elif now and now == start and not isinstance(step, UndoRowChange):
+            elif now and now == start and not isinstance(step, EarlierUndoRowChange):
                 rows.execute("UPDATE r SET written = 1 WHERE rowid = ?", (number,))
 
     def _read_net_changes(self, rows: sqlite3.Connection) -> Iterator[NetRowChange]:
@@ -342,7 +349,7 @@ class KeyedRowTracker:
                 yield change([], _parse_row_image(left), is_in_key_swap_group=True)
 
 
-def net_changes_without_key(steps: Iterable[RowImagePair]) -> Iterator[NetRowChange]:
+def net_changes_of_keyless_table(steps: Iterable[RowImagePair]) -> Iterator[NetRowChange]:
     """Reduce the row changes of a table without a unique key to the rows that were added or removed
     overall, and yield one change for each.
 
@@ -353,7 +360,7 @@ def net_changes_without_key(steps: Iterable[RowImagePair]) -> Iterator[NetRowCha
         for step in steps:
             for added, text in zip((-1, 1), map("\t".join, step), strict=True):
                 if text:
-                    _count_keyless_row(rows, step, added, text)
+                    _update_keyless_row_count(rows, step, added, text)
         for added, text, fate in rows.execute("SELECT added, image, fate FROM r ORDER BY rowid"):
             sides: RowImagePair = (
                 ([], _parse_row_image(text)) if added > 0 else (_parse_row_image(text), [])
@@ -364,7 +371,9 @@ def net_changes_without_key(steps: Iterable[RowImagePair]) -> Iterator[NetRowCha
                 )
 
 
-def _count_keyless_row(rows: sqlite3.Connection, step: RowImagePair, added: int, text: str) -> None:
+def _update_keyless_row_count(
+    rows: sqlite3.Connection, step: RowImagePair, added: int, text: str
+) -> None:
     """For a table without a unique key, record in the SQLite database `rows` that the row image
     `text` was added (`added` is 1) or removed (-1).
 
@@ -388,7 +397,7 @@ def _count_keyless_row(rows: sqlite3.Connection, step: RowImagePair, added: int,
             added,
         ),
     )
-    if isinstance(step, UndoRowChange):
+    if isinstance(step, EarlierUndoRowChange):
         rows.execute(note, (LaterRowOutcome.LEFT, digest, -added))
 
 
@@ -399,5 +408,5 @@ def open_temporary_sqlite() -> sqlite3.Connection:
     return rows
 
 
-def _parse_row_image(text: str | None) -> RowImage:
+def _parse_row_image(text: str | None) -> SqlLiteralRowImage:
     return text.split("\t") if text else []

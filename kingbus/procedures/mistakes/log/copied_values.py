@@ -8,14 +8,14 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus.statements.course import SchemaHistory, trace_column_changes
+from kingbus.statements.course import TableDdlHistory, trace_column_changes
 
 _COLUMN_EXPRESSION_PATTERN: Final = re.compile(r"(?is)\b(?:DEFAULT|AS)\b(.*)")
 _AFTER_CLAUSE_PATTERN: Final = re.compile(r"(?i)\bAFTER\s+[`\w]+")
 
 
-def find_computed_column_sources(
-    course: SchemaHistory, present: list[str]
+def find_inputs_of_computed_columns(
+    course: TableDdlHistory, present: list[str]
 ) -> Iterator[tuple[str, str]]:
     """Find columns that ALTER TABLE added with a DEFAULT or generation expression, and yield each
     column that the expression mentions, with the message for refusing an undo of that column.

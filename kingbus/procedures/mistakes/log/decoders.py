@@ -5,14 +5,14 @@ SQL literals, one decoder for each distinct table map event.
 from collections.abc import Mapping, Sequence
 
 from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET
-from kingbus.procedures.mistakes.columns.matching import map_columns
-from kingbus.procedures.mistakes.log.added_times import added_time_column_values
+from kingbus.procedures.mistakes.columns.matching import map_logged_to_current_columns
+from kingbus.procedures.mistakes.log.added_times import iter_added_datetime_column_defaults
 from kingbus.procedures.mistakes.log.timeline import DdlTimeline
-from kingbus.rows.column_map import ColumnMap
+from kingbus.rows.column_map import OldToCurrentColumnMap
 from kingbus.rows.definitions import ColumnDefinition
-from kingbus.rows.exact_rows import ExactTable
+from kingbus.rows.exact_rows import TableRowLiteralDecoder
 from kingbus.rows.table_maps import decode_table_map
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 
 
 class RowDecoderCache:
@@ -22,12 +22,12 @@ class RowDecoderCache:
 
     def __init__(
         self,
-        columns: Mapping[Table, Sequence[ColumnDefinition]],
+        columns: Mapping[QualifiedTableName, Sequence[ColumnDefinition]],
         timeline: DdlTimeline | None = None,
         *,
         is_mariadb: bool,
     ) -> None:
-        self.only: dict[Table, tuple[str, ...]] = {}
+        self.only: dict[QualifiedTableName, tuple[str, ...]] = {}
         """For each table in which a later ALTER TABLE makes some columns of old row events
         impossible to decode reliably, the names of the columns to decode. The other columns are
         left out of the row images.
@@ -35,11 +35,15 @@ class RowDecoderCache:
         self.timeline = timeline or DdlTimeline()
         self._columns = columns
         self._is_mariadb = is_mariadb
-        self._known: dict[tuple[object, ...], ExactTable] = {}
+        self._known: dict[tuple[object, ...], TableRowLiteralDecoder] = {}
 
     def decoder_for_table_map(
-        self, table: Table, table_map: bytes, point: int = 0, only: tuple[str, ...] = ()
-    ) -> ExactTable:
+        self,
+        table: QualifiedTableName,
+        table_map: bytes,
+        point: int = 0,
+        only: tuple[str, ...] = (),
+    ) -> TableRowLiteralDecoder:
         """Return a decoder for the row events that follow the table map event `table_map`, creating
         and caching the decoder if necessary.
 
@@ -54,18 +58,24 @@ class RowDecoderCache:
         if key not in self._known:
             logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
             mapping = self.map_to_current_columns(table, table_map, point, only)
-            self._known[key] = ExactTable(logged, self._columns[table], mapping)
+            self._known[key] = TableRowLiteralDecoder(logged, self._columns[table], mapping)
         return self._known[key]
 
     def map_to_current_columns(
-        self, table: Table, table_map: bytes, point: int, only: tuple[str, ...]
-    ) -> ColumnMap | None:
+        self, table: QualifiedTableName, table_map: bytes, point: int, only: tuple[str, ...]
+    ) -> OldToCurrentColumnMap | None:
         """Match the columns of a table map event with the table's current columns. Return None if
         the table has had no DDL since the event.
         """
         logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
-        course = self.timeline.schema_history(Table(logged.schema, logged.name), point)
-        mapping = map_columns(course, logged, self._columns[table], only) if course.steps else None
+        course = self.timeline.schema_history(QualifiedTableName(logged.schema, logged.name), point)
+        mapping = (
+            map_logged_to_current_columns(course, logged, self._columns[table], only)
+            if course.steps
+            else None
+        )
         if mapping and mapping.unknown_value_reasons:
-            mapping.added_column_values.update(added_time_column_values(course, self.timeline))
+            mapping.added_column_values.update(
+                iter_added_datetime_column_defaults(course, self.timeline)
+            )
         return mapping

@@ -11,7 +11,12 @@ from collections.abc import Iterable, Iterator
 from kingbus.procedures.mistakes.shapes import SchemaReader
 from kingbus.statements.parser import StatementEffect
 from kingbus.statements.reach import find_referenced_objects
-from kingbus.statements.statement import ALL_TABLES, DDL, Statement, Table
+from kingbus.statements.statement import (
+    ALL_TABLES,
+    CHANGE_KIND_DDL,
+    ParsedBinlogStatement,
+    QualifiedTableName,
+)
 
 
 class IndirectWriteDetector:
@@ -23,23 +28,23 @@ class IndirectWriteDetector:
     """
 
     def __init__(self) -> None:
-        self._written: dict[Table, int] = {}
-        self._read: dict[Table, int] = {}
-        self._called: dict[Table, int] = {}
+        self._written: dict[QualifiedTableName, int] = {}
+        self._read: dict[QualifiedTableName, int] = {}
+        self._called: dict[QualifiedTableName, int] = {}
         # This set contains the tables that were created in the scanned part of the binlog and have
         # no trigger so far.
-        self._plain: set[Table] = set()
+        self._plain: set[QualifiedTableName] = set()
         self._doubts: dict[str, int] = {}
 
-    def record_statement(self, statement: Statement, turn: int) -> None:
+    def record_statement(self, statement: ParsedBinlogStatement, turn: int) -> None:
         if statement.effect in {StatementEffect.NONE, StatementEffect.ADMINISTERS}:
             return
         reach = find_referenced_objects(statement)
         if reach.is_incomplete:
             self._doubts["does not show which tables it changes"] = turn
-        self._called |= dict.fromkeys(reach.functions, turn)
+        self._called |= dict.fromkeys(reach.possible_stored_functions, turn)
         self._read |= {table: turn for table in reach.tables_read if table not in self._plain}
-        if statement.kind != DDL:
+        if statement.kind != CHANGE_KIND_DDL:
             self._written |= {table: turn for table in statement.tables if table not in self._plain}
         elif "TEMPORARY" not in statement.modifier_keywords:
             self._record_ddl_statement(statement)
@@ -53,23 +58,23 @@ class IndirectWriteDetector:
         """
         yield from ((turn, text) for text, turn in self._doubts.items())
         for verb, uses, ask in (
-            ("writes to", self._written, catalogue.why_writing_may_spread),
-            ("reads", self._read, catalogue.why_reading_may_write),
-            ("calls", self._called, catalogue.why_calling_may_write),
+            ("writes to", self._written, catalogue.why_write_may_change_other_tables),
+            ("reads", self._read, catalogue.why_select_may_change_rows),
+            ("calls", self._called, catalogue.why_function_may_change_rows),
         ):
             for name, turn in uses.items():
                 if doubt := ask(name):
                     yield turn, f"{verb} {name}, {doubt}"
 
-    def _record_ddl_statement(self, statement: Statement) -> None:
+    def _record_ddl_statement(self, statement: ParsedBinlogStatement) -> None:
         verb, what, subject = statement.verb, statement.object_kind, statement.defined_object_name
         replaces = verb == "DROP" or "REPLACE" in statement.modifier_keywords
         if subject is not None and what == "TRIGGER":
-            self._forget_triggerless_tables(statement.tables)
+            self._invalidate_no_trigger_cache(statement.tables)
             # DROP TRIGGER and CREATE OR REPLACE TRIGGER do not name the old trigger's table. So
             # assume that every earlier write to a table of this schema may have fired the trigger.
             if replaces:
-                schema = Table(subject.db, ALL_TABLES)
+                schema = QualifiedTableName(subject.schema_name, ALL_TABLES)
                 self._mark_objects_dropped(
                     self._written,
                     [schema],
@@ -77,22 +82,24 @@ class IndirectWriteDetector:
                 )
         elif subject is not None and what == "FUNCTION":
             if replaces:
-                self._mark_objects_dropped(self._called, [Table(subject.db, subject.table)])
-        elif statement.renames or (replaces and what in {"TABLE", "VIEW", "DATABASE"}):
-            self._forget_triggerless_tables(statement.tables)
+                self._mark_objects_dropped(
+                    self._called, [QualifiedTableName(subject.schema_name, subject.table)]
+                )
+        elif statement.table_renames or (replaces and what in {"TABLE", "VIEW", "DATABASE"}):
+            self._invalidate_no_trigger_cache(statement.tables)
             for uses in (self._written, self._read, self._called):
                 self._mark_objects_dropped(uses, statement.tables)
         if (verb, what) == ("CREATE", "TABLE") and "EXISTS" not in statement.modifier_keywords:
             self._plain.update(statement.tables)
 
-    def _forget_triggerless_tables(self, tables: Iterable[Table]) -> None:
+    def _invalidate_no_trigger_cache(self, tables: Iterable[QualifiedTableName]) -> None:
         for table in tables:
             self._plain = {each for each in self._plain if not each.may_be_same_table(table)}
 
     def _mark_objects_dropped(
         self,
-        uses: dict[Table, int],
-        gone: Iterable[Table],
+        uses: dict[QualifiedTableName, int],
+        gone: Iterable[QualifiedTableName],
         why: str = "which was dropped, renamed or replaced since",
     ) -> None:
         for each in gone:

@@ -9,8 +9,8 @@ from typing import Final
 from kingbus.binlog.checksum import CRC32_RESIDUE, CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.header import EVENT_SIZE_OFFSET, EVENT_TYPE_OFFSET, HEADER_BYTES
-from kingbus.binlog.payload import PayloadReader
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_SIZE_OFFSET, EVENT_TYPE_OFFSET
+from kingbus.binlog.payload import TransactionPayloadDecompressor
 from kingbus.crc import crc32
 
 _UNPACK_EVENT_TYPE_AND_SIZE: Final = Struct(f"<{EVENT_TYPE_OFFSET}xB4xI").unpack_from
@@ -28,28 +28,28 @@ class EventSplitter:
         self.has_checksums = False
         self._read = read
         self._outer, self._inner = bytearray(), bytearray()
-        self._payload = PayloadReader()
+        self._payload = TransactionPayloadDecompressor()
         self._payload_left = self._crc = 0
 
     def feed(self, data: bytes) -> None:
         """Process the next bytes of the stream, which may end in the middle of an event."""
         outer = self._outer
         outer += data
-        while len(outer) >= (1 if self._payload_left else HEADER_BYTES):
+        while len(outer) >= (1 if self._payload_left else EVENT_HEADER_BYTES):
             if self._payload_left:
-                self._decompress_payload_bytes(_pop_leading_bytes(outer, self._payload_left))
+                self._decompress_transaction_payload(_pop_leading_bytes(outer, self._payload_left))
             elif outer[EVENT_TYPE_OFFSET] == _TRANSACTION_PAYLOAD_TYPE:
                 self._payload, self._payload_left, self._crc = (
-                    PayloadReader(),
+                    TransactionPayloadDecompressor(),
                     _first_event_size(outer),
                     0,
                 )
             elif len(outer) >= _first_event_size(outer):
-                self._read_uncompressed_events()
+                self._dispatch_uncompressed_events()
             else:
                 break
 
-    def _read_uncompressed_events(self) -> None:
+    def _dispatch_uncompressed_events(self) -> None:
         """Pass each complete buffered binlog event to the `read` callback, stopping at the next
         compressed transaction.
 
@@ -58,9 +58,13 @@ class EventSplitter:
         data, at, read = bytes(self._outer), 0, self._read
         view, crc_bytes = memoryview(data), CRC_BYTES * self.has_checksums
         self._outer.clear()
-        while at + HEADER_BYTES <= len(data):
+        while at + EVENT_HEADER_BYTES <= len(data):
             type_, size = _UNPACK_EVENT_TYPE_AND_SIZE(data, at)
-            if type_ == _TRANSACTION_PAYLOAD_TYPE or size < HEADER_BYTES or at + size > len(data):
+            if (
+                type_ == _TRANSACTION_PAYLOAD_TYPE
+                or size < EVENT_HEADER_BYTES
+                or at + size > len(data)
+            ):
                 break
             self._verify_event_checksum(crc32(view[at : at + size]))
             read(data[at : at + size - crc_bytes])
@@ -79,13 +83,15 @@ class EventSplitter:
                 f"a binlog event in {self.name} has a wrong checksum, so the data is corrupt"
             )
 
-    def _decompress_payload_bytes(self, part: bytes) -> None:
+    def _decompress_transaction_payload(self, part: bytes) -> None:
         inner = self._inner
         self._payload_left -= len(part)
         self._crc = crc32(part, self._crc)
         for data in self._payload.decompress_raw_bytes(part):
             inner += data
-            while len(inner) >= HEADER_BYTES and len(inner) >= (size := _first_event_size(inner)):
+            while len(inner) >= EVENT_HEADER_BYTES and len(inner) >= (
+                size := _first_event_size(inner)
+            ):
                 self._read(_pop_leading_bytes(inner, size))
         if not self._payload_left:
             self._verify_event_checksum(self._crc)
@@ -97,7 +103,7 @@ class EventSplitter:
 
 def _first_event_size(events: bytearray) -> int:
     size = int.from_bytes(events[EVENT_SIZE_OFFSET : EVENT_SIZE_OFFSET + 4], "little")
-    if size < HEADER_BYTES:
+    if size < EVENT_HEADER_BYTES:
         raise MalformedEventError(
             f"a binlog event claims a size of {size} bytes, which is less than its header"
         )

@@ -11,13 +11,13 @@ from typing import Any
 from kingbus.binlog.gtid import GtidSet
 from kingbus.search.question import transactions
 
-FoundTransaction = Mapping[str, Any]
+BinlogSearchResult = Mapping[str, Any]
 """One result of a binlog search (`GET /binlog/find`): a JSON object with a transaction's GTID,
 binlog file, position, time and tables.
 """
 
 
-def gtid_set_of_transactions(found: Iterable[FoundTransaction]) -> GtidSet:
+def gtid_set_of_transactions(found: Iterable[BinlogSearchResult]) -> GtidSet:
     """Return the GTIDs of these transactions as a set."""
     gtids = GtidSet()
     for uuid, tag, number in map(_parse_gtid, found):
@@ -25,12 +25,12 @@ def gtid_set_of_transactions(found: Iterable[FoundTransaction]) -> GtidSet:
     return gtids
 
 
-def is_in_gtid_set(found: FoundTransaction, gtids: GtidSet) -> bool:
+def is_in_gtid_set(found: BinlogSearchResult, gtids: GtidSet) -> bool:
     """Tell whether the GTID set contains the GTID of this transaction from a binlog search."""
     return gtids.contains_gtid(*_parse_gtid(found))
 
 
-def _parse_gtid(found: FoundTransaction) -> tuple[bytes, str, int]:
+def _parse_gtid(found: BinlogSearchResult) -> tuple[bytes, str, int]:
     origin = found["gtid"].rstrip(digits)
     return *_parse_uuid_and_tag(origin), int(found["gtid"][len(origin) :])
 
@@ -46,11 +46,11 @@ def _parse_uuid_and_tag(text: str) -> tuple[bytes, str]:
     return next(transactions(f"{text}1").runs())[:2]
 
 
-def transaction_time(found: FoundTransaction) -> datetime:
+def transaction_time(found: BinlogSearchResult) -> datetime:
     return datetime.fromisoformat(found["time"] or "1970-01-02T00:00:00Z")
 
 
-def is_logged_after(one: FoundTransaction, other: FoundTransaction) -> bool:
+def is_logged_after(one: BinlogSearchResult, other: BinlogSearchResult) -> bool:
     """Tell whether the transaction `one` was logged after the transaction `other`.
 
     Compare binlog positions within one file, or else GTID numbers from the same server. If neither

@@ -11,15 +11,15 @@ from typing import NamedTuple
 
 from kingbus.procedures.mistakes.log.changes import row_changes_of_event
 from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
-from kingbus.procedures.mistakes.log.key_weights import Key
+from kingbus.procedures.mistakes.log.key_weights import KeyValueLiterals
 from kingbus.procedures.mistakes.log.later_log import LaterChangeCollector
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.procedures.mistakes.log.spools import RowEventGroup
 from kingbus.rows.errors import NotReproducibleInSqlError, TableAlteredError
-from kingbus.rows.exact_rows import RowImage
+from kingbus.rows.exact_rows import SqlLiteralRowImage
 from kingbus.rows.sessions import NULL
 from kingbus.servers.foreign_keys import ForeignKey
-from kingbus.statements.statement import DELETE
+from kingbus.statements.statement import CHANGE_KIND_DELETE
 
 
 class KeyChangeOrigin(Enum):
@@ -37,8 +37,8 @@ class ParentKeyChange(NamedTuple):
     NULL or was not logged.
     """
 
-    old: Key
-    new: Key
+    old: KeyValueLiterals
+    new: KeyValueLiterals
     turn: int
     origin: KeyChangeOrigin
     digest: bytes
@@ -59,7 +59,7 @@ def read_parent_key_changes(
 
     Raises NotReproducibleInSqlError if the binlog does not show those changes.
     """
-    if why := later.unread.get(key.parent):
+    if why := later.unread.get(key.parent_table):
         raise NotReproducibleInSqlError(why)
     # If a later ALTER TABLE prevents decoding a row event in full, only the referenced key columns
     # are decoded. Remember the DDL positions of such events, to avoid repeating the failed attempt.
@@ -68,19 +68,25 @@ def read_parent_key_changes(
         only = key.referenced_columns if run.ddl_position in doubtful else ()
         try:
             decoder = decoders.decoder_for_table_map(
-                key.parent, run.table_map, run.ddl_position, only
+                key.parent_table, run.table_map_event, run.ddl_position, only
             )
         except TableAlteredError:
             doubtful.add(run.ddl_position)
             decoder = decoders.decoder_for_table_map(
-                key.parent, run.table_map, run.ddl_position, only := key.referenced_columns
+                key.parent_table,
+                run.table_map_event,
+                run.ddl_position,
+                only := key.referenced_columns,
             )
         names = [each.name.lower() for each in decoder.columns]
         places = list(map(names.index, key.referenced_columns))
         stored = [not each.is_generated for each in decoder.columns]
-        for rows in decoder.decode_all(run.events):
+        for rows in decoder.decode_row_events(run.events):
             for before, whole in row_changes_of_event(rows):
-                old, new = key_values_of_image(before, places), key_values_of_image(whole, places)
+                old, new = (
+                    foreign_key_value_of_row_image(before, places),
+                    foreign_key_value_of_row_image(whole, places),
+                )
                 if old == new:
                     continue
                 if not all(new):
@@ -90,7 +96,7 @@ def read_parent_key_changes(
                     )
                 old = old if all(old) else ()
                 values = "\t".join(compress(whole if new else before, stored))
-                if new and (only or key.parent in decoders.only):
+                if new and (only or key.parent_table in decoders.only):
                     # Hash no values if only some columns were decoded, because a subset of the
                     # columns cannot prove that the same row has come back.
                     values = ""
@@ -99,7 +105,9 @@ def read_parent_key_changes(
                 )
 
 
-def key_values_of_image(image: RowImage, places: Sequence[int]) -> Key:
+def foreign_key_value_of_row_image(
+    image: SqlLiteralRowImage, places: Sequence[int]
+) -> KeyValueLiterals:
     """Return the values at the column indexes `places` of a row image, as a foreign key value.
     Return an empty tuple if the image is empty or any of the values is NULL.
     """
@@ -116,13 +124,17 @@ def _parent_table_row_events(
     If the transactions to undo only deleted from the parent table, their events are skipped,
     because a delete cannot give a key value to another row.
     """
-    use = mistake.uses.get(key.parent)
-    own = mistake.iter_row_event_groups(key.parent) if use and use.kinds != {DELETE} else ()
+    use = mistake.uses.get(key.parent_table)
+    own = (
+        mistake.iter_row_event_groups(key.parent_table)
+        if use and use.row_change_kinds != {CHANGE_KIND_DELETE}
+        else ()
+    )
     yield from heapq.merge(
         ((run, KeyChangeOrigin.MISTAKE) for run in own),
         (
-            (run, KeyChangeOrigin.UNDO if run.is_undo else KeyChangeOrigin.OTHERS)
-            for run in later.iter_row_event_groups(key.parent)
+            (run, KeyChangeOrigin.UNDO if run.is_from_earlier_undo else KeyChangeOrigin.OTHERS)
+            for run in later.iter_row_event_groups(key.parent_table)
         ),
         key=lambda each: each[0].turn,
     )

@@ -9,13 +9,13 @@ from typing import Final
 from kingbus.procedures.mistakes.shapes import quote_qualified_name
 from kingbus.rows.definitions import ColumnDefinition, QueryFunction
 
-Key = tuple[str, ...]
+KeyValueLiterals = tuple[str, ...]
 """The value of a key, as one SQL literal for each of the key's columns."""
 
-_WEIGHT_QUERY_BYTES: Final = 1 << 16
+_WEIGHT_STRING_QUERY_BYTES: Final = 1 << 16
 
 
-class KeyNormalizer:
+class KeyCollationNormalizer:
     """Converts the values of a key's `columns` to strings that are equal whenever the database
     server considers the values equal.
 
@@ -26,7 +26,7 @@ class KeyNormalizer:
         self._columns = columns
         self._ask = ask
 
-    def normalize_keys(self, keys: Iterable[Key]) -> dict[Key, str]:
+    def normalize_keys(self, keys: Iterable[KeyValueLiterals]) -> dict[KeyValueLiterals, str]:
         """Map each foreign key value to a string that is equal for all values that the server's
         collation treats as equal.
 
@@ -44,7 +44,7 @@ class KeyNormalizer:
         if column.type in {"char", "varchar"}:
             return self._query_collation_weights(column, literals)
         if column.type in {"decimal", "datetime", "timestamp", "time"}:
-            return map(_without_trailing_zeros, literals)
+            return map(_strip_trailing_fraction_zeros, literals)
         return literals
 
     def _query_collation_weights(
@@ -63,14 +63,14 @@ class KeyNormalizer:
         # Fetch a hash of each collation weight, because a weight can be many times as long as its
         # text.
         terms = [f"IFNULL(SHA2({each}, 224), '-')" for each in weights]
-        count = max(1, _WEIGHT_QUERY_BYTES // max(map(len, terms)))
+        count = max(1, _WEIGHT_STRING_QUERY_BYTES // max(map(len, terms)))
         for at in range(0, len(terms), count):
             listed = ",".join(terms[at : at + count])
             ((found,),) = self._ask(f"SELECT CONCAT_WS(',', {listed})", ())
             yield from found.split(",")
 
 
-def _without_trailing_zeros(literal: str) -> str:
+def _strip_trailing_fraction_zeros(literal: str) -> str:
     """Strip the trailing zeros from the fraction of a DECIMAL or time literal, so that a foreign
     key's child and parent values compare equal even if the columns have different scales.
     """

@@ -5,11 +5,16 @@ only the beginning of each statement.
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from kingbus.binlog.header import EVENT_TYPE_OFFSET, HEADER_BYTES, EventHeader
-from kingbus.procedures.mistakes.log.found import FoundTransaction
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET, EventHeader
+from kingbus.procedures.mistakes.log.found import BinlogSearchResult
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.statements.query_events import QueryEvent
-from kingbus.statements.statement import DDL, QUERY_EVENT_TYPES, Statement, parse_query_event
+from kingbus.statements.statement import (
+    CHANGE_KIND_DDL,
+    QUERY_EVENT_TYPES,
+    ParsedBinlogStatement,
+    parse_query_event,
+)
 
 
 class LoggedDdl(NamedTuple):
@@ -17,10 +22,10 @@ class LoggedDdl(NamedTuple):
     GTID event of its transaction.
     """
 
-    transaction: FoundTransaction
+    transaction: BinlogSearchResult
     gtid_event: bytes
-    statement: Statement
-    query: QueryEvent | None
+    parsed_statement: ParsedBinlogStatement
+    query_event: QueryEvent | None
     """The statement's binlog Query event, or None if the statement is a table definition that was
     read from a database server rather than from the binlog.
     """
@@ -30,20 +35,22 @@ class LoggedDdl(NamedTuple):
         return str(self.transaction["gtid"])
 
     @property
-    def header(self) -> EventHeader:
+    def query_event_header(self) -> EventHeader:
         """The header of the statement's event, whose timestamp is the statement's start time."""
-        assert self.query is not None
-        return EventHeader.decode(self.query.header_and_post_header)
+        assert self.query_event is not None
+        return EventHeader.decode(self.query_event.header_and_post_header)
 
     @property
     def end_timestamp(self) -> int:
         """The Unix time at which the DDL statement finished: the Query event's timestamp plus its
         execution time. The time in a binlog search result may be the start time instead.
         """
-        assert self.query is not None
-        head = self.query.header_and_post_header
-        seconds = int.from_bytes(head[HEADER_BYTES + 4 : HEADER_BYTES + 8], "little", signed=True)
-        return self.header.timestamp + seconds
+        assert self.query_event is not None
+        head = self.query_event.header_and_post_header
+        seconds = int.from_bytes(
+            head[EVENT_HEADER_BYTES + 4 : EVENT_HEADER_BYTES + 8], "little", signed=True
+        )
+        return self.query_event_header.timestamp + seconds
 
 
 class DdlStatementReader(TransactionReader):
@@ -51,7 +58,7 @@ class DdlStatementReader(TransactionReader):
     the list `logged`.
     """
 
-    def __init__(self, found: Iterable[FoundTransaction]) -> None:
+    def __init__(self, found: Iterable[BinlogSearchResult]) -> None:
         super().__init__()
         self.logged: list[LoggedDdl] = []
         self._found = {hit["gtid"]: hit for hit in found}
@@ -63,7 +70,7 @@ class DdlStatementReader(TransactionReader):
             return
         if (
             statement := parse_query_event(event)
-        ).kind == DDL and not statement.is_uncommitted_alter:
+        ).kind == CHANGE_KIND_DDL and not statement.is_uncommitted_alter:
             self.logged.append(
                 LoggedDdl(self._found[self.gtid], first, statement, QueryEvent.decode(event))
             )

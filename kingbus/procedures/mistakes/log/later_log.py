@@ -17,20 +17,20 @@ from kingbus.procedures.mistakes.log.event_cutter import EventSplitter
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.procedures.mistakes.log.spools import RowEventGroup
 from kingbus.procedures.mistakes.shapes import SchemaReader
-from kingbus.rows.layout import ROW_EVENTS
+from kingbus.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import (
-    DDL,
+    CHANGE_KIND_DDL,
     INSERT,
     QUERY_EVENT_TYPES,
-    Statement,
-    Table,
-    is_begin,
+    ParsedBinlogStatement,
+    QualifiedTableName,
+    is_begin_query_event,
     parse_query_event,
 )
 from kingbus.texts import escape_and_truncate
 
-UNDO_SAVEPOINT_NAME: Final = "kingbus_undo"
+UNDO_MARKER_SAVEPOINT_NAME: Final = "kingbus_undo"
 """The name of the SAVEPOINT that `kingbus recover undo` sets in its own transactions, so that later
 runs recognize them in the binlog. A savepoint is used because every server logs savepoints, and
 they need no privilege.
@@ -57,14 +57,18 @@ class LaterChangeCollector:
         meaning that collection starts after the Nth transaction to undo.
         """
         for key in keys:
-            if (use := mistake.uses[key.child]).kinds != {INSERT} or key.on_update:
-                self.tables[key.parent] = min(use.turn, self.tables.get(key.parent, use.turn))
+            if (use := mistake.uses[key.child_table]).row_change_kinds != {
+                INSERT
+            } or key.on_update_rule:
+                self.tables[key.parent_table] = min(
+                    use.turn, self.tables.get(key.parent_table, use.turn)
+                )
         self.cutter = EventSplitter(self._handle_event, "the later log")
         self.is_whole = False
         """Whether all transactions that the server has logged since the transactions to undo were
         read from the relay.
         """
-        self.unread: dict[Table, str] = {}
+        self.unread: dict[QualifiedTableName, str] = {}
         """For each table whose later changes could not be read from the binlog, the reason."""
         self._mistake = mistake
         self._spool = mistake.spool
@@ -73,7 +77,7 @@ class LaterChangeCollector:
         # later transactions start, and each following pair encloses the events of one earlier
         # `kingbus recover undo`.
         self._borders = [self._begun]
-        self._ends: dict[Table, int] = {}
+        self._ends: dict[QualifiedTableName, int] = {}
         self._detours = IndirectWriteDetector()
         self._turn = 1
         self._is_mistake = False
@@ -81,21 +85,21 @@ class LaterChangeCollector:
         self._point = self._timeline.start
 
     @property
-    def all_table_names(self) -> set[Table]:
+    def all_table_names(self) -> set[QualifiedTableName]:
         """The current and all former names of the tables whose later changes are collected, since
         the binlog refers to a renamed table by its old name.
         """
         return {*self.tables}.union(*map(self._timeline.tables.get_all_table_names, self.tables))
 
     @property
-    def proves_no_earlier_undo(self) -> bool:
+    def is_certain_no_undo_ran_before(self) -> bool:
         """Whether it is certain that `kingbus recover undo` has not changed these tables before.
         That requires having read the whole binlog since the transactions to undo without finding
         row events of an undo.
         """
         return self.is_whole and self._borders[1::2] == self._borders[2::2]
 
-    def check_indirect_writes(self, catalogue: SchemaReader) -> None:
+    def mark_indirectly_written_tables(self, catalogue: SchemaReader) -> None:
         """Mark as unreadable (in `unread`) each table that a later statement may have changed
         through a view, trigger or stored function, because no row events show such changes. Call
         this method after the binlog has been read.
@@ -107,14 +111,14 @@ class LaterChangeCollector:
                         table, f"a logged statement {escape_and_truncate(text, 400)}"
                     )
 
-    def has_changes_of_table(self, table: Table) -> bool:
+    def has_changes_of_table(self, table: QualifiedTableName) -> bool:
         return table in self._ends
 
-    def iter_row_event_groups(self, table: Table) -> Iterator[RowEventGroup]:
+    def iter_row_event_groups(self, table: QualifiedTableName) -> Iterator[RowEventGroup]:
         last = self._ends.get(table, 0)
         for number, (start, end) in enumerate(pairwise([*self._borders, last])):
             for run in self._spool.iter_row_event_groups(table, start, min(end, last)):
-                yield run._replace(is_undo=True) if number % 2 else run
+                yield run._replace(is_from_earlier_undo=True) if number % 2 else run
 
     def _handle_event(self, event: bytes) -> None:
         type_ = event[EVENT_TYPE_OFFSET]
@@ -127,16 +131,16 @@ class LaterChangeCollector:
             pass
         elif type_ == EventType.TABLE_MAP:
             self._spool.record_table_map(event)
-        elif type_ in ROW_EVENTS:
+        elif type_ in CHANGE_KIND_BY_ROW_EVENT_TYPE:
             mapped = self._spool.table_map_of_row_event(event)
             if (
                 mapped
                 and mapped.table_still_exists
-                and self._is_table_watched(table := mapped.table)
+                and self._should_collect_table_changes(table := mapped.table)
             ):
                 self._spool.add_row_event(event, self._turn)
                 self._ends[table] = self._spool.size
-        elif type_ in QUERY_EVENT_TYPES and not is_begin(event):
+        elif type_ in QUERY_EVENT_TYPES and not is_begin_query_event(event):
             self._read_statement(parse_query_event(event))
 
     def _advance_ddl_position(self, gtid_event: bytes) -> None:
@@ -153,19 +157,19 @@ class LaterChangeCollector:
             )
         self._spool.begin_transaction(self._point)
 
-    def _is_table_watched(self, table: Table) -> bool:
+    def _should_collect_table_changes(self, table: QualifiedTableName) -> bool:
         return self.tables.get(table, self._turn + 1) <= self._turn
 
-    def _read_statement(self, statement: Statement) -> None:
+    def _read_statement(self, statement: ParsedBinlogStatement) -> None:
         if (statement.verb, statement.savepoint_name_or_xa_id) == (
             "SAVEPOINT",
-            UNDO_SAVEPOINT_NAME,
+            UNDO_MARKER_SAVEPOINT_NAME,
         ):
             self._borders += self._begun, self._spool.size
             self._begun = self._spool.size
         self._detours.record_statement(statement, self._turn)
-        if statement.kind not in {"", DDL} or statement.has_unknown_tables:
-            for table in filter(self._is_table_watched, self.tables):
+        if statement.kind not in {"", CHANGE_KIND_DDL} or statement.may_change_unlisted_tables:
+            for table in filter(self._should_collect_table_changes, self.tables):
                 if statement.may_change_table(
                     self._timeline.former_table_name(table, self._point) or table
                 ):

@@ -11,20 +11,24 @@ from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from kingbus.binlog.header import EVENT_TYPE_OFFSET
-from kingbus.procedures.mistakes.log.later_log import UNDO_SAVEPOINT_NAME
+from kingbus.procedures.mistakes.log.later_log import UNDO_MARKER_SAVEPOINT_NAME
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.rows.exact_rows import split_raw_row_values
-from kingbus.rows.layout import ROW_EVENTS
-from kingbus.rows.table_maps import MappedTable, decode_table_map
-from kingbus.rows.time_literals import TIME_TYPES
-from kingbus.statements.statement import UPDATE, Statement, Table
+from kingbus.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
+from kingbus.rows.table_maps import DecodedTableMap, decode_table_map
+from kingbus.rows.time_literals import TEMPORAL_COLUMN_TYPES
+from kingbus.statements.statement import (
+    CHANGE_KIND_UPDATE,
+    ParsedBinlogStatement,
+    QualifiedTableName,
+)
 
 BULK_UPDATE_ROWS_MIN: Final = 10
 """A transaction that updates at least this many rows counts as a bulk update. Single-row updates of
 a recently altered column count as a data migration once they have reached this many rows in total.
 """
 
-ColumnNameResolver: TypeAlias = Callable[[str, Table, bytes], Sequence[str] | None]
+ColumnNameResolver: TypeAlias = Callable[[str, QualifiedTableName, bytes], Sequence[str] | None]
 """A function that returns the current, lower-case name of each column in an old table map event.
 
 Its arguments are the transaction's GTID, the table's name in the event, and the event's bytes. The
@@ -43,10 +47,10 @@ class _TransactionUpdateStats:
     which this transaction updated the column.
     """
     updates_unaltered_columns: bool = False
-    is_undo: bool = False
+    is_from_earlier_undo: bool = False
 
 
-class LaterUpdateClassifier(TransactionReader):
+class MigrationUpdateDetector(TransactionReader):
     """Reads the UPDATE transactions of one table, and detects those that look like a data
     migration. `watched` lists the columns that DDL has recently added or changed.
 
@@ -91,7 +95,7 @@ class LaterUpdateClassifier(TransactionReader):
         """
         super().end_transaction()
         current, self._current = self._current, _TransactionUpdateStats()
-        if current.is_undo:
+        if current.is_from_earlier_undo:
             return
         for name, rows in current.rows_by_altered_column.items():
             self._changed_rows[name] |= rows
@@ -102,19 +106,27 @@ class LaterUpdateClassifier(TransactionReader):
         if current.rows >= BULK_UPDATE_ROWS_MIN:
             self.bulk = self.bulk or (self.gtid, sorted(current.columns - {""}))
 
-    def _read_statement(self, statement: Statement) -> None:
-        self._current.is_undo |= (statement.verb, statement.savepoint_name_or_xa_id) == (
+    def _read_statement(self, statement: ParsedBinlogStatement) -> None:
+        self._current.is_from_earlier_undo |= (
+            statement.verb,
+            statement.savepoint_name_or_xa_id,
+        ) == (
             "SAVEPOINT",
-            UNDO_SAVEPOINT_NAME,
+            UNDO_MARKER_SAVEPOINT_NAME,
         )
 
-    def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
+    def _sample_row_event_values(
+        self, table: QualifiedTableName, table_map: bytes, event: bytes
+    ) -> None:
         current = self._current
         is_clear = current.rows >= BULK_UPDATE_ROWS_MIN and (
             not self._watched
             or any(len(rows) > 1 for rows in current.rows_by_altered_column.values())
         )
-        if is_clear or ROW_EVENTS[event[EVENT_TYPE_OFFSET]] != UPDATE:
+        if (
+            is_clear
+            or CHANGE_KIND_BY_ROW_EVENT_TYPE[event[EVENT_TYPE_OFFSET]] != CHANGE_KIND_UPDATE
+        ):
             return
         if (names := self._names_of(self.gtid, table, table_map)) is not None:
             mapped = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
@@ -124,7 +136,7 @@ class LaterUpdateClassifier(TransactionReader):
 
     def _record_updated_row(
         self,
-        mapped: MappedTable,
+        mapped: DecodedTableMap,
         names: Mapping[int, str],
         before: _RawValuesByColumn,
         after: _RawValuesByColumn,
@@ -137,7 +149,7 @@ class LaterUpdateClassifier(TransactionReader):
         current.columns |= columns
         current.updates_unaltered_columns |= any(
             names.get(at) not in self._watched
-            and mapped.columns[at].type not in TIME_TYPES
+            and mapped.columns[at].type not in TEMPORAL_COLUMN_TYPES
             # Ignore a column that increases by one, because it is probably a version counter or a
             # flag.
             and _little_endian_integer(after[at]) != _little_endian_integer(before.get(at)) + 1

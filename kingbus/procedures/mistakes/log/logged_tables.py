@@ -12,32 +12,32 @@ from typing import Final
 from kingbus.procedures.mistakes.columns.widening import constant_to_row_literal
 from kingbus.procedures.mistakes.errors import UndoRefusedError
 from kingbus.procedures.mistakes.log.changes import (
+    EarlierUndoRowChange,
     KeyedRowTracker,
     LaterRowChange,
     LaterRowOutcome,
     NetRowChange,
-    NumberedRowChanges,
+    RowChangesWithTransactionNumber,
     RowImagePair,
-    UndoRowChange,
     complete_after_image,
-    net_changes_without_key,
+    net_changes_of_keyless_table,
 )
-from kingbus.procedures.mistakes.log.copied_values import find_computed_column_sources
+from kingbus.procedures.mistakes.log.copied_values import find_inputs_of_computed_columns
 from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
 from kingbus.procedures.mistakes.log.key_moves import read_parent_key_changes
-from kingbus.procedures.mistakes.log.key_weights import KeyNormalizer
+from kingbus.procedures.mistakes.log.key_weights import KeyCollationNormalizer
 from kingbus.procedures.mistakes.log.later_log import LaterChangeCollector
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
-from kingbus.procedures.mistakes.log.new_rows import InsertedRowTracker
-from kingbus.procedures.mistakes.log.parent_keys import ParentKeyTracker
+from kingbus.procedures.mistakes.log.new_rows import LaterInsertedRowCounter
+from kingbus.procedures.mistakes.log.parent_keys import ParentKeyReuseDetector
 from kingbus.procedures.mistakes.log.spools import RowEventGroup, group_by_table_map
 from kingbus.procedures.mistakes.shapes import TableStructure
-from kingbus.rows.comparisons import ExactColumn
+from kingbus.rows.comparisons import ExactlyComparableColumn
 from kingbus.rows.definitions import QueryFunction
 from kingbus.rows.errors import NotReproducibleInSqlError
-from kingbus.rows.exact_rows import RowImage
+from kingbus.rows.exact_rows import SqlLiteralRowImage
 from kingbus.rows.sessions import NULL
-from kingbus.statements.statement import DELETE, INSERT, Table
+from kingbus.statements.statement import CHANGE_KIND_DELETE, INSERT, QualifiedTableName
 
 _ROW_LABEL_COLUMNS_MAX: Final = 4
 _UPDATED_AT_NAME_PATTERN: Final = re.compile(
@@ -74,13 +74,13 @@ class TableChangeDecoder:
         self._decoders = decoders
         oldest = next(mistake.iter_row_event_groups(shape.table))
         first = self._oldest = decoders.decoder_for_table_map(
-            shape.table, oldest.table_map, oldest.ddl_position
+            shape.table, oldest.table_map_event, oldest.ddl_position
         )
-        every = [ExactColumn(each) for each in shape.columns if not each.is_hidden]
+        every = [ExactlyComparableColumn(each) for each in shape.columns if not each.is_hidden]
         watched = [
             key
             for key in shape.foreign_keys_to_parents
-            if later.has_changes_of_table(key.parent) or key.parent in later.unread
+            if later.has_changes_of_table(key.parent_table) or key.parent_table in later.unread
         ]
         needed = {
             *shape.key,
@@ -108,7 +108,7 @@ class TableChangeDecoder:
         self.places = {each.name.lower(): at for at, each in enumerate(self.columns)}
         self.key = [self.places[name] for name in shape.key]
         self._filled = {
-            at: self._default_as_row_literal(at)
+            at: self._added_column_default_literal(at)
             for at in self.added
             if at in self.key or not self.key
         }
@@ -119,12 +119,12 @@ class TableChangeDecoder:
         self.added = [at for at in self.added if at not in self._filled]
         stored = [at for at, each in enumerate(self.columns) if not each.is_generated]
         names = [self.columns[at].name.lower() for at in stored]
-        self._sources = dict(find_computed_column_sources(self.course, names))
+        self._sources = dict(find_inputs_of_computed_columns(self.course, names))
         self.named = self.key or stored[:_ROW_LABEL_COLUMNS_MAX]
         """The indexes of the columns whose values name a row in the undo's report: the key columns,
         or the first few stored columns of a table without a key.
         """
-        self.new_rows = InsertedRowTracker(self.key, self.named, limit)
+        self.new_rows = LaterInsertedRowCounter(self.key, self.named, limit)
         """Tracks the rows that other transactions inserted into the table after the transactions to
         undo. The result is complete once `iter_net_changes` has run, or once
         `has_later_delete_or_key_change` has returned False.
@@ -140,26 +140,26 @@ class TableChangeDecoder:
         self._referenced = {
             name for key in shape.foreign_keys_from_children for name in key.referenced_columns
         }
-        self.parents: list[ParentKeyTracker] = []
+        self.parents: list[ParentKeyReuseDetector] = []
         """One tracker for each foreign key whose parent table was changed after the transactions to
         undo. A tracker detects whether a referenced key now belongs to a different parent row.
         """
         defined = {each.name.lower(): each for each in shape.columns if not each.is_hidden}
         for key in watched:
             places = [self.places[name] for name in key.columns]
-            weights = KeyNormalizer([defined[name] for name in key.columns], ask)
+            weights = KeyCollationNormalizer([defined[name] for name in key.columns], ask)
             moves = read_parent_key_changes(key, mistake, later, decoders)
-            moves_rows = bool(key.on_update) and not set(key.columns).isdisjoint(shape.key)
+            moves_rows = bool(key.on_update_rule) and not set(key.columns).isdisjoint(shape.key)
             self.parents.append(
-                ParentKeyTracker(key, places, moves, weights, moves_rows=moves_rows)
+                ParentKeyReuseDetector(key, places, moves, weights, moves_rows=moves_rows)
             )
 
     @property
-    def unreadable_table_reasons(self) -> dict[Table, str]:
+    def unreadable_table_reasons(self) -> dict[QualifiedTableName, str]:
         """Map this table and its parent tables to the reason why their later changes could not be
         read from the binlog. Tables that were read completely are omitted.
         """
-        reasons = [(each.key.parent, each.unread) for each in self.parents]
+        reasons = [(each.key.parent_table, each.unread) for each in self.parents]
         reasons.append((self.shape.table, self._later.unread.get(self.shape.table, "")))
         return {table: why for table, why in reasons if why}
 
@@ -171,14 +171,14 @@ class TableChangeDecoder:
             return NULL
         return self._oldest.added_column_value_sql(self._kept[at])
 
-    def _default_as_row_literal(self, at: int) -> str:
+    def _added_column_default_literal(self, at: int) -> str:
         table, constant = self.shape.table, self.added_column_value(at)
         literal = constant_to_row_literal(constant, self.shape.columns[self._kept[at]])
         if not literal and self._later.has_changes_of_table(table):
             self._later.unread[table] = f"rows are found by its new column {self.columns[at].name}"
         return literal or constant
 
-    def former_rows(self) -> Iterator[dict[str, str]]:
+    def iter_rows_before_unwanted_changes(self) -> Iterator[dict[str, str]]:
         """Yield the former values of each row that the transactions to undo deleted or updated, as
         a dictionary from column name to SQL literal.
         """
@@ -190,12 +190,15 @@ class TableChangeDecoder:
         """Yield each row's values before and after all transactions to undo, combining repeated
         changes of one row. Call `advance` with the number of bytes decoded, for a progress bar.
         """
-        steps = self._merge_all_row_changes(advance)
+        steps = self._merge_unwanted_and_later_changes(advance)
         if self._later.has_changes_of_table(self.shape.table):
             steps = self.new_rows.track_inserts(steps)
-        is_plain = len(self.use.gtids) == 1 and self.use.kinds in ({DELETE}, {INSERT})
+        is_plain = len(self.use.gtids) == 1 and self.use.row_change_kinds in (
+            {CHANGE_KIND_DELETE},
+            {INSERT},
+        )
         if not self.key:
-            changes = net_changes_without_key(steps)
+            changes = net_changes_of_keyless_table(steps)
         elif is_plain and not self._later.has_changes_of_table(self.shape.table):
             # A single transaction that only inserts or only deletes cannot change a row twice, so
             # each row change is already a net change.
@@ -207,8 +210,10 @@ class TableChangeDecoder:
                 self._require_full_row_image(each.before_image, self.added)
                 self._require_full_row_image(each.after_image, self.added)
             if self.is_migrated and not each.fate and NULL in each.before_image:
-                self._check_restored_nulls(each)
-            if not each.fate and any(key.has_lost_parent(each[:2]) for key in self.parents):
+                self._refuse_null_in_not_null_column(each)
+            if not each.fate and any(
+                key.has_lost_original_parent_row(each[:2]) for key in self.parents
+            ):
                 yield each._replace(fate=LaterRowOutcome.ADOPTED)
             else:
                 yield each
@@ -217,52 +222,60 @@ class TableChangeDecoder:
         """Iterate over the before-image and after-image of every row change that the transactions
         to undo made in this table, oldest first.
         """
-        return chain.from_iterable(steps for _, steps in self._decode_mistake_changes(advance))
+        return chain.from_iterable(steps for _, steps in self._decode_unwanted_row_changes(advance))
 
     def has_later_delete_or_key_change(self, advance: Callable[[int], None]) -> bool:
         """Tell whether a transaction logged after the transactions to undo deleted a row of this
         table or changed a row's primary key.
         """
-        steps = chain.from_iterable(steps for _, steps in self._decode_later_changes(advance))
+        steps = chain.from_iterable(steps for _, steps in self._decode_later_row_changes(advance))
         return any(
             before and (not after or any(before[at] != after[at] for at in self.key))
             for before, after in self.new_rows.track_inserts(steps)
         )
 
-    def _merge_all_row_changes(self, advance: Callable[[int], None]) -> Iterator[RowImagePair]:
+    def _merge_unwanted_and_later_changes(
+        self, advance: Callable[[int], None]
+    ) -> Iterator[RowImagePair]:
         """Merge the row changes of the transactions to undo and of all other transactions, in
         binlog order.
         """
         turns = heapq.merge(
-            self._decode_mistake_changes(advance),
-            self._decode_later_changes(advance),
+            self._decode_unwanted_row_changes(advance),
+            self._decode_later_row_changes(advance),
             key=itemgetter(0),
         )
         return chain.from_iterable(steps for _, steps in turns)
 
-    def _decode_mistake_changes(
+    def _decode_unwanted_row_changes(
         self, advance: Callable[[int], None]
-    ) -> Iterator[NumberedRowChanges]:
+    ) -> Iterator[RowChangesWithTransactionNumber]:
         for runs in group_by_table_map(self._mistake.iter_row_event_groups(self.shape.table)):
             decoder = self._decoders.decoder_for_table_map(
-                self.shape.table, runs[0].table_map, runs[0].ddl_position
+                self.shape.table, runs[0].table_map_event, runs[0].ddl_position
             )
             added = [at for at in self.added if self._kept[at] in decoder.added]
-            turns: list[NumberedRowChanges] = []
+            turns: list[RowChangesWithTransactionNumber] = []
             for run, before, after in self._decode_row_images(runs):
                 if before and after:
                     turns.append((run.turn, list(map(self._complete_update_images, before, after))))
                     if self._sources and decoder.added:
-                        self._check_computed_columns(turns[-1][1], lost=decoder.has_lost_updates)
+                        self._refuse_if_computed_input_changed(
+                            turns[-1][1], lost=decoder.has_lost_updates
+                        )
                 else:
                     self._require_full_row_image((before or after or [[""]])[0], added)
-                    turns.append((run.turn, list(zip_longest(before, after, fillvalue=RowImage()))))
+                    turns.append(
+                        (run.turn, list(zip_longest(before, after, fillvalue=SqlLiteralRowImage())))
+                    )
             for each in self.parents:
                 each.record_child_changes(turns)
             yield from turns
             advance(sum(run.size for run in runs))
 
-    def _decode_later_changes(self, advance: Callable[[int], None]) -> Iterator[NumberedRowChanges]:
+    def _decode_later_row_changes(
+        self, advance: Callable[[int], None]
+    ) -> Iterator[RowChangesWithTransactionNumber]:
         for runs in group_by_table_map(self._later.iter_row_event_groups(self.shape.table)):
             try:
                 events = list(self._decode_row_images(runs))
@@ -274,15 +287,15 @@ class TableChangeDecoder:
             advance(sum(run.size for run in runs))
 
     def _row_changes_of_later_event(
-        self, run: RowEventGroup, *sides: list[RowImage]
+        self, run: RowEventGroup, *sides: list[SqlLiteralRowImage]
     ) -> Iterator[RowImagePair]:
         """Yield the row changes of a row event that is not being undone.
 
         Only the key columns must be present in its row images. If they are missing, the table's
         later changes are marked as unreadable.
         """
-        step = UndoRowChange if run.is_undo else LaterRowChange
-        for before, after in zip_longest(*sides, fillvalue=RowImage()):
+        step = EarlierUndoRowChange if run.is_from_earlier_undo else LaterRowChange
+        for before, after in zip_longest(*sides, fillvalue=SqlLiteralRowImage()):
             known = before or after
             if not all([known[at] for at in self.key] or known):
                 self._later.unread[self.shape.table] = "binlog_row_image was not FULL"
@@ -293,15 +306,15 @@ class TableChangeDecoder:
 
     def _decode_row_images(
         self, runs: Sequence[RowEventGroup]
-    ) -> Iterator[tuple[RowEventGroup, list[RowImage], list[RowImage]]]:
+    ) -> Iterator[tuple[RowEventGroup, list[SqlLiteralRowImage], list[SqlLiteralRowImage]]]:
         """Decode groups of row events, and yield the before-images and after-images of each event.
         All groups must have the same table map event.
         """
         decoder = self._decoders.decoder_for_table_map(
-            self.shape.table, runs[0].table_map, runs[0].ddl_position
+            self.shape.table, runs[0].table_map_event, runs[0].ddl_position
         )
         lacking = [at for at in self._filled if self._kept[at] in decoder.added]
-        decoded = decoder.decode_all([event for run in runs for event in run.events])
+        decoded = decoder.decode_row_events([event for run in runs for event in run.events])
         owners = (each for each in runs for _ in each.events)
         for run, rows in zip(owners, decoded, strict=True):
             before, after = rows.before, rows.after
@@ -313,18 +326,22 @@ class TableChangeDecoder:
                     image[at] = self._filled[at]
             yield run, before, after
 
-    def _complete_update_images(self, before: RowImage, after: RowImage) -> RowImagePair:
+    def _complete_update_images(
+        self, before: SqlLiteralRowImage, after: SqlLiteralRowImage
+    ) -> RowImagePair:
         if "" in before or "" in after:
             for at, (old, new) in enumerate(zip(before, after, strict=True)):
                 if not old and (new or at in self.key or not self.key):
-                    raise self._missing_value_error(at)
+                    raise self._incomplete_row_image_error(at)
             after = complete_after_image(before, after)
         for name in self._referenced:
             if before[self.places[name]] != after[self.places[name]]:
                 self.updated[name] = self.updated.get(name) or after[self.places[name]] == NULL
         return before, after
 
-    def _check_computed_columns(self, updates: Sequence[RowImagePair], *, lost: bool) -> None:
+    def _refuse_if_computed_input_changed(
+        self, updates: Sequence[RowImagePair], *, lost: bool
+    ) -> None:
         """Raise UndoRefusedError if the UPDATEs to undo changed a column from which a later ALTER
         TABLE may have computed a new column, because the undo could not repair the computed values.
 
@@ -335,7 +352,7 @@ class TableChangeDecoder:
             if lost if at is None else any(old[at] != new[at] for old, new in updates):
                 raise UndoRefusedError(f"{self.shape.table} {doubt}")
 
-    def _check_restored_nulls(self, change: NetRowChange) -> None:
+    def _refuse_null_in_not_null_column(self, change: NetRowChange) -> None:
         """Raise UndoRefusedError if undoing this row change would put NULL back into a column that
         is now NOT NULL. The server might silently store the current time or a number instead.
         """
@@ -349,20 +366,20 @@ class TableChangeDecoder:
                     f"to restore had NULL in column {column.name}, which it no longer allows"
                 )
 
-    def _require_full_row_image(self, image: RowImage, added: Sequence[int]) -> None:
+    def _require_full_row_image(self, image: SqlLiteralRowImage, added: Sequence[int]) -> None:
         if "" in image:
             for at, value in enumerate(image):
                 if not value and at not in added:
-                    raise self._missing_value_error(at)
+                    raise self._incomplete_row_image_error(at)
 
-    def _missing_value_error(self, at: int) -> UndoRefusedError:
+    def _incomplete_row_image_error(self, at: int) -> UndoRefusedError:
         return UndoRefusedError(
             f"the row images of {self.shape.table} lack values of column {self.columns[at].name}, "
             "because binlog_row_image was not FULL"
         )
 
 
-def _is_updated_at_column(column: ExactColumn) -> bool:
+def _is_updated_at_column(column: ExactlyComparableColumn) -> bool:
     """Tell whether a column is an "updated at" timestamp, which every UPDATE sets. A newer value in
     such a column does not count as a conflict with an undo.
     """

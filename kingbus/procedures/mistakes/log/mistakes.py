@@ -14,41 +14,41 @@ from kingbus.procedures.mistakes.errors import NoRowImagesError, UndoRefusedErro
 from kingbus.procedures.mistakes.log.spools import RowEventGroup, RowEventSpool
 from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
-from kingbus.rows.layout import ROW_EVENTS
-from kingbus.statements.course import SchemaHistory
+from kingbus.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
+from kingbus.statements.course import TableDdlHistory
 from kingbus.statements.parser import StatementEffect
 from kingbus.statements.statement import (
-    DDL,
+    CHANGE_KIND_DDL,
     QUERY_EVENT_TYPES,
-    Statement,
-    Table,
-    is_begin,
+    ParsedBinlogStatement,
+    QualifiedTableName,
+    is_begin_query_event,
     parse_query_event,
 )
 from kingbus.texts import escape_and_truncate
 
 _NO_FOREIGN_KEY_CHECKS_FLAG: Final = 2
-_CASCADES_LOGGED_FLAG: Final = 16
+_FOREIGN_KEY_CASCADES_LOGGED_FLAG: Final = 16
 """The row event flag that says that foreign key cascades are logged as row events. MySQL 9.6 and
 later set it, unless `innodb_native_foreign_keys` is on.
 """
 
 
 @dataclass(slots=True)
-class TableChanges:
+class UnwantedTableChanges:
     """A summary of how the transactions to undo changed one table: their GTIDs, the kinds of row
     changes, and where the row events are stored.
     """
 
     gtids: list[str] = field(default_factory=list)
-    kinds: set[str] = field(default_factory=set)
+    row_change_kinds: set[str] = field(default_factory=set)
     cascading_kinds: set[str] = field(default_factory=set)
     """The kinds of row changes (insert, update, delete) that ran with foreign key checks on, and so
     may have cascaded to child rows without row events in the binlog.
     """
     turn: int = 0
     """The number, counted from 1, of the first transaction to undo that changed this table."""
-    names_by_ddl_position: dict[int, Table] = field(default_factory=dict)
+    names_by_ddl_position: dict[int, QualifiedTableName] = field(default_factory=dict)
     """The names that the table had when the transactions to undo changed it; a later RENAME may
     have changed the name. Each key is the number of known DDL statements that precede the change.
     """
@@ -77,7 +77,7 @@ class UnwantedTransactions(TransactionReader):
         """Item N is the number of DDL statements in `timeline` that precede the Nth transaction to
         undo, counted from 1. That number identifies the table definitions that the transaction saw.
         """
-        self.uses: dict[Table, TableChanges] = {}
+        self.uses: dict[QualifiedTableName, UnwantedTableChanges] = {}
         self.turns: dict[bytes, int] = {}
         """Maps the raw GTID event of each transaction to undo to the transaction's position among
         them (1 for the oldest), so that the transaction is recognized when the binlog is read
@@ -98,7 +98,7 @@ class UnwantedTransactions(TransactionReader):
         self.points.append(self.timeline.own_points.get(gtid, self.points[-1]))
         self.spool.begin_transaction(self.points[-1])
 
-    def schema_history(self, table: Table) -> SchemaHistory:
+    def schema_history(self, table: QualifiedTableName) -> TableDdlHistory:
         """Return the DDL history of a table, starting at the first transaction to undo that changed
         the table.
         """
@@ -107,7 +107,7 @@ class UnwantedTransactions(TransactionReader):
             use.names_by_ddl_position[use.first_ddl_position], use.first_ddl_position
         )
 
-    def iter_row_event_groups(self, table: Table) -> Iterator[RowEventGroup]:
+    def iter_row_event_groups(self, table: QualifiedTableName) -> Iterator[RowEventGroup]:
         """Iterate over the row events that the transactions to undo logged for `table`, in groups
         and oldest first.
         """
@@ -120,10 +120,10 @@ class UnwantedTransactions(TransactionReader):
         type_ = event[EVENT_TYPE_OFFSET]
         if type_ == EventType.TABLE_MAP:
             self.spool.record_table_map(event)
-        elif type_ in ROW_EVENTS:
-            self._store_row_event(event, ROW_EVENTS[type_])
+        elif type_ in CHANGE_KIND_BY_ROW_EVENT_TYPE:
+            self._store_row_event(event, CHANGE_KIND_BY_ROW_EVENT_TYPE[type_])
         elif type_ in QUERY_EVENT_TYPES:
-            if not is_begin(event):
+            if not is_begin_query_event(event):
                 self._read_statement(parse_query_event(event))
         elif type_ == EventType.INCIDENT:
             raise UndoRefusedError(
@@ -139,38 +139,40 @@ class UnwantedTransactions(TransactionReader):
             )
         table = mapped.table
         if (use := self.uses.get(table)) is None:
-            use = self.uses[table] = TableChanges(turn=self._turn, start_offset=self.spool.size)
+            use = self.uses[table] = UnwantedTableChanges(
+                turn=self._turn, start_offset=self.spool.size
+            )
         if self.gtid not in use.gtids[-1:]:
             use.gtids.append(self.gtid)
         use.names_by_ddl_position[mapped.ddl_position] = mapped.logged_table
-        use.kinds.add(kind)
+        use.row_change_kinds.add(kind)
         if not event[ROW_EVENT_BODY_OFFSET - 2] & (
-            _NO_FOREIGN_KEY_CHECKS_FLAG | _CASCADES_LOGGED_FLAG
+            _NO_FOREIGN_KEY_CHECKS_FLAG | _FOREIGN_KEY_CASCADES_LOGGED_FLAG
         ):
             use.cascading_kinds.add(kind)
         self.spool.add_row_event(event, self._turn)
         use.end_offset = self.spool.size
 
-    def _read_statement(self, statement: Statement) -> None:
+    def _read_statement(self, statement: ParsedBinlogStatement) -> None:
         text = statement.text
         self.has_xa |= statement.verb == "XA"
         if kind := statement.kind:
             what = (
                 "is DDL"
-                if kind == DDL and statement.effect is not StatementEffect.CALLS
+                if kind == CHANGE_KIND_DDL and statement.effect is not StatementEffect.CALLS
                 else "was logged in statement format"
             )
             raise NoRowImagesError(
                 f"transaction {self.gtid} {what}, so the log lacks the former values of the rows "
                 f"that it changed: {escape_and_truncate(text, 120)}",
-                () if kind == DDL else statement.tables,
+                () if kind == CHANGE_KIND_DDL else statement.tables,
             )
-        savepoint = statement.savepoint
+        savepoint = statement.normalized_savepoint_name
         if savepoint is not None and statement.verb == "SAVEPOINT":
             self._savepoints[savepoint] = self.spool.size
         elif savepoint is not None and savepoint in self._savepoints:
             size = self._savepoints[savepoint]
-            self.spool.truncate_to(size)
+            self.spool.truncate_to_size(size)
             self.uses = {table: use for table, use in self.uses.items() if use.start_offset < size}
             for use in self.uses.values():
                 use.end_offset = min(use.end_offset, size)

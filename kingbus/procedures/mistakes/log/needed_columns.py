@@ -8,10 +8,10 @@ from kingbus.procedures.mistakes.log.spools import group_by_table_map
 from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.rows.errors import TableAlteredError
 from kingbus.statements.course import trace_column_changes
-from kingbus.statements.statement import UPDATE
+from kingbus.statements.statement import CHANGE_KIND_UPDATE
 
 
-def skip_uncertain_columns(
+def skip_undecodable_altered_columns(
     mistake: UnwantedTransactions, shape: TableStructure, decoders: RowDecoderCache
 ) -> None:
     """Tell `decoders` to skip the columns whose old values a later ALTER TABLE has made impossible
@@ -22,9 +22,9 @@ def skip_uncertain_columns(
     """
     table, use = shape.table, mistake.uses[shape.table]
     course = mistake.schema_history(table)
-    if use.kinds != {UPDATE} or not shape.key or not course.changes_columns:
+    if use.row_change_kinds != {CHANGE_KIND_UPDATE} or not shape.key or not course.changes_columns:
         return
-    maps = {(run.table_map, run.ddl_position) for run in mistake.iter_row_event_groups(table)}
+    maps = {(run.table_map_event, run.ddl_position) for run in mistake.iter_row_event_groups(table)}
 
     def are_certain(*names: str) -> bool:
         try:
@@ -52,9 +52,9 @@ def skip_uncertain_columns(
         return
     for runs in group_by_table_map(mistake.iter_row_event_groups(table)):
         decoder = decoders.decoder_for_table_map(
-            table, runs[0].table_map, runs[0].ddl_position, only
+            table, runs[0].table_map_event, runs[0].ddl_position, only
         )
-        decoder.decode_all([event for run in runs for event in run.events])
+        decoder.decode_row_events([event for run in runs for event in run.events])
         if decoder.has_lost_updates:
             return
     decoders.only[table] = only

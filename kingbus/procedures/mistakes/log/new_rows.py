@@ -17,7 +17,7 @@ from kingbus.procedures.mistakes.log.changes import (
     RowImagePair,
     open_temporary_sqlite,
 )
-from kingbus.rows.exact_rows import RowImage
+from kingbus.rows.exact_rows import SqlLiteralRowImage
 
 _REPORTED_VALUE_CHARS_MAX: Final = 4000
 _DELETE_NEW_ROW_SQL: Final = (
@@ -25,7 +25,7 @@ _DELETE_NEW_ROW_SQL: Final = (
 )
 
 
-class InsertedRowTracker:
+class LaterInsertedRowCounter:
     """Counts the rows that were inserted into one table after the transactions to undo and still
     exist, so that the undo can warn of possible duplicates.
 
@@ -35,7 +35,7 @@ class InsertedRowTracker:
 
     def __init__(self, key: Sequence[int], named: Sequence[int], limit: int) -> None:
         self.count = 0
-        self.first: list[RowImage] = []
+        self.first: list[SqlLiteralRowImage] = []
         """The identifying values of the oldest rows that were inserted after the transactions to
         undo. The undo's report lists these rows.
         """
@@ -60,7 +60,7 @@ class InsertedRowTracker:
             self.first = [name.split("\t") for (name,) in islice(names, self._limit)]
 
     def _record_later_change(self, rows: sqlite3.Connection, step: LaterRowChange) -> None:
-        texts = list(map(self._key_of, step))
+        texts = list(map(self._row_key_of_image, step))
         if texts[0] == texts[1]:
             return
         old, new = (text and hashlib.sha256(text.encode()).digest() for text in texts)
@@ -78,5 +78,5 @@ class InsertedRowTracker:
             )
             rows.execute("INSERT INTO new VALUES (?, ?)", (new, name))
 
-    def _key_of(self, image: RowImage) -> str:
+    def _row_key_of_image(self, image: SqlLiteralRowImage) -> str:
         return "\t".join([image[at] for at in self._key] if image and self._key else image)

@@ -11,16 +11,16 @@ from itertools import islice
 from typing import Final
 
 from kingbus.procedures.mistakes.log.changes import (
-    NumberedRowChanges,
+    RowChangesWithTransactionNumber,
     RowImagePair,
     open_temporary_sqlite,
 )
 from kingbus.procedures.mistakes.log.key_moves import (
     KeyChangeOrigin,
     ParentKeyChange,
-    key_values_of_image,
+    foreign_key_value_of_row_image,
 )
-from kingbus.procedures.mistakes.log.key_weights import Key, KeyNormalizer
+from kingbus.procedures.mistakes.log.key_weights import KeyCollationNormalizer, KeyValueLiterals
 from kingbus.rows.errors import NotReproducibleInSqlError
 from kingbus.servers.foreign_keys import ForeignKey
 
@@ -36,8 +36,8 @@ _CREATE_KEY_HISTORY_SQL: Final = (
     "CREATE TABLE history (weight PRIMARY KEY, taken DEFAULT 0, freed DEFAULT 0, mark,"
     " lent DEFAULT 0, moved DEFAULT 0) WITHOUT ROWID"
 )
-_SET_KEY_FREED_SQL: Final = "freed = :turn, mark = :mark"
-_SET_KEY_ASSIGNED_SQL: Final = {
+_KEY_FREED_SET_CLAUSE: Final = "freed = :turn, mark = :mark"
+_KEY_ASSIGNED_SET_CLAUSE_BY_ORIGIN: Final = {
     KeyChangeOrigin.OTHERS: "taken = :turn",
     KeyChangeOrigin.MISTAKE: "lent = :turn",
     KeyChangeOrigin.UNDO: (
@@ -57,7 +57,7 @@ _RECORD_CURRENT_PARENT_SQL: Final = (
 )
 
 
-class ParentKeyTracker:
+class ParentKeyReuseDetector:
     """Detects, for one foreign key, whether a key value that a row to restore refers to now belongs
     to a different parent row, as when a deleted customer's ID was reused.
 
@@ -69,7 +69,7 @@ class ParentKeyTracker:
         key: ForeignKey,
         places: Sequence[int],
         moves: Iterator[ParentKeyChange],
-        weights: KeyNormalizer,
+        weights: KeyCollationNormalizer,
         *,
         moves_rows: bool,
     ) -> None:
@@ -102,20 +102,20 @@ class ParentKeyTracker:
         if self._keys is not None:
             self._keys.close()
 
-    def record_child_changes(self, turns: Sequence[NumberedRowChanges]) -> None:
+    def record_child_changes(self, turns: Sequence[RowChangesWithTransactionNumber]) -> None:
         """Record which parent keys the child table's rows referred to before the transactions to
         undo changed those rows. Pass the row changes oldest first.
         """
         dropped = [
             (key, turn)
             for turn, steps in turns
-            for key in set(map(self._released_parent_key, steps))
+            for key in set(map(self._formerly_referenced_parent_key, steps))
             if key
         ]
         self._record_referenced_keys(_RECORD_FORMER_PARENT_SQL, dropped)
         if self._moves_rows:
             held = (
-                (key_values_of_image(new, self._places), turn)
+                (foreign_key_value_of_row_image(new, self._places), turn)
                 for turn, steps in turns
                 for _, new in steps
             )
@@ -123,13 +123,22 @@ class ParentKeyTracker:
                 _RECORD_CURRENT_PARENT_SQL, [(key, turn) for key, turn in held if key and all(key)]
             )
 
-    def _record_referenced_keys(self, statement: str, keys: Sequence[tuple[Key, int]]) -> None:
-        if keys and self._open_key_history().execute("SELECT 1 FROM history LIMIT 1").fetchone():
+    def _record_referenced_keys(
+        self, statement: str, keys: Sequence[tuple[KeyValueLiterals, int]]
+    ) -> None:
+        if (
+            keys
+            and self._open_key_history_database()
+            .execute("SELECT 1 FROM history LIMIT 1")
+            .fetchone()
+        ):
             weights = self._weights.normalize_keys(key for key, _ in keys)
             rows = [("\t".join(key), weights[key], turn) for key, turn in keys]
-            self.is_in_doubt |= self._open_key_history().executemany(statement, rows).rowcount > 0
+            self.is_in_doubt |= (
+                self._open_key_history_database().executemany(statement, rows).rowcount > 0
+            )
 
-    def has_lost_parent(self, step: RowImagePair) -> bool:
+    def has_lost_original_parent_row(self, step: RowImagePair) -> bool:
         """Tell whether a child row, once restored, would refer to a key that no longer belongs to
         its original parent row. Also update `needs_parents_undone`.
 
@@ -138,29 +147,35 @@ class ParentKeyTracker:
         """
         if not self.is_in_doubt:
             return False
-        held = "\t".join(key_values_of_image(step[1], self._places))
-        if self._open_key_history().execute("SELECT 1 FROM held WHERE key = ?", (held,)).fetchone():
+        held = "\t".join(foreign_key_value_of_row_image(step[1], self._places))
+        if (
+            self._open_key_history_database()
+            .execute("SELECT 1 FROM held WHERE key = ?", (held,))
+            .fetchone()
+        ):
             # An ON UPDATE CASCADE has changed primary keys in the child table without logging that.
             # The child row that now has this key may therefore belong to a different parent.
             return True
         query, key = (
             "SELECT is_lost FROM noted WHERE key = ?",
-            "\t".join(self._released_parent_key(step)),
+            "\t".join(self._formerly_referenced_parent_key(step)),
         )
-        found = self._open_key_history().execute(query, (key,)).fetchone()
+        found = self._open_key_history_database().execute(query, (key,)).fetchone()
         self.needs_parents_undone |= found is not None and not found[0]
         return bool(found and found[0])
 
-    def _released_parent_key(self, step: RowImagePair) -> Key:
+    def _formerly_referenced_parent_key(self, step: RowImagePair) -> KeyValueLiterals:
         """Given a child row's before-image and after-image, return the foreign key value that the
         row had before but no longer has. Return an empty tuple if the value is unchanged, NULL or
         not logged.
         """
         before, after = step
-        key = key_values_of_image(before, self._places)
-        return key if all(key) and key != key_values_of_image(after, self._places) else ()
+        key = foreign_key_value_of_row_image(before, self._places)
+        return (
+            key if all(key) and key != foreign_key_value_of_row_image(after, self._places) else ()
+        )
 
-    def _open_key_history(self) -> sqlite3.Connection:
+    def _open_key_history_database(self) -> sqlite3.Connection:
         if self._keys is None:
             self._keys = open_temporary_sqlite()
             self._keys.execute(_CREATE_KEY_HISTORY_SQL)
@@ -191,12 +206,12 @@ class ParentKeyTracker:
             # When a parent row loses its key, remember the row's new key, or the hash of its values
             # if it was deleted. That identifies the row if it later gets its old key back.
             if old and each.origin is KeyChangeOrigin.OTHERS:
-                change(_SET_KEY_FREED_SQL, weight=old, turn=each.turn, mark=new or each.digest)
+                change(_KEY_FREED_SET_CLAUSE, weight=old, turn=each.turn, mark=new or each.digest)
             if old and new and each.origin is KeyChangeOrigin.OTHERS:
                 change("moved = :turn", weight=new, turn=each.turn)
             if new:
                 change(
-                    _SET_KEY_ASSIGNED_SQL[each.origin],
+                    _KEY_ASSIGNED_SET_CLAUSE_BY_ORIGIN[each.origin],
                     weight=new,
                     turn=each.turn,
                     mark=old or each.digest,

@@ -10,7 +10,7 @@ from kingbus.binlog.events import table_id
 from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET
 from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 from kingbus.procedures.mistakes.log.transactions import table_name_of_table_map
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 
 _STORED_EVENT_HEADER: Final = Struct("III")
 """The header before each row event in the temporary file. Its three integers are the number of
@@ -26,13 +26,13 @@ class RowEventGroup(NamedTuple):
     """
 
     turn: int
-    table_map: bytes
+    table_map_event: bytes
     events: list[bytes]
     ddl_position: int = 0
     """The number of known DDL statements that precede these row events in the binlog. It selects
     the historical table definition with which the events must be decoded.
     """
-    is_undo: bool = False
+    is_from_earlier_undo: bool = False
 
     @property
     def size(self) -> int:
@@ -49,11 +49,11 @@ class SpooledTableMap(NamedTuple):
     `table` is the table's current name, or the name in the event if the table no longer exists.
     """
 
-    table: Table
-    logged_table: Table
+    table: QualifiedTableName
+    logged_table: QualifiedTableName
     table_still_exists: bool
     ddl_position: int
-    event: bytes
+    table_map_event: bytes
 
 
 def group_by_table_map(runs: Iterable[RowEventGroup]) -> Iterator[list[RowEventGroup]]:
@@ -64,7 +64,7 @@ def group_by_table_map(runs: Iterable[RowEventGroup]) -> Iterator[list[RowEventG
     room = 0
     for run in runs:
         size = sum(map(len, run.events))
-        if group and (size > room or run.table_map is not group[0].table_map):
+        if group and (size > room or run.table_map_event is not group[0].table_map_event):
             yield group
             group = []
         room = (room if group else _EVENT_GROUP_BYTES) - size
@@ -117,10 +117,12 @@ class RowEventSpool:
         )
         self.size += self._file.write(event)
 
-    def truncate_to(self, size: int) -> None:
+    def truncate_to_size(self, size: int) -> None:
         self.size = self._file.seek(size)
 
-    def iter_row_event_groups(self, table: Table, start: int, end: int) -> Iterator[RowEventGroup]:
+    def iter_row_event_groups(
+        self, table: QualifiedTableName, start: int, end: int
+    ) -> Iterator[RowEventGroup]:
         """Read the row events of `table` from the temporary file between the offsets `start` and
         `end`, and yield them in small groups, oldest first.
         """
@@ -135,11 +137,11 @@ class RowEventSpool:
             if (mapped := maps.get(number)) is None:
                 continue
             event = self._file.read(size)
-            if size > room or turn != run.turn or mapped.event is not run.table_map:
+            if size > room or turn != run.turn or mapped.table_map_event is not run.table_map_event:
                 if run.events:
                     yield run
                 run, room = (
-                    RowEventGroup(turn, mapped.event, [], mapped.ddl_position),
+                    RowEventGroup(turn, mapped.table_map_event, [], mapped.ddl_position),
                     _EVENT_GROUP_BYTES,
                 )
             run.events.append(event)

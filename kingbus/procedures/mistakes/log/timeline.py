@@ -6,11 +6,11 @@ current names and columns.
 from bisect import bisect_left
 from collections.abc import Iterable
 
-from kingbus.procedures.mistakes.log.found import FoundTransaction, is_logged_after
+from kingbus.procedures.mistakes.log.found import BinlogSearchResult, is_logged_after
 from kingbus.procedures.mistakes.log.later_ddl import LoggedDdl
-from kingbus.statements.course import SchemaHistory
+from kingbus.statements.course import TableDdlHistory
 from kingbus.statements.history import TableHistory
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 
 
 class DdlTimeline:
@@ -42,12 +42,12 @@ class DdlTimeline:
         as missing binlog files, or "" if the list is complete.
         """
         self.ignores_case = ignores_case
-        self._courses: dict[tuple[Table, int], SchemaHistory] = {}
+        self._courses: dict[tuple[QualifiedTableName, int], TableDdlHistory] = {}
         for ddl in self.ddl:
-            self.tables.add_ddl_statement(ddl.statement, ddl.gtid)
+            self.tables.add_ddl_statement(ddl.parsed_statement, ddl.gtid)
             self.ddl_points[ddl.gtid_event] = self.tables.now
 
-    def ddl_position_of(self, found: FoundTransaction, since: int = 0) -> int:
+    def count_ddl_before_transaction(self, found: BinlogSearchResult, since: int = 0) -> int:
         """Return how many of the DDL statements in `ddl` were logged before the transaction
         `found`, but at least `since`. `found` must not itself be DDL.
         """
@@ -55,7 +55,7 @@ class DdlTimeline:
             self.ddl, x=True, lo=since, key=lambda ddl: is_logged_after(ddl.transaction, found)
         )
 
-    def schema_history(self, logged: Table, point: int) -> SchemaHistory:
+    def schema_history(self, logged: QualifiedTableName, point: int) -> TableDdlHistory:
         """Return the schema history of the table that was named `logged` after the first `point`
         DDL statements, from then up to the present.
         """
@@ -63,23 +63,27 @@ class DdlTimeline:
             self._courses[logged, point] = self.tables.get_schema_history(logged, point)
         return self._courses[logged, point]
 
-    def former_table_name(self, table: Table, point: int) -> Table | None:
+    def former_table_name(self, table: QualifiedTableName, point: int) -> QualifiedTableName | None:
         """Return the name that an existing table had after the first `point` DDL statements, or
         None if the table did not exist then.
         """
-        return self._table_name_at_position(table, self.tables.now, point)
+        return self._table_name_at_ddl_position(table, self.tables.now, point)
 
-    def current_table_name(self, logged: Table, point: int) -> Table | None:
+    def current_table_name(
+        self, logged: QualifiedTableName, point: int
+    ) -> QualifiedTableName | None:
         """Return the current name of the table that was named `logged` after the first `point` DDL
         statements.
 
         Return None for a dropped table, and for the shadow table of an online schema change.
         """
-        table = self._table_name_at_position(logged, point, self.tables.now)
+        table = self._table_name_at_ddl_position(logged, point, self.tables.now)
         former = table and self.former_table_name(table, point)
         return table if former and former.may_be_same_table(logged) else None
 
-    def _table_name_at_position(self, table: Table, at: int, point: int) -> Table | None:
+    def _table_name_at_ddl_position(
+        self, table: QualifiedTableName, at: int, point: int
+    ) -> QualifiedTableName | None:
         name = self.tables.get_table_name_at(table, at, point)
         if name is None and self.tables.get_table_name_at(table, at, at) is None:
             # The known DDL does not show where this table came from, so its CREATE TABLE is not in

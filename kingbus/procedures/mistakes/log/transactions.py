@@ -7,27 +7,29 @@ from kingbus.binlog.events import table_id
 from kingbus.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.binlog.table_map import read_schema_and_table
 from kingbus.procedures.mistakes.log.event_cutter import EventSplitter
-from kingbus.rows.layout import ROW_EVENTS
+from kingbus.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
 from kingbus.statements.statement import (
     QUERY_EVENT_TYPES,
-    Statement,
-    Table,
-    is_begin,
+    ParsedBinlogStatement,
+    QualifiedTableName,
+    is_begin_query_event,
     parse_query_event,
 )
 
 
-def table_name_of_table_map(table_map: bytes) -> Table:
+def table_name_of_table_map(table_map: bytes) -> QualifiedTableName:
     """Return the schema and table name that are stored in a binlog table map event."""
-    return Table(*(each.decode(errors="replace") for each in read_schema_and_table(table_map)[:2]))
+    return QualifiedTableName(
+        *(each.decode(errors="replace") for each in read_schema_and_table(table_map)[:2])
+    )
 
 
 class TransactionReader:
     """A base class that parses the bytes of binlog transactions, oldest first, and calls a method
     for each row event and each SQL statement.
 
-    A subclass overrides `_read_rows` and `_read_statement`, or `_handle_event` to get every event.
-    The methods raise MalformedEventError.
+    A subclass overrides `_sample_row_event_values` and `_read_statement`, or `_handle_event` to get
+    every event. The methods raise MalformedEventError.
     """
 
     def __init__(self) -> None:
@@ -58,15 +60,19 @@ class TransactionReader:
         type_ = event[EVENT_TYPE_OFFSET]
         if type_ == EventType.TABLE_MAP:
             self._maps[table_id(event)] = event
-        elif type_ in ROW_EVENTS and (table_map := self._maps.get(table_id(event))):
-            self._read_rows(table_name_of_table_map(table_map), table_map, event)
-        elif type_ in QUERY_EVENT_TYPES and not is_begin(event):
+        elif type_ in CHANGE_KIND_BY_ROW_EVENT_TYPE and (
+            table_map := self._maps.get(table_id(event))
+        ):
+            self._sample_row_event_values(table_name_of_table_map(table_map), table_map, event)
+        elif type_ in QUERY_EVENT_TYPES and not is_begin_query_event(event):
             self._read_statement(parse_query_event(event))
 
-    def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
+    def _sample_row_event_values(
+        self, table: QualifiedTableName, table_map: bytes, event: bytes
+    ) -> None:
         """Handle a row event; subclasses override this method. `table` is the name that the table
         had when the event was logged.
         """
 
-    def _read_statement(self, statement: Statement) -> None:
+    def _read_statement(self, statement: ParsedBinlogStatement) -> None:
         """Handle a logged SQL statement other than BEGIN; subclasses override this method."""

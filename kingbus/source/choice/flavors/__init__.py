@@ -14,7 +14,7 @@ from kingbus.source.choice.flavors.mysql import MySQLServerGtidSets
 from kingbus.source.choice.flavors.server_sets import ServerGtidSets
 
 
-def server_gtid_sets(info: SourceInfo) -> ServerGtidSets:
+def create_server_gtid_comparer(info: SourceInfo) -> ServerGtidSets:
     """Return an object that compares the server's GTID sets with the relay's, using MariaDB's or
     MySQL's rules according to the server's flavor.
     """

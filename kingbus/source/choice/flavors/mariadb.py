@@ -9,7 +9,7 @@ from dataclasses import replace
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import (
     MariadbGtidPosition,
-    is_mariadb_key,
+    is_mariadb_domain_server_key,
     make_domain_server_key,
     split_domain_server_key,
 )
@@ -20,7 +20,7 @@ from kingbus.source.choice.flavors.server_sets import (
     COMPARED_TRANSACTIONS_MAX,
     Gtid,
     ServerGtidSets,
-    filter_gtids_of_server,
+    filter_gtids_originating_on_server,
 )
 
 
@@ -35,7 +35,11 @@ def include_unlogged_applied_gtids(
     because others may have been deleted.
     """
     is_source = is_current_source(info, source)
-    is_reset = is_source and not info.gtid_executed and bool(filter_gtids_of_server(info, executed))
+    is_reset = (
+        is_source
+        and not info.gtid_executed
+        and bool(filter_gtids_originating_on_server(info, executed))
+    )
     if info.is_galera or is_reset:
         return info
     domains, found = MariadbGtidPosition.from_gtid_set(executed).last, GtidSet()
@@ -64,7 +68,7 @@ def binlog_gtid_position(info: SourceInfo) -> MariadbGtidPosition:
 
 def _domain_and_server_keys(gtids: GtidSet) -> set[bytes]:
     """Return the (domain, server id) keys that occur in a GTID set."""
-    return {key for key, *_ in gtids.runs() if is_mariadb_key(key)}
+    return {key for key, *_ in gtids.runs() if is_mariadb_domain_server_key(key)}
 
 
 def _gtid_domain_of_key(key: bytes) -> int:
@@ -117,7 +121,11 @@ class MariaDBServerGtidSets(ServerGtidSets):
         that it has missed all writes of a server with a domain of its own.
         """
         info = self.info
-        found = GtidSet() if info.is_galera else self._skipped_gtids(executed.subtract(purged))
+        found = (
+            GtidSet()
+            if info.is_galera
+            else self._find_gtids_skipped_by_server(executed.subtract(purged))
+        )
         unknown = domains - {
             *MariadbGtidPosition.from_gtid_set(info.gtid_executed).last,
             *info.applied.last,
@@ -127,7 +135,7 @@ class MariaDBServerGtidSets(ServerGtidSets):
         }
         return found.union(executed.filter_by_uuids(keys))
 
-    def _skipped_gtids(self, executed: GtidSet) -> GtidSet:
+    def _find_gtids_skipped_by_server(self, executed: GtidSet) -> GtidSet:
         """Return the transactions in `executed` that this MariaDB server lacks although it may have
         all later ones, such as a local write at a replica from which the relay once replicated.
 
@@ -173,7 +181,7 @@ class MariaDBServerGtidSets(ServerGtidSets):
     ) -> bool:
         if self.find_gtids_missing_at_server(executed, source, position):
             return False
-        return self._skipped_gtids(executed).contains(lacks)
+        return self._find_gtids_skipped_by_server(executed).contains(lacks)
 
     def find_gtids_lost_by_catch_up(self, lacks: GtidSet, executed: GtidSet) -> GtidSet:
         """Return the transactions that only this MariaDB server has, if they are in a GTID domain
@@ -263,7 +271,7 @@ class MariaDBServerGtidSets(ServerGtidSets):
             MariadbGtidPosition.from_gtid_set(self.info.gtid_executed),
         )
         found = GtidSet()
-        if now.covers(had):
+        if now.is_at_or_past(had):
             for domain, (server, last) in now.domains_ahead_of(had).last.items():
                 key = make_domain_server_key(domain, server)
                 found.add(key, "", had.sequence_in_domain(key) + 1, last)
@@ -287,7 +295,7 @@ class MariaDBServerGtidSets(ServerGtidSets):
         is_there = is_kept and info.gtid_executed.contains_gtid(*gtid)
         return is_there and not info.gtid_purged.contains_gtid(*gtid)
 
-    def list_gtids_masking_errant(self, executed: GtidSet) -> list[Gtid]:
+    def list_gtids_that_may_hide_errant(self, executed: GtidSet) -> list[Gtid]:
         """Return, for each MariaDB GTID domain, the first of the relay's transactions that
         originated on this server.
 
@@ -297,7 +305,8 @@ class MariaDBServerGtidSets(ServerGtidSets):
         if self.info.is_galera:
             return []
         firsts = {
-            key: first for key, _, first, _ in filter_gtids_of_server(self.info, executed).runs()
+            key: first
+            for key, _, first, _ in filter_gtids_originating_on_server(self.info, executed).runs()
         }
         return [
             (key, "", first)
@@ -328,7 +337,7 @@ class MariaDBServerGtidSets(ServerGtidSets):
     def format_gtids_for_message(self, gtids: GtidSet) -> str:
         return f"up to {MariadbGtidPosition.from_gtid_set(gtids)}"
 
-    def describe_gap(
+    def describe_purged_gtid_gap(
         self, missing: GtidSet, executed: GtidSet, position: MariadbGtidPosition | None
     ) -> tuple[str, str]:
         end, own_end = (

@@ -6,7 +6,11 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.command_pb2 import ReceiverSession
 from kingbus.servers.server_info import is_current_source
-from kingbus.source.choice.flavors.server_sets import Gtid, ServerGtidSets, filter_gtids_of_server
+from kingbus.source.choice.flavors.server_sets import (
+    Gtid,
+    ServerGtidSets,
+    filter_gtids_originating_on_server,
+)
 from kingbus.state.choice import select_gtids_written_by
 
 
@@ -40,7 +44,7 @@ class MySQLServerGtidSets(ServerGtidSets):
         info = self.info
         is_member = info.group is not None and bool(info.group.role)
         may_wait = info.has_semi_sync and not info.read_only
-        own = filter_gtids_of_server(info, info.gtid_owned) if may_wait else GtidSet()
+        own = filter_gtids_originating_on_server(info, info.gtid_owned) if may_wait else GtidSet()
         return info.gtid_owned if is_current_source(info, source) or is_member else own
 
     def find_hidden_missing_gtids(
@@ -88,7 +92,7 @@ class MySQLServerGtidSets(ServerGtidSets):
         is_there = waits or info.gtid_executed.contains_gtid(*gtid)
         return is_there and not info.gtid_purged.contains_gtid(*gtid)
 
-    def list_gtids_masking_errant(self, executed: GtidSet) -> list[Gtid]:
+    def list_gtids_that_may_hide_errant(self, executed: GtidSet) -> list[Gtid]:
         return []
 
     def _select_own_gtids(self, executed: GtidSet) -> GtidSet:
@@ -101,7 +105,7 @@ class MySQLServerGtidSets(ServerGtidSets):
     def format_gtids_for_message(self, gtids: GtidSet) -> str:
         return str(gtids)
 
-    def describe_gap(
+    def describe_purged_gtid_gap(
         self, missing: GtidSet, executed: GtidSet, position: MariadbGtidPosition | None
     ) -> tuple[str, str]:
         unlogged = self.info.unlogged

@@ -23,7 +23,7 @@ relay. Each comparison needs its own binlog dump, for which the server must read
 """
 
 
-def filter_gtids_of_server(info: SourceInfo, gtids: GtidSet) -> GtidSet:
+def filter_gtids_originating_on_server(info: SourceInfo, gtids: GtidSet) -> GtidSet:
     """Return the transactions in `gtids` that carry this server's own identity or the name of its
     replication group.
     """
@@ -133,12 +133,12 @@ class ServerGtidSets(ABC):
     def find_gtids_missing_at_relay(self, executed: GtidSet) -> GtidSet:
         """Return the transactions that the server has and the relay lacks."""
 
-    def find_own_unrelayed_gtids(self, executed: GtidSet) -> GtidSet:
+    def find_local_writes_missing_at_relay(self, executed: GtidSet) -> GtidSet:
         """Return the transactions that the server has written itself, or is committing, and that
         the relay lacks.
         """
         waiting = self.info.gtid_owned.subtract(executed)
-        return filter_gtids_of_server(
+        return filter_gtids_originating_on_server(
             self.info, self.find_gtids_missing_at_relay(executed).union(waiting)
         )
 
@@ -179,7 +179,7 @@ class ServerGtidSets(ABC):
     def has_gtid_in_binlog(self, gtid: Gtid) -> bool:
         """Whether the server has a transaction with this GTID and has not purged it."""
 
-    def list_last_own_gtids(self, executed: GtidSet) -> list[Gtid]:
+    def list_last_locally_written_gtids(self, executed: GtidSet) -> list[Gtid]:
         """Return the last transaction in `executed` that the server wrote itself, for each tag or
         domain.
         """
@@ -187,7 +187,7 @@ class ServerGtidSets(ABC):
         return [(uuid, tag, last) for (uuid, tag), last in ends.items()][:COMPARED_TRANSACTIONS_MAX]
 
     @abstractmethod
-    def list_gtids_masking_errant(self, executed: GtidSet) -> list[Gtid]:
+    def list_gtids_that_may_hide_errant(self, executed: GtidSet) -> list[Gtid]:
         """Return the first GTIDs that this server wrote among the relay's transactions. MariaDB
         reports only the last sequence number of each server, so errant transactions before these
         GTIDs are not visible in its GTID set.
@@ -211,7 +211,7 @@ class ServerGtidSets(ABC):
         """Format some of the server's GTIDs for a message."""
 
     @abstractmethod
-    def describe_gap(
+    def describe_purged_gtid_gap(
         self, missing: GtidSet, executed: GtidSet, position: MariadbGtidPosition | None
     ) -> tuple[str, str]:
         """Describe the transactions `missing`, which the source purged before the relay received

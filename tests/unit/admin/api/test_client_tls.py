@@ -9,7 +9,7 @@ import trio
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.admin.api.client_tls import ClientTls
-from kingbus.security.certificate_files import read_authorities, read_certificate_and_key
+from kingbus.security.certificate_files import read_ca_bundle, read_certificate_and_key
 from kingbus.security.secrets import Secret
 from tests.support.admin.https_server import get, serving
 from tests.support.issued import (
@@ -48,7 +48,7 @@ async def test_an_untrusted_node_certificate_gives_an_error_with_the_cause(
     message: str,
 ) -> None:
     """One sentence with the cause."""
-    context = read_certificate_and_key(*issue(tmp_path, **issued)).server_context()
+    context = read_certificate_and_key(*issue(tmp_path, **issued)).build_server_tls_context()
     if spoil is not None:
         spoil(context)
     assert message in await told(context, TRUSTING)
@@ -58,8 +58,8 @@ async def test_a_missing_or_refused_client_certificate_gives_an_error_with_the_c
     tmp_path: Path,
 ) -> None:
     """Without one, and with one of another authority."""
-    context = read_certificate_and_key(*issue(tmp_path)).server_context()
-    read_authorities(authority_file(tmp_path)).load_into(context)
+    context = read_certificate_and_key(*issue(tmp_path)).build_server_tls_context()
+    read_ca_bundle(authority_file(tmp_path)).load_into_tls_context(context)
     context.verify_mode = ssl.CERT_REQUIRED
     assert "it requires a client certificate" in await told(context, TRUSTING)
     cert, key = issue(tmp_path, name="other", authority=OTHER_AUTHORITY)
@@ -90,10 +90,12 @@ async def test_intermediate_ca_is_trusted_without_its_root_certificate(tmp_path:
     """At both ends; what its root has signed otherwise is not trusted."""
     file = tmp_path / "intermediate.pem"
     file.write_text(
-        ssl.DER_cert_to_PEM_cert(OTHER_AUTHORITY.with_successor(AUTHORITY).successor_certificate)
+        ssl.DER_cert_to_PEM_cert(
+            OTHER_AUTHORITY.cross_sign_successor_ca(AUTHORITY).successor_certificate
+        )
     )
-    context = read_certificate_and_key(*issue(tmp_path)).server_context()
-    read_authorities(file).load_into(context)
+    context = read_certificate_and_key(*issue(tmp_path)).build_server_tls_context()
+    read_ca_bundle(file).load_into_tls_context(context)
     context.verify_mode = ssl.CERT_REQUIRED
 
     def client(cert: Path, key: Path) -> ClientTls:

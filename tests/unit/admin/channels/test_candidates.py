@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.source.choice.candidates import add_command_hint, assess_unverified_address
+from kingbus.source.choice.candidates import add_channel_option_to_hint, assess_unverified_address
 from kingbus.source.choice.fitness import PromotionAssessment
 from tests.support.admin.api_client import Browser
 from tests.support.admin.failover import CANDIDATES, FIRST, SECOND, THIRD, A, started
@@ -54,9 +54,11 @@ async def test_failover_candidates_include_configured_addresses_and_attached_rep
 
 
 def test_hint_for_an_unchecked_failover_candidate_shell_quotes_its_address() -> None:
-    hint = add_command_hint(assess_unverified_address("[::1]:3306"), "orders").hint
+    hint = add_channel_option_to_hint(assess_unverified_address("[::1]:3306"), "orders").hint
     assert hint.endswith("candidates --to '[::1]:3306' --send-password --channel orders")
-    assert "kingbus" not in add_command_hint(assess_unverified_address("a..b:3306"), "").hint
+    assert (
+        "kingbus" not in add_channel_option_to_hint(assess_unverified_address("a..b:3306"), "").hint
+    )
 
 
 async def test_listing_failover_candidates_requires_a_gtid_source(pair: Pair) -> None:

@@ -10,10 +10,10 @@ import trio.testing
 from kingbus.admin.api import schema
 from kingbus.admin.failover.source_switch import SourceFailover
 from kingbus.binlog.gtid import GtidSet
-from kingbus.node.errors import ProposalLostError
+from kingbus.node.errors import ProposalLeadershipLostError
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.wire.driver_errors import translate_pymysql_error
-from kingbus.source.choice.flavors import server_gtid_sets
+from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.history import DivergenceKind, differing
 from kingbus.state.divergence import DivergedSources
 from kingbus.transport.errors import PeerUnreachableError
@@ -270,7 +270,7 @@ class Steps:
             self.end()
 
     def end(self) -> None:
-        raise ProposalLostError("leadership was lost")
+        raise ProposalLeadershipLostError("leadership was lost")
 
     async def check(self, *arguments: Any, **options: Any) -> Any:
         await self.step("check")
@@ -318,7 +318,7 @@ async def test_failover_interrupted_at_any_step_leaves_the_receiver_running(
         try:
             await steps.run()
             is_whole = not steps.scope.cancelled_caught and steps.at < cut
-        except ProposalLostError:
+        except ProposalLeadershipLostError:
             pass
         assert all(config.started for config in [*steps.logged, stored(pair)])
         assert list(stored(pair).addresses) in ([FIRST, SECOND, THIRD], [SECOND, FIRST, THIRD])
@@ -566,7 +566,10 @@ def test_mariadb_sequence_numbers_used_by_another_server_id_are_not_reported_mis
 ) -> None:
     """MariaDB tells the last number of each server; MySQL's sets are exact."""
     info = replace(pair.n1.receiver.info, version=version, gtid_executed=GtidSet.parse(source))
-    assert str(server_gtid_sets(info).find_gtids_missing_at_relay(GtidSet.parse(relay))) == missing
+    assert (
+        str(create_server_gtid_comparer(info).find_gtids_missing_at_relay(GtidSet.parse(relay)))
+        == missing
+    )
 
 
 async def test_restarting_a_node_with_the_old_source_option_does_not_undo_a_failover(

@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 import pytest
 
-from kingbus.accounts.users import ADMIN, REPLICATION, ServerUser, new_user
+from kingbus.accounts.users import ADMIN, REPLICATION, RelayUserAccount, build_user_record
 from kingbus.admin.api.errors import ConflictError, UnavailableError
-from kingbus.admin.channels.listener import LISTENER_USERS_MAX, ListenerControl
+from kingbus.admin.channels.listener import RETAINED_LISTENER_ACCOUNTS_MAX, ReplicaPortController
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import ServerConfig, User
@@ -26,7 +26,7 @@ class Server:
 
     def __init__(self) -> None:
         self.address: Address | None = None
-        self.users: list[ServerUser] = []
+        self.users: list[RelayUserAccount] = []
         self.taken: set[str] = set()
         self.users_at_opening: list[list[str]] = []
 
@@ -45,7 +45,7 @@ class Server:
     async def stop(self) -> None:
         self.address = None
 
-    def set_users(self, users: list[ServerUser]) -> None:
+    def set_users(self, users: list[RelayUserAccount]) -> None:
         self.users = users
 
     def replicas(self) -> list[object]:
@@ -58,7 +58,7 @@ class Rig:
         self.state = RelayState()
         self.has_leader = True
         self.stores = 0
-        self.control = ListenerControl(
+        self.control = ReplicaPortController(
             server=self.server,  # type: ignore[arg-type]
             member_id=ME,
             state=lambda: self.state,
@@ -82,9 +82,9 @@ class Rig:
         return str(self.server.address) if self.server.address is not None else None
 
     def accepts(self, password: str) -> bool:
-        return [user.verifier.check_password(password.encode()) for user in self.server.users] == [
-            True
-        ]
+        return [
+            user.password_verifier.matches_password(password.encode()) for user in self.server.users
+        ] == [True]
 
 
 @pytest.fixture
@@ -106,7 +106,7 @@ async def test_listener_start_binds_the_port_and_stores_only_a_password_hash(rig
 
 async def test_channel_without_its_own_listener_still_loads_cluster_users(rig: Rig) -> None:
     """They come through the default channel's port."""
-    rig.state.users = {"reader": new_user("reader", "hunter2")}
+    rig.state.users = {"reader": build_user_record("reader", "hunter2")}
     await rig.control.reconcile()
     assert (rig.listening, rig.accepts("hunter2")) == (None, True)
 
@@ -147,18 +147,20 @@ async def test_previous_replication_user_can_log_in_after_the_listener_gets_a_ne
     operator, relay = rig.server.users
     assert (operator.name, operator.rights) == ("operator", {REPLICATION, ADMIN})
     assert (relay.name, relay.rights) == ("relay", {REPLICATION})
-    assert relay.verifier.check_password(b"hunter2")
+    assert relay.password_verifier.matches_password(b"hunter2")
 
     await rig.control.start(HERE, "relay", "hunter4")
     assert [user.name for user in rig.server.users] == ["relay", "operator"]
-    assert rig.server.users[0].verifier.check_password(b"hunter4")
+    assert rig.server.users[0].password_verifier.matches_password(b"hunter4")
     rig.state.servers[ME].users[0].require.kind = "ANY"
     await rig.control.start(HERE, "relay", "hunter5")
     assert rig.server.users[0].require.kind == "ANY"
 
     earlier = rig.state.servers[ME].users
-    earlier.extend([User(name=f"u{number}") for number in range(LISTENER_USERS_MAX - 1)])
-    with pytest.raises(ConflictError, match=f"{LISTENER_USERS_MAX + 1} other users"):
+    earlier.extend(
+        [User(name=f"u{number}") for number in range(RETAINED_LISTENER_ACCOUNTS_MAX - 1)]
+    )
+    with pytest.raises(ConflictError, match=f"{RETAINED_LISTENER_ACCOUNTS_MAX + 1} other users"):
         await rig.control.start(HERE, "new", "hunter5")
 
 
@@ -208,7 +210,7 @@ async def test_restarted_node_restores_its_listener_from_stored_settings(rig: Ri
     """Started listens with the stored users, stopped does not; no leader is needed."""
     await rig.control.start(HERE, "relay", "hunter2")
     rig.server = restarted = Server()
-    control = ListenerControl(
+    control = ReplicaPortController(
         server=restarted,  # type: ignore[arg-type]
         member_id=ME,
         state=lambda: rig.state,
@@ -260,14 +262,17 @@ async def test_stopping_another_nodes_listener_does_not_stop_the_local_listener(
 
 async def test_listener_accepts_cluster_users_as_well_as_its_own_user(rig: Rig) -> None:
     """Beside the listener's own, which counts where both have a name; dropped ones are not."""
-    rig.state.users = {"a": new_user("a", "x", ()), "repl": new_user("repl", "other", (ADMIN,))}
+    rig.state.users = {
+        "a": build_user_record("a", "x", ()),
+        "repl": build_user_record("repl", "other", (ADMIN,)),
+    }
     await rig.control.start(HERE, "repl", "secret")
     assert [user.name for user in rig.server.users] == ["repl", "a"]
-    assert rig.server.users[0].verifier.check_password(b"secret")
+    assert rig.server.users[0].password_verifier.matches_password(b"secret")
     assert rig.server.users[0].rights == {REPLICATION}
 
-    rig.state.users = {"b": new_user("b", "x", ())}
-    rig.control.apply_users()
+    rig.state.users = {"b": build_user_record("b", "x", ())}
+    rig.control.reload_accounts()
     assert [user.name for user in rig.server.users] == ["repl", "b"]
     rig.state.users = {}
     await rig.control.reconcile()

@@ -1,6 +1,6 @@
 """Who may start a listener with the name of a user of the cluster."""
 
-from kingbus.accounts.users import new_user
+from kingbus.accounts.users import build_user_record
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 from tests.support.admin.headers import ADMIN
@@ -20,4 +20,4 @@ async def test_only_an_admin_can_give_the_listener_a_user_name_that_already_exis
         reply = await browser.ask("PUT", "/binlog/server/start", json=body, headers=headers)
         assert reply.status_code == status, reply.text
         for server in pair.shared.state.servers.values():  # the fake listener stores no verifier
-            server.users[0].CopyFrom(new_user("shop", "other"))
+            server.users[0].CopyFrom(build_user_record("shop", "other"))

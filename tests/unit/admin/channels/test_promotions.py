@@ -8,8 +8,8 @@ import trio
 
 from kingbus.admin.http.server import create_metrics_app
 from kingbus.pb.command_pb2 import MemberAttributes, Promotion
-from kingbus.servers.semi_sync import SAFE_SETTINGS
-from kingbus.source.monitor.monitor import SessionState
+from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
+from kingbus.source.monitor.monitor import ReplicationConnectionState
 from kingbus.state.command import MIN_VERSION_FOR_PROMOTIONS
 from tests.support.admin.api_client import Browser
 from tests.support.admin.failover import CANDIDATES, FIRST, SECOND, THIRD, A
@@ -18,7 +18,7 @@ from tests.support.admin.tokens import TOKENS
 
 PROMOTION, FAILOVER = "/binlog/syncer/promotion", "/binlog/syncer/failover"
 BEGIN = {"candidate": SECOND, "replaces": FIRST}
-HEARD = SessionState(is_running=True)
+HEARD = ReplicationConnectionState(is_running=True)
 
 
 @pytest.fixture
@@ -29,7 +29,7 @@ async def pair(nursery):
     receiver = pair.n1.receiver
     choice = receiver.records.choice(pair.shared.state.source_config)
     choice.server_uuid, choice.is_new = A, False
-    choice.semi_sync.update({"enabled": "ON", **SAFE_SETTINGS})
+    choice.semi_sync.update({"enabled": "ON", **LOSSLESS_SEMI_SYNC_SETTINGS})
     await receiver.records.store_source_choice(choice)
     receiver.now.status, receiver.now.address, receiver.session = "running", FIRST, HEARD
     for member in (pair.n1, pair.n2):
@@ -39,7 +39,7 @@ async def pair(nursery):
 
 async def cut(pair, *members):
     """These members no longer reach FIRST, and what the leader knew before has expired."""
-    pair.n1.receiver.session = SessionState(failures=1)
+    pair.n1.receiver.session = ReplicationConnectionState(failures=1)
     for member in members:
         member.receiver.servers[FIRST] = lambda: None
     await trio.sleep(10)

@@ -53,7 +53,7 @@ def test_source_counts_as_hung_only_if_both_login_and_an_open_connection_fail(
     is_greeted, otherwise
 ):
     progress = LoginProgress()
-    progress.is_connected, progress.is_greeted = True, is_greeted
+    progress.is_connected, progress.has_received_server_greeting = True, is_greeted
     found = [
         classify_login_timeout(
             progress, may_wait=True, has_failed_spare=failed, has_silent_dump=False

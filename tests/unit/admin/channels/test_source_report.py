@@ -7,10 +7,13 @@ from typing import Any
 import trio
 
 from kingbus.admin.api.errors import UnavailableError
-from kingbus.admin.channels.source_report import SourceReporter, request_source_report
+from kingbus.admin.channels.source_report import (
+    UnreceivedGtidReporter,
+    ask_leader_for_unreceived_gtids,
+)
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
-from kingbus.replicas.dump.source_reports import SourceReport
+from kingbus.replicas.dump.source_reports import SourceStateReport
 from kingbus.security.secrets import Secret
 from kingbus.servers.server_info import SourceInfo, placeholder_source_info
 from kingbus.state.relay_state import RelayState
@@ -29,7 +32,7 @@ class Leader:
         self.state.source = ReceiverSession(member_id=1, source_uuid="a", source_address="db:1")
         self.asked: list[str] = []
         self.uuid = "a"
-        self.reporter = SourceReporter(
+        self.reporter = UnreceivedGtidReporter(
             state=lambda: self.state,
             receiver=self,
             is_receiving=bool,
@@ -45,11 +48,11 @@ class Leader:
         sets = {"gtid_executed": gtids("a:1-3"), "gtid_owned": gtids("a:4")}
         return replace(placeholder_source_info("db:1"), server_uuid=self.uuid, **sets)
 
-    async def report(self) -> SourceReport:
+    async def report(self) -> SourceStateReport:
         async def forward(*_: object) -> Any:
             return json.loads(json.dumps(await self.reporter.report()))
 
-        return await request_source_report(forward, "")
+        return await ask_leader_for_unreceived_gtids(forward, "")
 
 
 async def test_pending_gtids_are_queried_only_from_the_current_source(
@@ -60,7 +63,7 @@ async def test_pending_gtids_are_queried_only_from_the_current_source(
     assert (await leader.report()).gtids_still_to_receive == gtids("a:3-4")
     for leader.uuid in ("b", ""):
         await trio.sleep(1)
-        assert await leader.report() == SourceReport()
+        assert await leader.report() == SourceStateReport()
     assert set(leader.asked) == {"db:1"}
     leader.state.choice, leader.uuid = SourceChoice(address="new:1", server_uuid="b"), "b"
     assert (await leader.report()).gtids_still_to_receive and leader.asked[-1] == "new:1"
@@ -86,11 +89,11 @@ async def test_no_pending_gtids_are_reported_for_a_missing_or_diverged_source() 
     leader.state.source_config = None
     assert not (await leader.report()).has_source
     leader.state.source = ReceiverSession(source_uuid="a")
-    assert await leader.report() == SourceReport()
+    assert await leader.report() == SourceStateReport()
 
 
 async def test_sources_gtid_set_is_unavailable_without_a_raft_leader() -> None:
     async def forward(*_: object) -> Any:
         raise UnavailableError("no leader")
 
-    assert await request_source_report(forward, "") == SourceReport()
+    assert await ask_leader_for_unreceived_gtids(forward, "") == SourceStateReport()

@@ -7,10 +7,14 @@ from typing import Any
 import pytest
 import trio
 
-from kingbus.admin.common.audit import REPEATS_PER_MINUTE_MAX, AuditLogWriter, redact_request_body
+from kingbus.admin.common.audit import (
+    SIMILAR_AUDIT_LINES_PER_MINUTE_MAX,
+    AuditLogWriter,
+    redact_request_body,
+)
 from kingbus.pb.command_pb2 import Command, MemberAttributes, SourceChoice
 from kingbus.state.audit import LINES_MAX
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.support.admin.api_client import SOURCE, Browser
 from tests.support.admin.failover import CANDIDATES, FIRST, SECOND
 from tests.support.admin.fakes import Pair
@@ -132,9 +136,9 @@ async def test_refused_requests_do_not_evict_changes_from_the_audit_log(pair: Pa
     """Somebody who may not do a thing tries it again and again."""
     browser = Browser(pair.n2, TOKENS)
     headers = {"authorization": "Bearer read-token"}
-    for _ in range(REPEATS_PER_MINUTE_MAX + 5):
+    for _ in range(SIMILAR_AUDIT_LINES_PER_MINUTE_MAX + 5):
         await browser.ask("PUT", "/binlog/syncer/stop", headers=headers)
-    assert len(await lines(browser)) == REPEATS_PER_MINUTE_MAX
+    assert len(await lines(browser)) == SIMILAR_AUDIT_LINES_PER_MINUTE_MAX
 
 
 async def test_refused_statements_share_one_audit_log_rate_limit(
@@ -142,11 +146,11 @@ async def test_refused_statements_share_one_audit_log_rate_limit(
 ) -> None:
     """In SQL the client chooses the names in an action."""
     audit = pair.n2.operations.audit
-    for number in range(REPEATS_PER_MINUTE_MAX + 5):
+    for number in range(SIMILAR_AUDIT_LINES_PER_MINUTE_MAX + 5):
         await audit.record_request(
             who="ana", address="", action=f"DROP USER 'a{number}'", refusal="1227"
         )
-    assert len(audit.last(100)) == REPEATS_PER_MINUTE_MAX
+    assert len(audit.last(100)) == SIMILAR_AUDIT_LINES_PER_MINUTE_MAX
 
 
 @pytest.mark.parametrize(("callers", "kept"), [(1, LINES_MAX // 8), (50, LINES_MAX // 4)])
@@ -184,7 +188,7 @@ async def test_audit_entries_are_queued_until_they_can_be_replicated(
 
     async def understands(version: int) -> None:
         attributes = MemberAttributes(member_id=old.id, command_version=version)
-        await pair.n1.node.propose(encode(Command(member_attributes=attributes)))
+        await pair.n1.node.propose(encode_command(Command(member_attributes=attributes)))
 
     await understands(5)
     assert (await browser.ask("PUT", "/binlog/syncer/stop", headers=ADMIN)).status_code == 200

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.archive.checks import ArchiveChecks
+from kingbus.archive.checks import ArchiveVerifier
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 from tests.support.archive.files import archived
@@ -29,11 +29,11 @@ async def test_archive_verify_reports_missing_and_damaged_files(pair: Pair) -> N
     await node.archive_all()
     del node.store.objects["files/binlog.000002"]
     browser = Browser(pair.n2)
-    pair.n2.operations.archive._checks = ArchiveChecks(
+    pair.n2.operations.archive._checks = ArchiveVerifier(
         log=node.node.relay,
         catalogue=node.catalogue,
         runner=run_inline,
-        refresh=node.archiver.refresh,
+        refresh=node.archiver.reload_catalogue,
     )
     found = await browser.data("POST", VERIFY)
     assert [file["name"] for file in found["files"]] == [f"binlog.00000{at}" for at in (1, 2, 3)]

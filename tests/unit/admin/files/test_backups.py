@@ -4,8 +4,8 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import Command, MemberAttributes
-from kingbus.state.backups import BACKUPS_MAX, Backup
-from kingbus.state.command import encode
+from kingbus.state.backups import BACKUPS_MAX, RegisteredBackup
+from kingbus.state.command import encode_command
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 
@@ -54,7 +54,7 @@ async def test_invalid_backups_are_refused(
 
 
 async def test_the_number_of_backups_is_limited(pair: Pair) -> None:
-    backup = Backup(GtidSet.parse(f"{UUID}:1"), 1)
+    backup = RegisteredBackup(GtidSet.parse(f"{UUID}:1"), 1)
     pair.shared.state.backups = {f"b{number}": backup for number in range(BACKUPS_MAX)}
     status, message = await Browser(pair.n1).refused("POST", "/backups", SUNDAY)
     assert (status, str(BACKUPS_MAX) in message) == (409, True)
@@ -84,6 +84,6 @@ async def test_a_backup_cannot_be_recorded_until_all_members_support_backups(pai
     old = pair.n1.node.cluster.named("n2")
     assert old is not None
     command = Command(member_attributes=MemberAttributes(member_id=old.id, command_version=4))
-    await pair.n1.node.propose(encode(command))
+    await pair.n1.node.propose(encode_command(command))
     status, message = await Browser(pair.n2).refused("POST", "/backups", SUNDAY)
     assert (status, "n2" in message) == (503, True)

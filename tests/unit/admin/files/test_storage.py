@@ -9,9 +9,9 @@ import trio.testing
 from kingbus.admin.api.errors import GoneError, NotFoundError, UnavailableError
 from kingbus.admin.api.schema import ReadEntries
 from kingbus.admin.files.storage import (
-    HASH_BYTES_MAX,
+    HASHED_PER_REQUEST_BYTES_MAX,
     STATE_HASH_WAIT_SECONDS_MAX,
-    StorageOperations,
+    RaftLogInspectionOperations,
 )
 from kingbus.raft.types import Entry
 from kingbus.storage.errors import CorruptRecordError
@@ -25,7 +25,7 @@ def log_of(*data):
 
 
 def questions(log, *, applied=None, digest_at=None):
-    return StorageOperations(
+    return RaftLogInspectionOperations(
         log=log,
         applied=lambda: log.last_index() if applied is None else applied,
         digest_at=digest_at,
@@ -48,7 +48,7 @@ async def test_log_hash_depends_only_on_the_entries_in_the_requested_range():
 
 async def test_log_hash_request_reads_a_bounded_number_of_bytes_and_returns_the_next_index():
     """A long stretch takes several; together they have all of it."""
-    data = [bytes([number]) * (HASH_BYTES_MAX // 4) for number in range(6)]
+    data = [bytes([number]) * (HASHED_PER_REQUEST_BYTES_MAX // 4) for number in range(6)]
     asked = questions(log_of(*data))
     at, ends = 1, []
     while at <= 6:
@@ -93,7 +93,7 @@ async def test_state_hash_is_computed_at_exactly_the_requested_raft_log_index(au
     node = RelayNode()
     node.session()
     index = node.machine.applied_index
-    asked = questions(node.log, digest_at=node.machine.digest_at)
+    asked = questions(node.log, digest_at=node.machine.wait_for_state_hash_at_index)
     assert (await asked.state(index)).state_hash == node.relay.state.digest()
 
     found = []

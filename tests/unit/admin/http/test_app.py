@@ -10,15 +10,15 @@ import trio
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.api.schema import AddMember
 from kingbus.admin.http.access import (
-    BODY_BYTES_MAX,
     PATHS_WITHOUT_AUTH,
+    REQUEST_BODY_BYTES_MAX,
     AccessMiddleware,
     AccessSettings,
 )
 from kingbus.binlog.gtid import GtidSet
 from kingbus.node.errors import NotLeaderError
 from kingbus.node.lag import MemberLag
-from kingbus.node.status import CatchUpProgress
+from kingbus.node.status import SnapshotCatchUpProgress
 from kingbus.pb.command_pb2 import (
     Command,
     MemberAttributes,
@@ -26,8 +26,8 @@ from kingbus.pb.command_pb2 import (
     User,
     UserChanges,
 )
-from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, ClusterSecret, Secret
-from kingbus.state.command import encode
+from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, ClusterKeyring, Secret
+from kingbus.state.command import encode_command
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.storage.at_rest import LogEncodingStatus
 from kingbus.transport.errors import PeerUnreachableError
@@ -156,7 +156,7 @@ async def test_a_node_with_another_cluster_key_is_not_added(pair: Pair, asked: s
     assert pair.secret is not None
     new = {"name": "n3", "peer_url": "http://127.0.0.1:5003", "promote": True, "dial_back": "ab"}
     pair.joiners.add(("http://127.0.0.1:5003", "n3", "ab"))
-    other = ClusterSecret.generate()
+    other = ClusterKeyring.generate_random_key()
     for _ in range(2):
         refused = await browser.refused("POST", "/members", new | {"key_id": other.key_id})
         assert refused == (
@@ -271,7 +271,7 @@ async def test_receiver_start_validates_the_source_and_stores_its_password_encry
     assert config.start_from == "earliest"
     assert b"hunter2" not in config.SerializeToString()
     assert pair.secret is not None
-    assert pair.secret.open(config.password, SOURCE_PASSWORD_PURPOSE) == "hunter2"
+    assert pair.secret.open(config.password, SOURCE_PASSWORD_CIPHER_CONTEXT) == "hunter2"
 
     assert (await browser.data("GET", "/binlog/syncer/status"))["current_addr"] is None
     pair.n1.receiver.now.address = "10.0.0.10:3306"
@@ -453,7 +453,7 @@ async def test_http_framework_errors_use_the_api_error_format(pair: Pair) -> Non
     broken = await browser.ask("POST", "/members", content=b"{nope")
     assert broken.status_code == 400
     assert "valid JSON" in broken.json()["message"]
-    large = await browser.ask("POST", "/members", content=b"x" * (BODY_BYTES_MAX + 1))
+    large = await browser.ask("POST", "/members", content=b"x" * (REQUEST_BODY_BYTES_MAX + 1))
     assert large.status_code == 413
     assert "message" in large.json()
 
@@ -481,7 +481,11 @@ async def test_streamed_request_body_over_the_size_limit_returns_413() -> None:
     async def receive() -> dict[str, Any]:
         nonlocal received
         received += 1
-        return {"type": "http.request", "body": b"x" * (BODY_BYTES_MAX // 4), "more_body": True}
+        return {
+            "type": "http.request",
+            "body": b"x" * (REQUEST_BODY_BYTES_MAX // 4),
+            "more_body": True,
+        }
 
     async def send(message: Any) -> None:
         sent.append(message)
@@ -713,11 +717,13 @@ async def test_a_node_reports_its_catch_up_progress_after_a_snapshot(pair: Pair)
     """Not ready while it installs, and the share of what is retained until it has all of it."""
     browser = Browser(pair.n2)
     assert (await browser.data("GET", "/status"))["catch_up"] is None
-    pair.n2.node.catch_up = CatchUpProgress(installing=True, begin=100, applied=3, end=0)
+    pair.n2.node.catch_up = SnapshotCatchUpProgress(installing=True, begin=100, applied=3, end=0)
     found = await browser.refused("GET", "/ready")
     assert found == (503, "this node is installing a snapshot")
     await browser.data("GET", "/health")
-    pair.n2.node.catch_up = CatchUpProgress(installing=False, begin=100, applied=150, end=300)
+    pair.n2.node.catch_up = SnapshotCatchUpProgress(
+        installing=False, begin=100, applied=150, end=300
+    )
     assert (await browser.data("GET", "/status"))["catch_up"] == {
         "installing": False,
         "from_index": 100,
@@ -833,7 +839,7 @@ async def test_setting_a_source_warns_if_the_disk_quota_is_under_three_times_max
     source = {"mysql_addr": "127.0.0.1:3306", "mysql_user": "repl"}
     for member, reserve in ((pair.n1, 8 << 30), (pair.n2, 2 << 30)):
         attributes = MemberAttributes(member_id=member.node.id, reserve_bytes=reserve)
-        await member.operations.members.store_attributes(attributes)
+        await member.operations.members.publish_own_attributes(attributes)
     assert await browser.data("PUT", "/binlog/syncer/config", source) == ""
     pair.n1.receiver.binlog_size = 1 << 30
     found = await browser.data("PUT", "/binlog/syncer/config", source)
@@ -918,7 +924,7 @@ async def test_api_requires_a_token_except_for_health_probes_and_read_tokens_can
     pair: Pair,
 ) -> None:
     """With a token every route but the probes needs it; the read token reads only."""
-    access = AccessSettings(token=Secret("admin-token"), read_token=Secret("read-token"))
+    access = AccessSettings(token=Secret("admin-token"), read_only_token=Secret("read-token"))
     browser = Browser(pair.n1, access)
 
     async def status(method: str, path: str, token: str = "") -> int:
@@ -939,7 +945,7 @@ async def test_api_requires_a_token_except_for_health_probes_and_read_tokens_can
 
 async def test_cross_origin_browser_requests_are_refused(pair: Pair) -> None:
     """A browser on another page, or a name re-pointed to this address, cannot use the API."""
-    browser = Browser(pair.n1, AccessSettings(hosts=frozenset({"localhost"})))
+    browser = Browser(pair.n1, AccessSettings(allowed_host_names=frozenset({"localhost"})))
 
     evil = await browser.ask("POST", "/leader/transfer", headers={"origin": "http://evil.example"})
     assert evil.status_code == 403
@@ -951,7 +957,7 @@ async def test_cross_origin_browser_requests_are_refused(pair: Pair) -> None:
 
 async def test_health_endpoint_accepts_any_host_header(pair: Pair) -> None:
     """Load balancers send the name that their own clients ask for."""
-    browser = Browser(pair.n1, AccessSettings(hosts=frozenset({"localhost"})))
+    browser = Browser(pair.n1, AccessSettings(allowed_host_names=frozenset({"localhost"})))
     for path in ("/health", "/ready"):
         found = await browser.ask("GET", path, headers={"host": "db.example.net"})
         assert found.status_code == 200, found.text
@@ -1030,7 +1036,7 @@ async def test_a_channel_cannot_be_removed_until_all_members_support_removal(pai
     old = pair.n1.node.cluster.named("n2")
     assert old is not None
     command = Command(member_attributes=MemberAttributes(member_id=old.id, command_version=7))
-    await pair.n1.node.propose(encode(command))
+    await pair.n1.node.propose(encode_command(command))
     status, message = await browser.refused("DELETE", "/channels", {"name": "orders"})
     assert (status, "n2" in message) == (503, True)
     assert len(await browser.data("GET", "/channels")) == 2
@@ -1041,7 +1047,7 @@ async def test_a_channel_cannot_be_added_until_all_members_support_channels(pair
     old = pair.n1.node.cluster.named("n2")
     assert old is not None
     command = Command(member_attributes=MemberAttributes(member_id=old.id, command_version=2))
-    await pair.n1.node.propose(encode(command))
+    await pair.n1.node.propose(encode_command(command))
     status, message = await Browser(pair.n2).refused("POST", "/channels", {"name": "orders"})
     assert (status, "n2" in message) == (503, True)
 
@@ -1093,7 +1099,7 @@ async def test_user_can_be_restricted_to_one_channel_and_the_restriction_removed
     """Its rights and password stay; who or what is not there is named."""
     browser = Browser(pair.n2)
     user = User(name="u", rights=["replication"], sha2_verifier=b"s")
-    await pair.n1.node.propose(encode(Command(user_changes=UserChanges(users=[user]))))
+    await pair.n1.node.propose(encode_command(Command(user_changes=UserChanges(users=[user]))))
     await browser.data("POST", "/channels", {"name": "orders"})
     for name, number in (("orders", 1), ("orders", 1), ("", 0)):
         await browser.data("PUT", "/channels/users", {"user": "u", "name": name})

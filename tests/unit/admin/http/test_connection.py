@@ -49,7 +49,7 @@ async def ask(address: Address, data: bytes) -> bytes:
         (b"GET / HTTP/1.1\r\n\r\n", 400),
         (b"GET http://[x/ HTTP/1.1\r\nHost: x\r\n\r\n", 400),
         (b"POST / HTTP/1.1\r\nHost: x\r\ntransfer-encoding: chunked\r\n\r\nnonsense\r\n", 400),
-        (b"GET / HTTP/1.1\r\nHost: x\r\nA: " + b"a" * connection.HEADER_BYTES_MAX * 2, 431),
+        (b"GET / HTTP/1.1\r\nHost: x\r\nA: " + b"a" * connection.REQUEST_HEADER_BYTES_MAX * 2, 431),
         (b"GET /broken HTTP/1.1\r\nHost: x\r\n\r\n", 500),
         (b"HEAD / HTTP/1.1\r\nHost: x\r\n\r\nnonsense\r\n\r\n", 400),
     ],
@@ -149,7 +149,7 @@ async def test_client_disconnect_is_detected_while_the_handler_is_running() -> N
 async def test_idle_connections_are_evicted_at_the_connection_limit() -> None:
     """The one that has said nothing for the longest goes; who is being answered stays."""
     limiter = ConnectionLimiter(
-        "admin", ConnectionLimits(total=3, per_client_address=3, unauthenticated=3)
+        "admin", ConnectionLimits(total=3, per_client_address=3, unauthenticated_connections_max=3)
     )
     async with serving(limiter) as address:
         silent = [await trio.open_tcp_stream(address.host, address.port) for _ in range(6)]
@@ -162,7 +162,7 @@ async def test_idle_connections_are_evicted_at_the_connection_limit() -> None:
 async def test_a_connection_with_an_incomplete_request_times_out(autojump_clock: object) -> None:
     """Also that of a client that sends its request a byte at a time."""
     async with serving() as address:
-        with trio.fail_after(2 * connection.FIRST_REQUEST_SECONDS_MAX):
+        with trio.fail_after(2 * connection.FIRST_REQUEST_WAIT_SECONDS_MAX):
             async with await trio.open_tcp_stream(address.host, address.port) as client:
                 await client.send_all(b"GET")
                 assert await client.receive_some() == b""

@@ -11,13 +11,18 @@ import trio
 from hypothesis import example, given, seed, settings
 from hypothesis import strategies as st
 
-from kingbus.accounts.users import new_user
+from kingbus.accounts.users import build_user_record
 from kingbus.admin.api.replies import JournalData
-from kingbus.admin.http.access import CERTIFICATE_FAULT_SCOPE_KEY, AccessSettings, AsgiApp, Message
+from kingbus.admin.http.access import (
+    CERTIFICATE_FAULT_SCOPE_KEY,
+    AccessSettings,
+    AsgiApp,
+    AsgiMessage,
+)
 from kingbus.admin.http.answers import build_success_response
 from kingbus.admin.http.app import create_app
 from kingbus.pb.command_pb2 import AuditLine, AuditLines, Command, UserChanges
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.support.admin.fakes import Pair
 
 
@@ -75,7 +80,7 @@ def test_audit_log_stays_valid_json_for_any_request_body(bodies: list[str]) -> N
             path = ("/backups", "/users", "/channels")[number % 3]
             assert (await ask(app, "POST", path, content=body)).status_code != 500
             stored = AuditLine(time=number + 1, node="old", details=body[:1000])
-            await member.node.propose(encode(Command(audit=AuditLines(lines=[stored]))))
+            await member.node.propose(encode_command(Command(audit=AuditLines(lines=[stored]))))
         reply = await ask(app, "GET", "/audit")
         assert reply.status_code == 200
         lines = json.loads(reply.content, parse_constant=pytest.fail)["data"]
@@ -97,33 +102,33 @@ async def test_event_stream_closes_when_the_viewers_account_changes_or_is_droppe
     """Changes to other accounts do not end it."""
     del autojump_clock
     member, fault, events = Pair().n1, "", 0
-    bound = new_user("ana", "first", ("monitor",))
+    bound = build_user_record("ana", "first", ("monitor",))
     bound.channel = 1
     changes = {
         "dropped": UserChanges(dropped=["ana"]),
-        "password": UserChanges(users=[new_user("ana", "second", ("monitor",))]),
-        "role": UserChanges(users=[new_user("ana", "first", ("process",))]),
+        "password": UserChanges(users=[build_user_record("ana", "second", ("monitor",))]),
+        "role": UserChanges(users=[build_user_record("ana", "first", ("process",))]),
         "channel": UserChanges(users=[bound]),
     }
 
     async def change(users: UserChanges) -> None:
-        await member.node.propose(encode(Command(user_changes=users)))
+        await member.node.propose(encode_command(Command(user_changes=users)))
 
-    await change(UserChanges(users=[new_user("ana", "first", ("monitor",))]))
-    received: list[Message] = [{"type": "http.request"}]
-    sent: list[Message] = []
+    await change(UserChanges(users=[build_user_record("ana", "first", ("monitor",))]))
+    received: list[AsgiMessage] = [{"type": "http.request"}]
+    sent: list[AsgiMessage] = []
 
-    async def receive() -> Message:
+    async def receive() -> AsgiMessage:
         if not received:
             await trio.sleep_forever()
         return received.pop()
 
-    async def send(message: Message) -> None:
+    async def send(message: AsgiMessage) -> None:
         nonlocal events, fault
         sent.append(message)
         events += bool(message.get("more_body"))
         if events == 1:
-            await change(UserChanges(users=[new_user("ben", "other", ("monitor",))]))
+            await change(UserChanges(users=[build_user_record("ben", "other", ("monitor",))]))
         elif events == 4 and loss in changes:
             await change(changes[loss])
         elif events == 4:

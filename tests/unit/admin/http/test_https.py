@@ -10,20 +10,20 @@ import trio
 import trio.testing
 
 from kingbus import metrics
-from kingbus.accounts.users import new_user
+from kingbus.accounts.users import build_user_record
 from kingbus.admin.http import tls as http_tls
 from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.http.app import create_app
 from kingbus.net.connection_limits import ConnectionLimiter, ConnectionLimits
 from kingbus.pb.command_pb2 import Command, UserChanges
 from kingbus.security.certificate_files import (
-    read_authorities,
-    read_authorities_of_clients,
+    read_ca_bundle,
     read_certificate_and_key,
+    read_client_ca_bundle_with_crls,
 )
-from kingbus.security.revocations import Revocations
+from kingbus.security.revocations import RevokedClientCertificates
 from kingbus.security.secrets import Secret
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.support.admin.fakes import Pair
 from tests.support.admin.https_server import get, serving
 from tests.support.issued import (
@@ -41,7 +41,7 @@ def trusting(directory: Path) -> ssl.SSLContext:
 
 async def test_https_serves_a_client_that_trusts_the_server_certificate(tmp_path: Path) -> None:
     """With HTTPS, several requests on a connection; nothing is left when it stops."""
-    context = read_certificate_and_key(*issue(tmp_path)).server_context()
+    context = read_certificate_and_key(*issue(tmp_path)).build_server_tls_context()
     async with (
         serving(context) as address,
         httpx.AsyncClient(verify=trusting(tmp_path), trust_env=False) as client,
@@ -69,7 +69,7 @@ async def test_unfinished_tls_handshake_times_out(
 ) -> None:
     """Is closed in time, whether he goes on or is silent, and others are served meanwhile."""
     monkeypatch.setattr(http_tls, "HANDSHAKE_SECONDS_MAX", 0.5)
-    context = read_certificate_and_key(*issue(tmp_path)).server_context()
+    context = read_certificate_and_key(*issue(tmp_path)).build_server_tls_context()
     async with (
         serving(context) as address,
         await trio.open_tcp_stream(address.host, address.port) as stranger,
@@ -88,7 +88,7 @@ async def test_unfinished_tls_handshake_times_out(
 
 async def test_plain_http_on_a_tls_port_is_refused_unless_allowed(tmp_path: Path) -> None:
     """Is told what to write, or served where that is allowed."""
-    context = read_certificate_and_key(*issue(tmp_path)).server_context()
+    context = read_certificate_and_key(*issue(tmp_path)).build_server_tls_context()
     async with serving(context) as address:
         refused = await get(address, context, "http")
         assert refused.status_code == 400
@@ -104,8 +104,8 @@ async def test_old_tls_versions_and_untrusted_client_certificates_are_refused(
 ) -> None:
     """Each is counted; a client with a certificate of the right authority gets in."""
     pair = read_certificate_and_key(*issue(tmp_path))
-    context = pair.server_context()
-    read_authorities(authority_file(tmp_path)).load_into(context)
+    context = pair.build_server_tls_context()
+    read_ca_bundle(authority_file(tmp_path)).load_into_tls_context(context)
     context.verify_mode = ssl.CERT_REQUIRED
     before = metrics.value("kingbus_tls_refused_total", port="http") or 0
     async with serving(context) as address:
@@ -127,10 +127,10 @@ async def test_old_tls_versions_and_untrusted_client_certificates_are_refused(
 async def test_a_client_certificate_authenticates_a_request(tmp_path: Path) -> None:
     """For the account that its common name names; any other one needs a token besides."""
     pair = Pair()
-    user = new_user("2", "p", ("monitor",))  # as `issue` names it
+    user = build_user_record("2", "p", ("monitor",))  # as `issue` names it
     app = create_app(pair.n1.operations, version="1", access=AccessSettings(token=Secret("token")))
-    context = read_certificate_and_key(*issue(tmp_path)).server_context()
-    read_authorities(authority_file(tmp_path)).load_into(context)
+    context = read_certificate_and_key(*issue(tmp_path)).build_server_tls_context()
+    read_ca_bundle(authority_file(tmp_path)).load_into_tls_context(context)
     context.verify_mode = ssl.CERT_REQUIRED
     known = trusting(tmp_path)
     known.load_cert_chain(*issue(tmp_path, name="client"))
@@ -140,7 +140,7 @@ async def test_a_client_certificate_authenticates_a_request(tmp_path: Path) -> N
     ):
         url = f"https://localhost:{address.port}"
         assert (await client.get(f"{url}/status")).status_code == 401
-        await pair.n1.node.propose(encode(Command(user_changes=UserChanges(users=[user]))))
+        await pair.n1.node.propose(encode_command(Command(user_changes=UserChanges(users=[user]))))
         assert (await client.get(f"{url}/status")).status_code == 200
         refused = await client.put(f"{url}/binlog/syncer/stop")
         assert (refused.status_code, "2 has the role read" in refused.text) == (403, True)
@@ -150,13 +150,13 @@ async def test_a_client_certificate_authenticates_a_request(tmp_path: Path) -> N
 
 async def test_revoked_client_certificate_no_longer_authenticates(tmp_path: Path) -> None:
     """Not on a connection that is open either, and not for the metrics, which need no account."""
-    context = read_certificate_and_key(*issue(tmp_path)).server_context()
+    context = read_certificate_and_key(*issue(tmp_path)).build_server_tls_context()
     context.load_verify_locations(authority_file(tmp_path))
     context.verify_mode = ssl.CERT_REQUIRED
     known, times = trusting(tmp_path), {"other": int(time.time())}
     known.load_cert_chain(issue_to_client(tmp_path, "prometheus"))
     async with (
-        serving(context, revoked=lambda: Revocations(times=times)) as address,
+        serving(context, revoked=lambda: RevokedClientCertificates(times=times)) as address,
         httpx.AsyncClient(verify=known, trust_env=False) as client,
     ):
         url = f"https://localhost:{address.port}/metrics"
@@ -170,15 +170,15 @@ async def test_revoked_client_certificate_no_longer_authenticates(tmp_path: Path
 async def test_certificates_on_a_revocation_list_are_refused(tmp_path: Path) -> None:
     """The list is in the file that names the authority; other certificates of it count."""
     context, file = (
-        read_certificate_and_key(*issue(tmp_path)).server_context(),
+        read_certificate_and_key(*issue(tmp_path)).build_server_tls_context(),
         authority_file(tmp_path),
     )
     clients = [issue_to_client(tmp_path, name) for name in ("stolen", "known")]
     file.write_text(file.read_text() + revocation_list(clients[0]))
-    authorities = read_authorities_of_clients(file)
-    authorities.load_into(context)
+    authorities = read_client_ca_bundle_with_crls(file)
+    authorities.load_into_tls_context(context)
     context.verify_mode = ssl.CERT_REQUIRED
-    revoked = Revocations().with_revocation_lists(authorities.revocation_lists)
+    revoked = RevokedClientCertificates().with_revocation_lists(authorities.revocation_lists)
     async with serving(context, revoked=lambda: revoked) as address:
         for client, status in zip(clients, (403, 200), strict=True):
             shown = ssl.create_default_context(cafile=file)
@@ -188,7 +188,7 @@ async def test_certificates_on_a_revocation_list_are_refused(tmp_path: Path) -> 
 
 async def test_idle_unauthenticated_connections_do_not_block_other_clients(tmp_path: Path) -> None:
     """A port that is full of half handshakes closes the oldest for a new client."""
-    context = read_certificate_and_key(*issue(tmp_path)).server_context()
+    context = read_certificate_and_key(*issue(tmp_path)).build_server_tls_context()
     async with serving(
         context, limiter=ConnectionLimiter("http", ConnectionLimits.from_total(4))
     ) as address:

@@ -9,9 +9,9 @@ from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.api.replies import AuditData, JournalData
 from kingbus.admin.http.page import events, live
 from kingbus.admin.http.page.headline import build_headline
-from kingbus.admin.http.page.live import LivePageData
+from kingbus.admin.http.page.live import StatusPageDataCache
 from kingbus.admin.status import examiner
-from kingbus.health.verdict import Verdict
+from kingbus.health.verdict import ClusterHealthVerdict
 from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
@@ -21,13 +21,13 @@ from tests.support.health.replicas import attached
 async def test_status_page_on_a_follower_shows_all_members_and_the_source(autojump_clock):
     """All members and the source, and a verdict of them; asked once for all who look."""
     pair = Pair()
-    page = LivePageData(pair.n2.operations)
+    page = StatusPageDataCache(pair.n2.operations)
     source = {"mysql_addr": "10.0.0.9:3306", "mysql_user": "repl", "mysql_password": "hunter2"}
     await pair.n2.operations.forward("PUT", "/binlog/syncer/start", source)
     found = []
 
     async def look():
-        found.append(await page.snapshot())
+        found.append(await page.get_cluster_state_json())
 
     async with trio.open_nursery() as nursery:
         for _ in range(3):
@@ -49,8 +49,8 @@ async def test_status_page_refreshes_less_often_with_1000_replicas(autojump_cloc
     """What an open page costs a node each second does not grow with them."""
     pair = Pair()
     pair.n1.listener.attached = [attached(str(number)) for number in range(1000)]
-    page = LivePageData(pair.n1.operations)
-    first = await page.snapshot()
+    page = StatusPageDataCache(pair.n1.operations)
+    first = await page.get_cluster_state_json()
 
     facts = json.loads(first)
     assert len(facts["replicas"]) == 1000
@@ -58,9 +58,9 @@ async def test_status_page_refreshes_less_often_with_1000_replicas(autojump_cloc
     assert {"host", "port", "last_gtid", "connect_time"} <= facts["replicas"][0].keys()
     assert {"tls", "current_gtid"} <= facts["sources"][0].keys()
     await trio.sleep(2 * live.PAGE_REFRESH_SECONDS)
-    assert await page.snapshot() is first
+    assert await page.get_cluster_state_json() is first
     await trio.sleep(live.PAGE_REFRESH_SECONDS)
-    assert await page.snapshot() is not first
+    assert await page.get_cluster_state_json() is not first
 
 
 CHANGE = AuditData(
@@ -160,7 +160,9 @@ def test_failover_timeline_is_per_channel_and_limits_events_about_the_old_source
     own = ["promotion 7/lost orders", "promotion 7 orders"]
     flapping = ["former-source db1:3306 orders"] * 99
     told = events.failover_steps(journal_of(own[0], "promotion 7", "", own[1], *flapping))
-    assert [each["text"] for each in told] == own + flapping[: events.OLD_SOURCE_LINES_MAX]
+    assert [each["text"] for each in told] == own + flapping[
+        : events.FORMER_SOURCE_TIMELINE_LINES_MAX
+    ]
 
 
 FINE, LOST = {"severity": "ok"}, {"severity": "warning"}
@@ -188,7 +190,7 @@ def test_status_page_headline_is_green_only_if_no_database_server_has_a_warning(
     status, news, word, words
 ):
     site = {"channel": "", "recent_failover": None, "commits": FINE, "successor": FINE}
-    verdict = Verdict(status=status, reason="the reason")
+    verdict = ClusterHealthVerdict(status=status, reason="the reason")
     headline = build_headline(verdict, [site | {"instances": []} | news])
     said = " ".join([headline["text"], *headline["notes"]])
     assert (headline["word"], headline["severity"] == "ok") == (word, not news)
@@ -200,9 +202,9 @@ async def test_status_page_reports_a_missing_leader_without_waiting_for_an_elect
     """It does not wait for one, as other requests do."""
     pair = Pair()
     pair.shared.leader_id = 0
-    page = LivePageData(pair.n2.operations)
+    page = StatusPageDataCache(pair.n2.operations)
     began = trio.current_time()
-    facts = json.loads(await page.snapshot())
+    facts = json.loads(await page.get_cluster_state_json())
 
     assert trio.current_time() - began <= examiner.LEADER_QUERY_SECONDS_MAX
     assert facts["verdict"]["status"] == "DOWN"
@@ -222,5 +224,5 @@ async def test_an_unavailable_receiver_status_is_shown_as_source_unknown(
         raise UnavailableError("it is busy")
 
     monkeypatch.setattr(operations.sources, "receiver", receiver)
-    facts = json.loads(await LivePageData(operations).snapshot())
+    facts = json.loads(await StatusPageDataCache(operations).get_cluster_state_json())
     assert facts["verdict"] == {"status": "DEGRADED", "reason": f"source unknown: {reason}"}

@@ -8,15 +8,15 @@ import trio
 
 from kingbus.accounts.users import (
     LOGIN_DELAY_SECONDS_MAX,
-    UNDELAYED_LOGIN_FAILURES,
-    has_password,
-    new_user,
+    LOGIN_FAILURES_BEFORE_DELAY,
+    build_user_record,
+    matches_stored_password,
 )
-from kingbus.admin.common.catch_up import LaggingError
+from kingbus.admin.common.catch_up import NodeLaggingError
 from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.http.page.routes import load_static_files as page_files
 from kingbus.pb.command_pb2 import Channel, Command, LogEnd, User, UserChanges
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 from tests.support.admin.tokens import TOKENS
@@ -95,8 +95,8 @@ def listed(routes: str) -> list[str]:
 async def with_users(*users: User) -> Pair:
     """A pair with a channel, `orders`, and these users."""
     pair = Pair()
-    await pair.n1.node.propose(encode(Command(channel=Channel(number=1, name="orders"))))
-    await pair.n1.node.propose(encode(Command(user_changes=UserChanges(users=users))))
+    await pair.n1.node.propose(encode_command(Command(channel=Channel(number=1, name="orders"))))
+    await pair.n1.node.propose(encode_command(Command(user_changes=UserChanges(users=users))))
     return pair
 
 
@@ -131,8 +131,8 @@ async def test_each_api_route_rejects_callers_without_the_required_role(
     del autojump_clock
     monkeypatch.setattr("kingbus.admin.http.page.routes.STREAM_SECONDS_MAX", 0)
     rights = {"none": "process", "read": "monitor"}
-    users = [new_user(role, PASSWORD, (rights.get(role, role),)) for role in ROLES]
-    recovery = new_user("recovery", PASSWORD)
+    users = [build_user_record(role, PASSWORD, (rights.get(role, role),)) for role in ROLES]
+    recovery = build_user_record("recovery", PASSWORD)
     recovery.end.CopyFrom(LogEnd(file=1, file_name="f", position=4))
     browser = Browser((await with_users(*users, recovery)).n1, TOKENS)
     callers = {
@@ -155,7 +155,7 @@ async def test_each_api_route_rejects_callers_without_the_required_role(
 
 async def test_channel_bound_account_can_access_only_its_own_channel() -> None:
     """Whatever else its role allows; the channel must be named."""
-    user = new_user("ana", PASSWORD, ("admin",))
+    user = build_user_record("ana", PASSWORD, ("admin",))
     user.channel = 1
     browser = Browser((await with_users(user)).n1, TOKENS)
     bearer = f"Bearer ana:{PASSWORD}"
@@ -171,7 +171,7 @@ async def test_channel_bound_account_can_access_only_its_own_channel() -> None:
 
 async def test_an_account_with_a_table_filter_cannot_use_routes_that_expose_other_tables() -> None:
     """Even with a role that it cannot be given."""
-    user = new_user("cdc", PASSWORD, ("admin",))
+    user = build_user_record("cdc", PASSWORD, ("admin",))
     user.tables.append("shop.*")
     browser = Browser((await with_users(user)).n1, TOKENS)
     reached = allowed(await answered(browser, f"Bearer cdc:{PASSWORD}"))
@@ -180,7 +180,7 @@ async def test_an_account_with_a_table_filter_cannot_use_routes_that_expose_othe
 
 async def test_api_requires_no_authentication_if_no_tokens_are_configured() -> None:
     """Whatever a client sends, unless it names an account: then that account's role counts."""
-    pair = await with_users(new_user("ana", PASSWORD, ("monitor",)))
+    pair = await with_users(build_user_record("ana", PASSWORD, ("monitor",)))
     browser = Browser(pair.n1)
 
     async def stop(authorization: str) -> int:
@@ -198,14 +198,14 @@ async def test_api_requires_no_authentication_if_no_tokens_are_configured() -> N
 
 async def test_accounts_alone_can_protect_the_api_without_a_token() -> None:
     """Without a token, but not open either."""
-    pair = await with_users(new_user("ana", PASSWORD, ("monitor",)))
+    pair = await with_users(build_user_record("ana", PASSWORD, ("monitor",)))
     browser = Browser(pair.n1, AccessSettings(skips_authentication=False))
     for authorization, status in (("", 401), ("Bearer x", 401), (f"Bearer ana:{PASSWORD}", 200)):
         reply = await browser.ask("GET", "/status", headers={"authorization": authorization})
         assert reply.status_code == status
         assert ("there is no administrator yet" in reply.text) == (status == 401)
     assert (await browser.ask("GET", "/health")).status_code == 200
-    pair = await with_users(new_user("ana", PASSWORD, ("admin",)))
+    pair = await with_users(build_user_record("ana", PASSWORD, ("admin",)))
     reply = await Browser(pair.n1, AccessSettings(skips_authentication=False)).ask("GET", "/status")
     assert (reply.status_code, reply.json().get("hint")) == (401, None)
 
@@ -251,12 +251,12 @@ async def test_a_dropped_account_is_refused_even_at_a_lagging_member(
 ) -> None:
     """For changes and for rows it waits until it knows the present ones. The state of the cluster
     is shown as it was then."""
-    pair = await with_users(new_user("eve", PASSWORD, ("admin",)))
+    pair = await with_users(build_user_record("eve", PASSWORD, ("admin",)))
     browser, headers = Browser(pair.n2, TOKENS), {"authorization": f"Bearer eve:{PASSWORD}"}
 
     async def catch_up() -> None:
         dropped = Command(user_changes=UserChanges(dropped=["eve"]))
-        await pair.n1.node.propose(encode(dropped))
+        await pair.n1.node.propose(encode_command(dropped))
 
     pair.n2.operations.logins.catch_up = catch_up
     assert (await browser.ask("GET", "/members", headers=headers)).status_code == 200
@@ -266,7 +266,7 @@ async def test_a_dropped_account_is_refused_even_at_a_lagging_member(
 
 async def test_accounts_can_read_binlogs_without_a_leader_but_not_at_a_lagging_member() -> None:
     """What is left of a cluster can still be searched by its accounts."""
-    pair = await with_users(new_user("ana", PASSWORD, ("admin",)))
+    pair = await with_users(build_user_record("ana", PASSWORD, ("admin",)))
     browser, headers = Browser(pair.n2, TOKENS), {"authorization": f"Bearer ana:{PASSWORD}"}
 
     async def status(method: str, path: str) -> int:
@@ -277,7 +277,7 @@ async def test_accounts_can_read_binlogs_without_a_leader_but_not_at_a_lagging_m
     assert await status("PUT", "/binlog/syncer/stop") == 503
 
     async def catch_up() -> None:
-        raise LaggingError("this node lags behind the others")
+        raise NodeLaggingError("this node lags behind the others")
 
     pair.n2.operations.logins.catch_up = catch_up
     assert await status("GET", "/binlog/content?file=none") == 503
@@ -296,9 +296,9 @@ async def test_api_responses_to_wrong_tokens_are_increasingly_delayed(
         await browser.ask("GET", "/members", headers=headers)
         return trio.current_time() - begun
 
-    assert [await seconds("Bearer x") for _ in range(UNDELAYED_LOGIN_FAILURES)] == [
+    assert [await seconds("Bearer x") for _ in range(LOGIN_FAILURES_BEFORE_DELAY)] == [
         0.0
-    ] * UNDELAYED_LOGIN_FAILURES
+    ] * LOGIN_FAILURES_BEFORE_DELAY
     waited = [await seconds("Bearer x") for _ in range(6)]
     assert waited == sorted(waited)
     assert 0 < waited[0] < waited[-1] == LOGIN_DELAY_SECONDS_MAX
@@ -309,18 +309,20 @@ async def test_api_responses_to_wrong_tokens_are_increasingly_delayed(
 
 async def test_a_password_change_invalidates_the_old_password() -> None:
     """Also where one from before was valid for a time; and it is stored as before."""
-    user = new_user("ana", "new", ("admin",), native=False)
-    user.retained.CopyFrom(new_user("ana", "old"))
+    user = build_user_record("ana", "new", ("admin",), native=False)
+    user.retained.CopyFrom(build_user_record("ana", "old"))
     pair = await with_users(user)
     made = await Browser(pair.n2).data("PUT", "/users", {"name": "ana", "new_password": True})
     (stored,) = pair.shared.state.users.values()
-    assert has_password(stored, made["password"])
+    assert matches_stored_password(stored, made["password"])
     assert not (stored.HasField("retained") or stored.native_verifier or stored.sha2_digest)
 
 
 async def test_admin_restricted_to_a_channel_can_manage_only_that_channels_users() -> None:
     """Nobody makes an account there that reaches more than they do."""
-    ana, ben, eve = (new_user(name, PASSWORD, ("admin",)) for name in ("ana", "ben", "eve"))
+    ana, ben, eve = (
+        build_user_record(name, PASSWORD, ("admin",)) for name in ("ana", "ben", "eve")
+    )
     ana.channel = eve.channel = 1
     browser = Browser((await with_users(ana, ben, eve)).n1, TOKENS)
 
@@ -362,7 +364,7 @@ async def test_listener_user_password_is_changed_on_all_listeners_via_the_users_
     told = await browser.data("PUT", "/users", {"name": "repl", "new_password": True})
     assert (told["role"], told["listener_of"]) == ("replication", ["n1", "n2"])
     servers = pair.shared.state.servers.values()
-    assert all(has_password(server.users[0], told["password"]) for server in servers)
+    assert all(matches_stored_password(server.users[0], told["password"]) for server in servers)
     refused = await browser.refused("PUT", "/users", {"name": "repl", "role": "admin"})
     assert refused == (409, "user repl is a listener's own")
 

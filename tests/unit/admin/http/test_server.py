@@ -6,7 +6,7 @@ import trio
 from kingbus import metrics
 from kingbus.admin.http.server import create_metrics_app, serve_http
 from kingbus.inputs.addresses import Address
-from kingbus.net.sockets import bound_address, listen
+from kingbus.net.sockets import bound_address, open_listening_socket
 
 LOOPBACK = Address(host="127.0.0.1", port=0)
 
@@ -18,10 +18,10 @@ async def test_metrics_are_served_and_refreshed() -> None:
     async def exposition() -> bytes:
         nonlocal refreshed
         refreshed += 1
-        metrics.STORAGE_RESERVE_BYTES.set(4711)
+        metrics.CONFIGURED_RESERVE_DATA_SIZE_BYTES.set(4711)
         return metrics.render_prometheus_text()
 
-    opened = listen(LOOPBACK, what="metrics-addr")
+    opened = open_listening_socket(LOOPBACK, what="metrics-addr")
     url = f"http://{bound_address(opened)}"
     stop = trio.Event()
     with trio.fail_after(10):

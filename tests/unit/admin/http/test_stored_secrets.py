@@ -14,16 +14,16 @@ from typing import Any, get_args
 import httpx
 import pytest
 
-from kingbus.accounts.roles import Role
-from kingbus.accounts.users import new_user
-from kingbus.admin.common.audit import REPEATS_PER_MINUTE_MAX
+from kingbus.accounts.roles import AdminApiRole
+from kingbus.accounts.users import build_user_record
+from kingbus.admin.common.audit import SIMILAR_AUDIT_LINES_PER_MINUTE_MAX
 from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.http.app import create_app
-from kingbus.admin.service.sql import SqlAdministration
+from kingbus.admin.service.sql import AdminSqlStatementExecutor
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.command_pb2 import Command, SourceChoice, SourceConfig, UserChanges
 from kingbus.replicas.connections import ReplicaStatus
-from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, Secret
+from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, Secret
 from kingbus.servers.connection import SourceConnection
 from kingbus.sql.admin_statements import CHANGE_SOURCE_OPTION_NAMES, AdminStatement
 from kingbus.sql.queries import Session, execute_sql_statement
@@ -43,7 +43,7 @@ Schema = dict[str, Any]
 
 @functools.cache
 def _users() -> UserChanges:
-    return UserChanges(users=[new_user(right, "password", (right,)) for right in RIGHTS])
+    return UserChanges(users=[build_user_record(right, "password", (right,)) for right in RIGHTS])
 
 
 class Scene:
@@ -62,7 +62,7 @@ class Scene:
             return await (SourceConnection.open if is_real else pretend)(address, **options)
 
         inquiry._connect = connect
-        access = AccessSettings(token=Secret("admin-token"), read_token=Secret("read-token"))
+        access = AccessSettings(token=Secret("admin-token"), read_only_token=Secret("read-token"))
         self.app: Any = create_app(self.pair.n2.operations, version="1", access=access)
 
     def _apply(self, command: Command) -> None:
@@ -72,7 +72,7 @@ class Scene:
     def reset(self) -> None:
         """The source as it was at first."""
         assert self.pair.secret is not None
-        sealed = self.pair.secret.seal(STORED, SOURCE_PASSWORD_PURPOSE)
+        sealed = self.pair.secret.encrypt_text(STORED, SOURCE_PASSWORD_CIPHER_CONTEXT)
         config = SourceConfig(addresses=[SOURCE], user="repl", password=sealed)
         self._apply(Command(source_config=config))
         self.state.choice = SourceChoice(number=1, address=SOURCE)
@@ -178,7 +178,7 @@ async def test_only_operators_and_admins_can_send_the_stored_password_by_any_rou
         for field in rule.dials or ()
         if not rule.path.startswith("/members")  # Raft dials these, and sends no password
     }
-    assert all(rule.role >= Role.OPERATE for rule in rules if rule.dials is not None)
+    assert all(rule.role >= AdminApiRole.OPERATE for rule in rules if rule.dials is not None)
     scene = Scene(scene.server)  # the requests have changed members and users
     for method, path, field, options in dialling:
         for who in ("", "read-token", *(f"{right}:password" for right in RIGHTS)):
@@ -210,7 +210,7 @@ async def test_only_operators_and_admins_can_send_the_stored_password_by_sql(
         return function(*arguments)
 
     member = scene.pair.n2
-    administration: Any = SqlAdministration(
+    administration: Any = AdminSqlStatementExecutor(
         operations=lambda: member.operations,
         state=lambda: scene.state,
         receiver=member.receiver.status,
@@ -282,7 +282,7 @@ async def test_audit_log_records_each_contacted_host_despite_rate_limits_and_tru
     """Neither by many refusals before, nor by a long request."""
     address = scene.server.address
     with scene.watched("after refusals") as has_dialled:
-        for _ in range(REPEATS_PER_MINUTE_MAX + 1):
+        for _ in range(SIMILAR_AUDIT_LINES_PER_MINUTE_MAX + 1):
             await scene.ask("PUT", "/binlog/syncer/stop", json={"unknown": 1})
         await scene.ask("PUT", "/binlog/syncer/failover", json={"to": address})
         assert has_dialled()

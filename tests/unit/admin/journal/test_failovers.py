@@ -8,17 +8,17 @@ from kingbus.admin.failover.promotion_evidence import ObservedPromotion
 from kingbus.admin.journal.failovers import (
     GUARD_REASONS_WAIT_SECONDS,
     LOGGED_CANCELLED_PROMOTIONS_MAX,
-    PromotionJournal,
+    PromotionJournalObserver,
 )
 from kingbus.admin.journal.news import (
     FORGET_SUBJECT_AFTER_SECONDS,
-    KIND_SOURCE,
+    JOURNAL_KIND_SOURCE,
     JournalChangeDetector,
     JournalObservation,
     build_journal_lines,
 )
 from kingbus.pb.command_pb2 import FencedServer, JournalLine, Promotion
-from kingbus.source.monitor.monitor import SessionState
+from kingbus.source.monitor.monitor import ReplicationConnectionState
 from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_REPLICA, DatabaseInstance
 from tests.support.admin.api_client import Browser
 from tests.support.admin.failover import CANDIDATES, FIRST, SECOND, THIRD
@@ -53,20 +53,22 @@ class Journal:
         self.lines: list[JournalLine] = []
 
     def promotion(self, found: ObservedPromotion, now: float) -> list[str]:
-        story = PromotionJournal(self.channel, self.lines, now)
+        story = PromotionJournalObserver(self.channel, self.lines, now)
         return self._add(list(story.observe_promotion_steps([found], [], "")), now)
 
     def old_source(
         self, last: Promotion, entry: DatabaseInstance | None, seen: FormerSourceState
     ) -> list[str]:
         now = self.lines[-1].time / 1e6 + 60
-        story = PromotionJournal(self.channel, self.lines, now)
+        story = PromotionJournalObserver(self.channel, self.lines, now)
         return self._add(
             list(story.observe_old_sources(last, filter(None, [entry]), {"old:1": seen})), now
         )
 
     def _add(self, observed: list[JournalObservation], now: float) -> list[str]:
-        news = JournalChangeDetector(self.lines).find_changed_states(KIND_SOURCE, observed, now)
+        news = JournalChangeDetector(self.lines).find_changed_states(
+            JOURNAL_KIND_SOURCE, observed, now
+        )
         added = build_journal_lines(news, self.lines[-1].time if self.lines else 0, now)
         self.lines += added
         return [each.text for each in added]
@@ -82,7 +84,8 @@ def test_failover_steps_are_journaled_once_and_in_order() -> None:
         *REASONS,
         "a guard promoted new:1 in place of old:1",
         (
-            "database writes paused for at most 2.8 s, from the last known sign of life of old:1 at "
+            "database writes paused for at most 2.8 s, from "
+            "the last known sign of life of old:1 at "
             "1970-01-01T00:01:40.5Z to the end of the promotion at 1970-01-01T00:01:43.2Z"
         ),
     ]
@@ -91,9 +94,9 @@ def test_failover_steps_are_journaled_once_and_in_order() -> None:
 
 
 def test_journal_keeps_receiver_status_and_source_switch_events_in_order() -> None:
-    pulling = JournalObservation(kind=KIND_SOURCE, subject="", state="any", text="")
+    pulling = JournalObservation(kind=JOURNAL_KIND_SOURCE, subject="", state="any", text="")
     for address, index in (("old:1", 0), ("new:1", 3)):
-        told = PromotionJournal("", (), 104).observe_promotion_steps(
+        told = PromotionJournalObserver("", (), 104).observe_promotion_steps(
             [witnessed("done")], [pulling], address
         )
         assert list(told).index(pulling) == index
@@ -140,7 +143,8 @@ def test_failover_downtime_includes_the_time_of_an_earlier_unfinished_promotion(
 def test_switchover_write_downtime_is_measured_from_fencing_the_old_source() -> None:
     journal, begun = Journal(), record("begun", by_guard=False, fenced=FENCED)
     assert journal.promotion(
-        ObservedPromotion(promotion_record=begun, first_noticed_at=90, fenced_at=101.5), 102
+        ObservedPromotion(promotion_record=begun, first_noticed_at=90, old_source_fenced_at=101.5),
+        102,
     ) == [
         "new:1 is chosen by an operator as the new source",
         "the promotion makes old:1 read-only",
@@ -161,7 +165,7 @@ def test_write_downtime_start_is_unknown_if_the_old_source_was_already_read_only
     fenced = [FencedServer(address="old:1", were_on=["read_only"])]
     done = record("done", by_guard=False, fenced=fenced)
     pause = Journal().promotion(
-        ObservedPromotion(promotion_record=done, first_noticed_at=90, fenced_at=101), 103
+        ObservedPromotion(promotion_record=done, first_noticed_at=90, old_source_fenced_at=101), 103
     )[-1]
     assert pause.endswith("when writes stopped is not known, so the pause cannot be measured")
 
@@ -194,7 +198,7 @@ def test_journal_tracks_the_old_source_until_it_rejoins_even_after_another_promo
 
 def test_journal_entry_for_a_rollback_lists_the_gtids_and_the_saved_binlog_copy() -> None:
     report = Rewound(address="old:1", transactions=2, gtids="a:8-9", file="/saved/a.binlog")
-    (told,) = PromotionJournal("", (), 0).observe_undone_transactions([report])
+    (told,) = PromotionJournalObserver("", (), 0).observe_undone_transactions([report])
     assert told.text == (
         "old:1 was rewound by 2 transactions that no other server has (a:8-9); "
         "a copy is in /saved/a.binlog"
@@ -210,9 +214,9 @@ async def test_leader_records_the_reasons_and_timing_of_each_replica_promotion()
     await receiver.records.store_source_choice(
         receiver.records.choice(pair.shared.state.source_config)
     )
-    receiver.session = SessionState(is_running=True)
+    receiver.session = ReplicationConnectionState(is_running=True)
     assert not evidence.recent_promotions()
-    receiver.session = SessionState(failures=1)
+    receiver.session = ReplicationConnectionState(failures=1)
     for candidate in (SECOND, THIRD):
         body = {"candidate": candidate, "replaces": FIRST, "reasons": [candidate]}
         await browser.data("POST", "/binlog/syncer/guard/reasons", body)

@@ -8,11 +8,11 @@ import trio
 from kingbus.admin.journal import observations as facts
 from kingbus.admin.journal.news import (
     FORGET_SUBJECT_AFTER_SECONDS,
-    KIND_LEADER,
-    KIND_MEMBER,
-    KIND_PURGE,
-    KIND_REPLICA,
-    KIND_WARNING,
+    JOURNAL_KIND_LEADER,
+    JOURNAL_KIND_MEMBER,
+    JOURNAL_KIND_PURGE,
+    JOURNAL_KIND_REPLICA,
+    JOURNAL_KIND_WARNING,
     PURGE_ENTRY_INTERVAL_SECONDS,
     REPLICAS_NAMED_PER_ENTRY_MAX,
     SUBJECT_LINES_PER_MINUTE_MAX,
@@ -20,21 +20,21 @@ from kingbus.admin.journal.news import (
     JournalObservation,
     build_journal_lines,
 )
-from kingbus.admin.journal.webhook import Webhook
+from kingbus.admin.journal.webhook import ClusterEventWebhook
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
-from kingbus.node.leadership import Leadership
+from kingbus.node.leadership import LeadershipTracker
 from kingbus.pb.command_pb2 import JournalLine, SourceConfig
-from kingbus.retention.purger import SeenReplica
+from kingbus.retention.purger import ReplicaPurgeForecast
 from kingbus.state.relay_state import RelayState
-from kingbus.state.retention import ReplicaRetentionNeed
+from kingbus.state.retention import OldestBinlogNeededByReplica
 from tests.support.admin.fakes import FakeReceiverStatus, FakeStatus
 from tests.support.memory_node import eventually
 
-UP = JournalObservation(kind=KIND_MEMBER, subject="n2", state="up", text="n2 is up")
+UP = JournalObservation(kind=JOURNAL_KIND_MEMBER, subject="n2", state="up", text="n2 is up")
 DOWN = replace(UP, state="down", text="n2 is down", is_normal_state=False)
 WARNED = JournalObservation(
-    kind=KIND_WARNING,
+    kind=JOURNAL_KIND_WARNING,
     subject="n1",
     state="on",
     text="n1: 7 s ahead",
@@ -55,28 +55,28 @@ def told(
 def test_new_leader_does_not_journal_states_that_are_already_normal() -> None:
     """What is as ever is told once it has changed, and each state once."""
     news = JournalChangeDetector(())
-    assert told(news, KIND_MEMBER, [UP]) == []
-    assert told(news, KIND_MEMBER, [DOWN], 1) == ["down"]
-    assert told(news, KIND_MEMBER, [DOWN], 2) == []
-    assert told(JournalChangeDetector(()), KIND_MEMBER, [DOWN]) == ["down"]
-    assert told(news, KIND_MEMBER, [UP, replace(UP, subject="n3")], 3) == ["up", "up"]
+    assert told(news, JOURNAL_KIND_MEMBER, [UP]) == []
+    assert told(news, JOURNAL_KIND_MEMBER, [DOWN], 1) == ["down"]
+    assert told(news, JOURNAL_KIND_MEMBER, [DOWN], 2) == []
+    assert told(JournalChangeDetector(()), JOURNAL_KIND_MEMBER, [DOWN]) == ["down"]
+    assert told(news, JOURNAL_KIND_MEMBER, [UP, replace(UP, subject="n3")], 3) == ["up", "up"]
 
 
 def test_new_leader_journals_each_state_change_missed_during_the_election_once() -> None:
     """It repeats nothing, and tells what changed when nobody led."""
     lines = build_journal_lines([DOWN, WARNED], 0, 100.0)
     news = JournalChangeDetector(lines)
-    assert told(news, KIND_MEMBER, [DOWN], 101) == []
-    assert told(news, KIND_WARNING, [replace(WARNED, text="n1: 12 s behind")], 101) == []
-    assert told(JournalChangeDetector(lines), KIND_MEMBER, [UP], 101) == ["up"]
+    assert told(news, JOURNAL_KIND_MEMBER, [DOWN], 101) == []
+    assert told(news, JOURNAL_KIND_WARNING, [replace(WARNED, text="n1: 12 s behind")], 101) == []
+    assert told(JournalChangeDetector(lines), JOURNAL_KIND_MEMBER, [UP], 101) == ["up"]
 
 
 async def test_an_invalid_webhook_host_name_causes_a_warning() -> None:
     """The node goes on and says why nothing is delivered."""
-    leadership, state = Leadership(), RelayState()
+    leadership, state = LeadershipTracker(), RelayState()
     leadership.set(1)
     state.journal = (JournalLine(time=1),)
-    webhook = Webhook(
+    webhook = ClusterEventWebhook(
         "http://a..b/x",
         token=None,
         cluster_id="1",
@@ -95,8 +95,8 @@ def test_journal_event_that_failed_to_be_stored_is_retried_at_the_next_poll() ->
     """A line that could not be stored comes with the next look."""
     news = JournalChangeDetector(())
     assert (
-        news.find_changed_states(KIND_MEMBER, [DOWN], 0)
-        == news.find_changed_states(KIND_MEMBER, [DOWN], 1)
+        news.find_changed_states(JOURNAL_KIND_MEMBER, [DOWN], 0)
+        == news.find_changed_states(JOURNAL_KIND_MEMBER, [DOWN], 1)
         == [DOWN]
     )
 
@@ -104,16 +104,16 @@ def test_journal_event_that_failed_to_be_stored_is_retried_at_the_next_poll() ->
 def test_journal_records_member_removals_and_cleared_warnings() -> None:
     """Of members that were removed, and of warnings, unless the member does not answer."""
     news = JournalChangeDetector(())
-    assert told(news, KIND_WARNING, [WARNED]) == ["on"]
-    assert news.find_changed_states(KIND_WARNING, [], 1, silent={"n1"}) == []
-    assert told(news, KIND_WARNING, [], 2) == ["over"]
-    assert told(news, KIND_WARNING, [], 3) == []
-    assert told(news, KIND_WARNING, [WARNED], 4) == ["on"]
-    told(news, KIND_MEMBER, [UP, replace(UP, subject="n3")], 5)
-    texts = [each.text for each in news.find_changed_states(KIND_MEMBER, [], 6)]
+    assert told(news, JOURNAL_KIND_WARNING, [WARNED]) == ["on"]
+    assert news.find_changed_states(JOURNAL_KIND_WARNING, [], 1, silent={"n1"}) == []
+    assert told(news, JOURNAL_KIND_WARNING, [], 2) == ["over"]
+    assert told(news, JOURNAL_KIND_WARNING, [], 3) == []
+    assert told(news, JOURNAL_KIND_WARNING, [WARNED], 4) == ["on"]
+    told(news, JOURNAL_KIND_MEMBER, [UP, replace(UP, subject="n3")], 5)
+    texts = [each.text for each in news.find_changed_states(JOURNAL_KIND_MEMBER, [], 6)]
     assert texts == ["n2 was removed from the cluster", "n3 was removed from the cluster"]
-    assert told(news, KIND_MEMBER, [], 6) == ["removed", "removed"]
-    assert told(news, KIND_MEMBER, [], 7 + FORGET_SUBJECT_AFTER_SECONDS) == []
+    assert told(news, JOURNAL_KIND_MEMBER, [], 6) == ["removed", "removed"]
+    assert told(news, JOURNAL_KIND_MEMBER, [], 7 + FORGET_SUBJECT_AFTER_SECONDS) == []
 
 
 def test_a_joining_member_is_not_journaled_as_down_before_it_has_joined() -> None:
@@ -127,7 +127,7 @@ def test_a_joining_member_is_not_journaled_as_down_before_it_has_joined() -> Non
     for up, announced in (({1}, ()), ({1, 2}, (2,)), ({1}, (2,))):
         status = FakeStatus(1, "leader", 1, 10, up=frozenset(up))
         found = news.find_changed_states(
-            KIND_MEMBER, list(facts.members(cluster, status, announced)), 0
+            JOURNAL_KIND_MEMBER, list(facts.members(cluster, status, announced)), 0
         )
         news.mark_as_recorded(found, 0)
         texts += [each.text for each in found]
@@ -154,11 +154,13 @@ def test_starting_receiver_is_not_journaled_as_stopped() -> None:
 
 def test_journal_distinguishes_replicas_on_the_same_host_by_uuid() -> None:
     needs = [
-        ReplicaRetentionNeed(replica=uuid, index=1, seen_seconds_ago=0, host=host)
+        OldestBinlogNeededByReplica(replica=uuid, index=1, seen_seconds_ago=0, host=host)
         for uuid, host in (("a", "db1"), ("b", "db1"), ("c", "db2"))
     ]
     seen = [
-        SeenReplica(retention_need=each, bytes_until_file_purged=1, seconds_until_file_purged=None)
+        ReplicaPurgeForecast(
+            retention_need=each, bytes_until_file_purged=1, seconds_until_file_purged=None
+        )
         for each in needs
     ]
     observed = facts.replicas(seen, {0: ""}, None)
@@ -168,48 +170,60 @@ def test_journal_distinguishes_replicas_on_the_same_host_by_uuid() -> None:
 def test_journal_entries_for_a_flapping_member_are_rate_limited() -> None:
     """A few lines a minute about each subject; the last state is told in the end."""
     news = JournalChangeDetector(())
-    looks = [told(news, KIND_MEMBER, [(UP, DOWN)[at % 2]], at) for at in range(59)]
+    looks = [told(news, JOURNAL_KIND_MEMBER, [(UP, DOWN)[at % 2]], at) for at in range(59)]
     assert sum(map(len, looks)) == SUBJECT_LINES_PER_MINUTE_MAX
-    assert told(news, KIND_MEMBER, [UP], 200) + told(news, KIND_MEMBER, [DOWN], 201) != []
+    assert (
+        told(news, JOURNAL_KIND_MEMBER, [UP], 200) + told(news, JOURNAL_KIND_MEMBER, [DOWN], 201)
+        != []
+    )
     purges = [
-        JournalObservation(kind=KIND_PURGE, subject="", state=f"binlog.{at}", text="")
+        JournalObservation(kind=JOURNAL_KIND_PURGE, subject="", state=f"binlog.{at}", text="")
         for at in range(100)
     ]
     news = JournalChangeDetector(())
-    told(news, KIND_PURGE, purges[:1])
-    assert [at for at in range(1, 100) if told(news, KIND_PURGE, [purges[at]], at * 20)] == [
+    told(news, JOURNAL_KIND_PURGE, purges[:1])
+    assert [
+        at for at in range(1, 100) if told(news, JOURNAL_KIND_PURGE, [purges[at]], at * 20)
+    ] == [
         1,
         1 + int(PURGE_ENTRY_INTERVAL_SECONDS) // 20,
         1 + 2 * int(PURGE_ENTRY_INTERVAL_SECONDS) // 20,
         1 + 3 * int(PURGE_ENTRY_INTERVAL_SECONDS) // 20,
     ]
     leaders = [
-        JournalObservation(kind=KIND_LEADER, subject="", state=str(at), text="") for at in range(20)
+        JournalObservation(kind=JOURNAL_KIND_LEADER, subject="", state=str(at), text="")
+        for at in range(20)
     ]
-    assert sum(len(told(news, KIND_LEADER, [each], 0)) for each in leaders) == len(leaders) - 1
+    assert (
+        sum(len(told(news, JOURNAL_KIND_LEADER, [each], 0)) for each in leaders) == len(leaders) - 1
+    )
 
 
 def test_creating_the_first_binlog_is_not_journaled_as_a_purge() -> None:
     """A new cluster has no files at first, and nothing was purged when it gets one."""
     news = JournalChangeDetector(())
-    first = JournalObservation(kind=KIND_PURGE, subject="", state="binlog.1", text="")
-    assert told(news, KIND_PURGE, []) == told(news, KIND_PURGE, [first], 1) == []
-    assert told(news, KIND_PURGE, [replace(first, state="binlog.2")], 2) == ["binlog.2"]
+    first = JournalObservation(kind=JOURNAL_KIND_PURGE, subject="", state="binlog.1", text="")
+    assert told(news, JOURNAL_KIND_PURGE, []) == told(news, JOURNAL_KIND_PURGE, [first], 1) == []
+    assert told(news, JOURNAL_KIND_PURGE, [replace(first, state="binlog.2")], 2) == ["binlog.2"]
 
 
 def test_unknown_member_state_creates_no_journal_entry() -> None:
     """An empty state is neither news nor an end."""
     news = JournalChangeDetector(())
-    told(news, KIND_MEMBER, [UP])
-    assert told(news, KIND_MEMBER, [replace(UP, state="")], 1) == []
-    assert told(news, KIND_MEMBER, [UP], 2) == []
+    told(news, JOURNAL_KIND_MEMBER, [UP])
+    assert told(news, JOURNAL_KIND_MEMBER, [replace(UP, state="")], 1) == []
+    assert told(news, JOURNAL_KIND_MEMBER, [UP], 2) == []
 
 
 def test_simultaneous_replica_events_are_combined_into_one_journal_entry() -> None:
     """One line for all that come at once; ids rise even when the clock goes back."""
     replicas = [
         JournalObservation(
-            kind=KIND_REPLICA, subject=f"uuid-{at}", name=f"host{at}", state="attached", text=""
+            kind=JOURNAL_KIND_REPLICA,
+            subject=f"uuid-{at}",
+            name=f"host{at}",
+            state="attached",
+            text="",
         )
         for at in range(REPLICAS_NAMED_PER_ENTRY_MAX + 3)
     ]

@@ -7,9 +7,9 @@ import trio
 
 from kingbus.admin.http.access import AsgiReceive, AsgiScope, AsgiSend
 from kingbus.admin.journal import webhook as module
-from kingbus.admin.journal.webhook import Webhook
+from kingbus.admin.journal.webhook import ClusterEventWebhook
 from kingbus.inputs.addresses import Address
-from kingbus.node.leadership import Leadership
+from kingbus.node.leadership import LeadershipTracker
 from kingbus.pb.command_pb2 import JournalLine
 from kingbus.security.secrets import Secret
 from kingbus.state.relay_state import RelayState
@@ -29,11 +29,13 @@ class Leads:
         await trio.sleep_forever()
 
 
-def webhook(address: Address, token: str, leadership: Leadership | None = None) -> Webhook:
+def webhook(
+    address: Address, token: str, leadership: LeadershipTracker | None = None
+) -> ClusterEventWebhook:
     """With one line to send."""
     state = RelayState()
     state.journal = (JournalLine(time=10**9, kind="member", subject="n1", state="up"),)
-    return Webhook(
+    return ClusterEventWebhook(
         f"http://{address}/hooks/hunter2?key=hunter2",
         token=Secret(token),
         cluster_id="1",
@@ -93,7 +95,7 @@ async def test_webhook_url_path_is_omitted_from_warnings_and_logs(
 
 async def test_webhook_warning_clears_when_the_node_loses_leadership() -> None:
     """A follower sends nothing, so it would keep the warning for ever."""
-    leadership = Leadership()
+    leadership = LeadershipTracker()
     leadership.set(1)
     async with serving(app=refuse) as address, trio.open_nursery() as nursery:
         sending = webhook(address, "token", leadership)

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from kingbus.admin.api.errors import UnavailableError
-from kingbus.admin.keys.cluster_key import KeyDistribution
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.security.authority import TrustedAuthorities
-from kingbus.security.secrets import ClusterSecret, WrongKeyError
+from kingbus.security.secrets import ClusterKeyring, WrongKeyError
 from kingbus.transport.errors import CallRefusedError, PeerUnreachableError
 from tests.support.admin.fakes import FakeNode, FakeReply, Member1, Pair
 
@@ -18,13 +18,13 @@ class Keys:
     """Carries the question between keepers."""
 
     def __init__(self) -> None:
-        self.keepers: dict[int, KeyDistribution] = {}
+        self.keepers: dict[int, ClusterKeyDistributor] = {}
 
     async def call(self, target: int, _method: str, body: bytes = b"", **_: float) -> FakeReply:
         if target not in self.keepers:
             raise PeerUnreachableError("down")
         try:
-            return FakeReply(await self.keepers[target].handle_call(1, body))
+            return FakeReply(await self.keepers[target].handle_key_request(1, body))
         except CallRefusedError as error:
             return FakeReply(b"", status=error.status, message=str(error))
 
@@ -35,9 +35,9 @@ class Rig:
         self.pair = Pair(with_key=False)
         self.transport = Keys()
 
-    def keeper(self, member: Member1, configured: Path | None = None) -> KeyDistribution:
+    def keeper(self, member: Member1, configured: Path | None = None) -> ClusterKeyDistributor:
         node: FakeNode = member.node
-        keeper = KeyDistribution(
+        keeper = ClusterKeyDistributor(
             path=self.directory / f"{node.id:x}.key",
             configured=configured,
             node=node,
@@ -49,7 +49,7 @@ class Rig:
         self.transport.keepers[node.id] = keeper
         return keeper
 
-    async def announce(self, secret: ClusterSecret) -> None:
+    async def announce(self, secret: ClusterKeyring) -> None:
         await self.pair.n1.announcements.announce_key(secret)
 
     @staticmethod
@@ -90,7 +90,7 @@ async def test_restarted_member_loads_its_cluster_key_immediately(rig: Rig) -> N
     rig.transport.keepers.clear()
 
     again = rig.keeper(rig.pair.n1)
-    await again.load()
+    await again.load_cluster_key()
     assert again.secret == first.secret
     assert await again.wait_for_cluster_key() == first.secret
 
@@ -101,14 +101,14 @@ async def test_deposed_leader_replaces_its_uncommitted_cluster_key_with_the_comm
     """A leader that was deposed before its announcement fetches the one that counts."""
     leader, loser = rig.keeper(rig.pair.n1), rig.keeper(rig.pair.n2)
     path = rig.directory / f"{rig.pair.n2.node.id:x}.key"
-    ClusterSecret.generate().store(path)
+    ClusterKeyring.generate_random_key().store(path)
     await leader.step()
     await leader.step()
 
-    await loser.load()
+    await loser.load_cluster_key()
     await loser.step()
     assert loser.secret == leader.secret
-    assert ClusterSecret.load(path) == leader.secret
+    assert ClusterKeyring.load(path) == leader.secret
 
 
 async def test_configured_key_file_must_match_the_cluster_key_in_the_raft_log(
@@ -116,22 +116,22 @@ async def test_configured_key_file_must_match_the_cluster_key_in_the_raft_log(
 ) -> None:
     """At the start and when the announcement comes later; the file is named."""
     right, wrong = tmp_path / "right", tmp_path / "wrong"
-    ClusterSecret.generate().store(right)
-    ClusterSecret.generate().store(wrong)
+    ClusterKeyring.generate_random_key().store(right)
+    ClusterKeyring.generate_random_key().store(wrong)
     leader = rig.keeper(rig.pair.n1, right)
     early = rig.keeper(rig.pair.n2, wrong)
-    await early.load()
-    await leader.load()
+    await early.load_cluster_key()
+    await leader.load_cluster_key()
     await leader.step()
     await leader.step()
-    assert leader.secret == ClusterSecret.load(right)
+    assert leader.secret == ClusterKeyring.load(right)
 
     with pytest.raises(WrongKeyError, match="wrong"):
         await early.step()
     with pytest.raises(WrongKeyError, match="wrong"):
-        await rig.keeper(rig.pair.n2, wrong).load()
+        await rig.keeper(rig.pair.n2, wrong).load_cluster_key()
     same = rig.keeper(rig.pair.n2, right)
-    await same.load()
+    await same.load_cluster_key()
     assert same.secret == leader.secret
 
 
@@ -140,30 +140,30 @@ async def test_node_joining_after_key_rotation_ignores_the_old_key_until_it_catc
     rig: Rig, tmp_path: Path, keeps_former: bool
 ) -> None:
     """The beginning of the log has the former key, which is refused by the others now."""
-    former, present = ClusterSecret.generate(), ClusterSecret.generate()
+    former, present = ClusterKeyring.generate_random_key(), ClusterKeyring.generate_random_key()
     file = tmp_path / "configured"
     (replace(present, decrypt_only_keys=(former,)) if keeps_former else present).store(file)
     joined = rig.keeper(rig.pair.n2, file)
     rig.pair.n2.node.is_behind_known_membership = True
     await rig.announce(former)
-    for do in (joined.load, joined.step):
+    for do in (joined.load_cluster_key, joined.step):
         await do()
         assert (joined.secret, joined.expected_cluster_key) == (None, present)
-    rig.pair.shared.state.cluster_key = present.announce_as_replacement(former, handed=False)
+    rig.pair.shared.state.cluster_key = present.build_key_rotation_record(former, handed=False)
     await joined.step()
     assert joined.secret == present
 
 
 async def test_cluster_key_from_a_peer_is_rejected_if_it_fails_the_key_check(rig: Rig) -> None:
     """What does not open the announced check is no key, whoever says so."""
-    secret = ClusterSecret.generate()
+    secret = ClusterKeyring.generate_random_key()
     await rig.announce(secret)
     liar, asker = rig.keeper(rig.pair.n1), rig.keeper(rig.pair.n2)
 
     async def lie(_caller: int, _body: bytes) -> bytes:
-        return ClusterSecret.generate().key
+        return ClusterKeyring.generate_random_key().key
 
-    liar.handle_call = lie  # type: ignore[method-assign]
+    liar.handle_key_request = lie  # type: ignore[method-assign]
     await asker.step()
     assert asker.secret is None
     assert not (rig.directory / f"{rig.pair.n2.node.id:x}.key").exists()
@@ -183,16 +183,16 @@ async def test_member_replaying_the_raft_log_does_not_revert_to_an_old_cluster_k
     rig: Rig, tmp_path: Path, is_configured: bool, keeps_former: bool
 ) -> None:
     """The member neither stops nor goes back to a key that the others refuse."""
-    former, present = ClusterSecret.generate(), ClusterSecret.generate()
+    former, present = ClusterKeyring.generate_random_key(), ClusterKeyring.generate_random_key()
     node, file = rig.pair.n2.node, tmp_path / f"{rig.pair.n2.node.id:x}.key"
-    (former.with_successor(present) if keeps_former else present).store(file)
+    (former.with_new_encryption_key(present) if keeps_former else present).store(file)
     rebuilding = rig.keeper(rig.pair.n2, file if is_configured else None)
     node.applied, node.known_commit = 10, 20
     await rig.announce(former)
-    for do in (rebuilding.load, rebuilding.step):
+    for do in (rebuilding.load_cluster_key, rebuilding.step):
         await do()
         assert rebuilding.secret is None
-    assert ClusterSecret.load(file) == present
+    assert ClusterKeyring.load(file) == present
     rig.pair.shared.state.cluster_key = present.announce()
     await rebuilding.step()
     assert rebuilding.secret == present
@@ -203,26 +203,26 @@ async def test_wrong_cluster_key_raises_once_the_raft_log_replay_has_finished(
 ) -> None:
     """Later commits do not postpone the refusal."""
     node, file = rig.pair.n2.node, tmp_path / "wrong"
-    ClusterSecret.generate().store(file)
+    ClusterKeyring.generate_random_key().store(file)
     rebuilding = rig.keeper(rig.pair.n2, file)
     node.applied, node.known_commit = 10, 20
-    await rig.announce(ClusterSecret.generate())
-    await rebuilding.load()
+    await rig.announce(ClusterKeyring.generate_random_key())
+    await rebuilding.load_cluster_key()
     node.applied, node.known_commit = 20, 30
     with pytest.raises(WrongKeyError, match="wrong"):
         await rebuilding.step()
 
 
 def test_ca_generation_resets_when_the_cluster_key_is_replaced() -> None:
-    former, present = ClusterSecret.generate(), ClusterSecret.generate()
-    for announced in (former.announce(), present.announce_as_replacement(former, handed=False)):
+    former, present = ClusterKeyring.generate_random_key(), ClusterKeyring.generate_random_key()
+    for announced in (former.announce(), present.build_key_rotation_record(former, handed=False)):
         announced.generation = 3
         assert TrustedAuthorities.from_key_announcement(present, announced) == TrustedAuthorities(
             secret=present
         )
         assert (
             TrustedAuthorities.from_key_announcement(
-                former.with_successor(present), announced
+                former.with_new_encryption_key(present), announced
             ).generation
             == 3
         )

@@ -41,8 +41,8 @@ async def test_all_members_adopt_the_leaders_listener_certificate() -> None:
     """Each has one before anybody is let in; the leader's stays, the others take it over."""
     rig = Rig()
     (leader, first), (follower, second) = rig.keeper(rig.pair.n1), rig.keeper(rig.pair.n2)
-    await follower.load()
-    await leader.load()
+    await follower.install_or_generate_certificate()
+    await leader.install_or_generate_certificate()
     assert (len(first), len(second)) == (1, 1)
     await follower.maintain_certificate()
     assert rig.pair.shared.state.server_certificate is None
@@ -58,11 +58,11 @@ async def test_a_restarted_member_presents_the_cluster_certificate_immediately()
     """Without a leader, from its own log."""
     rig = Rig()
     leader, first = rig.keeper(rig.pair.n1)
-    await leader.load()
+    await leader.install_or_generate_certificate()
     await leader.maintain_certificate()
     rig.pair.shared.leader_id = 0
     again, shown = rig.keeper(rig.pair.n2)
-    await again.load()
+    await again.install_or_generate_certificate()
     assert shown == first
 
 
@@ -70,10 +70,10 @@ async def test_member_without_the_cluster_key_presents_its_own_tls_certificate()
     """TLS is offered nevertheless."""
     rig = Rig()
     leader, first = rig.keeper(rig.pair.n1)
-    await leader.load()
+    await leader.install_or_generate_certificate()
     await leader.maintain_certificate()
     without, shown = rig.keeper(rig.pair.n2, has_key=False)
-    await without.load()
+    await without.install_or_generate_certificate()
     await without.maintain_certificate()
     assert len(shown) == 1
     assert shown != first
@@ -84,7 +84,7 @@ async def test_listener_certificate_is_not_replicated_while_a_member_is_too_old(
     rig = Rig()
     rig.lowest_version = 3
     leader, shown = rig.keeper(rig.pair.n1)
-    await leader.load()
+    await leader.install_or_generate_certificate()
     await leader.maintain_certificate()
     assert rig.pair.shared.state.server_certificate is None
     rig.lowest_version = 4

@@ -13,9 +13,9 @@ from trio.testing import wait_all_tasks_blocked
 
 from kingbus.admin.api.errors import ConflictError, UnavailableError
 from kingbus.admin.api.schema import IssueCertificate, RevokeCertificate, RotateAuthority, RotateKey
-from kingbus.admin.common.catch_up import LaggingError
+from kingbus.admin.common.catch_up import NodeLaggingError
 from kingbus.admin.keys.client_certificates import list_client_certificates
-from kingbus.admin.keys.cluster_key import KeyDistribution
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.pb.command_pb2 import Command, JoinToken, MemberAttributes, SourceConfig
 from kingbus.security.authority import (
@@ -23,14 +23,14 @@ from kingbus.security.authority import (
     TrustedAuthorities,
     is_pinned_ca_or_successor,
 )
-from kingbus.security.requirement import ConnectionTls
+from kingbus.security.requirement import ConnectionTlsProperties
 from kingbus.security.secrets import (
-    SOURCE_PASSWORD_PURPOSE,
+    SOURCE_PASSWORD_CIPHER_CONTEXT,
+    ClusterKeyring,
     ClusterKeyWriteError,
-    ClusterSecret,
     WrongKeyError,
 )
-from kingbus.state.command import COMMAND_VERSION
+from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Member1, Pair
 
@@ -46,7 +46,7 @@ class Member:
         self.start()
 
     def start(self) -> None:
-        self.keys = KeyDistribution(
+        self.keys = ClusterKeyDistributor(
             path=self.path,
             configured=self.configured,
             node=self.made.node,  # type: ignore[arg-type]
@@ -69,7 +69,7 @@ class Member:
         await self.keys.step()
         told = MemberAttributes(
             member_id=self.made.node.id,
-            command_version=COMMAND_VERSION,
+            command_version=COMMAND_FORMAT_VERSION_MAX,
             key_ids=self.keys.key_ids,
         )
         self.rig.apply(Command(member_attributes=told))
@@ -90,7 +90,7 @@ class Rig:
 
     def apply(self, command: Command) -> None:
         self.pair.shared.index += 1
-        command.version = COMMAND_VERSION
+        command.version = COMMAND_FORMAT_VERSION_MAX
         self.state.apply(self.pair.shared.index, command)
 
     async def settle(self, *members: Member) -> None:
@@ -101,7 +101,7 @@ class Rig:
     def store_source(self, password: str) -> None:
         secret = self.leader.keys.secret
         config = SourceConfig(addresses=["h:1"], user="repl", started=True)
-        config.password.CopyFrom(secret.seal(password, SOURCE_PASSWORD_PURPOSE))
+        config.password.CopyFrom(secret.encrypt_text(password, SOURCE_PASSWORD_CIPHER_CONTEXT))
         self.apply(Command(source_config=config))
 
 
@@ -114,7 +114,7 @@ async def with_created_key(directory: Path) -> Rig:
     rig = Rig(directory)
     await rig.settle(rig.leader)
     rig.leader.keys.secret.store(rig.other.path)
-    await rig.other.keys.load()
+    await rig.other.keys.load_cluster_key()
     await rig.settle()
     return rig
 
@@ -131,7 +131,9 @@ async def test_ca_rotation_and_revocation_wait_until_the_cluster_key_exists(
         await rig.settle(rig.leader)
 
     for member in (rig.leader, rig.other):
-        told = MemberAttributes(member_id=member.made.node.id, command_version=COMMAND_VERSION)
+        told = MemberAttributes(
+            member_id=member.made.node.id, command_version=COMMAND_FORMAT_VERSION_MAX
+        )
         rig.apply(Command(member_attributes=told))
     nursery.start_soon(announce_later)
     if change == "revoke":
@@ -150,7 +152,7 @@ async def test_key_rotation_request_on_a_lagging_member_returns_503(
     pair = Pair()
 
     async def catch_up(_node: object) -> None:
-        raise LaggingError("this node lags behind the others")
+        raise NodeLaggingError("this node lags behind the others")
 
     monkeypatch.setattr("kingbus.admin.keys.rotation.catch_up", catch_up)
     answer = await Browser(pair.n2).ask("POST", f"/cluster/{what}/rotate", json={})
@@ -186,27 +188,29 @@ async def test_member_offline_during_key_rotation_gets_the_new_key_from_the_raft
     present = rig.leader.keys.secret
     assert present.key_id == changed["key_id"] != former.key_id
     assert rig.leader.keys.peer_certificate_authorities == TrustedAuthorities(
-        secret=former, next_secret=present
+        secret=former, next_cluster_key=present
     )
     assert rig.state.source_config.password.key_id == present.key_id
-    assert present.open(rig.state.source_config.password, SOURCE_PASSWORD_PURPOSE) == "hunter2"
+    assert (
+        present.open(rig.state.source_config.password, SOURCE_PASSWORD_CIPHER_CONTEXT) == "hunter2"
+    )
     assert "n2: no new cluster key yet" in "".join(map(str, rig.leader.rotation.problems()))
     with pytest.raises(ConflictError, match="waits for n2"):
         await rig.leader.rotation.rotate_key(RotateKey())
 
     rig.other.start()
-    await rig.other.keys.load()
+    await rig.other.keys.load_cluster_key()
     await rig.settle()
     for member in (rig.leader, rig.other):
         assert member.keys.secret == present
         assert member.keys.peer_certificate_authorities == TrustedAuthorities(secret=present)
-        assert ClusterSecret.load(member.path) == present
-        assert ClusterSecret.load(member.path).with_current_key(former.key_id) == former
+        assert ClusterKeyring.load(member.path) == present
+        assert ClusterKeyring.load(member.path).with_current_key(former.key_id) == former
         assert "".join(map(str, member.rotation.problems())) == ""
     lineage = rig.leader.keys.client_ca_history
     assert lineage is not None
     assert lineage == rig.other.keys.client_ca_history
-    assert lineage.trust == TrustedAuthorities(secret=present)
+    assert lineage.trusted_authorities == TrustedAuthorities(secret=present)
     known = x509.load_pem_x509_certificate(
         ClusterCertificateAuthority.derive_from_cluster_key(present).certificate().encode()
     )
@@ -237,14 +241,14 @@ async def test_member_that_cannot_write_the_new_key_file_keeps_using_the_old_key
         assert other.keys.peer_certificate_authorities == TrustedAuthorities(secret=former)
         assert other.keys.key_ids == [former.key_id]
         other.start()
-        await other.keys.load()
+        await other.keys.load_cluster_key()
 
     obstacle.rmdir()
     await rig.settle()
     assert other.keys.peer_certificate_authorities == TrustedAuthorities(
         secret=rig.leader.keys.secret
     )
-    assert ClusterSecret.load(other.path).key_id == changed["key_id"]
+    assert ClusterKeyring.load(other.path).key_id == changed["key_id"]
 
 
 async def test_cluster_key_rotation_invalidates_unused_join_tokens(tmp_path: Path) -> None:
@@ -289,18 +293,18 @@ async def test_certificate_revocation_survives_key_and_ca_rotations(
     assert set(rotation.revoked.times) == {"b", "c"}
 
 
-async def client_of(rotation: KeyRotationOperations, name: str) -> ConnectionTls:
+async def client_of(rotation: KeyRotationOperations, name: str) -> ConnectionTlsProperties:
     """What a listener knows of a client with a new certificate."""
     key = ec.generate_private_key(ec.SECP256R1()).public_key()
     pem = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
     issued = await rotation.issue(IssueCertificate(name=name, public_key=pem, ttl=86400))
     made = x509.load_pem_x509_certificate(issued["certificate"].encode())
-    return ConnectionTls(
+    return ConnectionTlsProperties(
         name=name,
         issuer="/" + made.issuer.rfc4514_string(),
-        serial=made.serial_number,
-        valid_from=int(made.not_valid_before_utc.timestamp()),
-        is_verified=True,
+        certificate_serial_number=made.serial_number,
+        certificate_valid_from=int(made.not_valid_before_utc.timestamp()),
+        has_verified_certificate=True,
     )
 
 
@@ -318,7 +322,7 @@ async def test_certificate_revocation_works_despite_clock_skew_between_leaders(
         assert all(map(rotation.revoked.is_certificate_revoked, clients))
         clients.append(await client_of(rotation, "app"))
         assert not rotation.revoked.is_certificate_revoked(clients[-1])
-        assert clients[-1].valid_from < time.time()
+        assert clients[-1].certificate_valid_from < time.time()
 
 
 async def test_certificate_revocation_works_with_a_member_on_the_previous_release(
@@ -333,7 +337,7 @@ async def test_certificate_revocation_works_with_a_member_on_the_previous_releas
         assert not rotation.revoked.is_certificate_revoked(client)
         await rotation.revoke(RevokeCertificate(name="app"))
         assert rotation.revoked.is_certificate_revoked(client)
-        assert not rotation.revoked.serial_prefixes
+        assert not rotation.revoked.valid_serial_prefixes_by_name
 
 
 async def test_key_or_ca_rotation_that_would_invalidate_client_certificates_requires_force(
@@ -387,23 +391,23 @@ async def test_repeated_key_rotation_request_rotates_the_key_only_once(tmp_path:
 
 async def test_key_file_rotation_requires_the_new_key_on_every_member(tmp_path: Path) -> None:
     """The first line of the file is the key to use. The key itself is never in the log."""
-    old, new = ClusterSecret.generate(), ClusterSecret.generate()
+    old, new = ClusterKeyring.generate_random_key(), ClusterKeyring.generate_random_key()
     files = tmp_path / "a", tmp_path / "b"
     for file in files:
         old.store(file)
     rig = Rig(tmp_path, files)
     for member in (rig.leader, rig.other):
-        await member.keys.load()
+        await member.keys.load_cluster_key()
     await rig.settle()
     with pytest.raises(ConflictError, match="which is in use"):
         await rig.leader.rotation.rotate_key(RotateKey())
-    old.with_successor(new).store(files[0])
+    old.with_new_encryption_key(new).store(files[0])
     await rig.leader.keys.reload_key_file()
     await rig.settle()
     with pytest.raises(ConflictError, match=r"n2: key .* is not in cluster-key-file there"):
         await rig.leader.rotation.rotate_key(RotateKey())
 
-    old.with_successor(new).store(files[1])
+    old.with_new_encryption_key(new).store(files[1])
     await rig.other.keys.reload_key_file()
     await rig.settle()
     assert rig.other.keys.secret == old
@@ -420,7 +424,7 @@ async def test_key_file_rotation_requires_the_new_key_on_every_member(tmp_path: 
     old.store(files[1])
     rig.other.start()
     with pytest.raises(WrongKeyError, match="the cluster has key"):
-        await rig.other.keys.load()
+        await rig.other.keys.load_cluster_key()
 
 
 async def test_key_rotation_is_refused_while_a_member_runs_an_older_version(tmp_path: Path) -> None:
@@ -445,4 +449,6 @@ async def test_key_rotation_stops_trusting_the_old_ca_if_it_issued_no_client_cer
     lineage = rig.other.keys.client_ca_history
     assert lineage is not None
     assert lineage.former
-    assert lineage.client_authorities_pem() == lineage.trust.accepted_authorities_pem()
+    assert (
+        lineage.client_authorities_pem() == lineage.trusted_authorities.accepted_authorities_pem()
+    )

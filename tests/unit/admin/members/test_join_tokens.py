@@ -15,7 +15,7 @@ from kingbus.daemon.tls.peer_trust import PeerCertificateRule
 from kingbus.pb.command_pb2 import Command, MemberAttributes
 from kingbus.security.authority import ClusterCertificateAuthority, public_key_fingerprint
 from kingbus.security.secrets import Secret
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import FakeKeys, Pair
 
@@ -40,7 +40,7 @@ async def join(pair: Pair, token: TokenText, **member: object) -> tuple[int, Any
     """What a follower answers a node that calls it: a status, and members or a message."""
     reception = JoinCallHandler(forward=pair.n2.operations.forward, keys=FakeKeys(pair.secret))  # type: ignore[arg-type]
     asked = {"secret": token.secret.reveal(), "member": {**N4, **member}}
-    answer = json.loads(await reception.handle_call(0, json.dumps(asked).encode()))
+    answer = json.loads(await reception.handle_join_request(0, json.dumps(asked).encode()))
     body = answer["body"]
     return answer["status"], body.get("message", body)
 
@@ -78,7 +78,7 @@ async def test_join_token_can_be_used_by_only_one_node(pair: Pair) -> None:
     added = pair.shared.cluster.named("n4")
     assert added is not None
     await pair.n1.node.propose(
-        encode(Command(member_attributes=MemberAttributes(member_id=added.id)))
+        encode_command(Command(member_attributes=MemberAttributes(member_id=added.id)))
     )
     assert (await join(pair, token))[0] == 410
     await pair.n1.node.membership.remove(added.id)
@@ -165,9 +165,9 @@ async def test_successful_and_refused_joins_are_written_to_the_audit_log(pair: P
     )
     for secret in (token.secret, *(new_secret() for _ in range(30))):
         asked = {"secret": secret.reveal(), "member": N4}
-        await reception.handle_call(0, json.dumps(asked).encode())
+        await reception.handle_join_request(0, json.dumps(asked).encode())
     again = {"secret": token.secret.reveal(), "member": {**N4, "name": "n5"}}
-    await reception.handle_call(0, json.dumps(again).encode())
+    await reception.handle_join_request(0, json.dumps(again).encode())
     joined, *refused = (line for line in operations.audit.last(100) if line.action == "join")
     assert (joined.who, joined.done) == (f"(join token {token.id})", True)
     assert joined.body == {"name": "n4", "peer_url": URL}
@@ -177,7 +177,7 @@ async def test_successful_and_refused_joins_are_written_to_the_audit_log(pair: P
 async def test_malformed_join_request_body_is_refused(pair: Pair) -> None:
     reception = JoinCallHandler(forward=pair.n2.operations.forward, keys=FakeKeys(pair.secret))  # type: ignore[arg-type]
     for body in (b"", b"\xff", b"[" * 100_000, b"[]", b'{"secret":""}'):
-        assert json.loads(await reception.handle_call(0, body))["status"] == 400
+        assert json.loads(await reception.handle_join_request(0, body))["status"] == 400
 
 
 async def test_revoked_expired_guessed_or_foreign_join_tokens_are_refused(
@@ -248,7 +248,7 @@ async def test_a_token_cannot_be_created_until_all_members_support_tokens(pair: 
     old = pair.n1.node.cluster.named("n2")
     assert old is not None
     command = Command(member_attributes=MemberAttributes(member_id=old.id, command_version=5))
-    await pair.n1.node.propose(encode(command))
+    await pair.n1.node.propose(encode_command(command))
     status, message = await Browser(pair.n2).refused("POST", "/tokens")
     assert (status, "n2" in message) == (503, True)
 

@@ -7,7 +7,7 @@ import pytest
 from kingbus.admin.api.schema import ReplaceMember
 from kingbus.admin.members.renewal import MemberReplacement
 from kingbus.pb.command_pb2 import Command, ServerConfig
-from kingbus.state.command import encode
+from kingbus.state.command import encode_command
 from tests.support.admin.fakes import Pair
 
 URL, ADMIN_URL = "http://127.0.0.1:5004", "http://127.0.0.1:6004"
@@ -25,7 +25,7 @@ async def test_retried_member_replacement_keeps_the_role_admin_url_and_listener(
     )
     old = await node.membership.add("n4", [URL], [ADMIN_URL], learner=not votes)
     listener = ServerConfig(member_id=old.id, address="127.0.0.1:3390")
-    await node.propose(encode(Command(server_config=listener)))
+    await node.propose(encode_command(Command(server_config=listener)))
     sent = renewal.add_member_details_to_request(ReplaceMember(name="n4")).model_dump(
         mode="json", exclude_unset=True
     )

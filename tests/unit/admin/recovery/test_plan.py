@@ -13,9 +13,9 @@ import trio
 
 from kingbus.admin.http.app import create_app
 from kingbus.admin.recovery import recoveries
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from kingbus.pb.command_pb2 import Command
-from kingbus.state.choice import copy_with_next_revision, record_restored_server
+from kingbus.state.choice import copy_with_next_revision, record_gtids_skipped_in_restore
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import FakeReceiverStatus, Pair
 from tests.support.admin.held_log import SOURCE, hold
@@ -101,10 +101,10 @@ def test_backup_given_by_binlog_position_warns_and_is_checked_against_binlog_tim
     info = tmp_path / "xtrabackup_binlog_info"
     info.write_text("binlog.000001\t4\n")
     words = ["recover", "plan", "--backup", str(info), "--after", f"{SOURCE}:7"]
-    assert invoke(words) == 0
+    assert run_cli_command(words) == 0
     assert "holds only for a backup of the source itself" in capsys.readouterr().err
     os.utime(info, (900, 900))
-    assert invoke(words) == 1
+    assert run_cli_command(words) == 1
     assert "began after the backup was written" in capsys.readouterr().err
 
 
@@ -182,7 +182,10 @@ def test_recover_plan_reads_the_gtid_set_from_xtrabackup_binlog_info(
     hold(api.pair.n2)
     info = tmp_path / "xtrabackup_binlog_info"
     info.write_text(f"binlog.000001\t4\t{SOURCE}:1-4\n")
-    assert invoke(["recover", "plan", "--backup", str(tmp_path), "--after", f"{SOURCE}:7"]) == 0
+    assert (
+        run_cli_command(["recover", "plan", "--backup", str(tmp_path), "--after", f"{SOURCE}:7"])
+        == 0
+    )
     told = capsys.readouterr().out
     assert "complete      yes" in told
     assert "3 transactions" in told
@@ -190,7 +193,7 @@ def test_recover_plan_reads_the_gtid_set_from_xtrabackup_binlog_info(
     assert f"  SET GLOBAL gtid_purged=CONCAT('+', GTID_SUBTRACT('{SOURCE}:1-4', " in told
     for contained, count in ((f"{SOURCE}:1-4", 3), ("", 7)):
         options = ["--backup-gtids", contained, "--after", f"{SOURCE}:7", "--json"]
-        assert invoke(["recover", "plan", *options]) == 0
+        assert run_cli_command(["recover", "plan", *options]) == 0
         plan = json.loads(capsys.readouterr().out)
         assert (plan["from"], plan["transactions"]) == (contained, count)
 
@@ -201,12 +204,12 @@ def test_recovery_plan_is_empty_if_the_backup_is_already_at_the_target(
     """Nor does one that lacks only what is left out need a source."""
     hold(api.pair.n2)
     options = ["recover", "plan", "--backup-gtids", f"{SOURCE}:1-4"]
-    assert invoke([*options, "--before", f"{SOURCE}:5"]) == 0
+    assert run_cli_command([*options, "--before", f"{SOURCE}:5"]) == 0
     told = capsys.readouterr().out
     assert "there is nothing to apply" in told
     assert "REPLICA" not in told
     left_out = ["--after", f"{SOURCE}:5", "--without", f"{SOURCE}:5", "--json"]
-    assert invoke([*options, *left_out]) == 0
+    assert run_cli_command([*options, *left_out]) == 0
     statements = json.loads(capsys.readouterr().out)["statements"]
     assert statements[1] == f"SET GTID_NEXT='{SOURCE}:5'"
     assert len(statements) == 5
@@ -218,12 +221,12 @@ def test_recovery_plan_with_missing_transactions_lists_them_and_prints_no_sql(
     """And there is no SQL, which could not bring the server there."""
     hold(api.pair.n2, first=5)
     options = ["recover", "plan", "--backup-gtids", f"{SOURCE}:1-2", "--after", f"{SOURCE}:7"]
-    assert invoke(options) == 1
+    assert run_cli_command(options) == 1
     output = capsys.readouterr()
     assert f"missing       {SOURCE}:3-4" in output.out
     assert "REPLICA" not in output.out
     assert "restore a later backup" in output.err
-    assert invoke([*options, "--json"]) == 1
+    assert run_cli_command([*options, "--json"]) == 1
     plan = json.loads(capsys.readouterr().out)
     assert (plan["complete"], plan["missing"]) == (False, f"{SOURCE}:3-4")
     assert plan["statements"] == []
@@ -235,17 +238,22 @@ def test_recovery_plan_without_a_target_ends_at_the_newest_transaction(
     """The end is then the newest transaction of the node asked."""
     hold(api.pair.n2)
     options = ["--backup-gtids", f"{SOURCE}:1-4", "--without", f"{SOURCE}:7"]
-    assert invoke(["recover", "plan", *options, "--json"]) == 0
+    assert run_cli_command(["recover", "plan", *options, "--json"]) == 0
     plan = json.loads(capsys.readouterr().out)
     assert (plan["end"], plan["transactions"]) == (f"{SOURCE}:1-9", 4)
     assert [stop["gtid"] for stop in plan["stops"]] == [f"{SOURCE}:7"]
     api.pair.n1.receiver.now.status = "stopped"
-    assert invoke(["recover", "plan", *options, "--listener", "relay:1", "--accept-dependent"]) == 0
+    assert (
+        run_cli_command(
+            ["recover", "plan", *options, "--listener", "relay:1", "--accept-dependent"]
+        )
+        == 0
+    )
     output = capsys.readouterr()
     assert "what the relay has not received is missing" in output.err
     assert "SOURCE_HOST='relay', SOURCE_PORT=1," in output.out
 
-    assert invoke(["recover", "plan", *options[:2]]) == 2
+    assert run_cli_command(["recover", "plan", *options[:2]]) == 2
     assert "give the end by one of --before GTID" in capsys.readouterr().err
 
 
@@ -253,7 +261,7 @@ def test_recover_begin_list_and_remove_manage_a_manual_recovery(
     api: RunningApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     hold(api.pair.n2)
-    assert invoke(["recover", "begin", "--after", f"{SOURCE}:7"]) == 0
+    assert run_cli_command(["recover", "begin", "--after", f"{SOURCE}:7"]) == 0
     output = capsys.readouterr()
     attach, start = output.out.splitlines()
     assert re.match(r"CHANGE REPLICATION SOURCE TO .*SOURCE_PASSWORD='\S{20,}'", attach)
@@ -262,16 +270,16 @@ def test_recover_begin_list_and_remove_manage_a_manual_recovery(
         f"ends with {SOURCE}:1-7; when the server has that GTID set, run: STOP REPLICA; "
         in output.err
     )
-    assert invoke(["recover", "list"]) == 0
+    assert run_cli_command(["recover", "list"]) == 0
     heading, told = capsys.readouterr().out.splitlines()
     assert heading.split()[:3] == ["NAME", "ENDS", "AT"]
     name = told.split()[0]
     assert f"SOURCE_USER='{name}'" in attach
-    assert invoke(["recover", "remove", name]) == 0
+    assert run_cli_command(["recover", "remove", name]) == 0
     assert name in capsys.readouterr().out
-    assert invoke(["recover", "list", "--json"]) == 0
+    assert run_cli_command(["recover", "list", "--json"]) == 0
     assert json.loads(capsys.readouterr().out) == []
-    assert invoke(["recover", "remove", name]) == 1
+    assert run_cli_command(["recover", "remove", name]) == 1
     assert "kingbus recover list" in capsys.readouterr().err
 
 
@@ -280,7 +288,7 @@ def test_recovery_to_the_newest_transaction_is_refused_on_an_empty_log(
 ) -> None:
     api.pair.n2.channel.relay = RelayNode().relay  # type: ignore[assignment]
     options = ["--backup-gtids", f"{SOURCE}:1-4", "--without", f"{SOURCE}:7"]
-    assert invoke(["recover", "plan", *options]) == 2
+    assert run_cli_command(["recover", "plan", *options]) == 2
     assert "no transaction with a GTID" in capsys.readouterr().err
 
 
@@ -289,12 +297,12 @@ def test_recover_plan_prints_the_time_up_to_which_the_log_is_complete(
 ) -> None:
     hold(api.pair.n2)
     options = ["--backup-gtids", f"{SOURCE}:1-4", "--until", "1970-01-01T00:20:00Z"]
-    assert invoke(["recover", "plan", *options]) == 0
+    assert run_cli_command(["recover", "plan", *options]) == 0
     told = capsys.readouterr().out
     assert "certainly has everything only up to 1970-01-01T00:17:14Z" in told
     assert "--last-received" in told
     api.pair.n1.receiver.now.received_until_source_time = 1200
-    assert invoke(["recover", "plan", *options]) == 0
+    assert run_cli_command(["recover", "plan", *options]) == 0
     assert "surely" not in capsys.readouterr().out
 
 
@@ -322,7 +330,9 @@ def with_skipped(*, is_noted: bool) -> RelayNode:
     node = with_stray()
     choice = node.relay.state.choice
     assert choice is not None
-    choice = record_restored_server(choice, choice.server_uuid, gtids("a:4" if is_noted else ""))
+    choice = record_gtids_skipped_in_restore(
+        choice, choice.server_uuid, gtids("a:4" if is_noted else "")
+    )
     choice.given_up, choice.left_out = b"", gtids("a:4").encode()
     node.command(Command(source_choice=choice))
     return node

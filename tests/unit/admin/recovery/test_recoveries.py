@@ -5,10 +5,10 @@ from uuid import UUID
 
 import pytest
 
-from kingbus.accounts.users import has_password
+from kingbus.accounts.users import matches_stored_password
 from kingbus.admin.recovery import recoveries
 from kingbus.pb.command_pb2 import Command, MemberAttributes, ServerConfig
-from kingbus.state.command import MIN_VERSION_FOR_USER_TABLE_FILTER, encode
+from kingbus.state.command import MIN_VERSION_FOR_USER_TABLE_FILTER, encode_command
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 from tests.support.relay_logs import UUID_A, binlog
@@ -52,7 +52,7 @@ async def test_recovery_creates_a_replication_user_limited_to_the_target_gtid_se
     assert len(password) <= 32
     assert (begun.pop("certain"), begun.pop("received_until")) == (True, None)
     stored = pair.shared.state.users[begun["user"]]
-    assert has_password(stored, password)
+    assert matches_stored_password(stored, password)
     assert list(stored.rights) == ["replication"]
     assert await browser.data("GET", "/recoveries") == [begun]
     assert (await browser.data("GET", "/status"))["recoveries"] == [begun]
@@ -72,7 +72,7 @@ async def test_a_filtered_recovery_is_refused_if_the_leader_is_too_old(
     older = MemberAttributes(
         member_id=pair.n1.node.id, command_version=MIN_VERSION_FOR_USER_TABLE_FILTER - 1
     )
-    await pair.n1.node.propose(encode(Command(member_attributes=older)))
+    await pair.n1.node.propose(encode_command(Command(member_attributes=older)))
     monkeypatch.setattr("kingbus.admin.common.proposals.version_needed", lambda _command: 5)
     browser, body = Browser(pair.n2), {"after": f"{A}:5"}
 
@@ -112,7 +112,7 @@ async def test_creating_a_recovery_returns_503_while_a_member_runs_an_older_vers
 ) -> None:
     """Who does not know the end of a user is told first: by an upgrade."""
     old = MemberAttributes(member_id=pair.n2.node.id, command_version=4)
-    await pair.n1.node.propose(encode(Command(member_attributes=old)))
+    await pair.n1.node.propose(encode_command(Command(member_attributes=old)))
     told = await Browser(pair.n1).refused("POST", "/recoveries", {"after": f"{A}:5"})
     assert told == (503, "this needs a later version of kingbus than n2 runs")
 

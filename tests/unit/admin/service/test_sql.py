@@ -11,14 +11,14 @@ import trio.testing
 from kingbus.accounts.users import (
     ADMIN,
     REPLICATION,
-    has_password,
-    new_user,
+    build_user_record,
+    matches_stored_password,
     user_from_stored_record,
 )
 from kingbus.admin.api.errors import BadRequestError
 from kingbus.admin.api.schema import ChangeUsers
 from kingbus.admin.channels.source import CHANGE_SOURCE_PATH
-from kingbus.admin.service.sql import SqlAdministration
+from kingbus.admin.service.sql import AdminSqlStatementExecutor
 from kingbus.admin.users.changes import CHANGE_USERS_PATH
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.command_pb2 import (
@@ -29,13 +29,13 @@ from kingbus.pb.command_pb2 import (
     TlsOptions,
     User,
 )
-from kingbus.retention.purger import SeenReplica
+from kingbus.retention.purger import ReplicaPurgeForecast
 from kingbus.security.requirement import REQUIRE_NONE, AccountTlsRequirement
-from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE
-from kingbus.sql.admin_statements import AccountSpecification, UserAction, UserStatement
-from kingbus.sql.administration import SourceChange
+from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT
+from kingbus.sql.admin_statements import AccountSpecification, UserStatement, UserStatementKind
+from kingbus.sql.administration import SourceSettingsChange
 from kingbus.state.relay_state import RelayState
-from kingbus.state.retention import ReplicaRetentionNeed
+from kingbus.state.retention import OldestBinlogNeededByReplica
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.admin.fakes import Pair
 
@@ -49,9 +49,9 @@ class Rig:
         self.follower = self._on("n2")
         self.leader = self._on("n1")
 
-    def _on(self, name: str) -> SqlAdministration:
+    def _on(self, name: str) -> AdminSqlStatementExecutor:
         member = getattr(self.pair, name)
-        return SqlAdministration(
+        return AdminSqlStatementExecutor(
             operations=lambda: member.operations,
             state=lambda: member.node.state,
             receiver=member.receiver.status,
@@ -81,9 +81,9 @@ class Rig:
     @property
     def password(self) -> str:
         assert self.pair.secret is not None
-        return self.pair.secret.open(self.source.password, SOURCE_PASSWORD_PURPOSE)
+        return self.pair.secret.open(self.source.password, SOURCE_PASSWORD_CIPHER_CONTEXT)
 
-    async def change(self, action: UserAction, *names: str, **more: Any) -> list[str]:
+    async def change(self, action: UserStatementKind, *names: str, **more: Any) -> list[str]:
         passwords = more.pop("passwords", [None] * len(names))
         users = tuple(
             AccountSpecification(user=name, password=password, native=more.get("native"))
@@ -107,7 +107,7 @@ async def refused(awaitable: Any) -> tuple[int, str]:
 
 
 FORGOTTEN = "50b5308f-e4f4-11f1-a9f2-02fc00000009"
-FULL = SourceChange(host="10.0.0.1", port=3307, user="u", password="p")
+FULL = SourceSettingsChange(host="10.0.0.1", port=3307, user="u", password="p")
 
 
 async def test_change_source_updates_only_the_given_options(rig: Rig) -> None:
@@ -116,10 +116,10 @@ async def test_change_source_updates_only_the_given_options(rig: Rig) -> None:
     assert list(rig.source.addresses) == ["10.0.0.1:3307"]
     assert (rig.source.user, rig.password, rig.source.started) == ("u", "p", False)
 
-    await rig.follower.change_source(SourceChange(password="q"))
-    await rig.follower.change_source(SourceChange(port=3308))
+    await rig.follower.change_source(SourceSettingsChange(password="q"))
+    await rig.follower.change_source(SourceSettingsChange(port=3308))
     assert (list(rig.source.addresses), rig.password) == (["10.0.0.1:3308"], "q")
-    await rig.follower.change_source(SourceChange(host="fe80::1", user="v"))
+    await rig.follower.change_source(SourceSettingsChange(host="fe80::1", user="v"))
     assert (list(rig.source.addresses), rig.source.user) == (["[fe80::1]:3308"], "v")
     assert rig.password == "q"
     assert b'"q"' not in rig.source.SerializeToString()
@@ -147,7 +147,7 @@ async def test_change_source_preserves_every_omitted_setting(
     )
     config.MergeFrom(stored)
     rig.state.source_config = config
-    await rig.follower.change_source(SourceChange(user="v"))
+    await rig.follower.change_source(SourceSettingsChange(user="v"))
     found = SourceConfig()
     found.CopyFrom(rig.source)
     found.ClearField("password")
@@ -182,10 +182,10 @@ async def test_reset_replica_all_keeps_the_flavor_and_mode_for_the_next_source(
 async def test_change_source_without_a_host_keeps_all_source_addresses(rig: Rig) -> None:
     """Another user does not forget the other candidates; another host is the only one then."""
     rig.state.source_config = SourceConfig(addresses=["a:1", "b:2"], user="u", server_id=7)
-    await rig.follower.change_source(SourceChange(user="v"))
+    await rig.follower.change_source(SourceSettingsChange(user="v"))
     assert list(rig.source.addresses) == ["a:1", "b:2"]
     assert rig.source.server_id == 7
-    await rig.follower.change_source(SourceChange(host="c"))
+    await rig.follower.change_source(SourceSettingsChange(host="c"))
     assert list(rig.source.addresses) == ["c:1"]
 
 
@@ -212,19 +212,19 @@ async def test_change_source_never_weakens_tls_implicitly(
         config.tls.mode = stored
         config.tls.ca = "/stored" if stored.startswith("verify") else ""
     rig.state.source_config = config
-    await rig.follower.change_source(SourceChange(user="v", **change))
+    await rig.follower.change_source(SourceSettingsChange(user="v", **change))
 
     assert rig.source.tls.mode == mode
 
 
 async def test_change_source_with_invalid_options_stores_nothing(rig: Rig) -> None:
     """The leader's words, and nothing is stored."""
-    code, message = await refused(rig.follower.change_source(SourceChange(user="u")))
+    code, message = await refused(rig.follower.change_source(SourceSettingsChange(user="u")))
     assert code == 1105
     assert "mysql_addr is required" in message
-    assert (await refused(rig.follower.change_source(SourceChange(port=1))))[0] == 1105
+    assert (await refused(rig.follower.change_source(SourceSettingsChange(port=1))))[0] == 1105
     rig.state.source_config = SourceConfig(addresses=["a:1"], user="u")
-    await_refused = rig.follower.change_source(SourceChange(ssl=True, ssl_cert="/c"))
+    await_refused = rig.follower.change_source(SourceSettingsChange(ssl=True, ssl_cert="/c"))
     assert "cert and key go together" in (await refused(await_refused))[1]
 
 
@@ -244,7 +244,7 @@ async def test_start_and_stop_replica_check_the_source_and_return_mysql_errors(r
     assert rig.pair.n1.receiver.checked[-1] == ("10.0.0.1:3307", "p")
     assert rig.source.started
     assert not await rig.follower.start_receiver()
-    assert (await refused(rig.follower.change_source(SourceChange(user="w"))))[0] == 3021
+    assert (await refused(rig.follower.change_source(SourceSettingsChange(user="w"))))[0] == 3021
     assert (await refused(rig.follower.forget_source()))[0] == 3081
     assert await rig.follower.stop_receiver()
     assert not rig.source.started
@@ -281,18 +281,20 @@ async def test_purge_is_forwarded_to_the_leader_and_an_unknown_file_gets_error_1
 ) -> None:
     """1373 for a file that is not held."""
     rig.pair.n1.purger.held = {"binlog.000002"}
-    await rig.follower.purge(to="binlog.000002", before=None)
-    await rig.follower.purge(to="", before=0.0)
+    await rig.follower.purge_binary_logs(to="binlog.000002", before=None)
+    await rig.follower.purge_binary_logs(to="", before=0.0)
     assert rig.pair.n1.purger.asked == ["binlog.000002", 0.0]
-    need = ReplicaRetentionNeed(replica="3e11", index=1, seen_seconds_ago=60, host="db7")
+    need = OldestBinlogNeededByReplica(replica="3e11", index=1, seen_seconds_ago=60, host="db7")
     rig.pair.n1.purger.lost = [
-        SeenReplica(retention_need=need, bytes_until_file_purged=9, seconds_until_file_purged=None)
+        ReplicaPurgeForecast(
+            retention_need=need, bytes_until_file_purged=9, seconds_until_file_purged=None
+        )
     ]
-    ((_, note),) = await rig.follower.purge(to="binlog.000002", before=None)
+    ((_, note),) = await rig.follower.purge_binary_logs(to="binlog.000002", before=None)
     assert note == (
         "after this purge, replica db7 3e11 needs purged files and is cut off from replication"
     )
-    assert (await refused(rig.follower.purge(to="x", before=None)))[0] == 1373
+    assert (await refused(rig.follower.purge_binary_logs(to="x", before=None)))[0] == 1373
 
 
 async def test_create_user_grant_revoke_and_password_changes_are_replicated(rig: Rig) -> None:
@@ -308,8 +310,8 @@ async def test_create_user_grant_revoke_and_password_changes_are_replicated(rig:
         "a": [REPLICATION],
         "b": [],
     }
-    assert has_password(users["a"], "x")
-    assert has_password(users["b"], "z")
+    assert matches_stored_password(users["a"], "x")
+    assert matches_stored_password(users["b"], "z")
     assert users["a"].native_verifier
     assert not users["b"].native_verifier
     assert rig.applied == 5
@@ -333,7 +335,7 @@ async def test_create_user_grant_revoke_and_password_changes_are_replicated(rig:
     ],
 )
 async def test_refused_user_statements_return_mysql_error_codes_and_change_nothing(
-    rig: Rig, action: UserAction, names: list[str], code: int
+    rig: Rig, action: UserStatementKind, names: list[str], code: int
 ) -> None:
     """As MySQL numbers them, and nothing of the order is done."""
     await rig.change("create", "a", passwords=["x"])
@@ -370,7 +372,7 @@ async def test_accounts_with_the_same_name_and_different_hosts_are_separate(rig:
         UserStatement(action="password", users=(free,), require=REQUIRE_NONE)
     )
     found = user_from_stored_record(rig.state.users["a\x0010.1.%"])
-    assert (found.require, found.verifier.encoded_scrypt_hash) == (REQUIRE_NONE, password)
+    assert (found.require, found.password_verifier.encoded_scrypt_hash) == (REQUIRE_NONE, password)
     code, message = await refused(
         rig.follower.change_users(
             UserStatement(action="drop", users=(replace(here, host="10.2.%"), anywhere))
@@ -396,7 +398,7 @@ async def test_channel_bound_admin_can_change_users_of_that_channel(rig: Rig) ->
         here = AccountSpecification(user=name, password="y", host="10.1.0.7")
         made = UserStatement(action="create", users=(here,), within=1)
         assert (await refused(rig.follower.change_users(made)))[0] == 1396
-    assert has_password(rig.state.users["free"], "x")
+    assert matches_stored_password(rig.state.users["free"], "x")
 
 
 async def test_drop_user_removes_a_former_listener_user_from_all_listeners(rig: Rig) -> None:
@@ -423,7 +425,7 @@ async def test_listener_user_supports_dual_passwords_on_all_listeners(rig: Rig) 
     """At every listener; a repeated statement keeps the same two, and its rights stay."""
     members = [member.node.id for member in (rig.pair.n1, rig.pair.n2)]
     for number in members:
-        user = new_user("replica", "one")
+        user = build_user_record("replica", "one")
         rig.state.servers[number] = ServerConfig(member_id=number, users=[user])
     await rig.change("create", "a", passwords=["x"])
 
@@ -431,7 +433,11 @@ async def test_listener_user_supports_dual_passwords_on_all_listeners(rig: Rig) 
         (user,) = rig.state.servers[number].users
         assert list(user.rights) == [REPLICATION]
         both = [user, user.retained] if user.HasField("retained") else [user]
-        return [each for each in ("one", "two") if any(has_password(one, each) for one in both)]
+        return [
+            each
+            for each in ("one", "two")
+            if any(matches_stored_password(one, each) for one in both)
+        ]
 
     async def alter(**how: Any) -> None:
         user = AccountSpecification(user="replica", **how)
@@ -446,7 +452,7 @@ async def test_listener_user_supports_dual_passwords_on_all_listeners(rig: Rig) 
     assert [valid(number) for number in members] == [["two"]] * 2
     await rig.change("password", "replica", "a", passwords=["one", "y"])
     assert [valid(number) for number in members] == [["one"]] * 2
-    assert has_password(rig.state.users["a"], "y")
+    assert matches_stored_password(rig.state.users["a"], "y")
 
 
 async def test_passwords_are_hashed_one_at_a_time(rig: Rig) -> None:
@@ -476,7 +482,7 @@ async def test_passwords_are_hashed_one_at_a_time(rig: Rig) -> None:
 async def test_new_user_gets_a_caching_sha2_digest_only_if_the_leader_supports_it(rig: Rig) -> None:
     """Then it needs no full login first. An older leader makes the user without."""
     await rig.change("create", "ann", passwords=["long-enough-7"])
-    assert user_from_stored_record(rig.state.users["ann"]).fast_digest is not None
+    assert user_from_stored_record(rig.state.users["ann"]).sha2_fast_auth_digest is not None
 
     known = rig.pair.n1.operations.forwarding.known
     now = known["PUT", CHANGE_USERS_PATH]
@@ -488,7 +494,7 @@ async def test_new_user_gets_a_caching_sha2_digest_only_if_the_leader_supports_i
 
     known["PUT", CHANGE_USERS_PATH] = replace(now, handler_method=before)
     await rig.change("create", "bea", passwords=["long-enough-7"])
-    assert user_from_stored_record(rig.state.users["bea"]).fast_digest is None
+    assert user_from_stored_record(rig.state.users["bea"]).sha2_fast_auth_digest is None
 
 
 async def test_if_exists_and_if_not_exists_skip_users_and_report_the_skipped_names(
@@ -498,7 +504,7 @@ async def test_if_exists_and_if_not_exists_skip_users_and_report_the_skipped_nam
     await rig.change("create", "a", passwords=["x"])
     left_out = await rig.change("create", "a", "b", passwords=["y", "z"], lenient=True)
     assert left_out == ["a"]
-    assert has_password(rig.state.users["a"], "x")
+    assert matches_stored_password(rig.state.users["a"], "x")
     assert await rig.change("drop", "a", "c", lenient=True) == ["c"]
     assert set(rig.state.users) == {"b"}
     index = rig.pair.shared.index

@@ -1,7 +1,7 @@
 """The samples behind the page's charts."""
 
 from kingbus.admin.status.history import (
-    KEPT_SAMPLE_COUNT,
+    HISTORY_SAMPLES_MAX,
     SAMPLE_INTERVAL_SECONDS,
     Samples,
     ThroughputAndLagSample,
@@ -35,7 +35,7 @@ def test_metric_history_drops_expired_and_future_samples() -> None:
     samples.add(
         dict.fromkeys(range(2000), ThroughputAndLagSample(1)), 1000 * SAMPLE_INTERVAL_SECONDS
     )
-    assert sorted(samples.steps) == list(range(1000 - KEPT_SAMPLE_COUNT, 1001))
+    assert sorted(samples.steps) == list(range(1000 - HISTORY_SAMPLES_MAX, 1001))
 
 
 def test_throughput_byte_count_spans_binlog_file_boundaries() -> None:

@@ -4,16 +4,16 @@ import json
 
 import pytest
 
-from kingbus.accounts.users import new_user, user_from_stored_record
+from kingbus.accounts.users import build_user_record, user_from_stored_record
 from kingbus.admin.api.schema import ChangeUsers
-from kingbus.admin.users.capture import reencrypt_passwords
+from kingbus.admin.users.capture import reencrypt_queries_as_passwords
 from kingbus.admin.users.plan import list_users_for_listener, plan_user_changes
 from kingbus.pb.command_pb2 import Command, MemberAttributes, ServerConfig, SourceConfig, User
-from kingbus.security.secrets import QUERIES_PASSWORD_PURPOSE, ClusterSecret
+from kingbus.security.secrets import FORWARDING_PASSWORD_CIPHER_CONTEXT, ClusterKeyring
 from kingbus.state.command import (
     MIN_VERSION_FOR_TABLE_WILDCARDS,
     MIN_VERSION_FOR_USER_TABLE_FILTER,
-    encode,
+    encode_command,
 )
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
@@ -29,7 +29,7 @@ async def with_cdc() -> tuple[Pair, Browser]:
         Command(source_config=SourceConfig(addresses=["source.invalid:3306"], user="repl")),
         Command(server_config=ServerConfig(member_id=pair.n1.node.id, users=[User(name="own")])),
     ):
-        await pair.n1.node.propose(encode(command))
+        await pair.n1.node.propose(encode_command(command))
     browser = Browser(pair.n2)
     await browser.data("POST", "/users", CDC)
     return pair, browser
@@ -47,7 +47,10 @@ async def test_user_options_change_independently_and_query_password_is_never_sho
         reply = await browser.data("PUT", "/users", {"name": "cdc", **change})
         assert (reply["tables"], reply["queries_as"]) == (tables, "reader")
         stored = pair.shared.state.users["cdc"]
-        assert pair.secret.open(stored.queries.password, QUERIES_PASSWORD_PURPOSE) == password
+        assert (
+            pair.secret.open(stored.queries.password, FORWARDING_PASSWORD_CIPHER_CONTEXT)
+            == password
+        )
         shown = [reply, await browser.data("GET", "/users"), await browser.data("GET", "/audit")]
         assert SECRET not in json.dumps(shown) + str(stored)
     await browser.data("PUT", "/users", {"name": "cdc", "no_queries": True})
@@ -76,7 +79,7 @@ async def test_changes_that_would_bypass_a_users_restrictions_are_refused() -> N
 
 async def test_users_table_filter_and_query_account_survive_grants_and_key_rotation() -> None:
     pair, _ = await with_cdc()
-    state, new = pair.shared.state, ClusterSecret.generate()
+    state, new = pair.shared.state, ClusterKeyring.generate_random_key()
     cdc = user_from_stored_record(state.users["cdc"])
     grant = {"action": "grant", "users": [{"name": "cdc"}], "rights": ["monitor"]}
     changes = plan_user_changes(state, ChangeUsers.model_validate(grant)).changes
@@ -86,11 +89,15 @@ async def test_users_table_filter_and_query_account_survive_grants_and_key_rotat
         cdc.tables,
         cdc.query_forwarding_account,
     )
-    assert list_users_for_listener(state.users, [new_user("cdc", "configured")], 0) == [cdc]
+    assert list_users_for_listener(state.users, [build_user_record("cdc", "configured")], 0) == [
+        cdc
+    ]
 
     assert pair.secret is not None
-    (sealed,) = reencrypt_passwords(state.users.values(), new.with_other_key(pair.secret))
-    assert new.open(sealed.queries.password, QUERIES_PASSWORD_PURPOSE) == SECRET
+    (sealed,) = reencrypt_queries_as_passwords(
+        state.users.values(), new.with_decrypt_only_key(pair.secret)
+    )
+    assert new.open(sealed.queries.password, FORWARDING_PASSWORD_CIPHER_CONTEXT) == SECRET
     assert user_from_stored_record(sealed) == cdc, "sessions go on"
 
 
@@ -102,7 +109,7 @@ async def test_table_filter_and_query_account_options_are_refused_while_a_member
     older = MemberAttributes(
         member_id=pair.n2.node.id, command_version=MIN_VERSION_FOR_USER_TABLE_FILTER - 1
     )
-    await pair.n1.node.propose(encode(Command(member_attributes=older)))
+    await pair.n1.node.propose(encode_command(Command(member_attributes=older)))
     body = {"name": "cdc", "role": "replication", **option}
     assert "later version" in (await Browser(pair.n1).refused("POST", "/users", body))[1]
     assert not pair.shared.state.users
@@ -117,7 +124,7 @@ async def test_wildcard_and_exclusion_filters_are_refused_until_all_members_supp
     older = MemberAttributes(
         member_id=pair.n2.node.id, command_version=MIN_VERSION_FOR_TABLE_WILDCARDS - 1
     )
-    await pair.n1.node.propose(encode(Command(member_attributes=older)))
+    await pair.n1.node.propose(encode_command(Command(member_attributes=older)))
     assert (
         "later version" in (await browser.refused("POST", "/users", body | {"tables": tables}))[1]
     )

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from kingbus.accounts.roles import ADMIN_TOKEN_CALLER
-from kingbus.accounts.users import has_password, new_user
+from kingbus.accounts.users import build_user_record, matches_stored_password
 from kingbus.admin.api.errors import BadRequestError, status_of
 from kingbus.admin.api.member_requests import packed
 from kingbus.admin.api.schema import ChangeUser, ChangeUsers, CreateUser
@@ -37,22 +37,22 @@ async def test_user_update_is_split_into_several_requests_for_a_leader_on_an_old
     assert (made.host, made.role) == ("10.1.%", "admin")
     await users.change(ChangeUser(name="app", role="read", password="new"), call)
     (stored,) = pair.shared.state.users.values()
-    assert (list(stored.rights), has_password(stored, "new")) == (["monitor"], True)
+    assert (list(stored.rights), matches_stored_password(stored, "new")) == (["monitor"], True)
 
 
 async def test_user_changes_forwarded_by_an_older_member_are_applied() -> None:
     """Repeating a creation changes nothing; a change keeps what it does not name."""
     pair = Pair()
     forward = pair.n2.operations.forward
-    user = new_user("ana", "old", ("admin",))
+    user = build_user_record("ana", "old", ("admin",))
     for _ in range(2):
         await forward("POST", LEGACY_STORE_USER_PATH, packed(user))
         assert pair.shared.state.users["ana"] == user
-    await forward("PUT", LEGACY_STORE_USER_PATH, packed(new_user("ana", "new", ())))
+    await forward("PUT", LEGACY_STORE_USER_PATH, packed(build_user_record("ana", "new", ())))
     assert list(pair.shared.state.users["ana"].rights) == ["admin"]
     await forward("PUT", LEGACY_STORE_USER_PATH, packed(User(name="ana", rights=["monitor"])))
     stored = pair.shared.state.users["ana"]
-    assert (list(stored.rights), has_password(stored, "new")) == (["monitor"], True)
+    assert (list(stored.rights), matches_stored_password(stored, "new")) == (["monitor"], True)
     with pytest.raises(KingbusError) as refused:
         await forward("POST", LEGACY_STORE_USER_PATH, packed(user))
     assert status_of(refused.value) == 409

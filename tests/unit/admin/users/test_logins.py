@@ -2,15 +2,15 @@
 
 import pytest
 
-from kingbus.accounts.users import new_user
+from kingbus.accounts.users import build_user_record
 from kingbus.admin.users.logins import AdminApiAccountChecker
 from kingbus.pb.command_pb2 import TlsRequirement, User
-from kingbus.security.requirement import ConnectionTls
+from kingbus.security.requirement import ConnectionTlsProperties
 from kingbus.state.accounts import get_user_account_key
 
 
 def account(host: str, right: str, require: str = "") -> User:
-    user = new_user("ana", "secret", (right,))
+    user = build_user_record("ana", "secret", (right,))
     user.host = host
     if require:
         user.require.CopyFrom(TlsRequirement(kind=require))
@@ -34,7 +34,7 @@ async def test_logins_are_restricted_by_host_and_tls_requirement(
     stored = {get_user_account_key(user): user for user in users}
     logins = AdminApiAccountChecker(users=lambda: stored, listener=lambda: None, channels=dict)
     assert logins.has_user_named("ana")
-    client = ConnectionTls(protocol="TLSv1.3" if is_secure else "")
+    client = ConnectionTlsProperties(tls_version="TLSv1.3" if is_secure else "")
     found = await logins.authenticate_password("ana", "secret", host=host, client=client)
     assert (None if found is None else str(found.role)) == role
 
@@ -48,7 +48,9 @@ async def test_client_certificate_replaces_the_password_unless_the_account_requi
     logins = AdminApiAccountChecker(
         users=lambda: {get_user_account_key(user): user}, listener=lambda: None, channels=dict
     )
-    client = ConnectionTls(protocol="TLSv1.3", name="ana", is_verified=True)
+    client = ConnectionTlsProperties(
+        tls_version="TLSv1.3", name="ana", has_verified_certificate=True
+    )
     assert (logins.certified(client, host="10.1.0.7") is not None) == is_enough
     assert logins.certified(client, host="10.2.0.7") is None
     assert (
@@ -76,8 +78,8 @@ def test_only_permitted_accounts_can_use_the_api_with_a_certificate(
 @pytest.mark.parametrize("native", [True, False])
 async def test_login_accepts_both_the_current_and_the_retained_password(native: bool) -> None:
     """As at the SQL prompt after RETAIN CURRENT PASSWORD; `native` has digests for fast logins."""
-    user = new_user("ana", "new", ("operate",), native=native)
-    user.retained.CopyFrom(new_user("ana", "old", (), native=native))
+    user = build_user_record("ana", "new", ("operate",), native=native)
+    user.retained.CopyFrom(build_user_record("ana", "old", (), native=native))
     stored = {get_user_account_key(user): user}
     logins = AdminApiAccountChecker(users=lambda: stored, listener=lambda: None, channels=dict)
     for password, is_right in (("new", True), ("old", True), ("older", False), ("old", True)):

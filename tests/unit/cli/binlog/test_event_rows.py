@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from kingbus.binlog.header import FILE_MAGIC
+from kingbus.binlog.header import BINLOG_FILE_MAGIC
 from kingbus.cli.binlog.event_rows import READ_BUFFER_BYTES, decode_rows
 from tests.support.binlog.row_events import QUERY, WRITE, event, row, rows_event, table_map
 
@@ -18,7 +18,7 @@ def test_rows_are_decoded_even_if_the_start_of_the_file_is_not_stored(
     has a checksum; a large one, too."""
     first = event(QUERY, bytes(13) + b"\0" + bytes(first_bytes), crc=crc)
     events = [first, table_map(crc=crc), rows_event(WRITE, row(7, "seven"), crc=crc)]
-    held, cut = FILE_MAGIC + b"".join(events), 900
+    held, cut = BINLOG_FILE_MAGIC + b"".join(events), 900
     shown: list[dict[str, Any]] = []
     at = cut
     for each in events:
@@ -32,4 +32,4 @@ def test_rows_are_decoded_even_if_the_start_of_the_file_is_not_stored(
 
 def test_decoding_a_file_without_stored_events_raises_no_error() -> None:
     """It was cut, and nothing came since."""
-    decode_rows([], lambda offset, size: FILE_MAGIC[offset : offset + size], gaps=[(4, 900)])
+    decode_rows([], lambda offset, size: BINLOG_FILE_MAGIC[offset : offset + size], gaps=[(4, 900)])

@@ -13,8 +13,8 @@ from kingbus.cli.binlog.export_writer import (
     ExportableFile,
     ExportError,
     ExportResult,
-    chosen,
     export,
+    select_files_to_export,
 )
 
 UUID = "aaaaaaaa-0000-0000-0000-000000000001"
@@ -50,7 +50,7 @@ class MemoryFiles:
     def executed_gtids(self) -> GtidSet:
         return GtidSet.parse(f"{UUID}:1-{10 * len(self.content)}")
 
-    def read(self, name: str, offset: int, size_max: int) -> bytes:
+    def read_file_range(self, name: str, offset: int, size_max: int) -> bytes:
         size = min(size_max, 50_000)
         self.read_bytes += size
         self.bytes_left -= size
@@ -62,7 +62,7 @@ class MemoryFiles:
 class PatientFiles(MemoryFiles):
     """The same, and each read gives all that was asked for."""
 
-    def read(self, name: str, offset: int, size_max: int) -> bytes:
+    def read_file_range(self, name: str, offset: int, size_max: int) -> bytes:
         self.bytes_left -= size_max
         if self.bytes_left < 0:
             raise CutError
@@ -206,7 +206,7 @@ def test_export_selects_binlogs_by_name_gtid_set_or_both(
     options: dict[str, object], numbers: list[int]
 ) -> None:
     """By name, by transactions, or both."""
-    found = chosen(MemoryFiles(), **options)  # type: ignore[arg-type]
+    found = select_files_to_export(MemoryFiles(), **options)  # type: ignore[arg-type]
     assert [file.name for file in found] == [f"binlog.{number:06}" for number in numbers]
 
 
@@ -221,15 +221,15 @@ def test_export_selects_binlogs_by_name_gtid_set_or_both(
 def test_export_rejects_an_invalid_file_range(options: dict[str, str], text: str) -> None:
     """By the name that is wrong."""
     with pytest.raises(ExportError, match=text):
-        chosen(MemoryFiles(), **options)  # type: ignore[arg-type]
+        select_files_to_export(MemoryFiles(), **options)  # type: ignore[arg-type]
 
 
 def test_export_of_a_relay_without_binlogs_writes_nothing_and_succeeds(tmp_path: Path) -> None:
     """No file is no error."""
     source = MemoryFiles()
     source.content = {}
-    assert chosen(source) == []
-    assert chosen(source, gtids=GtidSet.parse(f"{UUID}:1")) == []
+    assert select_files_to_export(source) == []
+    assert select_files_to_export(source, gtids=GtidSet.parse(f"{UUID}:1")) == []
     assert run(source, tmp_path) == []
 
 

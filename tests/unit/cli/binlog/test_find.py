@@ -8,12 +8,12 @@ import pytest
 import trio
 
 from kingbus.admin.http import find_routes
-from kingbus.archive.errors import ArchiveKeyError
-from kingbus.cli.main import invoke
+from kingbus.archive.errors import ArchiveEncryptionKeyError
+from kingbus.cli.main import run_cli_command
 from kingbus.relay import walk
 from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.search import question, search
-from kingbus.search.limits import explain_receiver_lag
+from kingbus.search.limits import format_relay_lag_warning
 from tests.support.admin.running_api import RunningApi
 from tests.support.archived_node import ArchivedNode
 from tests.support.changes import START, change, prepare, run
@@ -28,7 +28,7 @@ Captured = pytest.CaptureFixture[str]
 def test_the_table_option_accepts_the_usual_table_pattern_syntax(
     log: RelayNode, capsys: Captured, tables: str
 ) -> None:
-    assert invoke(["binlog", "find", "--table", tables, "--kind", "ddl"]) == 0
+    assert run_cli_command(["binlog", "find", "--table", tables, "--kind", "ddl"]) == 0
     assert "DROP TABLE `orders`" in capsys.readouterr().out
 
 
@@ -36,14 +36,17 @@ def test_find_shows_the_time_gtid_and_thread_of_a_drop_table(
     log: RelayNode, capsys: Captured
 ) -> None:
     """One command; the same facts as JSON."""
-    assert invoke(["binlog", "find", "--table", "shop.orders", "--kind", "ddl"]) == 0
+    assert run_cli_command(["binlog", "find", "--table", "shop.orders", "--kind", "ddl"]) == 0
     heading, made, dropped = capsys.readouterr().out.splitlines()
     assert heading.startswith("TIME")
     assert "CREATE TABLE" in made
     assert "2023-11-14T22:13:29.000005Z" in dropped
     assert "shop.orders" in dropped
     assert "DROP TABLE `orders`" in dropped
-    assert invoke(["binlog", "find", "--table", "shop.orders", "--kind", "ddl", "--json"]) == 0
+    assert (
+        run_cli_command(["binlog", "find", "--table", "shop.orders", "--kind", "ddl", "--json"])
+        == 0
+    )
     found = json.loads(capsys.readouterr().out)[1]
     assert found["gtid"] == str(gtids("a:9"))
     assert (found["kind"], found["tables"], found["rows"]) == ("ddl", ["shop.orders"], 0)
@@ -54,12 +57,12 @@ def test_times_are_shown_in_utc(
     log: RelayNode, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without a zone it is this machine's, which the answer says."""
-    assert invoke(["binlog", "find", "--time", "2023-11-14 23:13:24 Europe/Berlin"]) == 0
+    assert run_cli_command(["binlog", "find", "--time", "2023-11-14 23:13:24 Europe/Berlin"]) == 0
     told, heading, before, after = capsys.readouterr().out.splitlines()
     assert told == "time 2023-11-14 23:13:24+01:00 is 2023-11-14T22:13:24Z"
     assert heading.startswith("SIDE")
     assert (before.split()[0], after.split()[0]) == ("before", "after")
-    assert invoke(["binlog", "find", "--time", "2023-11-14 22:13:24Z", "--json"]) == 0
+    assert run_cli_command(["binlog", "find", "--time", "2023-11-14 22:13:24Z", "--json"]) == 0
     sides = {each["side"]: each["gtid"][-1] for each in json.loads(capsys.readouterr().out)}
     assert sides == {"before": "3", "after": "4"}
 
@@ -67,11 +70,11 @@ def test_times_are_shown_in_utc(
 def test_find_reports_gtids_missing_from_the_log(log: RelayNode, capsys: Captured) -> None:
     """What is there is found nevertheless."""
     own = str(gtids("a:1"))[:36]
-    assert invoke(["binlog", "find", "--gtid", f"{own}:9-11", "--json"]) == 0
+    assert run_cli_command(["binlog", "find", "--gtid", f"{own}:9-11", "--json"]) == 0
     output = capsys.readouterr()
     assert [each["gtid"] for each in json.loads(output.out)] == [f"{own}:9"]
     assert output.err == f"kingbus: {own}:10-11 is not in the log that the relay has received\n"
-    assert invoke(["binlog", "find", "--gtid", "0-1-7", "--json"]) == 0
+    assert run_cli_command(["binlog", "find", "--gtid", "0-1-7", "--json"]) == 0
     assert (
         capsys.readouterr().err == "kingbus: 0-1-7 is not in the log that the relay has received\n"
     )
@@ -91,9 +94,12 @@ def test_find_warns_if_the_time_range_starts_before_the_oldest_binlog(
     why = "kingbus: log and archive only begin at 2023-11-14T22:13:20Z\n"
     for time, told in ((early, why), (begins, "")):
         for option in ("--from", "--to"):
-            assert invoke(["binlog", "find", option, time, "--json"]) == 0
+            assert run_cli_command(["binlog", "find", option, time, "--json"]) == 0
             assert capsys.readouterr().err == told
-    assert invoke(["binlog", "find", "--from", early, "--gtid", str(gtids("a:1")), "--json"]) == 0
+    assert (
+        run_cli_command(["binlog", "find", "--from", early, "--gtid", str(gtids("a:1")), "--json"])
+        == 0
+    )
     assert (
         capsys.readouterr().err
         == f"{why[:-1]}; {gtids('a:1')} is older than log and archive, so it cannot be searched\n"
@@ -103,11 +109,11 @@ def test_find_warns_if_the_time_range_starts_before_the_oldest_binlog(
 def test_empty_find_result_explains_which_changes_binlogs_do_not_record(
     log: RelayNode, capsys: Captured
 ) -> None:
-    assert invoke(["binlog", "find", "--statement", "delete from orders"]) == 0
+    assert run_cli_command(["binlog", "find", "--statement", "delete from orders"]) == 0
     assert "row events have no statement text" in capsys.readouterr().err
-    assert invoke(["binlog", "find", "--table", "shop.items"]) == 0
+    assert run_cli_command(["binlog", "find", "--table", "shop.items"]) == 0
     assert "cascade" in capsys.readouterr().err
-    assert invoke(["binlog", "find", "--table", "shop.orders"]) == 0
+    assert run_cli_command(["binlog", "find", "--table", "shop.orders"]) == 0
     assert "kingbus: " not in capsys.readouterr().err
 
 
@@ -135,7 +141,7 @@ def test_find_filters_transactions_by_the_number_of_changed_rows(
     run(file, 4, "DELETE FROM orders")
     node.hold(file, size=size)
     api.pair.n2.channel.relay = node.relay
-    assert invoke(["binlog", "find", *options.split(), "--json"]) == 0
+    assert run_cli_command(["binlog", "find", *options.split(), "--json"]) == 0
     assert "".join(each["gtid"][-1] for each in json.loads(capsys.readouterr().out)) == numbers
 
 
@@ -143,7 +149,7 @@ def test_find_suggests_a_recover_command_on_the_last_line_of_stderr(
     log: RelayNode, capsys: Captured
 ) -> None:
     for kind, words in ("insert", f"undo {gtids('a:8')}"), ("ddl", f"plan --before {gtids('a:9')}"):
-        assert invoke(["binlog", "find", "--kind", kind]) == 0
+        assert run_cli_command(["binlog", "find", "--kind", kind]) == 0
         output = capsys.readouterr()
         assert f": kingbus recover {words} --target " in output.err.splitlines()[-1]
         assert "recover" not in output.out
@@ -165,7 +171,7 @@ def test_find_warns_if_the_relay_has_not_yet_received_the_requested_time_range(
 ) -> None:
     receiver = {"status": "running", "mysql_addr": "db:3306", "seconds_behind_source": 0}
     receiver |= {"received_until": "2023-11-14T22:13:20Z", "last_received": "2023-11-14T22:00:00Z"}
-    told = explain_receiver_lag(receiver | status, until=until, now=START + 1)
+    told = format_relay_lag_warning(receiver | status, until=until, now=START + 1)
     assert why in told
     assert bool(told) == bool(why)
 
@@ -187,24 +193,24 @@ def test_find_does_not_list_a_rolled_back_xa_transaction_as_a_change(
     run(file, 8, "XA COMMIT X'aa',X'',1")
     node.hold(file, size=5)
     api.pair.n2.channel.relay = node.relay
-    assert invoke(["binlog", "find", "--table", "shop.orders", "--json"]) == 0
+    assert run_cli_command(["binlog", "find", "--table", "shop.orders", "--json"]) == 0
     output = capsys.readouterr()
     listed = {each["gtid"][-1]: each["xa"] for each in json.loads(output.out)}
     assert listed == {"1": "committed", "4": "prepared", "5": None, "7": "committed"}
     assert f"rolled back, and are not listed: {gtids('a:3')};" in output.err
     assert f"only prepared, as far as the log goes: {gtids('a:4')}\n" in output.err
-    assert invoke(["binlog", "find", "--gtid", str(gtids("a:3"))]) == 0
+    assert run_cli_command(["binlog", "find", "--gtid", str(gtids("a:3"))]) == 0
     shown = capsys.readouterr().out
     assert "rolled back" in shown
     assert "delete" not in shown
 
 
 def test_find_reports_when_the_result_limit_is_reached(log: RelayNode, capsys: Captured) -> None:
-    assert invoke(["binlog", "find", "--limit", "3", "--json"]) == 0
+    assert run_cli_command(["binlog", "find", "--limit", "3", "--json"]) == 0
     output = capsys.readouterr()
     assert len(json.loads(output.out)) == 3
     assert "stopped after 3" in output.err
-    assert invoke(["binlog", "find", "--table", "shop.nothing"]) == 0
+    assert run_cli_command(["binlog", "find", "--table", "shop.nothing"]) == 0
     assert "nothing found" in capsys.readouterr().err
 
 
@@ -236,7 +242,7 @@ def test_invalid_arguments_print_a_one_line_error(
     log: RelayNode, capsys: Captured, arguments: list[str], code: int, why: str
 ) -> None:
     """One line that names the option."""
-    assert invoke(["binlog", "find", *arguments]) == code
+    assert run_cli_command(["binlog", "find", *arguments]) == code
     output = capsys.readouterr()
     assert why in output.err
     assert len(output.err.splitlines()) == 1
@@ -250,7 +256,7 @@ def test_find_warns_and_searches_only_the_log_if_the_archive_is_unreachable(
     archived = ArchivedNode(log)
     archived.store.calls_left = 0
     api.pair.n2.channel.archive = archived.archiver
-    assert invoke(["binlog", "find", "--kind", "DDL", "--json"]) == 0
+    assert run_cli_command(["binlog", "find", "--kind", "DDL", "--json"]) == 0
     output = capsys.readouterr()
     assert len(json.loads(output.out)) == 2
     assert "only the log was searched, not the archive: " in output.err
@@ -260,7 +266,7 @@ def test_a_wrong_archive_key_fails_only_searches_that_need_the_archive(
     api: RunningApi, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def load() -> None:
-        raise ArchiveKeyError("the archive has another key")
+        raise ArchiveEncryptionKeyError("the archive has another key")
 
     old = BinlogFile("binlog.000001", UUID_A, gtids(""), time=START)
     run(old, 1, "CREATE TABLE orders (id INT)")
@@ -272,15 +278,15 @@ def test_a_wrong_archive_key_fails_only_searches_that_need_the_archive(
     archived = ArchivedNode(node)
     monkeypatch.setattr(archived.catalogue, "load", load)
     api.pair.n2.channel.relay, api.pair.n2.channel.archive = node.relay, archived.archiver
-    assert invoke(["binlog", "find"]) == 0
+    assert run_cli_command(["binlog", "find"]) == 0
     archived.purge(1)
     began = node.relay.state.files[0].first_time
     for options in (f"--gtid {gtids('a:2')}", f"--from {began + 1}"):
-        assert invoke(f"binlog find {options}".split()) == 0
+        assert run_cli_command(f"binlog find {options}".split()) == 0
         assert "only the log was searched" in capsys.readouterr().err
     older = ("", f"--gtid {gtids('a:1-2')}", f"--from {began}", f"--time {began}")
     for command in (*(f"binlog find {each}" for each in older), "archive list"):
-        assert invoke(command.split()) == 1
+        assert run_cli_command(command.split()) == 1
         assert tuple(capsys.readouterr()) == ("", "kingbus: the archive has another key\n")
 
 
@@ -327,14 +333,14 @@ def test_a_failed_search_prints_an_error_and_no_partial_results(
     step = search.TransactionSearch.step
 
     async def purged(self: search.TransactionSearch) -> object:
-        if self.progress.read:
+        if self.scan_progress.read:
             raise PurgedWhileReadingError("binlog.000001 was purged while it was read")
         return await step(self)
 
     monkeypatch.setattr(walk, "STEP_BYTES", 1)
     monkeypatch.setattr(search.TransactionSearch, "step", purged)
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)  # with a progress bar
-    assert invoke(["binlog", "find", "--json"]) == 1
+    assert run_cli_command(["binlog", "find", "--json"]) == 1
     output = capsys.readouterr()
     assert not output.out
     assert "kingbus: binlog.000001 was purged while it was read" in output.err

@@ -7,11 +7,14 @@ from dataclasses import replace
 import pytest
 
 from kingbus.admin.api.errors import UnavailableError
-from kingbus.cli.binlog.commands import _warn_of_cut_off_replicas, kept_note
+from kingbus.cli.binlog.commands import (
+    _warn_of_replicas_needing_files,
+    warning_about_unpurged_files,
+)
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.main import invoke
-from kingbus.retention.purger import SeenReplica
-from kingbus.state.retention import ReplicaRetentionNeed
+from kingbus.cli.main import run_cli_command
+from kingbus.retention.purger import ReplicaPurgeForecast
+from kingbus.state.retention import OldestBinlogNeededByReplica
 from tests.support.admin.running_api import RunningApi
 
 PURGE = ["binlog", "purge", "--to", "binlog.000002"]
@@ -19,10 +22,12 @@ PURGE = ["binlog", "purge", "--to", "binlog.000002"]
 
 @pytest.fixture
 def api_with_loss(api: RunningApi) -> RunningApi:
-    need = ReplicaRetentionNeed(replica="3e11", index=1, seen_seconds_ago=60, host="db7")
+    need = OldestBinlogNeededByReplica(replica="3e11", index=1, seen_seconds_ago=60, host="db7")
     api.pair.n1.purger.held = {"binlog.000002"}
     api.pair.n1.purger.lost = [
-        SeenReplica(retention_need=need, bytes_until_file_purged=9, seconds_until_file_purged=None)
+        ReplicaPurgeForecast(
+            retention_need=need, bytes_until_file_purged=9, seconds_until_file_purged=None
+        )
     ]
     return api
 
@@ -31,7 +36,7 @@ def test_non_interactive_purge_warns_about_cut_off_replicas_without_prompting(
     api_with_loss: RunningApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """By host and uuid, on stderr."""
-    assert invoke(PURGE) == 0
+    assert run_cli_command(PURGE) == 0
     assert "replica db7 3e11, last seen 20" in capsys.readouterr().err
     assert api_with_loss.pair.n1.purger.asked == ["binlog.000002"]
 
@@ -44,18 +49,20 @@ def test_status_and_doctor_report_a_replica_that_a_purge_has_cut_off(
     purger.lost = [
         replace(each, needs_purged_file=True) for each in api_with_loss.pair.n1.purger.lost
     ]
-    assert invoke(["status"]) == 0
+    assert run_cli_command(["status"]) == 0
     assert "DEGRADED replica db7: it is cut off" in capsys.readouterr().out
-    assert invoke(["doctor"]) == 2
+    assert run_cli_command(["doctor"]) == 2
     assert "kingbus replica forget 3e11" in capsys.readouterr().out
 
 
 def test_purge_names_the_binlogs_kept_because_they_are_in_use() -> None:
     """A purge that does not reach the wanted file says so, as a MySQL server does."""
     files = ["binlog.000011", "binlog.000012"]
-    assert kept_note("binlog.000012", files).startswith("binlog.000011 and later files stay")
-    assert not kept_note("binlog.000011", files)
-    assert not kept_note("", files)
+    assert warning_about_unpurged_files("binlog.000012", files).startswith(
+        "binlog.000011 and later files stay"
+    )
+    assert not warning_about_unpurged_files("binlog.000011", files)
+    assert not warning_about_unpurged_files("", files)
 
 
 @pytest.mark.parametrize(
@@ -77,10 +84,10 @@ def test_a_purge_that_cuts_off_replicas_asks_for_confirmation_on_a_terminal(
         monkeypatch.setattr(sys, "stdin", terminal)
         monkeypatch.setattr(sys, "stderr", messages)
         purger = api_with_loss.pair.n1.purger
-        assert invoke([*PURGE, *more]) == code
+        assert run_cli_command([*PURGE, *more]) == code
         assert len(purger.asked) == purges
         purger.lost = []
-        assert invoke(PURGE) == 0
+        assert run_cli_command(PURGE) == 0
     os.close(ours)
 
 
@@ -94,5 +101,5 @@ def test_purge_asks_for_confirmation_if_the_affected_replicas_cannot_be_determin
 
     monkeypatch.setattr(api_with_loss.pair.n1.purger, "would_cut_off", fail)
     with create_admin_client(api_with_loss.url, None) as api:
-        assert _warn_of_cut_off_replicas(api, "", {"to": "binlog.000002"})
+        assert _warn_of_replicas_needing_files(api, "", {"to": "binlog.000002"})
     assert "replicas may still need these files: no leader" in capsys.readouterr().err

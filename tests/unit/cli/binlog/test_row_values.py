@@ -4,15 +4,15 @@ import pytest
 
 from kingbus.binlog import charsets
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.rows.json_values import decode_json
-from kingbus.rows.row_values import decode_value
-from kingbus.rows.table_maps import ByteReader, Column
+from kingbus.rows.json_values import decode_binary_json
+from kingbus.rows.row_values import decode_column_value
+from kingbus.rows.table_maps import ByteReader, TableMapColumn
 from kingbus.rows.times import decode_decimal
 
 
 def value(type_: int, metadata: int, data: bytes, **more: object) -> object:
-    column = Column(type=type_, metadata=metadata, name="c", **more)
-    return decode_value(column, ByteReader(memoryview(data)))
+    column = TableMapColumn(type=type_, type_metadata=metadata, name="c", **more)
+    return decode_column_value(column, ByteReader(memoryview(data)))
 
 
 def test_negative_time_values_are_decoded_including_fractional_seconds():
@@ -49,7 +49,7 @@ def test_a_decimal_keeps_all_its_digits():
 @pytest.mark.parametrize("data", [b"\x00\x01", b"\x02\xff\xff\x00\x00", b"\x0c\xff", b"\x0e\x00"])
 def test_damaged_json_is_an_error(data):
     with pytest.raises(MalformedEventError, match="JSON"):
-        decode_json(data)
+        decode_binary_json(data)
 
 
 @pytest.mark.parametrize(
@@ -69,5 +69,5 @@ def test_mysql_and_mariadb_collations_map_to_python_codecs(collation, codec):
 
 
 def test_invalid_bytes_are_not_decoded_as_text():
-    assert charsets.decode(b"\xff", 255) is None
-    assert charsets.decode(b"\x80\x81", 8) == "€\x81"
+    assert charsets.decode_in_collation_charset(b"\xff", 255) is None
+    assert charsets.decode_in_collation_charset(b"\x80\x81", 8) == "€\x81"

@@ -9,12 +9,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from kingbus.pb.command_pb2 import Command
 from kingbus.security.authority import ClusterCertificateAuthority, MemberCertificateIdentity
 from kingbus.security.certificate_files import read_certificate_and_key
-from kingbus.security.requirement import ConnectionTls
-from kingbus.security.revocations import Revocations
+from kingbus.security.requirement import ConnectionTlsProperties
+from kingbus.security.revocations import RevokedClientCertificates
 from tests.support.admin.running_api import RunningApi
 
 
@@ -30,7 +30,7 @@ def test_ca_issue_writes_a_signed_client_certificate_that_only_its_owner_can_rea
     """One file, for the owner only. It names no member, and a second one needs another file."""
     file = tmp_path / "replica.pem"
     issued = ["ca", "issue", "replica-1", "--to", str(file)]
-    assert invoke([*issued, "--ttl", "30d"]) == 0
+    assert run_cli_command([*issued, "--ttl", "30d"]) == 0
     assert "/CN=replica-1" in capsys.readouterr().out
     assert file.stat().st_mode & 0o777 == 0o600
     (made,) = read_certificate_and_key(file, file).chain
@@ -41,7 +41,7 @@ def test_ca_issue_writes_a_signed_client_certificate_that_only_its_owner_can_rea
     made.verify_directly_issued_by(signer)
     assert MemberCertificateIdentity.from_certificate(made.public_bytes(Encoding.DER)) is None
 
-    assert invoke(issued) == 2
+    assert run_cli_command(issued) == 2
     assert f"--to {file}: File exists" in capsys.readouterr().err
     assert read_certificate_and_key(file, file).chain == (made,)
 
@@ -53,20 +53,25 @@ def test_ca_issue_creates_a_valid_certificate_for_a_previously_revoked_name(
     shown = []
     for number in range(2):
         file = tmp_path / f"{number}.pem"
-        assert invoke(["ca", "issue", "app", "--to", str(file)]) == 0
+        assert run_cli_command(["ca", "issue", "app", "--to", str(file)]) == 0
         (made,) = read_certificate_and_key(file, file).chain
         begins = made.not_valid_before_utc
         assert begins < datetime.now(UTC)
         issuer = f"/CN={made.issuer.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value}"
         shown.append(
-            ConnectionTls(name="app", issuer=issuer, serial=made.serial_number, is_verified=True)
+            ConnectionTlsProperties(
+                name="app",
+                issuer=issuer,
+                certificate_serial_number=made.serial_number,
+                has_verified_certificate=True,
+            )
         )
         if not number:
-            assert invoke(["ca", "revoke", "app"]) == 0
-    revoked = Revocations.from_key_announcement(api.pair.shared.state.cluster_key)
+            assert run_cli_command(["ca", "revoke", "app"]) == 0
+    revoked = RevokedClientCertificates.from_key_announcement(api.pair.shared.state.cluster_key)
     assert [revoked.is_certificate_revoked(each) for each in shown] == [True, False]
     capsys.readouterr()
-    assert invoke(["ca", "revoked"]) == 0
+    assert run_cli_command(["ca", "revoked"]) == 0
     assert capsys.readouterr().out.splitlines()[1].startswith("app   20")
 
 
@@ -74,30 +79,33 @@ def test_revoking_a_name_without_a_certificate_fails_unless_forced(
     api: RunningApi, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A typing error would leave the right one valid. Who knows better may insist."""
-    assert invoke(["ca", "issue", "app", "--to", str(tmp_path / "app.pem"), "--ttl", "30d"]) == 0
-    assert invoke(["ca", "revoke", "ap"]) == 1
+    assert (
+        run_cli_command(["ca", "issue", "app", "--to", str(tmp_path / "app.pem"), "--ttl", "30d"])
+        == 0
+    )
+    assert run_cli_command(["ca", "revoke", "ap"]) == 1
     assert "no valid certificate was issued to ap" in capsys.readouterr().err
     assert not api.pair.shared.state.cluster_key.revoked
-    assert invoke(["ca", "issued"]) == 0
+    assert run_cli_command(["ca", "issued"]) == 0
     name, expires, is_outdated = capsys.readouterr().out.splitlines()[1].split()
     assert (name, expires[:2], is_outdated) == ("app", "20", "no")
     for words in (["ap", "--force"], ["app"], ["app"]):
-        assert invoke(["ca", "revoke", *words]) == 0
+        assert run_cli_command(["ca", "revoke", *words]) == 0
     capsys.readouterr()
     for words, names in ((["issued"], []), (["revoked"], ["ap", "app"])):
-        assert invoke(["ca", *words, "--json"]) == 0
+        assert run_cli_command(["ca", *words, "--json"]) == 0
         assert [each["name"] for each in json.loads(capsys.readouterr().out)] == names
 
 
 def test_ca_rotate_names_the_clients_that_need_new_certificates(
     api: RunningApi, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert invoke(["ca", "issue", "app", "--to", str(tmp_path / "app.pem")]) == 0
-    assert invoke(["ca", "rotate"]) == 0
+    assert run_cli_command(["ca", "issue", "app", "--to", str(tmp_path / "app.pem")]) == 0
+    assert run_cli_command(["ca", "rotate"]) == 0
     assert "issue new certificates to app" in capsys.readouterr().err
-    assert invoke(["ca", "rotate"]) == 1
+    assert run_cli_command(["ca", "rotate"]) == 1
     assert "would end the certificates of clients: app" in capsys.readouterr().err
-    assert invoke(["ca", "rotate", "--force"]) == 0
+    assert run_cli_command(["ca", "rotate", "--force"]) == 0
     assert api.pair.shared.state.cluster_key.generation == 3
 
 
@@ -105,9 +113,9 @@ def test_a_refused_ca_issue_leaves_no_certificate_file(
     api: RunningApi, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "replica.pem"
-    assert invoke(["ca", "issue", "a/CN=b", "--to", str(file), "--admin", api.url]) == 1
+    assert run_cli_command(["ca", "issue", "a/CN=b", "--to", str(file), "--admin", api.url]) == 1
     assert "name" in capsys.readouterr().err
-    assert invoke(["ca", "issue", "a", "--to", str(file), "--ttl", "soon"]) == 2
+    assert run_cli_command(["ca", "issue", "a", "--to", str(file), "--ttl", "soon"]) == 2
     assert "--ttl soon" in capsys.readouterr().err
     assert not file.exists()
 
@@ -118,7 +126,9 @@ def test_client_certificate_name_is_tracked_until_its_last_certificate_expires(
     """Otherwise it could not be revoked, and a rotation would end it without a word."""
     expires = []
     for ttl in ("30d", "1m"):
-        assert invoke(["ca", "issue", "app", "--to", str(tmp_path / ttl), "--ttl", ttl]) == 0
+        assert (
+            run_cli_command(["ca", "issue", "app", "--to", str(tmp_path / ttl), "--ttl", ttl]) == 0
+        )
         (noted,) = api.pair.shared.state.cluster_key.issued
         expires.append(noted.expires)
     assert expires[0] == expires[1]

@@ -7,7 +7,11 @@ from typing import Any
 import pytest
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
-from kingbus.cli.cluster.commands import ComparisonIncompleteError, Node, _compare_nodes
+from kingbus.cli.cluster.commands import (
+    ComparisonIncompleteError,
+    MemberAdminClient,
+    _compare_logs_and_states,
+)
 
 LAST = 30
 FILES = (3, 12, 21)
@@ -51,9 +55,12 @@ class Member(AdminClient):
 
 
 def scrubbed(members: Sequence[Member]) -> dict[str, Any]:
-    nodes = [Node(name=f"n{number}", api=member) for number, member in enumerate(members, 1)]
+    nodes = [
+        MemberAdminClient(name=f"n{number}", admin_client=member)
+        for number, member in enumerate(members, 1)
+    ]
     with ThreadPoolExecutor(len(nodes)) as pool:
-        return _compare_nodes(nodes, pool)
+        return _compare_logs_and_states(nodes, pool)
 
 
 @pytest.mark.parametrize("at", range(1, 8))

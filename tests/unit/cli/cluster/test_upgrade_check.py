@@ -7,12 +7,12 @@ import pytest
 
 from kingbus.cli.cluster.upgrade_check import (
     MemberUpgradeState,
-    compared,
-    note_of,
-    rows_of,
-    verdict_of,
+    build_upgrade_table_rows,
+    explain_mixed_log_versions,
+    mark_lagging_members,
+    summarize_stoppable_members,
 )
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from tests.support.admin.running_api import RunningApi
 
 INDEX = 50_000
@@ -22,12 +22,16 @@ def member(
     name: str, role: str = "voter", *, applied: int | None = INDEX, log_version: int | None = 8
 ) -> MemberUpgradeState:
     return MemberUpgradeState(
-        name=name, role=role, version="0.1.0", log_version=log_version, applied_index=applied
+        name=name,
+        role=role,
+        version="0.1.0",
+        raft_log_format_version=log_version,
+        applied_index=applied,
     )
 
 
 def reasons(*members: MemberUpgradeState) -> dict[str, str]:
-    return {row["name"]: row["reason"] for row in rows_of(members)}
+    return {row["name"]: row["reason"] for row in build_upgrade_table_rows(members)}
 
 
 LEADER = member("n1", "leader")
@@ -37,11 +41,14 @@ ONE_OF_FEW = "the cluster has too few voters to do without one"
 
 
 def test_upgrade_check_lets_every_healthy_member_stop_and_lists_the_leader_last() -> None:
-    rows = rows_of([LEADER, member("n2"), member("n3"), member("n4", "learner")])
+    rows = build_upgrade_table_rows([LEADER, member("n2"), member("n3"), member("n4", "learner")])
 
     assert [row["name"] for row in rows] == ["n4", "n2", "n3", "n1"]
     assert all(row["can_stop"] for row in rows)
-    assert verdict_of(rows) == "Each member can be stopped now, one at a time: n4, n2, n3, n1"
+    assert (
+        summarize_stoppable_members(rows)
+        == "Each member can be stopped now, one at a time: n4, n2, n3, n1"
+    )
 
 
 def test_a_member_can_be_stopped_only_if_an_up_to_date_majority_remains() -> None:
@@ -50,8 +57,14 @@ def test_a_member_can_be_stopped_only_if_an_up_to_date_majority_remains() -> Non
     assert reasons(LEADER, member("n2"), LATE) == {"n1": late, "n2": late, "n3": ""}
     assert reasons(LEADER, member("n2"), DOWN) == {"n1": down, "n2": down, "n3": ""}
     only_down = "Only n3 (which does not answer) can be stopped now"
-    assert verdict_of(rows_of([LEADER, member("n2"), DOWN])) == only_down
-    assert verdict_of(rows_of([LEADER, member("n2"), LATE])) == "Only n3 can be stopped now"
+    assert (
+        summarize_stoppable_members(build_upgrade_table_rows([LEADER, member("n2"), DOWN]))
+        == only_down
+    )
+    assert (
+        summarize_stoppable_members(build_upgrade_table_rows([LEADER, member("n2"), LATE]))
+        == "Only n3 can be stopped now"
+    )
     five = [LEADER, member("n2"), DOWN, member("n4"), member("n5")]
     assert set(reasons(*five).values()) == {""}
 
@@ -64,7 +77,7 @@ def test_member_counts_as_lagging_if_it_lacks_entries_from_the_previous_poll() -
         member("n2"),
         member("n3", applied=INDEX - 1),
     ]
-    assert [each.name for each in compared(before, now) if each.is_lagging] == ["n3"]
+    assert [each.name for each in mark_lagging_members(before, now) if each.is_lagging] == ["n3"]
 
 
 def test_learners_do_not_count_towards_the_majority_needed_to_stop_a_voter() -> None:
@@ -78,12 +91,14 @@ def test_no_member_can_be_stopped_while_there_is_no_leader() -> None:
 
 def test_mixed_log_versions_produce_a_note_naming_the_members_to_upgrade() -> None:
     """Members of which nothing is known are not counted."""
-    assert note_of([LEADER, member("n2", log_version=None)]) == ""
-    told = note_of([LEADER, member("n2", log_version=5), member("n3")])
+    assert explain_mixed_log_versions([LEADER, member("n2", log_version=None)]) == ""
+    told = explain_mixed_log_versions([LEADER, member("n2", log_version=5), member("n3")])
     assert told.startswith(
         "Until n2 is upgraded, the cluster writes only what log version 5 supports"
     )
-    told = note_of([LEADER, member("n2", log_version=5), member("n3", log_version=5)])
+    told = explain_mixed_log_versions(
+        [LEADER, member("n2", log_version=5), member("n3", log_version=5)]
+    )
     assert told.startswith("Until n2, n3 are upgraded")
 
 
@@ -91,12 +106,12 @@ def test_upgrade_check_explains_why_neither_of_two_voters_can_be_stopped(
     api: RunningApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """By a follower's API, with exit code 1 and the same facts as JSON."""
-    assert invoke(["cluster", "upgrade-check"]) == 1
+    assert run_cli_command(["cluster", "upgrade-check"]) == 1
     shown = capsys.readouterr().out
     assert shown.startswith("No member can be stopped now without stopping the cluster\n")
     assert shown.count(f"no: {ONE_OF_FEW}") == 2
 
-    assert invoke(["cluster", "upgrade-check", "--json"]) == 1
+    assert run_cli_command(["cluster", "upgrade-check", "--json"]) == 1
     told = json.loads(capsys.readouterr().out)
     assert told["ready"] is False
     assert [each["name"] for each in told["members"]] == ["n2", "n1"]

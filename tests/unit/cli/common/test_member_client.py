@@ -16,7 +16,7 @@ from kingbus.cli.common import logins, member_client
 from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.cluster_identity import ClusterIdentity
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.logins import Login, Logins
+from kingbus.cli.common.logins import StoredClusterLogin, StoredClusterLogins
 from kingbus.cli.common.options import StoredLoginUrl
 from tests.support.admin.running_api import RunningApi
 
@@ -77,8 +77,8 @@ def silent(*, hangs: bool) -> Iterator[str]:
 
 
 def log_in(*urls: str, identity: str = "staging") -> StoredLoginUrl:
-    login = Login(urls=urls, token="t" * 32, identity=ClusterIdentity(drawn=identity))
-    logins.write_logins_file(Logins(all=(login,)))
+    login = StoredClusterLogin(urls=urls, token="t" * 32, identity=ClusterIdentity(drawn=identity))
+    logins.write_logins_file(StoredClusterLogins(all=(login,)))
     return StoredLoginUrl(urls[0])
 
 
@@ -139,24 +139,24 @@ def test_client_sends_no_request_to_a_member_url_that_belongs_to_another_cluster
 
 def test_client_identifies_the_cluster_of_an_older_member_by_ca_fingerprint() -> None:
     stored = ClusterIdentity(drawn="staging", fingerprint="a")
-    assert stored.matches(ClusterIdentity(fingerprint="a"))
-    assert stored.matches(ClusterIdentity(fingerprint="b")) is None
-    assert stored.matches(ClusterIdentity(drawn="production", fingerprint="a")) is False
+    assert stored.is_same_cluster(ClusterIdentity(fingerprint="a"))
+    assert stored.is_same_cluster(ClusterIdentity(fingerprint="b")) is None
+    assert stored.is_same_cluster(ClusterIdentity(drawn="production", fingerprint="a")) is False
 
 
 def test_client_skips_a_member_whose_certificate_is_untrusted(tmp_path: Path) -> None:
     """As one that was just replaced. If no other answers, the certificate is the error."""
     with RunningApi("t" * 32, tmp_path / "node") as new:
-        login = Login(urls=(new.url,), identity=ClusterIdentity(drawn="staging"))
+        login = StoredClusterLogin(urls=(new.url,), identity=ClusterIdentity(drawn="staging"))
         with (
             member() as (up, received),
-            member_client.MemberClient(new.url, login=login, others=[up]) as api,
+            member_client.MemberFailoverAdminClient(new.url, login=login, others=[up]) as api,
         ):
             api.post_channels({"name": "east"})
         assert received == ["POST"]
         with (
             silent(hangs=False) as down,
-            member_client.MemberClient(new.url, login=login, others=[down]) as api,
+            member_client.MemberFailoverAdminClient(new.url, login=login, others=[down]) as api,
             pytest.raises(UntrustedError),
         ):
             api.get_status()
@@ -174,7 +174,7 @@ def test_client_uses_a_lagging_member_only_if_it_is_named_or_the_only_one_up() -
     with member(unready=CATCHING_UP) as (new, received), silent(hangs=False) as down:
         for admin in log_in(new, down), new:
             change(admin)
-            assert logins.load().all[0].urls == (new, down)
+            assert logins.load_stored_logins().all[0].urls == (new, down)
     assert received == ["POST", "POST"]
 
 
@@ -221,4 +221,4 @@ def test_the_error_names_all_members_if_none_answers() -> None:
 def test_remote_https_login_never_falls_back_to_http_or_loopback_urls() -> None:
     """No member without TLS, and not this machine for a remote member's default URL."""
     urls = ("https://a:1", "http://b:1", "https://127.0.0.1:9595", "https://c:1")
-    assert Login(urls=urls).fallback_urls(urls[0]) == ("https://c:1",)
+    assert StoredClusterLogin(urls=urls).fallback_urls(urls[0]) == ("https://c:1",)

@@ -9,17 +9,17 @@ from typing import Any
 import pytest
 
 from kingbus.admin.status import cluster_status
-from kingbus.cli.main import invoke
-from kingbus.daemon.measures import LATENCY_WRITES_MIN, compute_p99_write_seconds
+from kingbus.cli.main import run_cli_command
+from kingbus.daemon.measures import WRITES_FOR_LATENCY_QUANTILE_MIN, compute_p99_write_seconds
 from kingbus.health.checks.appliers import check_replica_appliers, select_channels_from_relay
 from kingbus.health.checks.examination import find_problems
-from kingbus.health.checks.finding import EXIT_CODES, worst_finding_level
+from kingbus.health.checks.finding import EXIT_CODE_BY_LEVEL, worst_finding_level
 from kingbus.health.member_warnings import DISK_STALL_WARNING_SECONDS, warn_if_disk_stalls
 from kingbus.health.verdict import derive_cluster_verdict
 from kingbus.pb.command_pb2 import ServerConfig
 from kingbus.problems import DISK_RESERVE_FULL_TEXT
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.state.retention import reserve_warning
+from kingbus.state.retention import describe_too_small_disk_budget
 from tests.support.admin.running_api import RunningApi
 from tests.support.health.replicas import attached, seen
 from tests.support.health.reports import (
@@ -130,7 +130,7 @@ EXPIRED = "certificate (admin): a.pem expired 2026-01-01"
         ),
         (reserve_full, 2, "n1", ["reserve-full"]),
         (warns("the disk is full: it has no room for another segment"), 2, "n1", ["disk-full"]),
-        (warns(reserve_warning({"n1": 100}, 100)), 1, "n1", ["reserve-small"]),
+        (warns(describe_too_small_disk_budget({"n1": 100}, 100)), 1, "n1", ["reserve-small"]),
         (warns("its clock is 90 s ahead of that of the node asked"), 1, "n1", ["clock-differs"]),
         (warns("certificate (admin): a.pem expires 2027-01-01"), 1, "", ["certificate-expires"]),
         (warns(REPLICA_EXPIRES), 1, "n1", ["certificate-expires"]),
@@ -160,7 +160,7 @@ def test_doctor_gives_the_expected_findings_and_exit_code_for_each_fault(
     fault(facts)
     findings = find_problems(facts, NOW)
     assert [each.code for each in findings] == found
-    assert EXIT_CODES[worst_finding_level(findings)] == code
+    assert EXIT_CODE_BY_LEVEL[worst_finding_level(findings)] == code
     assert not about or findings[0].subject == about
     assert all(each.action and "`" not in each.action for each in findings)
     verdict = derive_cluster_verdict(facts["cluster"], findings)
@@ -218,7 +218,7 @@ def test_doctor_prints_findings_as_text_and_as_json(api: RunningApi, capsys: Cap
         api.pair.shared.state.servers[each.node.id] = ServerConfig(started=True, address="h:3390")
     two_voters = "WARNING cluster: it has only two voters"
     pulling(api.pair, status="error", error=DENIED)
-    assert invoke(["doctor"]) == 2
+    assert run_cli_command(["doctor"]) == 2
     lines = capsys.readouterr().out.splitlines()
     assert lines[:2] == [
         "DEGRADED source 10.0.0.9:3306: it refuses user or password",
@@ -227,22 +227,22 @@ def test_doctor_prints_findings_as_text_and_as_json(api: RunningApi, capsys: Cap
     assert lines[2].startswith("  to do: `kingbus source password --password-file FILE`")
     assert lines[3].startswith("WARNING replica host-of-a: it is away")
 
-    assert invoke(["doctor", "--json"]) == 2
+    assert run_cli_command(["doctor", "--json"]) == 2
     told = json.loads(capsys.readouterr().out)
     assert (told["status"], told["not_asked"]) == ("BROKEN", [])
     assert [each["severity"] for each in told["findings"]] == ["BROKEN", "WARNING", "WARNING"]
-    assert invoke(["status", "--json"]) == 0
+    assert run_cli_command(["status", "--json"]) == 0
     in_status = json.loads(capsys.readouterr().out)
     assert (told["verdict"], told["problems"]) == (in_status["verdict"], in_status["problems"])
 
     api.pair.n1.purger.lost = api.pair.n2.purger.lost = []
     pulling(api.pair)
-    assert invoke(["doctor"]) == 1
+    assert run_cli_command(["doctor"]) == 1
     said = capsys.readouterr()
     assert (said.out.splitlines()[::3], said.err) == ([two_voters], "")
 
     api.pair.n1.listener.attached = [attached("a")]
-    assert invoke(["doctor"]) == 1
+    assert run_cli_command(["doctor"]) == 1
     said = capsys.readouterr()
     assert said.out.splitlines()[::3] == [two_voters]
     assert "with --replica-user NAME, doctor also checks what they have applied" in said.err
@@ -253,10 +253,10 @@ def test_an_unreachable_node_is_reported_as_down(capsys: Captured) -> None:
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))  # and never listens
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
-        assert invoke(["doctor", "--admin", url]) == 2
+        assert run_cli_command(["doctor", "--admin", url]) == 2
     assert capsys.readouterr().out.startswith(f"DOWN node {url}: it does not answer")
     for wrong in (["--replica-user", "u"], ["--password-file", "/etc/hostname"]):
-        assert invoke(["doctor", *wrong]) == 2
+        assert run_cli_command(["doctor", *wrong]) == 2
         assert capsys.readouterr().out == ""
 
 
@@ -306,7 +306,7 @@ def looks(*counts: tuple[int, int, int]) -> Iterator[dict[float, int]]:
     ("counts", "seconds"),
     [
         ([], None),
-        ([(0, 0, 0), (LATENCY_WRITES_MIN - 1,) * 3], None),
+        ([(0, 0, 0), (WRITES_FOR_LATENCY_QUANTILE_MIN - 1,) * 3], None),
         ([(0, 0, 0), (100, 100, 100)], 0.01),
         ([(0, 0, 0), (98, 100, 100)], 1.0),
         ([(0, 100, 100), (100, 200, 200)], 0.01),
@@ -328,7 +328,7 @@ def test_doctor_names_the_member_with_the_smallest_disk_quota(healthy: Facts) ->
     member("n2", measures=HEALTHY.model_dump() | {"reserve_bytes": 6 << 30})(facts)
     (found,) = find_problems(facts, NOW)
     assert found.cause.startswith("the smallest reserve-data-size is 6GB (on n2), which")
-    warning = reserve_warning({"n1": 9 << 30, "n2": 2 << 30, "n3": 0}, 1 << 30)
+    warning = describe_too_small_disk_budget({"n1": 9 << 30, "n2": 2 << 30, "n3": 0}, 1 << 30)
     assert warning.startswith("the smallest reserve-data-size (2GB, on n2) is less")
 
 

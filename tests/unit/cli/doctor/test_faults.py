@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from kingbus.admin.status import cluster_status
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from kingbus.problems import DISK_RESERVE_FULL_TEXT
 from tests.support.browser import opened_page
 from tests.support.faults import rows
@@ -97,7 +97,7 @@ def test_status_and_doctor_report_each_fault(
         for command in ("status", "doctor"):
             module = "doctor.command" if command == "doctor" else command
             monkeypatch.setattr(f"kingbus.cli.{module}.fetch_report", lambda *_, facts=facts: facts)
-            invoke([command])
+            run_cli_command([command])
             told.append(" ".join(capsys.readouterr().out.split()))
     before_status, before_doctor, after_status, after_doctor = told
     assert in_status in after_status

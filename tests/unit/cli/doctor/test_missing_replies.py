@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from tests.support.admin.running_api import RunningApi
 
 Captured = pytest.CaptureFixture[str]
@@ -28,12 +28,12 @@ def fail(monkeypatch: pytest.MonkeyPatch, failing: str, status: int) -> None:
 
 
 def checked(capsys: Captured) -> tuple[int, str]:
-    code = invoke(["status", "--check"])
+    code = run_cli_command(["status", "--check"])
     return code, capsys.readouterr().out.partition("\n")[0]
 
 
 def findings(capsys: Captured) -> list[str]:
-    invoke(["doctor", "--json"])
+    run_cli_command(["doctor", "--json"])
     return [each["code"] for each in json.loads(capsys.readouterr().out)["findings"]]
 
 
@@ -110,12 +110,12 @@ def test_status_check_prints_a_down_verdict_when_the_status_request_fails(
     """Also if the node gives no facts at all. Without --check that is an ordinary error."""
     fail(monkeypatch, "/status", status)
     assert checked(capsys) == (2, "DOWN it broke")
-    assert invoke(["status", "--check", "--json"]) == 2
+    assert run_cli_command(["status", "--check", "--json"]) == 2
     verdict = {"status": "DOWN", "reason": "it broke"}
     told = json.loads(capsys.readouterr().out)
     assert told["verdict"] == verdict
     assert [(each["code"], each["severity"]) for each in told["problems"]] == [
         ("node-silent", "down")
     ]
-    assert invoke(["status"]) == 1
+    assert run_cli_command(["status"]) == 1
     assert capsys.readouterr().out == ""

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.admin.channels.source import SourceOperations
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from kingbus.pb.command_pb2 import SourceConfig
 from tests.support.admin.running_api import RunningApi
 
@@ -24,27 +24,27 @@ def test_source_set_keeps_stored_values_for_omitted_options(
     """Semi-sync, server id and TLS among it; each can be changed and switched off by itself."""
     monkeypatch.setenv("KINGBUS_SOURCE_PASSWORD", "hunter2")
     options = ["--semi-sync", "--server-id", "9", "--connect-timeout", "5"]
-    assert invoke([*FIRST, *options, "--tls-ca", "/ca.pem"]) == 0
+    assert run_cli_command([*FIRST, *options, "--tls-ca", "/ca.pem"]) == 0
     before = SourceConfig()
     before.CopyFrom(stored(api))
     assert (before.semi_sync, before.server_id, before.connect_timeout) == (True, 9, 5)
     assert (before.tls.mode, before.tls.ca) == ("verify-ca", "/ca.pem")
 
     monkeypatch.delenv("KINGBUS_SOURCE_PASSWORD")
-    assert invoke(FIRST) == 0
+    assert run_cli_command(FIRST) == 0
     for config in (before, stored(api)):
         config.ClearField("password")  # sealed anew
     assert stored(api) == before
-    assert invoke([*SET, "--tls-cert", "/c.pem", "--tls-key", "/k.pem"]) == 0
-    assert invoke([*SET, "--tls", "verify-identity"]) == 0
+    assert run_cli_command([*SET, "--tls-cert", "/c.pem", "--tls-key", "/k.pem"]) == 0
+    assert run_cli_command([*SET, "--tls", "verify-identity"]) == 0
     now = stored(api)
     assert list(now.addresses) == ["h:1", "h:2"]
     assert (now.tls.mode, now.tls.ca) == ("verify-identity", "/ca.pem")
     assert (now.tls.cert, now.tls.key) == ("/c.pem", "/k.pem")
 
     off = ["--no-semi-sync", "--server-id", "0", "--connect-timeout", "0", "--tls", "disabled"]
-    assert invoke([*SET, *off, "--compression", "zlib"]) == 0
-    assert invoke([*SET, "--user", "other"]) == 0
+    assert run_cli_command([*SET, *off, "--compression", "zlib"]) == 0
+    assert run_cli_command([*SET, "--user", "other"]) == 0
     now = stored(api)
     assert (now.semi_sync, now.server_id, now.connect_timeout) == (False, 0, 0)
     assert (now.tls.mode, now.compression, now.user) == ("disabled", "zlib", "other")
@@ -61,7 +61,7 @@ def test_source_set_rejects_incomplete_settings_and_names_the_missing_option(
         ([*FIRST, "--tls", "verify-ca"], 1, "mode verify-ca needs ca"),
         ([*FIRST, "--tls-key", "/k.pem"], 1, "cert and key go together"),
     ):
-        assert invoke(arguments) == code
+        assert run_cli_command(arguments) == code
         told = capsys.readouterr().err
         assert part in told
         assert told.count("\n") == 1
@@ -76,17 +76,17 @@ def test_source_set_on_an_older_member_requires_the_complete_config(
     monkeypatch.setenv("KINGBUS_SOURCE_PASSWORD", "hunter2")
     with RunningApi() as api:
         monkeypatch.setenv("KINGBUS_ADMIN", api.url)
-        assert invoke(FIRST) == 0
+        assert run_cli_command(FIRST) == 0
         assert list(stored(api).addresses) == ["h:1", "h:2"]
-        assert invoke([*SET, "--semi-sync"]) == 1
+        assert run_cli_command([*SET, "--semi-sync"]) == 1
         assert "PATCH is not allowed" in capsys.readouterr().err
 
 
 def test_source_set_stores_the_group_replication_role_to_follow(api: RunningApi) -> None:
     """The default as nothing, which members of older versions accept."""
-    assert invoke([*FIRST, "--follow", "secondary"]) == 0
-    assert invoke([*SET, "--follow", "leader"]) == 1
-    assert invoke([*SET, "--user", "other"]) == 0
+    assert run_cli_command([*FIRST, "--follow", "secondary"]) == 0
+    assert run_cli_command([*SET, "--follow", "leader"]) == 1
+    assert run_cli_command([*SET, "--user", "other"]) == 0
     assert stored(api).follow == "secondary"
-    assert invoke([*SET, "--follow", "auto"]) == 0
+    assert run_cli_command([*SET, "--follow", "auto"]) == 0
     assert stored(api).follow == ""

@@ -7,7 +7,7 @@ import pytest
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.binlog.gtid import GtidSet
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from kingbus.pb.command_pb2 import Command, SourceConfig
 from kingbus.procedures.promotion import relay_only
 from kingbus.source.choice.fitness import PromotionAssessment
@@ -65,7 +65,7 @@ def test_source_candidates_lists_the_missing_gtids_of_each_candidate(
         address="h:1", verdict="source", version="9.7.4", seconds_behind=0
     )
     api.pair.n1.receiver.comparison.known = [present, behind(60)]
-    assert invoke(["source", "candidates"]) == 0
+    assert run_cli_command(["source", "candidates"]) == 0
     shown = capsys.readouterr().out.splitlines()
     assert shown[0].split() == ["address", "verdict", "behind", "missing", "extra", "version"]
     assert shown[2].split() == ["h:2", "behind", "60", "s", "6000", "0", "9.7.4"]
@@ -81,7 +81,7 @@ def test_failover_waits_for_a_lagging_candidate(
     comparison = api.pair.n1.receiver.comparison
     comparison.known = [behind(60)]
     comparison.later = [[behind(60)], [behind(30)], [READY]]
-    assert invoke(["source", "failover", "--wait", "1m", *named]) == 0
+    assert run_cli_command(["source", "failover", "--wait", "1m", *named]) == 0
     told = capsys.readouterr()
     assert "h:2 lacks 6,000 transactions, 60 s behind the relay" in told.err
     assert told.out == "pulling from h:2\n"
@@ -96,7 +96,7 @@ def test_failover_waits_while_the_old_source_has_unfetched_transactions(
     undrained = replace(READY, verdict="behind", code="undrained", reason="h:1 has more")
     api.pair.n1.receiver.comparison.known = [undrained]
     commands = ["--attach", "echo attached", "--hook", "echo promoted"]
-    assert invoke(["source", "failover", "--wait", "10ms", *commands]) == 3
+    assert run_cli_command(["source", "failover", "--wait", "10ms", *commands]) == 3
     told = capfd.readouterr().err
     assert "h:1 has more" in told
     assert "attached" not in told
@@ -112,17 +112,19 @@ def test_failover_command_passes_the_accept_unproven_and_accept_errant_options(
     api.pair.shared.state.executed = has
     receiver.info = replace(receiver.info, gtid_executed=has)
     accepted = ["--accept-errant", f"{A}:7", "--accept-loss", "--accept-unproven"]
-    assert invoke(["source", "failover", "--wait", "1m", *accepted]) == 0
+    assert run_cli_command(["source", "failover", "--wait", "1m", *accepted]) == 0
     choice = api.pair.shared.state.choice
     assert choice is not None
     assert choice.unproven_at == has.count()
-    assert invoke(["source", "failover", "--to", "h:1", "--accept-errant", "nonsense"]) == 1
+    assert (
+        run_cli_command(["source", "failover", "--to", "h:1", "--accept-errant", "nonsense"]) == 1
+    )
 
 
 def test_unreachable_candidate_is_listed_with_the_reason(api: RunningApi, capsys: Captured) -> None:
     denied = PromotionAssessment(address="h:2", verdict="unfit", reason="h:2: Access denied")
     api.pair.n1.receiver.comparison.known = [denied]
-    assert invoke(["source", "candidates"]) == 0
+    assert run_cli_command(["source", "candidates"]) == 0
     shown = capsys.readouterr().out.splitlines()
     assert shown[1].split() == ["h:2", "unfit", "-", "-", "-", "-"]
     assert shown[2] == "h:2: Access denied"
@@ -130,9 +132,9 @@ def test_unreachable_candidate_is_listed_with_the_reason(api: RunningApi, capsys
 
 def test_source_candidates_with_the_to_option_checks_only_that_server(api: RunningApi) -> None:
     """Only one that is named can be trusted with the password."""
-    assert invoke(["source", "candidates", "--to", "h:3", "--send-password"]) == 0
+    assert run_cli_command(["source", "candidates", "--to", "h:3", "--send-password"]) == 0
     assert api.pair.n1.receiver.comparison.asked == [["h:3"]]
-    assert invoke(["source", "candidates", "--send-password"]) == 2
+    assert run_cli_command(["source", "candidates", "--send-password"]) == 2
 
 
 def test_a_failover_whose_wait_times_out_exits_with_3_and_changes_nothing(
@@ -140,7 +142,7 @@ def test_a_failover_whose_wait_times_out_exits_with_3_and_changes_nothing(
 ) -> None:
     """An exit code of its own: a script may go on waiting, or take another candidate."""
     api.pair.n1.receiver.comparison.known = [behind(60)]
-    assert invoke(["source", "failover", "--wait", "10ms"]) == 3
+    assert run_cli_command(["source", "failover", "--wait", "10ms"]) == 3
     assert "nothing has changed" in capsys.readouterr().err
     assert first(api) == "h:1"
 
@@ -154,7 +156,7 @@ def test_failover_hook_runs_only_after_the_source_has_changed(
 ) -> None:
     api.pair.n1.receiver.comparison.known = [candidate]
     hook = f"echo promote $NEW_SOURCE_HOST $NEW_SOURCE_PORT; exit {status}"
-    assert invoke(["source", "failover", "--wait", "10ms", "--hook", hook]) == code
+    assert run_cli_command(["source", "failover", "--wait", "10ms", "--hook", hook]) == code
     assert ("promote h 2\n" in capfd.readouterr().err) == (code != 3)
 
 
@@ -165,7 +167,7 @@ def test_failover_hook_waits_until_the_relay_replicates_from_the_new_source(
     api.pair.n1.receiver.comparison.known = [READY]
     answer_status(monkeypatch, "connecting")
     monkeypatch.setattr(relay_only, "PULL_SECONDS_MAX", 0.0)
-    assert invoke(["source", "failover", "--hook", "echo promoted"]) == 1
+    assert run_cli_command(["source", "failover", "--hook", "echo promoted"]) == 1
     told = capfd.readouterr().err
     assert "the relay does not pull from h:2 yet, so the hook has not run" in told
     assert "promoted" not in told
@@ -178,7 +180,7 @@ def test_failover_hook_waits_until_the_relay_replicates_from_the_new_source(
 def test_failover_with_incomplete_promotion_options_exits_with_a_usage_error(
     api: RunningApi, words: list[str]
 ) -> None:
-    assert invoke(["source", "failover", *words]) == 2
+    assert run_cli_command(["source", "failover", *words]) == 2
     assert first(api) == "h:1"
 
 
@@ -193,8 +195,8 @@ def test_failover_runs_the_attach_hook_once_for_a_candidate_that_is_not_replicat
     comparison = api.pair.n1.receiver.comparison
     comparison.known, comparison.later = [late], [[late], [late], [READY]]
     attach = ["--attach", f"echo attach $NEW_SOURCE_HOST $NEW_SOURCE_PORT; exit {status}"]
-    assert invoke(["source", "failover", *attach]) == 2
-    assert invoke(["source", "failover", "--to", "h:2", "--wait", "1m", *attach]) == code
+    assert run_cli_command(["source", "failover", *attach]) == 2
+    assert run_cli_command(["source", "failover", "--to", "h:2", "--wait", "1m", *attach]) == code
     assert capfd.readouterr().err.count("attach h 2\n") == runs
     assert first(api) == ("h:1" if code else "h:2")
 
@@ -205,7 +207,7 @@ def test_failover_to_the_current_source_succeeds(api: RunningApi, capsys: Captur
         address="h:1", verdict="source", version="9.7.4", seconds_behind=0
     )
     api.pair.n1.receiver.comparison.known = [present]
-    assert invoke(["source", "failover", "--wait", "1m", "--to", "h:1"]) == 0
+    assert run_cli_command(["source", "failover", "--wait", "1m", "--to", "h:1"]) == 0
     assert capsys.readouterr().out == "pulling from h:1\n"
 
 
@@ -217,9 +219,9 @@ def test_failover_does_not_wait_for_an_ineligible_candidate(
         address="h:2", verdict="unfit", reason="h:2: Access denied", hint="GRANT"
     )
     api.pair.n1.receiver.comparison.known = [refused]
-    assert invoke(["source", "failover", "--wait", "1m", "--to", "h:2"]) == 1
+    assert run_cli_command(["source", "failover", "--wait", "1m", "--to", "h:2"]) == 1
     assert capsys.readouterr().err == "kingbus: h:2: Access denied (GRANT)\n"
-    assert invoke(["source", "failover", "--wait", "soon"]) == 2
+    assert run_cli_command(["source", "failover", "--wait", "soon"]) == 2
     assert "--wait" in capsys.readouterr().err
     assert first(api) == "h:1"
 
@@ -235,7 +237,7 @@ def test_failover_is_attempted_to_a_candidate_that_has_almost_caught_up(
     receiver.comparison.known = [first_look]
     receiver.comparison.later = [[each] for each in (*later, refused)]
     receiver.refusal = "the relay has transactions that the source lacks"
-    assert invoke(["source", "failover", "--wait", "10m", "--to", "h:2"]) == 1
+    assert run_cli_command(["source", "failover", "--wait", "10m", "--to", "h:2"]) == 1
     assert sum(address == "h:2" for address, _ in receiver.checked) == tries
     assert first(api) == "h:1"
 
@@ -274,7 +276,10 @@ def test_failover_continues_on_another_member_when_the_first_dies(
 ) -> None:
     """Before the change or after it; the hook runs once."""
     options = lose_first_member(monkeypatch, api, at=at)
-    assert invoke(["source", "failover", "--wait", "1m", "--hook", "echo promoted", *options]) == 0
+    assert (
+        run_cli_command(["source", "failover", "--wait", "1m", "--hook", "echo promoted", *options])
+        == 0
+    )
     told = capfd.readouterr().err
     assert f"going on with {api.url}" in told
     assert told.count("promoted") == 1
@@ -285,7 +290,7 @@ def test_failover_does_not_fall_back_to_a_node_of_another_cluster(
     api: RunningApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     options = lose_first_member(monkeypatch, api, at="GET", other_id="feed")
-    assert invoke(["source", "failover", "--wait", "1m", *options]) == 1
+    assert run_cli_command(["source", "failover", "--wait", "1m", *options]) == 1
     assert first(api) == "h:1"
 
 
@@ -293,5 +298,5 @@ def test_failover_without_a_reply_reports_that_its_outcome_is_unknown(
     api: RunningApi, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     options = lose_first_member(monkeypatch, api, at="PUT")
-    assert invoke(["source", "failover", "--wait", "1ms", *options]) == 1
+    assert run_cli_command(["source", "failover", "--wait", "1ms", *options]) == 1
     assert "it is unknown whether" in capsys.readouterr().err

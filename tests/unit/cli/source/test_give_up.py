@@ -7,7 +7,7 @@ import pytest
 import typer
 
 from kingbus.admin.api.client import AdminClient
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from kingbus.cli.source import give_up
 from kingbus.relay.file_content import read_chunk
 from kingbus.sql.binlog_events import read_binlog_events
@@ -40,7 +40,7 @@ def test_give_up_command_prints_the_row_changes_of_the_discarded_transactions(
     given_up: list[Any], capsys: Captured
 ) -> None:
     stray = str(gtids("a:8-9"))
-    assert invoke(["source", "give-up", stray]) == 0
+    assert run_cli_command(["source", "give-up", stray]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert f"{gtids('a:8')}  insert  shop.orders  rows: 8" in lines[0]
     assert lines[1].startswith("    insert shop.orders")
@@ -54,7 +54,7 @@ def test_give_up_dry_run_limits_its_output_and_changes_nothing(
 ) -> None:
     monkeypatch.setattr(give_up, "TRANSACTIONS_MAX", 1)
     monkeypatch.setattr(give_up, "ROWS_MAX", 2)
-    assert invoke(["source", "give-up", str(gtids("a:7-10")), "--dry-run"]) == 0
+    assert run_cli_command(["source", "give-up", str(gtids("a:7-10")), "--dry-run"]) == 0
     _, _, _, rows, transactions, absent, last = capsys.readouterr().out.splitlines()
     assert "more rows: kingbus binlog events binlog.000001 --rows --from" in rows
     assert "kingbus binlog find --gtid" in transactions
@@ -70,6 +70,6 @@ def test_give_up_asks_for_confirmation_on_a_terminal_and_refuses_an_invalid_gtid
 
     monkeypatch.setattr(give_up, "is_on_terminal", lambda: True)
     monkeypatch.setattr(typer, "confirm", decline)
-    assert invoke(["source", "give-up", str(gtids("a:9"))]) != 0
-    assert [invoke(["source", "give-up", text]) for text in ("", "yesterday")] == [2, 2]
+    assert run_cli_command(["source", "give-up", str(gtids("a:9"))]) != 0
+    assert [run_cli_command(["source", "give-up", text]) for text in ("", "yesterday")] == [2, 2]
     assert not given_up

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from kingbus.cli.binlog.file_sources import DataDirectoryBinlogFiles
-from kingbus.cli.main import invoke
-from kingbus.security.secrets import ClusterSecret
+from kingbus.cli.main import run_cli_command
+from kingbus.security.secrets import ClusterKeyring
 from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey
 from kingbus.storage.errors import MissingEncryptionKeyError
 from tests.support.lost_majority import Machine
@@ -15,15 +15,15 @@ Captured = pytest.CaptureFixture[str]
 
 
 @pytest.fixture
-def secret(tmp_path: Path) -> ClusterSecret:
+def secret(tmp_path: Path) -> ClusterKeyring:
     """The key; it lies in the file `key`."""
-    found = ClusterSecret.generate()
+    found = ClusterKeyring.generate_random_key()
     found.store(tmp_path / "key")
     return found
 
 
 @pytest.fixture
-def machine(tmp_path: Path, secret: ClusterSecret) -> Machine:
+def machine(tmp_path: Path, secret: ClusterKeyring) -> Machine:
     """A stopped member whose log is sealed."""
     return Machine(
         tmp_path / "data", real=True, form=LogEncodingSettings(key=LogEncryptionKey.of(secret))
@@ -35,35 +35,35 @@ def names(machine: Machine) -> list[str]:
 
 
 def test_recover_needs_the_cluster_key_to_open_an_encrypted_log(
-    tmp_path: Path, secret: ClusterSecret, machine: Machine, capsys: Captured
+    tmp_path: Path, secret: ClusterKeyring, machine: Machine, capsys: Captured
 ) -> None:
     """Without the key nothing is changed. No segment is begun: there may be no room for one."""
     words = ["storage", "recover", "--force-new-cluster", "--data-dir", str(tmp_path / "data")]
     words += ["--yes-i-am", "a"]
     before, segments = machine.examine(), names(machine)
-    assert invoke(words) == 1
+    assert run_cli_command(words) == 1
     assert f"is sealed with cluster key {secret.key_id}" in capsys.readouterr().err
     assert machine.examine() == before
 
-    assert invoke([*words, "--cluster-key-file", str(tmp_path / "key")]) == 0
+    assert run_cli_command([*words, "--cluster-key-file", str(tmp_path / "key")]) == 0
 
-    assert machine.examine().is_alone
+    assert machine.examine().is_only_member
     assert names(machine) == segments
 
 
 def test_verify_opens_an_encrypted_log_with_the_key_file_in_the_data_directory(
-    tmp_path: Path, secret: ClusterSecret, machine: Machine, capsys: Captured
+    tmp_path: Path, secret: ClusterKeyring, machine: Machine, capsys: Captured
 ) -> None:
     """Where a leader made it, nobody has to name it; without it the database is not judged."""
     verify = ["storage", "verify", "--data-dir", str(tmp_path / "data")]
-    assert invoke(verify) == 0
+    assert run_cli_command(verify) == 0
     told = capsys.readouterr().out
     assert "the database was not checked" in told
     assert f"is sealed with cluster key {secret.key_id}" in told
 
     secret.store(tmp_path / "data" / "cluster.key")
 
-    assert invoke(verify) == 0
+    assert run_cli_command(verify) == 0
     assert "the database matches the log up to index 4" in capsys.readouterr().out
 
 
@@ -75,10 +75,13 @@ def test_export_opens_an_encrypted_log_after_a_forced_recovery(
     with pytest.raises(MissingEncryptionKeyError), DataDirectoryBinlogFiles(data):
         pass
     words = ["storage", "recover", "--force-new-cluster", "--data-dir", str(data)]
-    assert invoke([*words, "--yes-i-am", "a", "--cluster-key-file", str(key)]) == 0
+    assert run_cli_command([*words, "--yes-i-am", "a", "--cluster-key-file", str(key)]) == 0
     with DataDirectoryBinlogFiles(data, key) as source:
         assert source.files() == []
-    assert invoke(["binlog", "export", "--to", str(tmp_path), "--cluster-key-file", str(key)]) == 2
+    assert (
+        run_cli_command(["binlog", "export", "--to", str(tmp_path), "--cluster-key-file", str(key)])
+        == 2
+    )
     assert "--data-dir" in capsys.readouterr().err
 
 
@@ -87,5 +90,5 @@ def test_cluster_key_file_option_is_rejected_without_data_dir(
     words: list[str], capsys: Captured
 ) -> None:
     """It has its own: the option would be ignored."""
-    assert invoke(["binlog", *words, "--cluster-key-file", "key"]) == 2
+    assert run_cli_command(["binlog", *words, "--cluster-key-file", "key"]) == 2
     assert "--cluster-key-file is for --data-dir" in capsys.readouterr().err

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from kingbus.admin.api.errors import SourceRefusedError, UnavailableError
-from kingbus.daemon.configured.given_password import ConfiguredPassword
+from kingbus.daemon.configured.given_password import ConfiguredPasswordWatcher
 from kingbus.daemon.configured.password_memory import PasswordDigestStore
 from kingbus.errors import KingbusError
 from kingbus.security.secrets import Secret
@@ -46,11 +46,11 @@ class Node:
     def __init__(self, directory: DataDirectory) -> None:
         self.directory = directory
         self.log = Log()
-        self.given: ConfiguredPassword
+        self.given: ConfiguredPasswordWatcher
 
     async def start(self, text: str, *, counts_first: bool = False) -> str:
         """Start with this text in the file; what is told afterwards."""
-        self.given = ConfiguredPassword(
+        self.given = ConfiguredPasswordWatcher(
             "source",
             stored=self.log,
             memory=PasswordDigestStore(self.directory),

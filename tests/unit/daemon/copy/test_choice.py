@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.daemon.copy.choice import DonorStatus, is_copy_worthwhile, rank_donors
+from kingbus.daemon.copy.choice import DonorStatus, is_file_copy_cheaper_than_replay, rank_donors
 
 
 @pytest.mark.parametrize(
@@ -19,7 +19,9 @@ def test_member_copies_the_log_from_a_peer_only_if_it_is_far_enough_behind(
     first: int, theirs: int, own: int, expected: bool
 ) -> None:
     assert (
-        is_copy_worthwhile(DonorStatus(first=first, applied=theirs), applied=own, entries_min=100)
+        is_file_copy_cheaper_than_replay(
+            DonorStatus(first=first, applied=theirs), applied=own, entries_min=100
+        )
         == expected
     )
 

@@ -7,11 +7,11 @@ import trio
 from trio.testing import MockClock
 
 from kingbus.daemon.copy import calls
-from kingbus.daemon.copy.download import READ_SECONDS_MAX
+from kingbus.daemon.copy.download import FILE_READ_RPC_SECONDS_MAX
 from kingbus.daemon.copy.read_ahead import (
-    BUFFERED_READS_MAX,
     IDLE_DONOR_READS_IN_FLIGHT_MIN,
     READS_IN_FLIGHT_MAX,
+    UNWRITTEN_CHUNKS_MAX,
     FileRangePrefetcher,
 )
 from kingbus.storage.copy.errors import StaleCopyManifestError, UnusableDonorError
@@ -48,7 +48,7 @@ class LinkedFiles:
         self.asked.append(part)
         self.in_flight += 1
         self.most_in_flight = max(self.most_in_flight, self.in_flight)
-        with trio.fail_after(READ_SECONDS_MAX):
+        with trio.fail_after(FILE_READ_RPC_SECONDS_MAX):
             await trio.sleep(self.round_trip * self.random.uniform(1, 1.2))  # replies overtake
             async with self._link:
                 await trio.sleep(self.seconds_per_reply)
@@ -64,7 +64,7 @@ class LinkedFiles:
         async with trio.open_nursery() as nursery:
             reads = self.reader(nursery)
             for at, wanted in enumerate(ranges):
-                reads.set_ranges_to_fetch(ranges[at : at + 1 + BUFFERED_READS_MAX])
+                reads.set_ranges_to_fetch(ranges[at : at + 1 + UNWRITTEN_CHUNKS_MAX])
                 while len(copied[wanted.name]) < wanted.length:
                     copied[wanted.name] += await reads.wait_for_next_bytes()
         return copied
@@ -136,7 +136,7 @@ async def test_log_copy_prefetch_stops_at_its_buffer_limit_when_the_consumer_sta
         reads = donor.reader(nursery)
         reads.set_ranges_to_fetch(donor.ranges())
         taken = len(await reads.wait_for_next_bytes()) // CHUNK_BYTES
-    assert len(donor.asked) == taken + BUFFERED_READS_MAX
+    assert len(donor.asked) == taken + UNWRITTEN_CHUNKS_MAX
 
 
 async def test_replanning_a_file_copy_discards_its_prefetched_data(

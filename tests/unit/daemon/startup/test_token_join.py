@@ -4,15 +4,19 @@ import pytest
 
 from kingbus.admin.api.token_text import TokenText, new_secret
 from kingbus.admin.members.join_tokens import JOIN_RPC_METHOD
-from kingbus.daemon.startup.token_join import AdmissionError, JoinDiscoveryReply, ask_for_admission
+from kingbus.daemon.startup.token_join import (
+    JoinDiscoveryReply,
+    JoinRequestFailedError,
+    send_join_request,
+)
 from kingbus.security.authority import ClusterCertificateAuthority
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.secrets import ClusterKeyring
 from tests.support.daemon.peer_tls import KEY, OTHER_KEY, members
 
 
 @pytest.mark.parametrize("key", [KEY, OTHER_KEY])
 async def test_the_join_secret_is_sent_only_to_members_of_the_tokens_cluster(
-    key: ClusterSecret,
+    key: ClusterKeyring,
 ) -> None:
     """Whoever answers at the admin URL may add an authority of their own to the cluster's."""
     asked = []
@@ -33,9 +37,9 @@ async def test_the_join_secret_is_sent_only_to_members_of_the_tokens_cluster(
             address=None,
         )
         with pytest.raises(
-            AdmissionError, match="full" if key is KEY else "its authority is not trusted"
+            JoinRequestFailedError, match="full" if key is KEY else "its authority is not trusted"
         ):
-            await ask_for_admission(told.verified(token), token, {})
+            await send_join_request(told.verified(token), token, {})
     assert len(asked) == (key is KEY)
 
 
@@ -63,8 +67,8 @@ async def test_join_request_is_retried_after_a_broken_connection() -> None:
             peer_urls=(member.url,),
             address=None,
         )
-        with pytest.raises(AdmissionError, match="full"):
-            await ask_for_admission(told, token, {})
+        with pytest.raises(JoinRequestFailedError, match="full"):
+            await send_join_request(told, token, {})
 
 
 def test_join_rejects_a_ca_that_does_not_match_the_tokens_fingerprint() -> None:
@@ -83,5 +87,5 @@ def test_join_rejects_a_ca_that_does_not_match_the_tokens_fingerprint() -> None:
         "",
         "no certificate",
     ):
-        with pytest.raises(AdmissionError, match="is not the one in the token"):
+        with pytest.raises(JoinRequestFailedError, match="is not the one in the token"):
             told(other).verified(token)

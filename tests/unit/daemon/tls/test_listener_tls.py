@@ -9,18 +9,18 @@ import pytest
 
 from kingbus.config import ServerTls
 from kingbus.config.credentials import Credentials
-from kingbus.daemon.tls.listener_tls import ListenerTls
+from kingbus.daemon.tls.listener_tls import ReplicaPortTlsManager
 from kingbus.replicas.server.certificate import GeneratedCertificate
 from kingbus.security.authority import AuthorityLineage, TrustedAuthorities
 from kingbus.security.certificate_files import (
     CaCertificateBundle,
-    CertificatePair,
-    read_authorities,
+    CertificateAndKey,
+    read_ca_bundle,
     read_certificate_and_key,
 )
-from kingbus.security.reloaded_files import ReloadedFiles
-from kingbus.security.revocations import Revocations
-from kingbus.security.secrets import ClusterSecret
+from kingbus.security.reloaded_files import CertificateFileReloader
+from kingbus.security.revocations import RevokedClientCertificates
+from kingbus.security.secrets import ClusterKeyring
 from kingbus.threads import BlockingCallRunner
 from tests.support.issued import authority_file, issue
 
@@ -33,9 +33,9 @@ class Listener:
     ssl_context: ssl.SSLContext | None = None
     asking_context: ssl.SSLContext | None = None
     fingerprint = b""
-    revoked = Revocations()
+    revoked = RevokedClientCertificates()
 
-    def set_revoked_certificates(self, revoked: Revocations) -> None:
+    def set_revoked_certificates(self, revoked: RevokedClientCertificates) -> None:
         self.revoked = revoked
 
 
@@ -44,17 +44,17 @@ class Issuer:
 
     def __init__(self) -> None:
         self.present: AuthorityLineage | None = None
-        self.revocations = Revocations()
+        self.revocations = RevokedClientCertificates()
 
     def authority_lineage(self) -> AuthorityLineage | None:
         return self.present
 
-    def revoked(self) -> Revocations:
+    def revoked(self) -> RevokedClientCertificates:
         return self.revocations
 
 
-def tls_of(settings, credentials, *listeners, issuer=None) -> ListenerTls:
-    return ListenerTls(
+def tls_of(settings, credentials, *listeners, issuer=None) -> ReplicaPortTlsManager:
+    return ReplicaPortTlsManager(
         settings,
         credentials,
         BlockingCallRunner(1),
@@ -94,11 +94,11 @@ async def test_configured_listener_certificate_overrides_the_cluster_certificate
 ) -> None:
     """It stays when the cluster has one, until its files are replaced."""
     files = issue(tmp_path)
-    kept = ReloadedFiles(
+    kept = CertificateFileReloader(
         "tls.server",
         files,
         partial(read_certificate_and_key, *files),
-        CertificatePair.validity_problem,
+        CertificateAndKey.validity_problem,
     )
     listener = Listener()
     tls = tls_of(ServerTls(), Credentials(server_pair=kept), listener)
@@ -128,23 +128,25 @@ async def test_client_certificates_are_verified_against_the_cluster_ca_or_the_co
     own = tls_of(ServerTls(), Credentials(), listener, issuer=issuer)
     await own.show(MADE)
     assert own.asking_context is None, "there is no key yet"
-    issuer.present = AuthorityLineage(trust=TrustedAuthorities(secret=ClusterSecret.generate()))
+    issuer.present = AuthorityLineage(
+        trusted_authorities=TrustedAuthorities(secret=ClusterKeyring.generate_random_key())
+    )
     await own.refresh()
     assert own.context is not None
     assert own.asking_context is not None
     assert own.context.verify_mode == ssl.CERT_NONE
     assert own.asking_context.verify_mode == ssl.CERT_OPTIONAL
     before = own.asking_context
-    issuer.revocations = Revocations(times={"app": 1})
+    issuer.revocations = RevokedClientCertificates(times={"app": 1})
     await own.refresh()
     assert own.asking_context is before
     assert listener.revoked.times == {"app": 1}
 
     file = authority_file(tmp_path)
-    kept = ReloadedFiles(
+    kept = CertificateFileReloader(
         "tls.server.ca",
         (file,),
-        partial(read_authorities, file),
+        partial(read_ca_bundle, file),
         CaCertificateBundle.validity_problem,
     )
     configured = tls_of(ServerTls(), Credentials(server_clients=kept), issuer=issuer)

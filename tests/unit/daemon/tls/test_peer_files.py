@@ -11,17 +11,17 @@ from kingbus.daemon.tls.peer_tls import PeerCertificateFiles
 from kingbus.membership.cluster import ChangeKind, MemberChange
 from kingbus.pb import peer_pb2
 from kingbus.security.authority import (
-    MEMBER_ROLE,
+    MEMBER_ORGANIZATIONAL_UNIT,
     ClusterCertificateAuthority,
     MemberCertificateIdentity,
 )
 from kingbus.security.certificate_files import (
     CaCertificateBundle,
-    CertificatePair,
-    read_authorities,
+    CertificateAndKey,
+    read_ca_bundle,
     read_certificate_and_key,
 )
-from kingbus.security.reloaded_files import ReloadedFiles
+from kingbus.security.reloaded_files import CertificateFileReloader
 from kingbus.threads import BlockingCallRunner
 from kingbus.transport.call import receive_one, stranger_hello
 from kingbus.transport.codec import (
@@ -51,16 +51,16 @@ def files_of(directory, *, host="127.0.0.1", trusted=OTHER_AUTHORITY):
     cert, key = issue(directory, names=(host,), authority=OTHER_AUTHORITY)
     ca = authority_file(directory, trusted)
     return PeerCertificateFiles(
-        pair=ReloadedFiles(
+        pair=CertificateFileReloader(
             "tls.peer",
             (cert, key),
             lambda: read_certificate_and_key(cert, key),
-            CertificatePair.validity_problem,
+            CertificateAndKey.validity_problem,
         ),
-        trusted_ca_file=ReloadedFiles(
-            "tls.peer.ca", (ca,), lambda: read_authorities(ca), CaCertificateBundle.validity_problem
+        trusted_ca_file=CertificateFileReloader(
+            "tls.peer.ca", (ca,), lambda: read_ca_bundle(ca), CaCertificateBundle.validity_problem
         ),
-        runner=BlockingCallRunner(1),
+        blocking_call_runner=BlockingCallRunner(1),
     )
 
 
@@ -143,9 +143,12 @@ async def test_cluster_membership_proof_is_sent_only_to_peers_with_a_member_cert
             context.load_cert_chain(issue_to_client(tmp_path, authority=authority))
         elif shown == "a member's":
             own = MemberCertificateIdentity(
-                cluster_id=cluster.cluster_id, member_id=b.id, role=MEMBER_ROLE
+                cluster_id=cluster.cluster_id, member_id=b.id, role=MEMBER_ORGANIZATIONAL_UNIT
             )
-            made, file = authority.issue(own, datetime.now(UTC)), tmp_path / "b.pem"
+            made, file = (
+                authority.issue_member_certificate(own, datetime.now(UTC)),
+                tmp_path / "b.pem",
+            )
             file.write_text(made.key.reveal() + made.certificate)
             context.load_cert_chain(file)
         connection = await dial(a.url, timeout_seconds=5, ssl_context=context)
@@ -177,7 +180,7 @@ async def test_tls_reload_keeps_the_old_files_until_certificate_and_ca_match(tmp
     )
     put(second)
     assert await files.refresh()
-    assert AUTHORITY.has_issued(files.pair.value.chain[0])
+    assert AUTHORITY.has_issued_certificate(files.pair.value.chain[0])
     assert [each.problem for each in files.states()] == [""]
 
 

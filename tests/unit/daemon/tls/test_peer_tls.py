@@ -11,16 +11,16 @@ import pytest
 import trio
 
 from kingbus.daemon.tls import peer_tls
-from kingbus.daemon.tls.peer_tls import PeerTls
+from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.membership.cluster import ChangeKind, MemberChange
-from kingbus.node.dial_back import answer_dial_back, dial_back
+from kingbus.node.dial_back import answer_reachability_checks, dial_back
 from kingbus.security.authority import (
-    MEMBER_ROLE,
+    MEMBER_ORGANIZATIONAL_UNIT,
     ClusterCertificateAuthority,
     MemberCertificateIdentity,
     TrustedAuthorities,
 )
-from kingbus.security.certificate_files import load_pem
+from kingbus.security.certificate_files import load_pem_into_tls_context
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import accept_tls, open_listener
 from kingbus.transport.errors import HelloRefusedError, PeerUnreachableError, TlsError
@@ -53,7 +53,7 @@ async def test_cluster_key_received_after_startup_is_used_for_later_peer_tls_con
             await a.transport.call(b.id, "nothing")
 
 
-def impostor(cluster, of, *, key=KEY, role=MEMBER_ROLE, cluster_id=0):
+def impostor(cluster, of, *, key=KEY, role=MEMBER_ORGANIZATIONAL_UNIT, cluster_id=0):
     """A transport that says it is this member, with a certificate that says something else."""
     certified = MemberCertificateIdentity(
         cluster_id=cluster_id or cluster.cluster_id, member_id=of.get("certified"), role=role
@@ -62,7 +62,7 @@ def impostor(cluster, of, *, key=KEY, role=MEMBER_ROLE, cluster_id=0):
         member_id=of["hello"],
         cluster=cluster,
         random=random.Random(1),
-        security=PeerTls(certified, secret=lambda: key),
+        security=PeerTlsConnector(certified, secret=lambda: key),
     )
 
 
@@ -261,12 +261,15 @@ async def test_non_member_connections_to_the_peer_port_log_at_most_one_line(data
 @pytest.mark.parametrize("is_required", [False, True])
 async def test_unparsable_server_certificate_fails_only_that_connection(is_required):
     """Whatever answers at a member's address costs a connection at most."""
-    issued = ClusterCertificateAuthority.derive_from_cluster_key(OTHER_KEY).issue(
-        MemberCertificateIdentity(cluster_id=1, member_id=2, role=MEMBER_ROLE), datetime.now(UTC)
+    issued = ClusterCertificateAuthority.derive_from_cluster_key(
+        OTHER_KEY
+    ).issue_member_certificate(
+        MemberCertificateIdentity(cluster_id=1, member_id=2, role=MEMBER_ORGANIZATIONAL_UNIT),
+        datetime.now(UTC),
     )
     certificate = only_for_openssl(issued.certificate)
     context = server_context("")
-    load_pem(context, certificate.encode(), issued.key.reveal().encode())
+    load_pem_into_tls_context(context, certificate.encode(), issued.key.reveal().encode())
     listener = await open_listener("127.0.0.1", 0)
     url = f"http://127.0.0.1:{listener.socket.getsockname()[1]}"
 
@@ -274,7 +277,7 @@ async def test_unparsable_server_certificate_fails_only_that_connection(is_requi
         with suppress(TlsError):
             await (await accept_tls(stream, context)).aclose()
 
-    caller = PeerTls(None, secret=lambda: KEY, is_required=lambda: is_required)
+    caller = PeerTlsConnector(None, secret=lambda: KEY, is_required=lambda: is_required)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(trio.serve_listeners, answer, [listener])
         if is_required:
@@ -297,7 +300,9 @@ async def test_expired_or_not_yet_valid_peer_certificate_is_refused(days, reason
         await a.require()
         then = datetime.now(UTC) + timedelta(days=days)
         own = b.transport._security._identity
-        made = peer_tls._PeerTlsContexts.make(own, TrustedAuthorities(secret=KEY), then, None)
+        made = peer_tls._PeerTlsContexts.issue_certificate_and_build(
+            own, TrustedAuthorities(secret=KEY), then, None
+        )
         b.transport._security._made = replace(made, is_renewal_due=lambda _now: False)
         with pytest.raises(PeerUnreachableError, match=reason):
             await b.transport.call(a.id, "anything")
@@ -309,8 +314,8 @@ async def test_expired_or_not_yet_valid_peer_certificate_is_refused(days, reason
 async def test_leaders_reachability_check_of_a_joining_node_uses_tls(nursery):
     """Also by a leader that speaks plainly it is found."""
     listener = await open_listener("127.0.0.1", 0)
-    security = PeerTls(None, secret=lambda: None)
-    answer = partial(answer_dial_back, listener, name="n4", token="ab", security=security)
+    security = PeerTlsConnector(None, secret=lambda: None)
+    answer = partial(answer_reachability_checks, listener, name="n4", token="ab", security=security)
     await nursery.start(answer)
     url = f"http://127.0.0.1:{listener.socket.getsockname()[1]}"
     seen = []

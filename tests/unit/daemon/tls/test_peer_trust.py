@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.daemon.tls.peer_trust import PeerCertificateRule
 from kingbus.membership.cluster import Cluster
-from kingbus.node.discovery import _membership_visible_to
+from kingbus.node.discovery import _members_for_anonymous_caller
 from kingbus.pb.command_pb2 import MemberAttributes, PeerTls
 from kingbus.state.relay_state import RelayState
 
@@ -122,4 +122,4 @@ def test_older_snapshot_does_not_turn_off_the_peer_tls_requirement():
 def test_the_member_list_is_shown_only_to_nodes_that_are_expected_to_join(name, shown):
     """`a` and `c` have taken part, `b` has not."""
     seen = {CLUSTER.named("a").id, CLUSTER.named("c").id}
-    assert {member.name for member in _membership_visible_to(name, CLUSTER, seen)} == shown
+    assert {member.name for member in _members_for_anonymous_caller(name, CLUSTER, seen)} == shown

@@ -7,15 +7,21 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.procedures.adoption.checks import TemporaryObstacleError
-from kingbus.procedures.adoption.plan import AdoptionRequest, AttachStep, plan_attachment
+from kingbus.procedures.adoption.plan import AttachStep, InstanceAddOptions, plan_attachment
 from kingbus.procedures.adoption.survey import AttachInspection
-from kingbus.procedures.rejoin.errors import InexactRewindError, OwnTransactionsError
+from kingbus.procedures.rejoin.errors import ErrantTransactionsError, RewindCannotRestoreDataError
 from kingbus.procedures.shared import relay_users
-from kingbus.procedures.shared.channels import Channel, Origin, SourceLineage, Upstream, origin_of
+from kingbus.procedures.shared.channels import (
+    ChannelOrigin,
+    ClassifiedReplicationChannel,
+    SourceLineage,
+    UpstreamServer,
+    determine_channel_origin,
+)
 from kingbus.procedures.shared.observations import RelayState
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.facts import DatabaseServerFacts
-from kingbus.servers.replica_status import ReplicaStatus, ThreadError
+from kingbus.servers.replica_status import ReplicaStatus, ReplicationThreadError
 from kingbus.state.instances import DatabaseInstance
 
 SOURCE, MIDDLE, OTHER, RELAY, OWN = (f"{n * 8}-0000-0000-0000-{n * 12}" for n in "12345")
@@ -26,20 +32,22 @@ HISTORY = SourceLineage(
     source_identifiers=frozenset({SOURCE, "db1:3306"}),
     former_source_identifiers=frozenset(),
 )
-WISH = AdoptionRequest(command="kingbus instance add db2:3306 --as ana")
+WISH = InstanceAddOptions(command="kingbus instance add db2:3306 --as ana")
 
 
-def channel(uuid: str, seen: str = "", **fields) -> Channel:
+def channel(uuid: str, seen: str = "", **fields) -> ClassifiedReplicationChannel:
     running = {"address": "up:3306", "receives": "Yes", "applies": True, "is_by_gtid": True}
     link = ReplicaStatus(source_uuid=uuid, **(running | fields))
-    found = Channel(link=link, received_gtids=GtidSet.parse(seen))
-    return replace(found, origin=origin_of(found, HISTORY, is_mariadb=False))
+    found = ClassifiedReplicationChannel(replica_status=link, received_gtids=GtidSet.parse(seen))
+    return replace(found, origin=determine_channel_origin(found, HISTORY, is_mariadb=False))
 
 
-def planned(*channels: Channel, applied=20, purged=0, wish=WISH, relay=None, **fields):
+def planned(
+    *channels: ClassifiedReplicationChannel, applied=20, purged=0, wish=WISH, relay=None, **fields
+):
     facts = DatabaseServerFacts(
         address="db2:3306",
-        dialect=Dialect.from_flavor_and_version("mysql", "8.4.0"),
+        dialect=ReplicationSqlDialect.from_flavor_and_version("mysql", "8.4.0"),
         uuid=OWN,
         server_id=2,
         executed=GtidSet.parse(f"{SOURCE}:1-{applied}"),
@@ -58,13 +66,13 @@ def planned(*channels: Channel, applied=20, purged=0, wish=WISH, relay=None, **f
 @pytest.mark.parametrize(
     ("found", "origin"),
     [
-        (channel(SOURCE, address="proxy:6033"), Origin.SOURCE),
-        (channel("", address="db1:3306"), Origin.SOURCE),
-        (channel(MIDDLE, f"{SOURCE}:7-9"), Origin.INDIRECT),
-        (channel(OTHER, f"{OTHER}:1-3"), Origin.OTHER),
-        (channel(RELAY, address="balancer:3390"), Origin.RELAY),
-        (channel(OTHER, f"{OTHER}:1", address="n1:3390"), Origin.OTHER),
-        (channel(MIDDLE), Origin.UNKNOWN),
+        (channel(SOURCE, address="proxy:6033"), ChannelOrigin.SOURCE),
+        (channel("", address="db1:3306"), ChannelOrigin.SOURCE),
+        (channel(MIDDLE, f"{SOURCE}:7-9"), ChannelOrigin.INDIRECT),
+        (channel(OTHER, f"{OTHER}:1-3"), ChannelOrigin.OTHER),
+        (channel(RELAY, address="balancer:3390"), ChannelOrigin.RELAY),
+        (channel(OTHER, f"{OTHER}:1", address="n1:3390"), ChannelOrigin.OTHER),
+        (channel(MIDDLE), ChannelOrigin.UNKNOWN),
     ],
 )
 def test_replica_upstream_server_is_identified_by_gtids_and_not_by_address(found, origin):
@@ -86,21 +94,21 @@ def test_adoption_removes_a_duplicate_replication_channel_only_if_it_is_equivale
     relayed, old = channel(RELAY, name="kingbus"), channel(MIDDLE, f"{SOURCE}:1-20")
     assert planned(relayed, old).duplicates == [old]
     with pytest.raises(KingbusError, match="differ in delay or filters"):
-        planned(relayed, replace(old, link=replace(old.link, delay=3600)))
+        planned(relayed, replace(old, replica_status=replace(old.replica_status, delay=3600)))
     with pytest.raises(KingbusError, match="also brings other transactions"):
         planned(relayed, channel(MIDDLE, f"{SOURCE}:1-20,{MIDDLE}:1"))
 
 
 def test_adoption_refuses_a_replica_whose_source_has_diverged_from_the_relays():
     gtids = GtidSet.parse(f"{SOURCE}:1-10,{OTHER}:1-50")
-    dialect = Dialect.from_flavor_and_version("mysql", "8.4.0")
+    dialect = ReplicationSqlDialect.from_flavor_and_version("mysql", "8.4.0")
     facts = DatabaseServerFacts(
         address="b1:3306", dialect=dialect, uuid=OTHER, server_id=1, executed=gtids
     )
     shard = replace(
-        channel(OTHER), upstreams=(Upstream(facts=facts, gtids=gtids, host_and_port="b1"),)
+        channel(OTHER), upstreams=(UpstreamServer(facts=facts, gtids=gtids, host_and_port="b1"),)
     )
-    shard = replace(shard, origin=origin_of(shard, HISTORY, is_mariadb=False))
+    shard = replace(shard, origin=determine_channel_origin(shard, HISTORY, is_mariadb=False))
     with pytest.raises(KingbusError, match="gone its own way"):
         planned(shard, applied=10, wish=replace(WISH, is_failover_candidate=False))
 
@@ -122,13 +130,17 @@ def test_working_replica_is_not_repointed_to_a_relay_with_a_stopped_receiver():
 def test_adoption_waits_for_a_replica_lacking_purged_gtids_unless_it_is_from_a_backup():
     with pytest.raises(TemporaryObstacleError, match=f"{SOURCE}:6-10"):
         planned(channel(SOURCE), applied=5, purged=10)
-    with pytest.raises(InexactRewindError, match=f"{SOURCE}:6-10"):
+    with pytest.raises(RewindCannotRestoreDataError, match=f"{SOURCE}:6-10"):
         planned(applied=5, purged=10)
 
 
 def test_adoption_keeps_the_replicas_replication_user_unless_its_login_is_refused():
-    lost = channel(RELAY, receives="Connecting", receive_error=ThreadError(2003, "no route"))
-    refused = channel(RELAY, receives="Connecting", receive_error=ThreadError(1045, "denied"))
+    lost = channel(
+        RELAY, receives="Connecting", receive_error=ReplicationThreadError(2003, "no route")
+    )
+    refused = channel(
+        RELAY, receives="Connecting", receive_error=ReplicationThreadError(1045, "denied")
+    )
     assert AttachStep.POINT not in planned(channel(RELAY)).changes
     assert (AttachStep.POINT in planned(lost).changes, planned(lost).keeps_replication_user) == (
         True,
@@ -140,7 +152,7 @@ def test_adoption_keeps_the_replicas_replication_user_unless_its_login_is_refuse
 def test_old_source_can_rejoin_as_a_replica_only_without_errant_transactions():
     former = {"retired": frozenset({OWN})}
     assert AttachStep.REJOIN in planned(relay=former).changes
-    with pytest.raises(OwnTransactionsError):
+    with pytest.raises(ErrantTransactionsError):
         planned(relay=former, foreign=GtidSet.parse(f"{OWN}:5"))
 
 

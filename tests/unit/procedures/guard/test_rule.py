@@ -15,10 +15,10 @@ from kingbus.procedures.guard.rule import (
     decide_server_action,
     rank_promotable_replicas,
 )
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.facts import DatabaseServerFacts
-from kingbus.servers.replica_status import ReplicaStatus, ThreadError
-from kingbus.servers.semi_sync import SAFE_SETTINGS, SemiSync
+from kingbus.servers.replica_status import ReplicaStatus, ReplicationThreadError
+from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS, SemiSyncState
 from kingbus.source.choice.fitness import PromotionAssessment
 from kingbus.state.instances import DatabaseInstance
 
@@ -131,12 +131,12 @@ def test_guard_in_patient_mode_waits_for_an_unreachable_source_unless_it_lost_co
 
 HAD = GtidSet.parse("3e11fa47-71ca-11e1-9e33-c80aa9429562:1-9")
 READ_ONLY = frozenset({"read_only"})
-ON = SemiSync(word="source", settings=SAFE_SETTINGS | {"enabled": "ON"})
-OFF = SemiSync(word="source", settings={"enabled": "OFF"})
-WEAK = SemiSync(word="source", settings={"enabled": "ON", "timeout": "10000"})
+ON = SemiSyncState(word="source", settings=LOSSLESS_SEMI_SYNC_SETTINGS | {"enabled": "ON"})
+OFF = SemiSyncState(word="source", settings={"enabled": "OFF"})
+WEAK = SemiSyncState(word="source", settings={"enabled": "ON", "timeout": "10000"})
 RUNS = ReplicaStatus(address="relay:1", receives="Yes", applies=True)
 REFUSED = ReplicaStatus(
-    address="relay:1", user="replica_1", applies=True, receive_error=ThreadError(1045)
+    address="relay:1", user="replica_1", applies=True, receive_error=ReplicationThreadError(1045)
 )
 LOST = {"role": "former-source", "awaits_rejoin": True}
 
@@ -146,7 +146,7 @@ def tended(now, entry, facts):
 
     def step(now, entry, facts):
         usual = {"uuid": "u", "executed": HAD, "started": 2, "guards": READ_ONLY}
-        usual["dialect"] = Dialect.from_version_string("8.4.0")
+        usual["dialect"] = ReplicationSqlDialect.from_version_string("8.4.0")
         found = DatabaseServerFacts(address="", server_id=1, **usual | facts)
         recorded = DatabaseInstance(**{"identity": "u", "started": 1} | entry)
         return decide_server_action(
@@ -208,7 +208,7 @@ def test_guard_enables_semi_sync_on_a_restarted_source_before_making_it_writable
         ({"started": 0}, {"set_by_hand": READ_ONLY}, GuardAction.NOTE_START),
         (
             {"started": 0},
-            {"dialect": Dialect.from_version_string("5.7.44")},
+            {"dialect": ReplicationSqlDialect.from_version_string("5.7.44")},
             GuardAction.NOTE_START,
         ),
         ({"started": 0}, {"guards": frozenset(), "semi_sync": WEAK}, GuardAction.NOTE_START),
@@ -264,7 +264,7 @@ def test_guard_turns_every_server_except_the_source_into_a_read_only_replica(ent
         ("5.7.44", {}, {"applies": False}, GuardAction.WATCH),
         ("5.7.44", {}, {"is_by_gtid": False}, GuardAction.WATCH),
         ("5.7.44", {}, {"address": "elsewhere:1"}, GuardAction.WATCH),
-        ("5.7.44", {}, {"receive_error": ThreadError(1045)}, GuardAction.WATCH),
+        ("5.7.44", {}, {"receive_error": ReplicationThreadError(1045)}, GuardAction.WATCH),
         ("5.7.44", view("lost"), {}, GuardAction.WATCH),
         ("5.7.44", view("heard", state="begun", candidate="c:1"), {}, GuardAction.WATCH),
     ],
@@ -272,8 +272,13 @@ def test_guard_turns_every_server_except_the_source_into_a_read_only_replica(ent
 def test_guard_repoints_a_replica_that_cannot_connect_to_its_only_relay_node(
     version, now, link, wanted
 ):
-    stuck = replace(RUNS, receives="Connecting", receive_error=ThreadError(2003), is_by_gtid=True)
-    facts = {"dialect": Dialect.from_version_string(version), "links": (replace(stuck, **link),)}
+    stuck = replace(
+        RUNS, receives="Connecting", receive_error=ReplicationThreadError(2003), is_by_gtid=True
+    )
+    facts = {
+        "dialect": ReplicationSqlDialect.from_version_string(version),
+        "links": (replace(stuck, **link),),
+    }
     assert tended(now, {"address": "b:1", "started": 2}, facts) is wanted
 
 

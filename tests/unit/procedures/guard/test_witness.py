@@ -5,69 +5,93 @@ from dataclasses import replace
 from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.guard import testimony_file, witness
 from kingbus.procedures.guard.backlog import CatchUpTimeEstimator
-from kingbus.procedures.guard.witness import SEMI_SYNC_SEEN_OFF_REASON, SOURCE_UNWATCHED_REASON
-from kingbus.servers.dialect import Dialect
+from kingbus.procedures.guard.witness import SEMI_SYNC_SEEN_OFF_REASON, SOURCE_NOT_MONITORED_REASON
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.semi_sync import SAFE_SETTINGS, SemiSync
+from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS, SemiSyncState
 
 UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 PROTECTED = DatabaseServerFacts(
     address="a:1",
-    dialect=Dialect.from_version_string("8.4.0"),
+    dialect=ReplicationSqlDialect.from_version_string("8.4.0"),
     uuid=UUID,
     server_id=1,
     executed=GtidSet(),
     started=5,
-    semi_sync=SemiSync(word="source", settings=SAFE_SETTINGS | {"enabled": "ON"}),
+    semi_sync=SemiSyncState(
+        word="source", settings=LOSSLESS_SEMI_SYNC_SETTINGS | {"enabled": "ON"}
+    ),
 )
-UNPROTECTED = replace(PROTECTED, semi_sync=SemiSync(word="source", settings={"enabled": "OFF"}))
+UNPROTECTED = replace(
+    PROTECTED, semi_sync=SemiSyncState(word="source", settings={"enabled": "OFF"})
+)
 KNOWN = witness.SemiSyncEvidence(source="a:1", safe_until=100.0, started=5)
 
 
 def test_commits_are_marked_unsafe_as_soon_as_disabling_semi_sync_is_announced():
-    seen = KNOWN.after_poll(PROTECTED, 101, has_notice=True).after_connection_refused(102)
+    seen = KNOWN.updated_with_poll_result(
+        PROTECTED, 101, has_notice=True
+    ).updated_with_refused_connection(102)
     assert seen.unsafe_commits_reason(200, seconds_since_outage=5000) == SEMI_SYNC_SEEN_OFF_REASON
 
 
 def test_a_source_without_semi_sync_is_unsafe_only_if_it_is_writable():
     restarted = replace(UNPROTECTED, guards=frozenset({"read_only"}), started=101)
     assert (
-        KNOWN.after_poll(UNPROTECTED, 101, has_notice=False).unsafe_commits_reason(101, 0)
+        KNOWN.updated_with_poll_result(UNPROTECTED, 101, has_notice=False).unsafe_commits_reason(
+            101, 0
+        )
         == SEMI_SYNC_SEEN_OFF_REASON
     )
-    assert KNOWN.after_poll(restarted, 101, has_notice=False).unsafe_commits_reason(101, 0) == ""
+    assert (
+        KNOWN.updated_with_poll_result(restarted, 101, has_notice=False).unsafe_commits_reason(
+            101, 0
+        )
+        == ""
+    )
 
 
 def test_failover_is_still_allowed_minutes_after_a_monitored_source_died():
     testimony = KNOWN
     for now in range(101, 400):
-        testimony = testimony.after_connection_refused(now)
+        testimony = testimony.updated_with_refused_connection(now)
     assert testimony.unsafe_commits_reason(400, seconds_since_outage=0) == ""
 
 
 def test_failover_is_unsafe_if_the_source_went_unmonitored_during_a_relay_outage():
     assert KNOWN.unsafe_commits_reason(400, seconds_since_outage=5000) == ""
-    assert KNOWN.unsafe_commits_reason(400, seconds_since_outage=10) == SOURCE_UNWATCHED_REASON
+    assert KNOWN.unsafe_commits_reason(400, seconds_since_outage=10) == SOURCE_NOT_MONITORED_REASON
     assert (
-        KNOWN.after_connection_refused(390).unsafe_commits_reason(400, seconds_since_outage=10)
-        == SOURCE_UNWATCHED_REASON
+        KNOWN.updated_with_refused_connection(390).unsafe_commits_reason(
+            400, seconds_since_outage=10
+        )
+        == SOURCE_NOT_MONITORED_REASON
     )
 
 
 def test_gap_in_monitoring_is_safe_only_if_the_semi_sync_source_did_not_restart():
     restarted = replace(PROTECTED, started=300)
-    assert KNOWN.after_poll(PROTECTED, 399, has_notice=False).unsafe_commits_reason(400, 0) == ""
     assert (
-        KNOWN.after_poll(restarted, 399, has_notice=False).unsafe_commits_reason(400, 0)
-        == SOURCE_UNWATCHED_REASON
+        KNOWN.updated_with_poll_result(PROTECTED, 399, has_notice=False).unsafe_commits_reason(
+            400, 0
+        )
+        == ""
+    )
+    assert (
+        KNOWN.updated_with_poll_result(restarted, 399, has_notice=False).unsafe_commits_reason(
+            400, 0
+        )
+        == SOURCE_NOT_MONITORED_REASON
     )
 
 
 def test_guard_remembers_that_semi_sync_was_off_until_the_relay_has_recorded_it(tmp_path):
     before = testimony_file.SemiSyncEvidenceFile(tmp_path, "")
-    before.update_evidence("a:1", lambda each: each.after_poll(UNPROTECTED, 101, has_notice=False))
-    before.save()
+    before.update_evidence(
+        "a:1", lambda each: each.updated_with_poll_result(UNPROTECTED, 101, has_notice=False)
+    )
+    before.save_if_commits_may_be_unsafe()
     after = testimony_file.SemiSyncEvidenceFile(tmp_path, "")
     assert (after.evidence_for_source("a:1").seen, after.evidence_for_source("b:1").seen) == (
         SEMI_SYNC_SEEN_OFF_REASON,

@@ -7,15 +7,15 @@ from typing import Any
 import pytest
 
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.header import HEADER_BYTES, EventHeader
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EventHeader
 from kingbus.procedures.mistakes.log.later_log import LaterChangeCollector
-from kingbus.procedures.mistakes.log.mistakes import TableChanges, UnwantedTransactions
+from kingbus.procedures.mistakes.log.mistakes import UnwantedTableChanges, UnwantedTransactions
 from kingbus.procedures.mistakes.shapes import SchemaReader
 from kingbus.servers.privileges import Grants
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 from tests.support.changes import query
 
-OWN = Table("shop", "t")
+OWN = QualifiedTableName("shop", "t")
 GRANTS = Grants(lines=("GRANT SELECT, TRIGGER ON `shop`.* TO u", "GRANT SELECT ON `crm`.* TO u"))
 TYPES = {"vw": "VIEW", **dict.fromkeys(("o", "fires", "stamps"), "BASE TABLE")}
 TRIGGERS = {"fires": "DELETE FROM t", "stamps": "SET NEW.a = NOW()"}
@@ -35,17 +35,17 @@ def ask(text: str, names: Sequence[Any]) -> list[tuple[Any, ...]]:
 
 def unread_after(log: str, *, turn: int = 1) -> str:
     mistake = UnwantedTransactions(io.BytesIO())
-    mistake.uses[OWN] = TableChanges(turn=turn)
+    mistake.uses[OWN] = UnwantedTableChanges(turn=turn)
     later = LaterChangeCollector(mistake, ())
     later.cutter.has_checksums = False
     for text in log.split("; "):
         body = query(text)
-        size = HEADER_BYTES + len(body)
+        size = EVENT_HEADER_BYTES + len(body)
         head = EventHeader(
             timestamp=0, type=EventType.QUERY, server_id=1, size=size, log_pos=0, flags=0
         )
         later.cutter.feed(head.encode() + body)
-    later.check_indirect_writes(SchemaReader(ask, GRANTS, is_mariadb=True))
+    later.mark_indirectly_written_tables(SchemaReader(ask, GRANTS, is_mariadb=True))
     return later.unread.get(OWN, "")
 
 

@@ -4,25 +4,25 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.procedures.mistakes.columns.ambiguous_values import is_value_ambiguous
+from kingbus.procedures.mistakes.columns.ambiguous_values import value_depends_on_unknown_type
 from kingbus.procedures.mistakes.columns.former_types import definition_from_ddl
-from kingbus.procedures.mistakes.columns.matching import map_columns
+from kingbus.procedures.mistakes.columns.matching import map_logged_to_current_columns
 from kingbus.rows.agreement import BINLOG_TYPES_BY_SQL_TYPE, LENGTH_PREFIX_BYTES_BY_BLOB_TYPE
-from kingbus.rows.column_map import ColumnMap, UnloggedColumnAttribute
+from kingbus.rows.column_map import OldToCurrentColumnMap, UnloggedColumnAttribute
 from kingbus.rows.definitions import ColumnDefinition
 from kingbus.rows.errors import TableAlteredError
-from kingbus.rows.table_maps import Column, MappedTable
+from kingbus.rows.table_maps import DecodedTableMap, TableMapColumn
 from kingbus.statements.history import TableHistory
-from kingbus.statements.statement import Table, read_statement
+from kingbus.statements.statement import QualifiedTableName, parse_statement_text
 
-T = Table("shop", "t")
+T = QualifiedTableName("shop", "t")
 CREATE = "CREATE TABLE t (a INT, b INT, v VARCHAR(9), d DECIMAL(8,2), e ENUM('x','y'))"
 
 
 def history_of(texts: list[str]) -> TableHistory:
     history = TableHistory()
     for text in texts:
-        history.add_ddl_statement(read_statement(text, "shop"))
+        history.add_ddl_statement(parse_statement_text(text, "shop"))
     return history
 
 
@@ -38,13 +38,13 @@ def defined_by(texts: list[str]) -> list[ColumnDefinition]:
     ]
 
 
-def mapped(script: str, *, has_create: bool = False) -> ColumnMap:
+def mapped(script: str, *, has_create: bool = False) -> OldToCurrentColumnMap:
     """Map an image without optional metadata from before these ALTER TABLE clauses."""
     texts = [CREATE, *(f"ALTER TABLE t {each}" for each in script.split("; "))]
     columns = [
-        Column(
+        TableMapColumn(
             type=BINLOG_TYPES_BY_SQL_TYPE[each.type][0],
-            metadata={
+            type_metadata={
                 "varchar": each.max_length_bytes,
                 "decimal": 0x208,
                 **LENGTH_PREFIX_BYTES_BY_BLOB_TYPE,
@@ -58,8 +58,8 @@ def mapped(script: str, *, has_create: bool = False) -> ColumnMap:
         if has_create
         else history_of(texts[1:]).get_schema_history(T, 0)
     )
-    table = MappedTable(schema="shop", name="t", columns=columns)
-    return map_columns(course, table, defined_by(texts))
+    table = DecodedTableMap(schema="shop", name="t", columns=columns)
+    return map_logged_to_current_columns(course, table, defined_by(texts))
 
 
 @pytest.mark.parametrize("has_create", [False, True])
@@ -118,15 +118,15 @@ def test_undo_lists_column_attributes_missing_from_the_binlog_as_unknown() -> No
     blind, informed = mapped(script), mapped(script, has_create=True)
     unknown = {
         each.assumed_old_definition.name: each.unlogged_attribute
-        for each in blind.unknown_definitions
+        for each in blind.unknown_old_definitions
     }
     assert unknown == {
         "a": UnloggedColumnAttribute.SIGN,
         "v": UnloggedColumnAttribute.CHARACTER_SET,
         "e": UnloggedColumnAttribute.MEMBERS,
     }
-    assert not informed.unknown_definitions
-    assert not mapped(f"{script}, ALGORITHM=INPLACE").unknown_definitions
+    assert not informed.unknown_old_definitions
+    assert not mapped(f"{script}, ALGORITHM=INPLACE").unknown_old_definitions
 
 
 @pytest.mark.parametrize(
@@ -140,8 +140,10 @@ def test_undo_lists_column_attributes_missing_from_the_binlog_as_unknown() -> No
 def test_undo_flags_only_ambiguous_values_when_the_old_column_definition_is_unknown(
     script, certain, ambiguous
 ) -> None:
-    (unknown,) = mapped(script).unknown_definitions
-    assert [it for it in (*certain, *ambiguous) if is_value_ambiguous(unknown, it)] == ambiguous
+    (unknown,) = mapped(script).unknown_old_definitions
+    assert [
+        it for it in (*certain, *ambiguous) if value_depends_on_unknown_type(unknown, it)
+    ] == ambiguous
 
 
 @pytest.mark.parametrize(
@@ -149,7 +151,7 @@ def test_undo_flags_only_ambiguous_values_when_the_old_column_definition_is_unkn
     [("MODIFY a BIGINT UNSIGNED", "-1"), ("MODIFY a INT NOT NULL; MODIFY a INT", "NULL")],
 )
 def test_lossy_column_type_changes_report_which_values_are_lost(script: str, lost: str) -> None:
-    ((_, pattern, _),) = mapped(script, has_create=True).lost_values
+    ((_, pattern, _),) = mapped(script, has_create=True).values_changed_by_alter
     assert list(filter(pattern.fullmatch, ["-1", "0", "1", "NULL"])) == [lost]
 
 

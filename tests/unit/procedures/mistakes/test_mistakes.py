@@ -9,7 +9,7 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EventHeader
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 
 
 def event(type_: int, body: bytes) -> bytes:
@@ -30,7 +30,9 @@ def kept(data: bytes) -> list[bytes]:
         mistake.feed(data[at : at + 7])
     mistake.end_transaction()
     return [
-        each[-1:] for run in mistake.iter_row_event_groups(Table("s", "t")) for each in run.events
+        each[-1:]
+        for run in mistake.iter_row_event_groups(QualifiedTableName("s", "t"))
+        for each in run.events
     ]
 
 

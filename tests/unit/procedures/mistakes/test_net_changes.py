@@ -7,16 +7,16 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from kingbus.procedures.mistakes.log.changes import (
+    EarlierUndoRowChange,
     KeyedRowTracker,
     LaterRowChange,
     LaterRowOutcome,
     NetRowChange,
     RowImagePair,
-    UndoRowChange,
-    net_changes_without_key,
+    net_changes_of_keyless_table,
 )
-from kingbus.procedures.mistakes.log.new_rows import InsertedRowTracker
-from kingbus.procedures.undo.reports import TableReport, UndoReport
+from kingbus.procedures.mistakes.log.new_rows import LaterInsertedRowCounter
+from kingbus.procedures.undo.reports import TableUndoReport, UndoReport
 
 KEYS = st.sampled_from(["", "1", "2", "3", "4"])
 
@@ -56,7 +56,7 @@ def test_undo_restores_only_the_newest_of_two_deleted_rows_with_the_same_key() -
 
 
 def test_identical_rows_of_a_keyless_table_are_tracked_by_count() -> None:
-    changes = net_changes_without_key([(["a"], ["b"]), (["b"], []), (["a"], [])])
+    changes = net_changes_of_keyless_table([(["a"], ["b"]), (["b"], []), (["a"], [])])
     assert list(changes) == [
         NetRowChange(["a"], [], duplicate_count=2, duplicate_index=number) for number in (0, 1)
     ]
@@ -64,7 +64,7 @@ def test_identical_rows_of_a_keyless_table_are_tracked_by_count() -> None:
 
 def history(text: str) -> list[RowImagePair]:
     """`1ab>1xb` is a mistake in a row of three columns; `~` is others' work, `<` an undo."""
-    kinds = {">": lambda *sides: sides, "~": LaterRowChange, "<": UndoRowChange}
+    kinds = {">": lambda *sides: sides, "~": LaterRowChange, "<": EarlierUndoRowChange}
     return [
         kinds[sign](list(before), list(after))
         for before, sign, after in re.findall(r"(\w*)([>~<])(\w*)", text)
@@ -101,14 +101,14 @@ def test_undo_classifies_each_row_by_what_later_transactions_did_to_it(
 
 def test_rows_inserted_later_are_counted_without_blocking_the_undo() -> None:
     steps = "1ab>1xb 2ab>2xb 3ab>3xb 1xb~1xc 3xb<3xc 1xc>1yc ~4ab ~5ab ~6ab <7ab 4ab~8ab 5ab~ >9ab"
-    new = InsertedRowTracker([0], [0], limit=1)
+    new = LaterInsertedRowCounter([0], [0], limit=1)
     changes = KeyedRowTracker([0]).iter_net_changes(new.track_inserts(history(steps)))
     assert [each.after_image[0] for each in changes if each.has_other_columns_updated] == ["1"]
     assert (new.count, new.first) == (2, [["6"]])
 
 
 def test_undo_classifies_an_already_restored_row_of_a_keyless_table_as_rewritten() -> None:
-    changes = net_changes_without_key(history("a> >b c> ~a a~ b~ ~b"))
+    changes = net_changes_of_keyless_table(history("a> >b c> ~a a~ b~ ~b"))
     assert [each.fate for each in changes] == [
         LaterRowOutcome.REWRITTEN,
         LaterRowOutcome.REWRITTEN,
@@ -123,6 +123,6 @@ def test_undo_treats_a_new_row_reusing_a_deleted_key_as_a_separate_row() -> None
 
 
 def test_report_lists_later_inserted_rows_on_one_line_per_table() -> None:
-    table = TableReport(table="a.t", insert=1, inserted_since=3, inserted_keys=["id=1", "id=2"])
+    table = TableUndoReport(table="a.t", insert=1, inserted_since=3, inserted_keys=["id=1", "id=2"])
     _, *lines = UndoReport(target="", tables=[table]).describe_later_writes()
     assert lines == ["  a.t (id=1), (id=2)", "  and 1 more of a.t: see --limit"]

@@ -7,7 +7,7 @@ import pytest
 
 from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet
-from kingbus.cli.main import invoke
+from kingbus.cli.main import run_cli_command
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes import selection
 from kingbus.procedures.mistakes.selection import TransactionSelection, find_selected_transactions
@@ -45,7 +45,10 @@ def hold(api: RunningApi, *, before: str = "", restarts: bool = False, size: int
 def selected(api: RunningApi, named: GtidSet | None = None, **given: str) -> list[int]:
     with AdminClient(api.url) as client:
         found = find_selected_transactions(
-            client, "", TransactionSelection(gtids=named, conditions=given), SelectionSummary()
+            client,
+            "",
+            TransactionSelection(gtids=named, search_conditions=given),
+            SelectionSummary(),
         )
     return [int(each["gtid"].rpartition(":")[2]) for each in found]
 
@@ -57,10 +60,10 @@ def test_transactions_are_selected_by_connection_table_and_large_gtid_sets(
     hold(api, size=size)
     assert selected(api, connection="7", table="shop.orders") == [11, 13, 14, 15, 16]
     assert selected(api, gtids("a:16-17"), connection="8") == [17]
-    assert invoke(["binlog", "find", "--connection", "8", "--json"]) == 0
+    assert run_cli_command(["binlog", "find", "--connection", "8", "--json"]) == 0
     assert [each["connection"] for each in json.loads(capsys.readouterr().out)] == [8]
     monkeypatch.setattr(
-        selection, "_GROUP_CHARS", selection._GTID_SET_CHARS_MAX
+        selection, "_GROUP_CHARS", selection._REQUEST_GTID_SET_CHARS_MAX
     )  # one part for each
     assert selected(api, gtids("a:15:17,b:11:13")) == [11, 13, 15, 17]
     with pytest.raises(KingbusError, match=":18 is not in the log"):
@@ -98,7 +101,10 @@ def test_a_node_that_ignores_the_connection_filter_is_reported_as_too_old(lines:
 
     with Earlier("http://node") as client, pytest.raises(KingbusError, match="too old"):
         find_selected_transactions(
-            client, "", TransactionSelection(conditions={"connection": "7"}), SelectionSummary()
+            client,
+            "",
+            TransactionSelection(search_conditions={"connection": "7"}),
+            SelectionSummary(),
         )
 
 
@@ -115,5 +121,5 @@ def test_a_node_that_ignores_the_connection_filter_is_reported_as_too_old(lines:
 def test_undo_with_an_invalid_transaction_selection_is_a_usage_error(
     words: list[str], why: str, capsys: Captured
 ) -> None:
-    assert invoke(["recover", "undo", *words, "--target", "mysql://dba@source:3306"]) == 2
+    assert run_cli_command(["recover", "undo", *words, "--target", "mysql://dba@source:3306"]) == 2
     assert why in capsys.readouterr().err

@@ -12,38 +12,38 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.promotion.scene import (
     PromotionObservations,
-    StepKind,
+    PromotionStepKind,
     has_old_source_lost_its_data,
     list_channels_to_other_primaries,
 )
 from kingbus.procedures.promotion.steps import next_promotion_step
 from kingbus.procedures.shared import statements
 from kingbus.procedures.shared.observations import (
+    OldSourceReachability,
     OldSourceState,
     PromotionError,
     PromotionRecord,
-    Reachability,
     RelayState,
     SettingsBeforeFence,
 )
 from kingbus.procedures.shared.relay import relay_state
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.privileges import ALL_PRIVILEGES_GRANTS, Grants
-from kingbus.servers.replica_status import ReplicaStatus, ThreadError
-from kingbus.servers.semi_sync import SemiSync
+from kingbus.servers.replica_status import ReplicaStatus, ReplicationThreadError
+from kingbus.servers.semi_sync import SemiSyncState
 from kingbus.source.choice.fitness import PromotionAssessment
 
 A = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
 MYSQL, MARIADB = (
-    Dialect.from_flavor_and_version("mysql", "8.4.2"),
-    Dialect.from_flavor_and_version("mariadb", "10.11.18-MariaDB"),
+    ReplicationSqlDialect.from_flavor_and_version("mysql", "8.4.2"),
+    ReplicationSqlDialect.from_flavor_and_version("mariadb", "10.11.18-MariaDB"),
 )
 READ_ONLY = frozenset(("read_only", "super_read_only"))
-ON = SemiSync(word="source", settings={"enabled": "ON", "timeout": "600000"}, is_waiting=True)
-OFF = SemiSync(word="source", settings={"enabled": "OFF", "timeout": "10000"})
-SWITCHED = frozenset({(StepKind.SEMI_SYNC, "")})
-DETACHED = SWITCHED | {(StepKind.DETACH, "")}
+ON = SemiSyncState(word="source", settings={"enabled": "ON", "timeout": "600000"}, is_waiting=True)
+OFF = SemiSyncState(word="source", settings={"enabled": "OFF", "timeout": "10000"})
+SWITCHED = frozenset({(PromotionStepKind.SEMI_SYNC, "")})
+DETACHED = SWITCHED | {(PromotionStepKind.DETACH, "")}
 
 
 def upto(last: int) -> GtidSet:
@@ -70,18 +70,18 @@ RELAY = RelayState(
     asks_for_semi_sync=True,
     is_semi_sync_active=True,
     old_source_address="old:3306",
-    former_uuid=A,
-    former_semi_sync=ON.settings,
+    former_source_uuid=A,
+    former_source_semi_sync_settings=ON.settings,
     own=frozenset({"relay:3390"}),
     upstream=frozenset({"old:3306", A}),
 )
 CHANGED = replace(RELAY, is_changed=True)
-LOST = OldSourceState(reach=Reachability.LOST)
+LOST = OldSourceState(reach=OldSourceReachability.LOST)
 LAGS = PromotionAssessment(verdict="behind", missing=5, seconds_behind=60)
 
 
 def old(**changes: Any) -> OldSourceState:
-    return OldSourceState(reach=Reachability.ANSWERS, state=replace(OLD, **changes))
+    return OldSourceState(reach=OldSourceReachability.ANSWERS, state=replace(OLD, **changes))
 
 
 def new(*links: ReplicaStatus, **changes: Any) -> DatabaseServerFacts:
@@ -106,69 +106,84 @@ LOCKED = replace(old(dialect=MARIADB, guards=frozenset({"read_only"})), holds_gl
 @pytest.mark.parametrize(
     ("kind", "given_"),
     [
-        (StepKind.INSTALL, scene(old=old(), new=new(RELAYED, semi_sync=None))),
-        (StepKind.FENCE, scene(old=old())),
-        (StepKind.FENCE, scene(old=old(guards=frozenset({"read_only"})))),
-        (StepKind.FENCE, scene(old=old(), relay=CHANGED)),
-        (StepKind.FENCE, scene(old=replace(LOCKED, holds_global_read_lock=False))),
-        (StepKind.EXPEL, scene(old=replace(LOCKED, has_writers=True))),
+        (PromotionStepKind.INSTALL, scene(old=old(), new=new(RELAYED, semi_sync=None))),
+        (PromotionStepKind.FENCE, scene(old=old())),
+        (PromotionStepKind.FENCE, scene(old=old(guards=frozenset({"read_only"})))),
+        (PromotionStepKind.FENCE, scene(old=old(), relay=CHANGED)),
+        (PromotionStepKind.FENCE, scene(old=replace(LOCKED, holds_global_read_lock=False))),
+        (PromotionStepKind.EXPEL, scene(old=replace(LOCKED, has_writers=True))),
         # Writes go on while the candidate is far behind, unless it does not gain on them.
-        (StepKind.WAIT, scene(old=old(), verdict=LAGS)),
-        (StepKind.FENCE, scene(old=old(), verdict=LAGS, is_late=True)),
-        (StepKind.WAIT, scene(old=old(guards=READ_ONLY, executed=upto(10)))),
+        (PromotionStepKind.WAIT, scene(old=old(), verdict=LAGS)),
+        (PromotionStepKind.FENCE, scene(old=old(), verdict=LAGS, is_late=True)),
+        (PromotionStepKind.WAIT, scene(old=old(guards=READ_ONLY, executed=upto(10)))),
         (
-            StepKind.SEMI_SYNC,
+            PromotionStepKind.SEMI_SYNC,
             scene(old=old(guards=READ_ONLY, executed=upto(10)), accepts_data_loss=True),
         ),
-        (StepKind.START, scene(verdict=LAGS, new=new(replace(RELAYED, **STOPPED)))),
-        (StepKind.ATTACH, scene(verdict=LAGS, new=new(DIRECT))),
-        (StepKind.ATTACH, scene(verdict=LAGS, is_candidate_stalled=True)),
+        (PromotionStepKind.START, scene(verdict=LAGS, new=new(replace(RELAYED, **STOPPED)))),
+        (PromotionStepKind.ATTACH, scene(verdict=LAGS, new=new(DIRECT))),
+        (PromotionStepKind.ATTACH, scene(verdict=LAGS, is_candidate_stalled=True)),
         (
-            StepKind.WAIT,
+            PromotionStepKind.WAIT,
             scene(verdict=LAGS, is_candidate_stalled=True, new=new(RELAYED, executed=upto(4))),
         ),
-        (StepKind.RELEASE, scene(verdict=LAGS, new=new(RELAYED, semi_sync=replace(ON, waiting=1)))),
-        (StepKind.APPLY, scene(new=new(replace(DIRECT, received=upto(10), **STOPPED)))),
-        (StepKind.CUT, scene(new=new(DIRECT))),
+        (
+            PromotionStepKind.RELEASE,
+            scene(verdict=LAGS, new=new(RELAYED, semi_sync=replace(ON, waiting=1))),
+        ),
+        (PromotionStepKind.APPLY, scene(new=new(replace(DIRECT, received=upto(10), **STOPPED)))),
+        (PromotionStepKind.CUT, scene(new=new(DIRECT))),
         # The relay has changed to a direct replica before, which has yet to get the rest.
         (
-            StepKind.WAIT,
+            PromotionStepKind.WAIT,
             scene(relay=CHANGED, old=old(guards=READ_ONLY, executed=upto(12)), new=new(DIRECT)),
         ),
         (
-            StepKind.START,
+            PromotionStepKind.START,
             scene(
                 relay=CHANGED,
                 old=old(guards=READ_ONLY, executed=upto(12)),
                 new=new(replace(DIRECT, **STOPPED)),
             ),
         ),
-        (StepKind.WAIT, scene(new=new(replace(DIRECT, received=upto(10), receives="No")))),
-        (StepKind.SEMI_SYNC, scene()),
-        (StepKind.CHANGE, scene(relay=replace(RELAY, asks_for_semi_sync=False))),
-        (StepKind.CHANGE, scene(relay=replace(RELAY, former_semi_sync=OFF.settings))),
-        (StepKind.CHANGE, scene(new=new(RELAYED, semi_sync=ON), done=SWITCHED)),
-        (StepKind.DETACH, scene(relay=CHANGED, new=new(RELAYED, semi_sync=ON), done=SWITCHED)),
-        (StepKind.OPEN, scene(relay=CHANGED, new=new(ELSEWHERE, semi_sync=ON), done=DETACHED)),
-        # The receiver has the only connection that its account may open.
-        (StepKind.DETACH, scene(relay=CHANGED, verdict=UNASKED, new=READY, done=SWITCHED)),
-        (StepKind.WAIT, scene(relay=replace(CHANGED, status="error"), verdict=UNASKED, new=READY)),
-        (StepKind.WAIT, scene(verdict=UNASKED, new=READY, done=SWITCHED)),
+        (PromotionStepKind.WAIT, scene(new=new(replace(DIRECT, received=upto(10), receives="No")))),
+        (PromotionStepKind.SEMI_SYNC, scene()),
+        (PromotionStepKind.CHANGE, scene(relay=replace(RELAY, asks_for_semi_sync=False))),
         (
-            StepKind.WAIT,
+            PromotionStepKind.CHANGE,
+            scene(relay=replace(RELAY, former_source_semi_sync_settings=OFF.settings)),
+        ),
+        (PromotionStepKind.CHANGE, scene(new=new(RELAYED, semi_sync=ON), done=SWITCHED)),
+        (
+            PromotionStepKind.DETACH,
+            scene(relay=CHANGED, new=new(RELAYED, semi_sync=ON), done=SWITCHED),
+        ),
+        (
+            PromotionStepKind.OPEN,
+            scene(relay=CHANGED, new=new(ELSEWHERE, semi_sync=ON), done=DETACHED),
+        ),
+        # The receiver has the only connection that its account may open.
+        (PromotionStepKind.DETACH, scene(relay=CHANGED, verdict=UNASKED, new=READY, done=SWITCHED)),
+        (
+            PromotionStepKind.WAIT,
+            scene(relay=replace(CHANGED, status="error"), verdict=UNASKED, new=READY),
+        ),
+        (PromotionStepKind.WAIT, scene(verdict=UNASKED, new=READY, done=SWITCHED)),
+        (
+            PromotionStepKind.WAIT,
             scene(relay=CHANGED, new=new(semi_sync=replace(ON, is_waiting=False)), done=SWITCHED),
         ),
         (
-            StepKind.WAIT,
+            PromotionStepKind.WAIT,
             scene(
                 relay=replace(CHANGED, status="connecting"), new=new(semi_sync=ON), done=SWITCHED
             ),
         ),
-        (StepKind.DONE, scene(relay=CHANGED, new=new(semi_sync=ON, guards=frozenset()))),
+        (PromotionStepKind.DONE, scene(relay=CHANGED, new=new(semi_sync=ON, guards=frozenset()))),
     ],
 )
 def test_next_promotion_step_is_chosen_from_server_and_relay_state(
-    kind: StepKind, given_: PromotionObservations
+    kind: PromotionStepKind, given_: PromotionObservations
 ) -> None:
     assert next_promotion_step(given_).kind is kind
 
@@ -177,7 +192,7 @@ def test_next_promotion_step_is_chosen_from_server_and_relay_state(
     ("text", "given_"),
     [
         ("errant", scene(verdict=PromotionAssessment(verdict="unfit", reason="errant"), old=old())),
-        ("is alive", scene(old=OldSourceState(reach=Reachability.HIDDEN))),
+        ("is alive", scene(old=OldSourceState(reach=OldSourceReachability.HIDDEN))),
         ("log_slave_updates=OFF", scene(new=new(dialect=MARIADB, unlogged="log_slave_updates"))),
         (
             "binary log lacks the end",
@@ -206,9 +221,13 @@ def test_next_promotion_step_is_chosen_from_server_and_relay_state(
             scene(
                 verdict=LAGS,
                 new=new(
-                    replace(RELAYED, applies=False, apply_error=ThreadError(1062, "Duplicate"))
+                    replace(
+                        RELAYED,
+                        applies=False,
+                        apply_error=ReplicationThreadError(1062, "Duplicate"),
+                    )
                 ),
-                done=frozenset({(StepKind.START, "")}),
+                done=frozenset({(PromotionStepKind.START, "")}),
             ),
         ),
     ],
@@ -261,25 +280,38 @@ def test_promotion_steps_are_chosen_only_when_their_preconditions_hold(
         return  # a refusal gives nothing up
     ours = [link for link in now.new.links if link.name != ELSEWHERE.name]
     assert all(link in ours for link in step.links)
-    if step.kind not in {StepKind.CHANGE, StepKind.DETACH, StepKind.OPEN, StepKind.DONE}:
+    if step.kind not in {
+        PromotionStepKind.CHANGE,
+        PromotionStepKind.DETACH,
+        PromotionStepKind.OPEN,
+        PromotionStepKind.DONE,
+    }:
         return
     assert not now.verdict.missing
     assert now.new.semi_sync == ON
     assert now.old.state is None or now.old.state.guards
     for link in ours:
         assert link.name != DIRECT.name or (link.receives, link.received) == ("No", upto(9))
-    assert now.relay.is_changed == (step.kind is not StepKind.CHANGE)
-    if step.kind is not StepKind.DONE and (ours or now.new.guards):
+    assert now.relay.is_changed == (step.kind is not PromotionStepKind.CHANGE)
+    if step.kind is not PromotionStepKind.DONE and (ours or now.new.guards):
         assert now.old.state is None or now.old.state.executed == upto(9)
-    if step.kind in {StepKind.OPEN, StepKind.DONE}:
+    if step.kind in {PromotionStepKind.OPEN, PromotionStepKind.DONE}:
         assert (ours, now.relay.status, now.relay.is_semi_sync_active) == ([], "running", True)
 
 
 def test_new_source_does_not_wait_for_more_semi_sync_replicas_than_exist() -> None:
     two = {"wait_for_replica_count": "2"}
     own = replace(OFF, settings={"wait_for_replica_count": "1"})
-    assert statements.candidate_settings(two, own, is_pulled_from=False) == own.settings
-    assert statements.candidate_settings(two, replace(own, clients=1), is_pulled_from=False) == two
+    assert (
+        statements.choose_new_source_semi_sync_settings(two, own, is_pulled_from=False)
+        == own.settings
+    )
+    assert (
+        statements.choose_new_source_semi_sync_settings(
+            two, replace(own, clients=1), is_pulled_from=False
+        )
+        == two
+    )
 
 
 @pytest.mark.parametrize(
@@ -312,12 +344,12 @@ def test_promotion_ignores_semi_sync_settings_of_a_previously_demoted_source(
     status |= {"semi_sync_active": False, "syncer_uuid": A, "syncer_id": 7, "current_addr": "old:1"}
     status |= {"source_semi_sync": {"enabled": own} if own else None, "mysql_addrs": []}
     status["retired"] = [{"mysql_addr": "older:1", "semi_sync": {"enabled": predecessors}}]
-    settings = relay_state(status, [], to="new:1").former_semi_sync
+    settings = relay_state(status, [], to="new:1").former_source_semi_sync_settings
     assert settings == ({"enabled": known} if known else None)
 
 
 FOLLOWING = running(address="up:3306", received=upto(9))
-ALONE = replace(CHANGED, old_source_address="", former_uuid="", upstream=frozenset())
+ALONE = replace(CHANGED, old_source_address="", former_source_uuid="", upstream=frozenset())
 """The relay has always pulled from the candidate."""
 
 
@@ -329,7 +361,7 @@ def following(
     former = (
         old(guards=READ_ONLY)
         if relay.old_source_address
-        else OldSourceState(reach=Reachability.GONE)
+        else OldSourceState(reach=OldSourceReachability.GONE)
     )
     return scene(
         relay=relay, old=former, new=new(link, semi_sync=ON), upstreams=(upstream,), done=SWITCHED
@@ -359,22 +391,25 @@ def test_promotion_ignores_candidate_channels_that_replicate_unrelated_data(
 @pytest.mark.parametrize(
     ("kind", "link", "upstream"),
     [
-        (StepKind.FENCE, {}, {}),
-        (StepKind.FENCE, STOPPED, {}),
-        (StepKind.FENCE, {}, {"executed": upto(12)}),
-        (StepKind.START, STOPPED, {"executed": upto(12)}),
-        (StepKind.WAIT, {"receives": "Connecting"}, {"executed": upto(12)}),
-        (StepKind.WAIT, {"seconds_behind": 60}, {"executed": upto(12)}),
-        (StepKind.WAIT, {}, {"executed": upto(12), "guards": READ_ONLY}),
-        (StepKind.CUT, {}, {"guards": READ_ONLY}),
+        (PromotionStepKind.FENCE, {}, {}),
+        (PromotionStepKind.FENCE, STOPPED, {}),
+        (PromotionStepKind.FENCE, {}, {"executed": upto(12)}),
+        (PromotionStepKind.START, STOPPED, {"executed": upto(12)}),
+        (PromotionStepKind.WAIT, {"receives": "Connecting"}, {"executed": upto(12)}),
+        (PromotionStepKind.WAIT, {"seconds_behind": 60}, {"executed": upto(12)}),
+        (PromotionStepKind.WAIT, {}, {"executed": upto(12), "guards": READ_ONLY}),
+        (PromotionStepKind.CUT, {}, {"guards": READ_ONLY}),
     ],
 )
 def test_promotion_first_fences_and_drains_the_candidates_upstream_server(
-    relay: RelayState, kind: StepKind, link: dict[str, Any], upstream: dict[str, Any]
+    relay: RelayState, kind: PromotionStepKind, link: dict[str, Any], upstream: dict[str, Any]
 ) -> None:
     now = following(replace(FOLLOWING, **link), relay, **upstream)
     step = next_promotion_step(now)
-    assert (step.kind, step.old) == (kind, now.upstreams[0] if kind is StepKind.FENCE else None)
+    assert (step.kind, step.old) == (
+        kind,
+        now.upstreams[0] if kind is PromotionStepKind.FENCE else None,
+    )
 
 
 def test_every_statement_that_attaches_a_replica_can_be_rolled_back() -> None:
@@ -382,10 +417,10 @@ def test_every_statement_that_attaches_a_replica_can_be_rolled_back() -> None:
     each = statements.attach_to_relay_statements(
         server, [RELAYED], {}, node, user="u", password="p", tls=False
     )
-    removal = statements.detach_statements(MARIADB, [statements.PROMOTION_CHANNEL_NAME])
+    removal = statements.remove_channels_statements(MARIADB, [statements.PROMOTION_CHANNEL_NAME])
     assert list(each.values()) == [["START SLAVE ''"], removal, []]
-    assert statements.can_attach(server, node)
-    assert not statements.can_attach(server, Address.parse(RELAYED.address))
+    assert statements.can_add_channel_to_node(server, node)
+    assert not statements.can_add_channel_to_node(server, Address.parse(RELAYED.address))
 
 
 @pytest.mark.parametrize(
@@ -396,7 +431,7 @@ def test_every_statement_that_attaches_a_replica_can_be_rolled_back() -> None:
                 replace(following(), upstreams=(OldSourceState(reach=reach, address="up:3306"),)),
                 "is alive",
             )
-            for reach in (Reachability.HIDDEN, Reachability.LOST)
+            for reach in (OldSourceReachability.HIDDEN, OldSourceReachability.LOST)
         ),
         (following(links=(ELSEWHERE,)), "up:3306 replicates from other:3306, which is alive"),
         (scene(relay=ALONE, new=new(ELSEWHERE)), "other:3306, which is alive"),
@@ -444,15 +479,16 @@ def test_ineligible_candidate_is_refused_before_the_old_source_is_fenced(
 def test_harmless_replication_filters_do_not_block_promotion() -> None:
     other_data = replace(ELSEWHERE, filters=("Replicate_Do_DB=x",), delay=3600)
     assert (
-        next_promotion_step(scene(old=old(), new=new(RELAYED, other_data))).kind is StepKind.FENCE
+        next_promotion_step(scene(old=old(), new=new(RELAYED, other_data))).kind
+        is PromotionStepKind.FENCE
     )
     alike = scene(old=old(binlog_filters=DO_DB), new=new(RELAYED, binlog_filters=DO_DB))
-    assert next_promotion_step(alike).kind is StepKind.FENCE
+    assert next_promotion_step(alike).kind is PromotionStepKind.FENCE
 
 
-@pytest.mark.parametrize("reach", [Reachability.LOST, Reachability.GONE])
+@pytest.mark.parametrize("reach", [OldSourceReachability.LOST, OldSourceReachability.GONE])
 def test_promotion_needs_accept_loss_if_the_source_died_while_semi_sync_was_off(
-    reach: Reachability,
+    reach: OldSourceReachability,
 ) -> None:
     now = scene(
         relay=replace(RELAY, known_loss="semi-sync was off"), old=OldSourceState(reach=reach)
@@ -460,8 +496,11 @@ def test_promotion_needs_accept_loss_if_the_source_died_while_semi_sync_was_off(
     with pytest.raises(PromotionError, match="semi-sync was off") as refusal:
         next_promotion_step(now)
     assert "--accept-loss" in refusal.value.hint
-    assert next_promotion_step(replace(now, accepts_data_loss=True)).kind is StepKind.SEMI_SYNC
-    assert next_promotion_step(replace(now, old=old())).kind is StepKind.FENCE, (
+    assert (
+        next_promotion_step(replace(now, accepts_data_loss=True)).kind
+        is PromotionStepKind.SEMI_SYNC
+    )
+    assert next_promotion_step(replace(now, old=old())).kind is PromotionStepKind.FENCE, (
         "it is drained instead"
     )
 
@@ -475,69 +514,74 @@ def test_guard_aborts_promotion_if_the_old_source_returns_even_as_read_only() ->
 
 
 def test_promotion_continues_if_the_old_source_comes_back_with_its_data_wiped() -> None:
-    now = scene(relay=replace(RELAY, status="error", is_rolled_back=True), is_cut_off=True)
+    now = scene(
+        relay=replace(RELAY, status="error", has_source_lost_transactions=True), is_cut_off=True
+    )
     reused = partial(old, executed=upto(12), semi_sync=OFF)
-    assert next_promotion_step(replace(now, old=reused())).kind is StepKind.FENCE
+    assert next_promotion_step(replace(now, old=reused())).kind is PromotionStepKind.FENCE
     assert (
-        next_promotion_step(replace(now, old=reused(guards=READ_ONLY))).kind is StepKind.SEMI_SYNC
+        next_promotion_step(replace(now, old=reused(guards=READ_ONLY))).kind
+        is PromotionStepKind.SEMI_SYNC
     )
     assert next_promotion_step(
-        replace(now, old=OldSourceState(reach=Reachability.HIDDEN, lacks_account=True))
+        replace(now, old=OldSourceState(reach=OldSourceReachability.HIDDEN, is_login_denied=True))
     )
     with pytest.raises(PromotionError, match="is alive"):
-        next_promotion_step(replace(now, old=OldSourceState(reach=Reachability.HIDDEN)))
+        next_promotion_step(replace(now, old=OldSourceState(reach=OldSourceReachability.HIDDEN)))
     assert has_old_source_lost_its_data(RELAY, replace(OLD, executed=upto(4), purged=upto(4)))
     assert not has_old_source_lost_its_data(RELAY, replace(OLD, executed=upto(4)))
 
 
 def test_source_with_too_many_connections_is_not_considered_dead() -> None:
     assert (
-        next_promotion_step(scene(old=OldSourceState(reach=Reachability.FULL))).kind
-        is StepKind.WAIT
+        next_promotion_step(scene(old=OldSourceState(reach=OldSourceReachability.FULL))).kind
+        is PromotionStepKind.WAIT
     )
 
 
 @pytest.mark.parametrize(
     ("rate", "seconds_left", "kind"),
     [
-        (1000, 60, StepKind.FENCE),
-        (0, 60, StepKind.WAIT),
-        (50, 3600, StepKind.WAIT),  # applications would stand for 20 s
-        (200, 4, StepKind.WAIT),  # the time would be over first
-        (1000, -1, StepKind.WAIT),
+        (1000, 60, PromotionStepKind.FENCE),
+        (0, 60, PromotionStepKind.WAIT),
+        (50, 3600, PromotionStepKind.WAIT),  # applications would stand for 20 s
+        (200, 4, PromotionStepKind.WAIT),  # the time would be over first
+        (1000, -1, PromotionStepKind.WAIT),
     ],
 )
 @pytest.mark.parametrize("is_late", [False, True])
 def test_promotion_fences_the_old_source_only_if_the_candidate_can_catch_up_in_time(
-    rate: float, seconds_left: float, kind: StepKind, is_late: bool
+    rate: float, seconds_left: float, kind: PromotionStepKind, is_late: bool
 ) -> None:
     """At the relay's source, and at a server that only the candidate replicates from."""
     for now in (scene(old=old(), verdict=CLOSE), following(executed=upto(1009))):
-        timed = replace(now, apply_rate=rate, seconds_left=seconds_left, is_late=is_late)
+        timed = replace(
+            now, applied_transactions_per_second=rate, seconds_left=seconds_left, is_late=is_late
+        )
         assert next_promotion_step(timed).kind is kind
 
 
 @pytest.mark.parametrize(
     ("is_cut_off", "status", "semi_sync", "kind"),
     [
-        (True, "connecting", ON, StepKind.SEMI_SYNC),
-        (False, "connecting", ON, StepKind.WAIT),
-        (True, "running", ON, StepKind.WAIT),
-        (True, "connecting", replace(ON, is_waiting=False), StepKind.WAIT),
-        (True, "connecting", OFF, StepKind.WAIT),
-        (True, "connecting", None, StepKind.WAIT),
+        (True, "connecting", ON, PromotionStepKind.SEMI_SYNC),
+        (False, "connecting", ON, PromotionStepKind.WAIT),
+        (True, "running", ON, PromotionStepKind.WAIT),
+        (True, "connecting", replace(ON, is_waiting=False), PromotionStepKind.WAIT),
+        (True, "connecting", OFF, PromotionStepKind.WAIT),
+        (True, "connecting", None, PromotionStepKind.WAIT),
     ],
 )
 def test_promotion_discards_old_source_transactions_only_if_never_acknowledged(
-    is_cut_off: bool, status: str, semi_sync: SemiSync | None, kind: StepKind
+    is_cut_off: bool, status: str, semi_sync: SemiSyncState | None, kind: PromotionStepKind
 ) -> None:
     """It is made read-only all the same."""
     now = scene(relay=replace(RELAY, status=status), is_cut_off=is_cut_off)
     ahead = partial(old, executed=upto(12), semi_sync=semi_sync)
-    assert next_promotion_step(replace(now, old=ahead())).kind is StepKind.FENCE
+    assert next_promotion_step(replace(now, old=ahead())).kind is PromotionStepKind.FENCE
     assert next_promotion_step(replace(now, old=ahead(guards=READ_ONLY))).kind is kind
     restarted = replace(now, old=ahead(guards=READ_ONLY), may_have_lacked_semi_sync=True)
-    assert next_promotion_step(restarted).kind is StepKind.WAIT
+    assert next_promotion_step(restarted).kind is PromotionStepKind.WAIT
 
 
 def test_promotion_does_not_fence_a_source_with_possible_data_loss_again_after_restart() -> None:
@@ -557,5 +601,10 @@ def test_promotion_does_not_fence_a_source_with_possible_data_loss_again_after_r
 
     with pytest.raises(PromotionError, match="has restarted during the promotion"):
         next_promotion_step(after_note_of(old(), is_suspect=True))
-    assert next_promotion_step(after_note_of(old(), is_suspect=False)).kind is StepKind.FENCE
-    assert next_promotion_step(after_note_of(restarted, is_suspect=True)).kind is StepKind.FENCE
+    assert (
+        next_promotion_step(after_note_of(old(), is_suspect=False)).kind is PromotionStepKind.FENCE
+    )
+    assert (
+        next_promotion_step(after_note_of(restarted, is_suspect=True)).kind
+        is PromotionStepKind.FENCE
+    )

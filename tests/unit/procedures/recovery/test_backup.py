@@ -16,9 +16,9 @@ from kingbus.procedures.recovery.backup import (
     BackupContents,
     BackupError,
     parse_backup_text,
-    read_backup,
+    read_backup_metadata,
 )
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import QualifiedTableName
 
 A = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 B = "591a7517-fe17-11eb-8760-baab1b5962e1"
@@ -251,7 +251,7 @@ def test_a_dump_is_read_with_any_compression_encoding_and_line_ending(
 ) -> None:
     for text, said in ((MYSQLDUMP, TWO), (MARIADB_DUMP, "0-1-13"), (MYDUMPER, TWO)):
         (tmp_path / "dump").write_bytes(pack(text.replace("\n", newline).encode(encoding)))
-        assert read_backup(tmp_path / "dump").gtids == GtidSet.parse(said)
+        assert read_backup_metadata(tmp_path / "dump").gtids == GtidSet.parse(said)
 
 
 @pytest.mark.parametrize("pack", PACKERS)
@@ -262,13 +262,13 @@ def test_the_gtid_set_is_found_at_the_end_of_a_long_dump(
     monkeypatch.setattr(plan_backup, "TAIL_BYTES", 4096)
     rows = "INSERT INTO `t` VALUES (1,'some text');\n" * 1000
     (tmp_path / "dump").write_bytes(pack(MARIADB_DUMP.replace("INSERT", rows + "INSERT").encode()))
-    assert read_backup(tmp_path / "dump") == gtids("0-1-13")
+    assert read_backup_metadata(tmp_path / "dump") == gtids("0-1-13")
 
 
 def test_the_gtid_set_of_a_backup_directory_is_read_from_its_info_file(tmp_path: Path) -> None:
     (tmp_path / "xtrabackup_info").write_text("binlog_pos = filename 'b.000001', position '4'\n")
     (tmp_path / "xtrabackup_binlog_info").write_text(f"b.000001\t4\t{A}:1-77\n")
-    assert read_backup(tmp_path) == gtids(f"{A}:1-77", "b.000001", 4)
+    assert read_backup_metadata(tmp_path) == gtids(f"{A}:1-77", "b.000001", 4)
 
 
 @pytest.mark.parametrize(
@@ -295,7 +295,7 @@ def test_backup_with_binlog_and_replica_gtid_positions_uses_the_later_position(
         assert parse_backup_text(text) == gtids(contained)
     (tmp_path / "xtrabackup_binlog_info").write_text(f"b.000001\t4\t{logged}\n")
     (tmp_path / "xtrabackup_slave_info").write_text(f"SET GLOBAL gtid_slave_pos = '{applied}';\n")
-    assert read_backup(tmp_path).gtids == GtidSet.parse(contained)
+    assert read_backup_metadata(tmp_path).gtids == GtidSet.parse(contained)
 
 
 def test_an_unreadable_backup_or_one_without_a_position_is_refused_with_its_name(
@@ -309,18 +309,18 @@ def test_an_unreadable_backup_or_one_without_a_position_is_refused_with_its_name
     (tmp_path / "shell").mkdir()
     (tmp_path / "shell" / "@.json").write_text(SHELL.replace("false", "true"))
     with pytest.raises(BackupError, match="is not a consistent state of the source"):
-        read_backup(tmp_path / "shell")
+        read_backup_metadata(tmp_path / "shell")
     with pytest.raises(BackupError, match="empty has none of mariadb_backup_binlog_info, xtra"):
-        read_backup(tmp_path / "empty")
+        read_backup_metadata(tmp_path / "empty")
     with pytest.raises(BackupError, match=r"notes\.txt does not show which transactions"):
-        read_backup(tmp_path / "notes.txt")
+        read_backup_metadata(tmp_path / "notes.txt")
     with pytest.raises(BackupError, match="missing cannot be read: No such file"):
-        read_backup(tmp_path / "missing")
+        read_backup_metadata(tmp_path / "missing")
     for name in ("cut.gz", "damaged.gz"):
         with pytest.raises(BackupError, match=f"{name} cannot be read"):
-            read_backup(tmp_path / name)
+            read_backup_metadata(tmp_path / name)
     with pytest.raises(BackupError, match=r"bad: 'x' in a GTID set is not a server uuid"):
-        read_backup(tmp_path / "bad")
+        read_backup_metadata(tmp_path / "bad")
 
 
 @pytest.mark.parametrize("pack", [bytes, gzip.compress])
@@ -351,21 +351,21 @@ def test_truncated_sql_dump_is_refused(
 ) -> None:
     monkeypatch.setattr(plan_backup, "HEAD_BYTES", head_bytes)
     (tmp_path / "dump").write_bytes(pack(whole.encode()))
-    assert read_backup(tmp_path / "dump").gtids == GtidSet.parse(TWO)
+    assert read_backup_metadata(tmp_path / "dump").gtids == GtidSet.parse(TWO)
     (tmp_path / "dump").write_bytes(pack(whole.partition(end)[0].encode()))
     with pytest.raises(BackupError, match="was cut off"):
-        read_backup(tmp_path / "dump")
+        read_backup_metadata(tmp_path / "dump")
 
 
 def test_unfinished_mysql_shell_dump_or_non_regular_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "@.json").write_text(SHELL)
     (tmp_path / "@.sql").touch()
     with pytest.raises(BackupError, match=r"has no @\.done\.json"):
-        read_backup(tmp_path)
+        read_backup_metadata(tmp_path)
     (tmp_path / "@.done.json").touch()
-    assert read_backup(tmp_path).gtids
+    assert read_backup_metadata(tmp_path).gtids
     with pytest.raises(BackupError, match="is not a regular file"):
-        read_backup(Path("/dev/zero"))
+        read_backup_metadata(Path("/dev/zero"))
 
 
 def test_parser_handles_thousands_of_incomplete_change_master_lines() -> None:
@@ -399,12 +399,12 @@ INSERT INTO `lines` VALUES
     monkeypatch.setattr(plan_backup, "TAIL_BYTES", chunk_bytes)
     text = f"SET @@GLOBAL.GTID_PURGED='{A}:1';\n/*!40101 SET NAMES utf8 */;\n{rows}"
     (tmp_path / "dump").write_text(text)
-    found = read_backup(tmp_path / "dump", counts=True)
+    found = read_backup_metadata(tmp_path / "dump", counts=True)
     assert found.stored_program_counts == {"triggers": 1}
     assert found.tables == {
-        Table("shop", "it's"): 4,
-        Table("crm", "empty"): 0,
-        Table("crm", "lines"): 2,
+        QualifiedTableName("shop", "it's"): 4,
+        QualifiedTableName("crm", "empty"): 0,
+        QualifiedTableName("crm", "lines"): 2,
     }
 
 
@@ -422,7 +422,7 @@ def test_a_dump_of_only_some_rows_causes_a_warning(
 ) -> None:
     table = f"USE `s`;\n-- Table structure for table `t`\nCREATE TABLE `t` (\n) ENGINE={engine};\n"
     (tmp_path / "dump").write_text(MYSQLDUMP.replace("-- Dump c", f"{table}{after}-- Dump c"))
-    assert bool(read_backup(tmp_path / "dump", counts=True).warning) is is_doubted
+    assert bool(read_backup_metadata(tmp_path / "dump", counts=True).warning) is is_doubted
 
 
 @pytest.mark.parametrize("key", ["", ",\n  PRIMARY KEY (`id`)"])
@@ -434,4 +434,6 @@ def test_a_table_without_a_primary_key_in_an_unlocked_dump_causes_a_warning(
         f"SET @@GLOBAL.GTID_PURGED=/*!80000 '+'*/ '{A}:1-79';\n"
         f"USE `shop`;\nCREATE TABLE `t` (\n  `id` int{key}\n) ENGINE=InnoDB;\n-- Dump completed\n"
     )
-    assert ("shop.t has no primary key" in read_backup(dump, counts=True).warning) == (not key)
+    assert ("shop.t has no primary key" in read_backup_metadata(dump, counts=True).warning) == (
+        not key
+    )

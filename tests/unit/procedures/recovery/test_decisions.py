@@ -8,20 +8,20 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.recover.options import left_out_by
+from kingbus.cli.recover.options import parse_without_gtids
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.recovery import checks, evidence, steps
 from kingbus.procedures.recovery.nodes import RelayNodeSelector
-from kingbus.procedures.recovery.steps import NextRecoveryStep, ReplicationStage
-from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
-from kingbus.servers.dialect import Dialect
-from kingbus.servers.replica_status import ReplicaStatus, ThreadError
+from kingbus.procedures.recovery.steps import NextRecoveryStep, RecoveryReplicationStage
+from kingbus.procedures.recovery.target_status import RestoredServerError, RestoredServerStatus
+from kingbus.servers.dialect import ReplicationSqlDialect
+from kingbus.servers.replica_status import ReplicaStatus, ReplicationThreadError
 from tests.support.cli.restored_servers import OWN, RESTORED, SOURCE
 
 NODE = Address(host="10.0.0.1", port=3390)
 OTHER = Address(host="10.0.0.2", port=3390)
-MARIADB_10 = Dialect.from_flavor_and_version("mariadb", "10.11.6-MariaDB")
-RESTORED_MARIADB = TargetStatus(
+MARIADB_10 = ReplicationSqlDialect.from_flavor_and_version("mariadb", "10.11.6-MariaDB")
+RESTORED_MARIADB = RestoredServerStatus(
     flavor="mariadb", version="11.8.3-MariaDB", server_id=7, executed=GtidSet.parse("0-1-6")
 )
 PLAN: Mapping[str, Any] = {
@@ -60,7 +60,7 @@ PLAN: Mapping[str, Any] = {
 )
 def test_unsafe_recovery_target_is_refused_with_a_hint(found: dict[str, Any], why: str) -> None:
     checks.check(RESTORED, names_backup=False)
-    with pytest.raises(TargetError, match=why) as refused:
+    with pytest.raises(RestoredServerError, match=why) as refused:
         checks.check(replace(RESTORED, **found), names_backup=False)
     assert refused.value.hint
 
@@ -85,7 +85,7 @@ def test_recovery_before_mysql_8_0_17_trusts_gtid_executed_only_if_binlogs_confi
     if is_sure:
         checks.check(facts, names_backup=False)
         return
-    with pytest.raises(TargetError, match="may contain more than its gtid_executed"):
+    with pytest.raises(RestoredServerError, match="may contain more than its gtid_executed"):
         checks.check(facts, names_backup=False)
     ours = ReplicaStatus(address="10.0.0.1:3390", user="recovery-1")
     checks.check(replace(facts, replication=ours), names_backup=False)
@@ -96,7 +96,7 @@ def test_mariadb_recovery_target_without_binlogs_requires_a_backup_position() ->
     checks.check(RESTORED_MARIADB, names_backup=False)
     facts = replace(RESTORED_MARIADB, user_table_count=3, purged=GtidSet.parse("0-1-6"))
     checks.check(facts, names_backup=True)
-    with pytest.raises(TargetError, match="may contain more than its gtid_slave_pos"):
+    with pytest.raises(RestoredServerError, match="may contain more than its gtid_slave_pos"):
         checks.check(facts, names_backup=False)
 
 
@@ -120,15 +120,15 @@ def test_server_replicating_as_a_recovery_user_is_accepted_as_a_recovery_target(
 def test_a_server_that_is_incompatible_with_the_restore_plan_is_refused(
     found: dict[str, Any], why: str
 ) -> None:
-    checks.check_server_against_sources(RESTORED, PLAN, names_backup=False)
-    with pytest.raises(TargetError, match=why):
-        checks.check_server_against_sources(replace(RESTORED, **found), PLAN, names_backup=False)
+    checks.require_compatible_with_sources(RESTORED, PLAN, names_backup=False)
+    with pytest.raises(RestoredServerError, match=why):
+        checks.require_compatible_with_sources(replace(RESTORED, **found), PLAN, names_backup=False)
 
 
 def test_target_sharing_a_server_id_with_any_mariadb_source_is_refused() -> None:
     plan = {"flavor": "mariadb", "end": "0-7-9,1-2-3", "source_uuids": [], "source_ids": [2]}
-    with pytest.raises(TargetError, match="server_id of a source, 7"):
-        checks.check_server_against_sources(RESTORED_MARIADB, plan, names_backup=False)
+    with pytest.raises(RestoredServerError, match="server_id of a source, 7"):
+        checks.require_compatible_with_sources(RESTORED_MARIADB, plan, names_backup=False)
 
 
 @pytest.mark.parametrize(
@@ -153,67 +153,73 @@ def test_target_sharing_a_server_id_with_any_mariadb_source_is_refused() -> None
     ],
 )
 def test_recovery_sets_the_target_servers_gtid_state_from_the_backups_gtid_set(
-    facts: TargetStatus, executed: str, statements: list[str]
+    facts: RestoredServerStatus, executed: str, statements: list[str]
 ) -> None:
     backup = GtidSet.parse(f"{SOURCE}:1-6")
     assert (
-        checks.backup_gtid_statements(replace(facts, executed=GtidSet.parse(executed)), backup)
+        checks.statements_to_set_backup_gtids(
+            replace(facts, executed=GtidSet.parse(executed)), backup
+        )
         == statements
     )
 
 
 def test_recovery_refuses_a_server_with_transactions_that_are_not_in_the_backup() -> None:
-    with pytest.raises(TargetError, match=f"not in the backup: {SOURCE}:5-6"):
-        checks.backup_gtid_statements(RESTORED, GtidSet.parse(f"{SOURCE}:1-4,{OWN}:9"))
+    with pytest.raises(RestoredServerError, match=f"not in the backup: {SOURCE}:5-6"):
+        checks.statements_to_set_backup_gtids(RESTORED, GtidSet.parse(f"{SOURCE}:1-4,{OWN}:9"))
 
 
 def test_a_server_whose_gtid_executed_exceeds_its_backup_is_refused() -> None:
     """Of a dump by mysqldump 5.7.36 to 5.7.40, or from binary logs that it found."""
     facts = replace(RESTORED, version="5.7.44", executed=GtidSet.parse(f"{SOURCE}:1-6,{OWN}:1"))
-    with pytest.raises(TargetError, match=f"are not in its backup: {SOURCE}:5-6") as refused:
-        checks.check_matches_backup(facts, had("1-4"), end=had("1-9"), claimed=None)
+    with pytest.raises(
+        RestoredServerError, match=f"are not in its backup: {SOURCE}:5-6"
+    ) as refused:
+        checks.require_no_gtids_beyond_backup(facts, had("1-4"), end=had("1-9"), claimed=None)
     assert f"RESET MASTER; SET GLOBAL gtid_purged='{SOURCE}:1-4'; and" in refused.value.hint
-    checks.check_matches_backup(facts, had("1-6"), end=had("1-9"), claimed=None)
+    checks.require_no_gtids_beyond_backup(facts, had("1-6"), end=had("1-9"), claimed=None)
     # An earlier run has finished, or a dump claimed just that.
-    checks.check_matches_backup(facts, had("1-4"), end=had("1-6"), claimed=None)
-    with pytest.raises(TargetError, match="are not in its backup"):
-        checks.check_matches_backup(facts, had("1-4"), end=had("1-6"), claimed=had("1-6"))
+    checks.require_no_gtids_beyond_backup(facts, had("1-4"), end=had("1-6"), claimed=None)
+    with pytest.raises(RestoredServerError, match="are not in its backup"):
+        checks.require_no_gtids_beyond_backup(facts, had("1-4"), end=had("1-6"), claimed=had("1-6"))
     ours = ReplicaStatus(address="10.0.0.1:3390", user="recovery-1")
-    checks.check_matches_backup(
+    checks.require_no_gtids_beyond_backup(
         replace(facts, replication=ours), had("1-4"), end=had("1-9"), claimed=None
     )
 
 
 def test_backup_position_from_a_different_binlog_history_is_refused() -> None:
-    with pytest.raises(TargetError, match=f"is not one of this log: .* as {SOURCE}:7"):
-        checks.check_matches_backup(RESTORED, had("1-7"), end=had("1-9"), claimed=had("1-6"))
+    with pytest.raises(RestoredServerError, match=f"is not one of this log: .* as {SOURCE}:7"):
+        checks.require_no_gtids_beyond_backup(
+            RESTORED, had("1-7"), end=had("1-9"), claimed=had("1-6")
+        )
 
 
 def test_backup_with_an_empty_gtid_set_is_accepted_only_for_a_server_without_tables() -> None:
     """An unset variable in a script must not have everything applied again."""
     empty = replace(RESTORED, executed=GtidSet.parse(f"{OWN}:1-3"), user_table_count=0)
-    assert checks.backup_gtid_statements(empty, GtidSet()) == [
+    assert checks.statements_to_set_backup_gtids(empty, GtidSet()) == [
         "RESET BINARY LOGS AND GTIDS",
         "SET GLOBAL gtid_purged=''",
     ]
-    with pytest.raises(TargetError, match="has 3 tables, but the given backup contains"):
-        checks.backup_gtid_statements(replace(empty, user_table_count=3), GtidSet())
-    with pytest.raises(TargetError, match="has 3 tables, but the given backup contains"):
-        checks.check_matches_backup(RESTORED, GtidSet(), end=had("1-9"), claimed=None)
-    checks.check_matches_backup(
+    with pytest.raises(RestoredServerError, match="has 3 tables, but the given backup contains"):
+        checks.statements_to_set_backup_gtids(replace(empty, user_table_count=3), GtidSet())
+    with pytest.raises(RestoredServerError, match="has 3 tables, but the given backup contains"):
+        checks.require_no_gtids_beyond_backup(RESTORED, GtidSet(), end=had("1-9"), claimed=None)
+    checks.require_no_gtids_beyond_backup(
         RESTORED, GtidSet(), end=had("1-6"), claimed=None
     )  # a run has finished
-    assert checks.backup_gtid_statements(RESTORED, GtidSet()) == []
+    assert checks.statements_to_set_backup_gtids(RESTORED, GtidSet()) == []
 
 
 def test_gtid_slave_pos_of_mariadb_is_set_from_the_backup() -> None:
     facts = replace(RESTORED_MARIADB, executed=GtidSet.parse("0-7-50"))
-    assert checks.backup_gtid_statements(facts, GtidSet.parse("0-1-6")) == [
+    assert checks.statements_to_set_backup_gtids(facts, GtidSet.parse("0-1-6")) == [
         "RESET MASTER",
         "SET GLOBAL gtid_slave_pos='0-1-6'",
     ]
     unlogged = replace(RESTORED_MARIADB, executed=GtidSet(), has_binlog=False)
-    assert checks.backup_gtid_statements(unlogged, GtidSet.parse("0-1-6")) == [
+    assert checks.statements_to_set_backup_gtids(unlogged, GtidSet.parse("0-1-6")) == [
         "SET GLOBAL gtid_slave_pos='0-1-6'"
     ]
 
@@ -247,21 +253,21 @@ def test_resumed_recovery_must_skip_the_same_gtids_as_the_earlier_run(
     known = had(earlier) if earlier is not None else None
     left_out = had(wanted) if wanted else GtidSet()
     if not why:
-        checks.check_earlier_skipped_gtids(facts, known, left_out)
+        checks.require_earlier_skips_still_wanted(facts, known, left_out)
         return
-    with pytest.raises(TargetError, match=why) as refused:
-        checks.check_earlier_skipped_gtids(facts, known, left_out)
+    with pytest.raises(RestoredServerError, match=why) as refused:
+        checks.require_earlier_skips_still_wanted(facts, known, left_out)
     assert "--without" in refused.value.hint
 
 
 def test_transactions_to_skip_can_be_given_as_a_gtid_set() -> None:
-    assert left_out_by([f"{SOURCE}:5", f"{SOURCE}:7-8,{OWN}:1"]) == GtidSet.parse(
+    assert parse_without_gtids([f"{SOURCE}:5", f"{SOURCE}:7-8,{OWN}:1"]) == GtidSet.parse(
         f"{SOURCE}:5:7-8,{OWN}:1"
     )
-    assert left_out_by(["0-1-9,0-1-11"]).count() == 2
+    assert parse_without_gtids(["0-1-9,0-1-11"]).count() == 2
     for wrong in ("5", f"{SOURCE}:1-200001", "", " ", ","):
         with pytest.raises(UsageError, match="--without"):
-            left_out_by([wrong])
+            parse_without_gtids([wrong])
 
 
 def test_a_transaction_that_is_already_applied_cannot_be_skipped() -> None:
@@ -270,26 +276,26 @@ def test_a_transaction_that_is_already_applied_cannot_be_skipped() -> None:
     assert checks.were_certainly_skipped({})
     assert checks.were_certainly_skipped({gtid: False})
     assert not checks.were_certainly_skipped({gtid: None})
-    with pytest.raises(TargetError, match=f"has applied {gtid} already"):
+    with pytest.raises(RestoredServerError, match=f"has applied {gtid} already"):
         checks.were_certainly_skipped({gtid: True, f"{SOURCE}:9": None})
-    checks.check_unwanted_not_in_backup(had("1-9"), had("8"), had("1-9"))
-    with pytest.raises(TargetError, match=f"already contains {gtid}"):
-        checks.check_unwanted_not_in_backup(had("1-8"), had("8"), had("1-9"))
+    checks.require_unwanted_not_in_backup(had("1-9"), had("8"), had("1-9"))
+    with pytest.raises(RestoredServerError, match=f"already contains {gtid}"):
+        checks.require_unwanted_not_in_backup(had("1-8"), had("8"), had("1-9"))
 
 
 def test_a_server_that_is_already_past_the_requested_end_is_refused() -> None:
     facts = replace(RESTORED, executed=GtidSet.parse(f"{SOURCE}:1-6,{OWN}:1"))
-    checks.check_not_past_end(facts, had("1-6"))
-    with pytest.raises(TargetError, match=f"past that end: it already has {SOURCE}:5-6"):
-        checks.check_not_past_end(facts, had("1-4"))
+    checks.require_not_past_recovery_target(facts, had("1-6"))
+    with pytest.raises(RestoredServerError, match=f"past that end: it already has {SOURCE}:5-6"):
+        checks.require_not_past_recovery_target(facts, had("1-4"))
 
 
 # -- steps ----------------------------------------------------------------------------------------
 
-STAGE = ReplicationStage(
+STAGE = RecoveryReplicationStage(
     user="recovery-1",
     password="it's",
-    addresses=(NODE,),
+    relay_node_addresses=(NODE,),
     end=GtidSet.parse(f"{SOURCE}:1-9"),
     file="binlog.000002",
     position=700,
@@ -330,14 +336,14 @@ def had(numbers: str) -> GtidSet:
 def test_next_recovery_step_is_chosen_from_replica_status_and_gtid_executed(
     replication: ReplicaStatus | None, executed: str, step: NextRecoveryStep
 ) -> None:
-    assert steps.next_step(STAGE, replication, had(executed)) is step
+    assert steps.decide_next_recovery_step(STAGE, replication, had(executed)) is step
 
 
 @pytest.mark.parametrize(
     ("found", "executed", "why"),
     [
         (
-            {"apply_error": ThreadError(1062, "Duplicate entry")},
+            {"apply_error": ReplicationThreadError(1062, "Duplicate entry")},
             "1-8",
             "cannot apply a transaction: Dupl",
         ),
@@ -347,11 +353,15 @@ def test_next_recovery_step_is_chosen_from_replica_status_and_gtid_executed(
             "replication filters: Replicate_Do_DB=shop",
         ),
         (
-            {"receive_error": ThreadError(1236, "Got fatal error")},
+            {"receive_error": ReplicationThreadError(1236, "Got fatal error")},
             "1-8",
             "cannot receive the missing transactions",
         ),
-        ({"receive_error": ThreadError(13114, "Got fatal error")}, "1-8", "cannot receive"),
+        (
+            {"receive_error": ReplicationThreadError(13114, "Got fatal error")},
+            "1-8",
+            "cannot receive",
+        ),
         (
             {"executed_until": ("binlog.000002", 700)},
             "1-8",
@@ -363,15 +373,15 @@ def test_next_recovery_step_is_chosen_from_replica_status_and_gtid_executed(
 def test_a_server_that_cannot_continue_replicating_raises_an_error_with_the_reason(
     found: dict[str, Any], executed: str, why: str
 ) -> None:
-    with pytest.raises(TargetError, match=why):
-        steps.next_step(STAGE, replace(RUNNING, **found), had(executed))
+    with pytest.raises(RestoredServerError, match=why):
+        steps.decide_next_recovery_step(STAGE, replace(RUNNING, **found), had(executed))
 
 
 def test_skipped_gtids_are_committed_empty_before_replication_can_start() -> None:
     """A server that restarts in between replicates by itself, so it has no password yet."""
-    dialect = Dialect.from_flavor_and_version("mysql", "8.4.6")
+    dialect = ReplicationSqlDialect.from_flavor_and_version("mysql", "8.4.6")
     workers = {"replica_parallel_workers": 4}
-    said = steps.attach_statements(
+    said = steps.replication_setup_statements(
         dialect, STAGE, NODE, executed=had("1-6"), is_set_up=True, settings=workers
     )
     assert said[:3] == [
@@ -391,21 +401,21 @@ def test_skipped_gtids_are_committed_empty_before_replication_can_start() -> Non
     )
     assert "SOURCE_PASSWORD='it''s'" in said[8]
     assert "SOURCE_AUTO_POSITION=1" in said[8]
-    again = steps.attach_statements(
+    again = steps.replication_setup_statements(
         dialect, STAGE, NODE, executed=had("1-6:8"), is_set_up=False, settings={}
     )
     assert again == said[8:]
 
 
 def test_mariadb_recovery_skips_transactions_by_advancing_gtid_slave_pos() -> None:
-    dialect = Dialect.from_flavor_and_version("mariadb", "11.8.3-MariaDB")
+    dialect = ReplicationSqlDialect.from_flavor_and_version("mariadb", "11.8.3-MariaDB")
     stage = replace(
         STAGE,
         end=GtidSet.parse("0-1-7"),
         gtids_to_skip=GtidSet(),
         gtids_to_skip_at_end=GtidSet.parse("0-1-8..8"),
     )
-    said = steps.attach_statements(
+    said = steps.replication_setup_statements(
         dialect,
         stage,
         NODE,
@@ -421,21 +431,24 @@ def test_mariadb_recovery_skips_transactions_by_advancing_gtid_slave_pos() -> No
     ]
     assert said[4].startswith("CHANGE MASTER TO MASTER_HOST='10.0.0.1'")
     assert "MASTER_USE_GTID=slave_pos" in said[4]
-    assert steps.skip_statements(dialect, stage) == [
+    assert steps.mariadb_skip_gtid_statements(dialect, stage) == [
         "STOP SLAVE",
         "SET GLOBAL gtid_slave_pos='0-1-8'",
     ]
-    assert steps.next_step(stage, None, GtidSet.parse("0-1-8")) is NextRecoveryStep.REACHED
+    assert (
+        steps.decide_next_recovery_step(stage, None, GtidSet.parse("0-1-8"))
+        is NextRecoveryStep.REACHED
+    )
 
 
 def test_target_servers_original_settings_are_restored_after_recovery() -> None:
     """Meanwhile it applies in parallel, and soon leaves a node that hangs."""
-    dialect = Dialect.from_flavor_and_version("mysql", "8.4.6")
+    dialect = ReplicationSqlDialect.from_flavor_and_version("mysql", "8.4.6")
     own = {"replica_parallel_workers": 1, "replica_net_timeout": 3600}
     changed = steps.compute_recovery_settings(dialect, own)
     assert changed == {"replica_parallel_workers": 16, "replica_net_timeout": 20}
     assert steps.compute_recovery_settings(dialect, changed) == {}
-    assert steps.detach_statements(dialect, own) == [
+    assert steps.replication_teardown_statements(dialect, own) == [
         "STOP REPLICA",
         "RESET REPLICA ALL",
         "SET GLOBAL replica_parallel_workers=1",
@@ -444,16 +457,18 @@ def test_target_servers_original_settings_are_restored_after_recovery() -> None:
 
 
 def test_recovery_target_reconnects_with_tls_when_the_node_requires_it() -> None:
-    refused = replace(RUNNING, receives="Connecting", receive_error=ThreadError(3159, "insecure"))
-    assert steps.node_requires_tls(STAGE, refused)
-    assert not steps.node_requires_tls(STAGE, RUNNING)
+    refused = replace(
+        RUNNING, receives="Connecting", receive_error=ReplicationThreadError(3159, "insecure")
+    )
+    assert steps.was_refused_for_missing_tls(STAGE, refused)
+    assert not steps.was_refused_for_missing_tls(STAGE, RUNNING)
     stage = replace(STAGE, tls=True)
-    assert not steps.node_requires_tls(stage, refused)
+    assert not steps.was_refused_for_missing_tls(stage, refused)
     for dialect, word in (
-        (Dialect.from_flavor_and_version("mysql", "8.4.6"), "SOURCE"),
+        (ReplicationSqlDialect.from_flavor_and_version("mysql", "8.4.6"), "SOURCE"),
         (MARIADB_10, "MASTER"),
     ):
-        said = steps.attach_statements(
+        said = steps.replication_setup_statements(
             dialect, stage, NODE, executed=had("1-6:8"), is_set_up=False, settings={}
         )
         assert f"{word}_SSL=1" in said[-1]
@@ -463,14 +478,14 @@ def test_recovery_target_tries_the_next_node_when_it_cannot_connect() -> None:
     """Also if that accepts connections and says nothing, as one that hangs."""
     nodes = RelayNodeSelector([NODE, OTHER], now=0)
     connecting = replace(RUNNING, receives="Connecting")
-    assert nodes.switch_if_unreachable(connecting, now=14) == ""
-    assert nodes.switch_if_unreachable(RUNNING, now=20) == ""
-    assert nodes.switch_if_unreachable(connecting, now=34) == ""
-    assert nodes.switch_if_unreachable(connecting, now=35) == "10.0.0.1:3390 does not answer"
+    assert nodes.switch_node_if_unreachable(connecting, now=14) == ""
+    assert nodes.switch_node_if_unreachable(RUNNING, now=20) == ""
+    assert nodes.switch_node_if_unreachable(connecting, now=34) == ""
+    assert nodes.switch_node_if_unreachable(connecting, now=35) == "10.0.0.1:3390 does not answer"
     assert nodes.current_address == OTHER
-    refused = replace(connecting, receive_error=ThreadError(2003, "Connection refused"))
-    assert nodes.switch_if_unreachable(refused, now=49) == ""
-    assert nodes.switch_if_unreachable(refused, now=50) == "Connection refused (error 2003)"
+    refused = replace(connecting, receive_error=ReplicationThreadError(2003, "Connection refused"))
+    assert nodes.switch_node_if_unreachable(refused, now=49) == ""
+    assert nodes.switch_node_if_unreachable(refused, now=50) == "Connection refused (error 2003)"
     assert nodes.current_address == NODE
 
 
@@ -478,23 +493,23 @@ def test_recovery_target_tries_the_next_node_when_it_cannot_connect() -> None:
     ("error", "reached", "why"),
     [
         (
-            ThreadError(),
+            ReplicationThreadError(),
             False,
             "cannot reach any member of the relay cluster: 10.0.0.2:3390 does not answer",
         ),
-        (ThreadError(1045, "Access denied"), True, "the recovery was removed"),
+        (ReplicationThreadError(1045, "Access denied"), True, "the recovery was removed"),
     ],
 )
 def test_a_server_that_cannot_connect_to_any_node_raises_an_error_with_the_reason(
-    error: ThreadError, reached: bool, why: str
+    error: ReplicationThreadError, reached: bool, why: str
 ) -> None:
     nodes = RelayNodeSelector([NODE, OTHER], now=0)
     if reached:
-        nodes.switch_if_unreachable(RUNNING, now=0)
+        nodes.switch_node_if_unreachable(RUNNING, now=0)
     connecting = replace(RUNNING, receives="Connecting", receive_error=error)
-    assert nodes.switch_if_unreachable(connecting, now=15)
-    with pytest.raises(TargetError, match=why) as refused:
-        nodes.switch_if_unreachable(connecting, now=30)
+    assert nodes.switch_node_if_unreachable(connecting, now=15)
+    with pytest.raises(RestoredServerError, match=why) as refused:
+        nodes.switch_node_if_unreachable(connecting, now=30)
     assert refused.value.hint
 
 
@@ -504,5 +519,5 @@ def test_recovery_progress_sums_applied_bytes_across_binlog_files() -> None:
         {"file": "binlog.000002", "bytes": 696, "until": 700},
     ]
     places = [("binlog.000001", 150), ("binlog.000001", 250), ("binlog.000002", 4), ("", 0)]
-    assert [steps.bytes_applied(files, *place) for place in places] == [0, 50, 100, 0]
-    assert steps.bytes_applied(files, "binlog.000002", 700) == 796
+    assert [steps.count_applied_binlog_bytes(files, *place) for place in places] == [0, 50, 100, 0]
+    assert steps.count_applied_binlog_bytes(files, "binlog.000002", 700) == 796

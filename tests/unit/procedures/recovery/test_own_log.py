@@ -6,16 +6,16 @@ import pytest
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import HEADER_BYTES, EventHeader
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EventHeader
 from kingbus.procedures.recovery.own_log import changed_no_application_data
-from kingbus.servers.client import Client
-from kingbus.statements.query_events import build_minimal_query_body
+from kingbus.servers.client import BlockingDatabaseClient
+from kingbus.statements.query_events import build_minimal_query_event_body
 
 OWN = GtidSet.parse("3e11fa47-71ca-11e1-9e33-c80aa9429562:1")
 
 
 def event(type_: EventType, body: bytes = b"") -> bytes:
-    size = HEADER_BYTES + len(body)
+    size = EVENT_HEADER_BYTES + len(body)
     head = EventHeader(timestamp=0, type=type_, server_id=1, size=size, log_pos=0, flags=0)
     return head.encode() + body
 
@@ -33,7 +33,7 @@ def event(type_: EventType, body: bytes = b"") -> bytes:
 def test_statements_are_classified_by_whether_they_can_change_tables(
     text: bytes, is_harmless: bool
 ) -> None:
-    server = create_autospec(Client, instance=True)
-    events = [event(EventType.GTID), event(EventType.QUERY, build_minimal_query_body(text))]
+    server = create_autospec(BlockingDatabaseClient, instance=True)
+    events = [event(EventType.GTID), event(EventType.QUERY, build_minimal_query_event_body(text))]
     server.stream_binlog_events.return_value = events
     assert changed_no_application_data(server, OWN, OWN) == is_harmless

@@ -11,20 +11,27 @@ from kingbus.inputs.addresses import Address
 from kingbus.procedures.recovery.backup import BackupContents
 from kingbus.procedures.recovery.planning import RecoveryOptions
 from kingbus.procedures.recovery.runner import PointInTimeRecovery
-from kingbus.procedures.recovery.steps import NextRecoveryStep, next_step, skip_statements
+from kingbus.procedures.recovery.steps import (
+    NextRecoveryStep,
+    decide_next_recovery_step,
+    mariadb_skip_gtid_statements,
+)
 from kingbus.procedures.recovery.target import RestoredServer
-from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
+from kingbus.procedures.recovery.target_status import RestoredServerError, RestoredServerStatus
 from kingbus.recovery.plan import parse_single_gtid
 from kingbus.security.secrets import Secret
-from kingbus.servers.dialect import Dialect
-from kingbus.servers.privileges import PrivilegeNeeds
-from kingbus.statements.statement import Table
+from kingbus.servers.dialect import ReplicationSqlDialect
+from kingbus.servers.privileges import PrivilegeRequirements
+from kingbus.statements.statement import QualifiedTableName
 from tests.support.admin.held_log import SOURCE, hold
 from tests.support.admin.running_api import RunningApi
 from tests.support.cli.restored_servers import OWN, RESTORED
 
 BACKUP = BackupContents(gtids=GtidSet.parse(f"{SOURCE}:1-4"))
-DUMP = replace(BACKUP, tables={Table("shop", "orders"): 100, Table("shop", "Users"): None})
+DUMP = replace(
+    BACKUP,
+    tables={QualifiedTableName("shop", "orders"): 100, QualifiedTableName("shop", "Users"): None},
+)
 
 
 class Loaded(RestoredServer):
@@ -40,16 +47,16 @@ class Loaded(RestoredServer):
     def acquire_recovery_lock(self) -> None:
         pass
 
-    def require_privileges(self, needs: PrivilegeNeeds) -> None:
+    def require_privileges(self, needs: PrivilegeRequirements) -> None:
         pass
 
-    def status(self) -> TargetStatus:
+    def status(self) -> RestoredServerStatus:
         return replace(RESTORED, executed=GtidSet.parse(self.read_executed_gtids))
 
-    def tables(self) -> set[Table]:
-        return {Table(*each.split(".")) for each in self.rows}
+    def list_user_tables(self) -> set[QualifiedTableName]:
+        return {QualifiedTableName(*each.split(".")) for each in self.rows}
 
-    def count_rows(self, table: Table) -> int:
+    def count_rows(self, table: QualifiedTableName) -> int:
         return self.rows[str(table)]
 
     def gtids_changed_no_user_data(self, gtids: GtidSet, executed: GtidSet) -> bool:
@@ -57,7 +64,7 @@ class Loaded(RestoredServer):
 
     def run_statement(self, statement: str) -> list[dict[str, Any]]:
         self.asked.append(statement)
-        raise TargetError("no server")
+        raise RestoredServerError("no server")
 
 
 @pytest.mark.parametrize("listens", [False, True])
@@ -77,7 +84,7 @@ def test_recovery_fails_immediately_if_no_member_listens_for_replicas(
     with AdminClient(api.url) as client:
         recovery = PointInTimeRecovery(client, server, options, report=print, shown=print)
         why = "no server" if listens else "no member listens for replicas"
-        with pytest.raises(TargetError, match=why):
+        with pytest.raises(RestoredServerError, match=why):
             recovery.run()
         assert client.ask("GET", "/recoveries") == []
     assert len(server.asked) == listens
@@ -88,14 +95,19 @@ def test_recovery_that_only_skips_the_first_transaction_needs_no_replication_use
 ) -> None:
     """There may be nothing before it in the log, so no log could end there."""
     server, passed = Loaded(), parse_single_gtid("0-1-5")
-    server.dialect = Dialect.from_flavor_and_version("mariadb", "11.8.3-MariaDB")
+    server.dialect = ReplicationSqlDialect.from_flavor_and_version("mariadb", "11.8.3-MariaDB")
     options = RecoveryOptions(recovery_target={"after": "0-1-9"}, skipped_gtids=passed)
     plan = {"end": "0-1-9", "stops": [{"gtid": "0-1-5", "before": "0-1-4"}]}
     with AdminClient(api.url) as client:
         recovery = PointInTimeRecovery(client, server, options, report=print, shown=print)
         first = next(recovery._iter_replication_stages(plan, GtidSet.parse("0-1-4")))
-    assert next_step(first, None, GtidSet.parse("0-1-4")) is NextRecoveryStep.REACHED
-    assert skip_statements(server.dialect, first)[1] == "SET GLOBAL gtid_slave_pos='0-1-5'"
+    assert (
+        decide_next_recovery_step(first, None, GtidSet.parse("0-1-4")) is NextRecoveryStep.REACHED
+    )
+    assert (
+        mariadb_skip_gtid_statements(server.dialect, first)[1]
+        == "SET GLOBAL gtid_slave_pos='0-1-5'"
+    )
 
 
 def test_a_server_whose_gtid_executed_exceeds_its_backup_is_not_modified(api: RunningApi) -> None:
@@ -110,7 +122,7 @@ def test_a_server_whose_gtid_executed_exceeds_its_backup_is_not_modified(api: Ru
     )
     with AdminClient(api.url) as client:
         recovery = PointInTimeRecovery(client, server, options, report=print, shown=print)
-        with pytest.raises(TargetError, match=f"are not in its backup: {SOURCE}:5-6"):
+        with pytest.raises(RestoredServerError, match=f"are not in its backup: {SOURCE}:5-6"):
             recovery.run()
     assert not server.asked
 
@@ -154,7 +166,7 @@ def test_recovery_resets_the_target_servers_binlog_only_if_no_data_can_be_lost(
     )
     with AdminClient(api.url) as client:
         recovery = PointInTimeRecovery(client, server, options, report=print, shown=print)
-        with pytest.raises(TargetError) as ended:
+        with pytest.raises(RestoredServerError) as ended:
             recovery.run()
     assert server.asked == ([RESET] if outcome == RESET else [])
     assert outcome == RESET or outcome in ended.value.explain()

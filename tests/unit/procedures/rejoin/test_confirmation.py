@@ -5,15 +5,18 @@ from dataclasses import replace
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.rejoin.confirmation import ServerRun, reasons_commits_may_be_confirmed
-from kingbus.servers.dialect import Dialect
+from kingbus.procedures.rejoin.confirmation import (
+    UnreplicatedCommitsPerUptime,
+    reasons_commits_may_be_confirmed,
+)
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.facts import DatabaseServerFacts
-from kingbus.servers.semi_sync import SAFE_SETTINGS, SemiSync
+from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS, SemiSyncState
 
-ON = SemiSync(word="source", settings={"enabled": "ON", **SAFE_SETTINGS})
-CRASHED = ServerRun(times={99, 100})
-IDLE = ServerRun(first_commits_were_relayed=False)
-WRITTEN = ServerRun(times={200}, first_commits_were_relayed=False)
+ON = SemiSyncState(word="source", settings={"enabled": "ON", **LOSSLESS_SEMI_SYNC_SETTINGS})
+CRASHED = UnreplicatedCommitsPerUptime(times={99, 100})
+IDLE = UnreplicatedCommitsPerUptime(first_commits_were_relayed=False)
+WRITTEN = UnreplicatedCommitsPerUptime(times={200}, first_commits_were_relayed=False)
 
 
 @pytest.mark.parametrize(
@@ -31,8 +34,8 @@ WRITTEN = ServerRun(times={200}, first_commits_were_relayed=False)
         ([replace(WRITTEN, times={90})], "5.7.44", ON, "only later"),
         ([replace(WRITTEN, may_have_kept_committing=True)], "5.7.44", ON, "only later"),
         ([replace(WRITTEN, times={90}, may_have_kept_committing=True)], "8.4.2", ON, ""),
-        ([ServerRun(times={150}), IDLE], "8.4.2", ON, "did not see"),
-        ([ServerRun(times={90, 95, 99}), IDLE], "8.4.2", ON, "went on"),
+        ([UnreplicatedCommitsPerUptime(times={150}), IDLE], "8.4.2", ON, "did not see"),
+        ([UnreplicatedCommitsPerUptime(times={90, 95, 99}), IDLE], "8.4.2", ON, "went on"),
         ([replace(CRASHED, kept_committing=True)], "8.4.2", ON, "went on"),
         ([replace(CRASHED, commit_group_count=3), IDLE], "10.11.9-MariaDB", ON, "went on"),
     ],
@@ -42,7 +45,7 @@ def test_old_sources_commits_count_as_unacknowledged_only_if_semi_sync_was_surel
 ):
     facts = DatabaseServerFacts(
         address="db:3306",
-        dialect=Dialect.from_version_string(version),
+        dialect=ReplicationSqlDialect.from_version_string(version),
         uuid="",
         server_id=1,
         started=min(runs[-1].times, default=200),

@@ -4,11 +4,11 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.rejoin.sets import (
-    GtidSplit,
+    SharedAndUnreplicatedGtids,
     format_gtid_binlog_state,
     has_no_writes_since_rewind,
-    split_mariadb_gtids,
-    split_mysql_gtids,
+    split_mariadb_unreplicated_gtids,
+    split_mysql_unreplicated_gtids,
 )
 
 OLD = "aaaaaaaa-aaaa-aaaa-aaaa-aaaaaaaaaaaa"
@@ -17,8 +17,10 @@ parse = GtidSet.parse
 
 
 def test_mysql_gtids_missing_on_other_servers_are_errant_on_the_old_source() -> None:
-    split = split_mysql_gtids(parse(f"{OLD}:1-9,{NEW}:1-2"), parse(f"{OLD}:1-4:6-7,{NEW}:1-50"))
-    assert split == GtidSplit(
+    split = split_mysql_unreplicated_gtids(
+        parse(f"{OLD}:1-9,{NEW}:1-2"), parse(f"{OLD}:1-4:6-7,{NEW}:1-50")
+    )
+    assert split == SharedAndUnreplicatedGtids(
         shared_gtids=parse(f"{OLD}:1-4:6-7,{NEW}:1-2"), unreplicated_gtids=parse(f"{OLD}:5:8-9")
     )
 
@@ -44,7 +46,9 @@ def test_mysql_gtids_missing_on_other_servers_are_errant_on_the_old_source() -> 
 def test_unreplicated_mariadb_sequence_numbers_are_errant_on_the_old_source(
     state: str, had: str, purged: str, kept: str, own: list[int]
 ) -> None:
-    split = split_mariadb_gtids(parse(state), parse(had), purged=parse(purged), server_id=1)
+    split = split_mariadb_unreplicated_gtids(
+        parse(state), parse(had), purged=parse(purged), server_id=1
+    )
     assert format_gtid_binlog_state(split.shared_gtids) == kept
     assert [
         n for _, _, first, last in split.unreplicated_gtids.runs() for n in range(first, last + 1)
@@ -52,12 +56,14 @@ def test_unreplicated_mariadb_sequence_numbers_are_errant_on_the_old_source(
 
 
 def test_write_to_the_old_source_during_its_rollback_is_detected() -> None:
-    split = GtidSplit(shared_gtids=parse(f"{OLD}:1-7"), unreplicated_gtids=parse(f"{OLD}:8"))
+    split = SharedAndUnreplicatedGtids(
+        shared_gtids=parse(f"{OLD}:1-7"), unreplicated_gtids=parse(f"{OLD}:8")
+    )
     verdicts = {"": True, f"{OLD}:1-8": True, f"{OLD}:1-9": False, f"{OLD}:1": False}
     for logged, verdict in verdicts.items():
         assert has_no_writes_since_rewind(split, parse(logged), is_mariadb=False) == verdict, logged
 
-    split = split_mariadb_gtids(
+    split = split_mariadb_unreplicated_gtids(
         parse("0-1-8,1-2-3"), parse("0-1-7,1-2-3"), purged=parse(""), server_id=1
     )
     verdicts = {"": True, "0-1-8,1-2-3": True, "0-1-8": True, "0-1-9,1-2-3": False, "0-1-1": False}

@@ -8,8 +8,8 @@ import pytest
 
 from kingbus.procedures.verify.definitions import Column, ComparedTableDefinition, Index
 from kingbus.procedures.verify.queries import ChecksumQueryBuilder
-from kingbus.servers.dialect import Dialect
-from kingbus.statements.statement import Table
+from kingbus.servers.dialect import ReplicationSqlDialect
+from kingbus.statements.statement import QualifiedTableName
 
 
 def column(declared: str, collation: str | None = None, name: str = "a") -> Column:
@@ -46,14 +46,14 @@ def test_column_definitions_compare_equal_if_they_store_the_same_values(
 
 def test_chunk_bounds_put_each_row_into_one_chunk_even_with_nulls_in_the_key():
     definition = ComparedTableDefinition(
-        table=Table("shop", "t"),
+        table=QualifiedTableName("shop", "t"),
         engine="INNODB",
         kind="BASE TABLE",
         columns=(column("int", name="a"), column("int", name="b")),
-        indexes=(Index(name="i", columns=("a", "b"), sorted_by=("a", "b"), is_unique=True),),
+        indexes=(Index(name="i", columns=("a", "b"), sort_columns=("a", "b"), is_unique=True),),
     )
     queries = ChecksumQueryBuilder(
-        definition, definition, [Dialect.from_version_string("8.4.0")] * 2
+        definition, definition, [ReplicationSqlDialect.from_version_string("8.4.0")] * 2
     )
     assert not queries.key, "a unique index allows many rows with NULL"
     keys = list(itertools.product((None, "1", "2"), repeat=2))
@@ -75,17 +75,20 @@ def test_chunk_bounds_put_each_row_into_one_chunk_even_with_nulls_in_the_key():
 
 def test_verify_uses_an_index_even_if_server_versions_sort_it_differently():
     def definition(*sorted_by: str) -> ComparedTableDefinition:
-        index = Index(name="PRIMARY", columns=("a", "b"), sorted_by=sorted_by, is_unique=True)
+        index = Index(name="PRIMARY", columns=("a", "b"), sort_columns=sorted_by, is_unique=True)
         columns = tuple(Column(name=name, kind="int", full_type="int") for name in "ab")
         return ComparedTableDefinition(
-            table=Table("shop", "t"),
+            table=QualifiedTableName("shop", "t"),
             engine="INNODB",
             kind="BASE TABLE",
             columns=columns,
             indexes=(index,),
         )
 
-    dialects = [Dialect.from_version_string("8.0.33"), Dialect.from_version_string("5.7.20")]
+    dialects = [
+        ReplicationSqlDialect.from_version_string("8.0.33"),
+        ReplicationSqlDialect.from_version_string("5.7.20"),
+    ]
     queries = ChecksumQueryBuilder(definition("a"), definition("a", "b"), dialects)
     assert [each.name for each in queries.key] == ["a", "b"]
     assert [each.name for each in queries.order] == ["a"]
