@@ -186,7 +186,7 @@ def _perform(
     if kind in {
         PromotionStepKind.START,
         PromotionStepKind.SEMI_SYNC,
-    }:  # `next_step` asks about no other finished step
+    }:  # `next_promotion_step` asks about no other finished step
         world = world.with_agent(agent, run=run._replace(done=run.done | {kind}))
     match kind:
         case PromotionStepKind.WAIT:

@@ -1,4 +1,4 @@
-"""Builds the `Scene` that a promotion observes, and asks the real `next_step` about it."""
+"""Builds the `PromotionObservations`, and asks the real `next_promotion_step` about them."""
 
 from dataclasses import replace
 from functools import cache

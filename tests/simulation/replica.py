@@ -1,8 +1,8 @@
 """A replica that dumps from one node after the other, and compares all it gets with the source.
 
-What is sent is decided by the production code (`DumpSession`, `ServedBatch`); reading rows and
-packets is done here, without waits. The replica knows the source's history: the next transaction
-must be the next one of that, byte for byte, whichever node serves it.
+What is sent is decided by the production code (`DumpSession`, `DecodedEventBatch`); reading rows
+and packets is done here, without waits. The replica knows the source's history: the next
+transaction must be the next one of that, byte for byte, whichever node serves it.
 """
 
 import random

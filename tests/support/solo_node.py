@@ -18,7 +18,7 @@ from tests.support.relay_node import RelayNode
 
 
 class SoloNode:
-    """The receiver's `Node` and, through `relay`, its `ChannelLog`."""
+    """The receiver's `Node` and, through `relay`, its `ChannelBinlogReader`."""
 
     member_id = 1
     write_seconds = 0.0

@@ -1235,7 +1235,7 @@ SOURCE_DECISION_RULES: Final = (
         SourceDecisionCode.FILTERED,
         "stop",
         _check_table_filtered_replica,
-        "has replicated only some tables (`--tables`), and `kingbus source reseeded` has not "
+        "has replicated only some tables (`--tables`), and `kingbus source reseeded UUID` has not "
         "been run for it",
     ),
     SourceDecisionRule(

@@ -15,13 +15,13 @@ from tests.support.world import World
 pytestmark = pytest.mark.thorough
 
 PLACES = {
-    "span noter": "relay.noting:SpanSummaryBuilder.step",
+    "span noter": "relay.noting:EntryGroupSummaryBuilder.step",
     "journal": "admin.journal.writer:JournalWriter._of_cluster",
     "packer": "daemon.packer:SegmentPacker._is_due",
     "archiver": "archive.archiver:Archiver._note_end",
-    "recoveries": "daemon.recoveries:RecoveryLeases.step",
+    "recoveries": "daemon.recoveries:RecoveryExpiryManager.step",
     "reload": "daemon.configured.reload:PasswordReloader.reload",
-    "shared sender": "replicas.dump.shared_sender:SharedSender._send_heartbeats",
+    "shared sender": "replicas.dump.shared_sender:CaughtUpReplicaSender._send_heartbeats",
 }
 BUGS = """
 import os, pkgutil

@@ -2,8 +2,8 @@
 
 It is built as `kingbus.daemon` builds it: directory, database, an interrupted installation, the
 bootstrap decision, log, relay, transport, node, receiver. What is left out is what speaks MySQL or
-HTTP to the outside: readers call `run_dump` themselves, operators the node's methods. It ends by a
-kill at whatever await it stands, by an error of its disk, or because it was removed.
+HTTP to the outside: readers call `run_binlog_dump` themselves, operators the node's methods.
+It ends by a kill at whatever await it stands, by an error of its disk, or because it was removed.
 """
 
 import random

@@ -146,7 +146,7 @@ class Reader:
 
 
 class Stream:
-    """What comes of one dump: implements `run_dump`'s sink."""
+    """What comes of one dump: implements `run_binlog_dump`'s sink."""
 
     def __init__(self, reader: Reader, member: "Member", rng: random.Random) -> None:
         self.file = ""

@@ -143,7 +143,7 @@ def test_operations_on_a_gtid_set_with_1000_uuids_match_python_sets(pieces, othe
 
 @given(runs, st.integers(1, 50), st.integers(0, 8))
 def test_gtid_set_contains_and_overlaps_range_match_python_sets(pieces, first, more):
-    """contains_run, contains_gtid and overlaps_run agree with the model."""
+    """contains_range, contains_gtid and overlaps_range agree with the model."""
     gtids, model = build(pieces)
     asked = {(B, "tag", number) for number in range(first, first + more + 1)}
 

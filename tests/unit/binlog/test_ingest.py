@@ -325,7 +325,7 @@ def test_corrupt_binlog_bytes_are_never_exposed_to_readers(log, data):
 @settings(max_examples=200, deadline=None)
 @given(st.binary(max_size=400), st.integers(0, 3))
 def test_garbage_in_the_binlog_stream_raises_only_source_error(garbage, where):
-    """Any bytes behind a good beginning are waited on or refused with a SourceError."""
+    """Any bytes behind a good beginning are waited on or refused with a SourceStreamError."""
     file = BinlogFile("bin.1").begin().transaction(A, 1, insert())
     packets = packets_of(file.sent_from(4))[:where]
     stream = BinlogStreamParser(fresh())

@@ -88,9 +88,9 @@ def test_every_raised_problem_code_is_in_the_problem_table() -> None:
     }
     raised = set(DIVERGENCE_PROBLEM_CODES.values())
     for path in Path(kingbus.__file__).parent.rglob("*.py"):
-        if "import OTHER, Problem" in (text := path.read_text()) or "problems import P" in text:
+        if "HealthProblem(" in (text := path.read_text()):
             for call in ast.walk(ast.parse(text)):
-                if isinstance(call, ast.Call) and getattr(call.func, "id", "") == "Problem":
+                if isinstance(call, ast.Call) and getattr(call.func, "id", "") == "HealthProblem":
                     codes = [each.value for each in call.keywords if each.arg == "code"]
                     raised |= {each.value for each in codes if isinstance(each, ast.Constant)}
     assert len(raised) > 20

@@ -158,7 +158,11 @@ LOST = {"status": "connecting", "error": "refused", "error_code": "source-unreac
         ({"problems": [problem("second-writer", DB2)]}, "primary", "another server"),
         ({"problems": [problem("second-writer", DB2)]}, "commits", "NOT safe"),
         ({"problems": [problem("semi-sync-weak", DB1)]}, "commits", "safe now, but"),
-        ({"known_loss": "it timed out"}, "commits", "may lack earlier ones: it timed out"),
+        (
+            {"known_loss": "it timed out"},
+            "commits",
+            "may lack earlier ones among the confirmed commits: it timed out",
+        ),
         ({"semi_sync": False}, "commits", "NOT protected"),
         ({"commits_are_safe": False}, "commits", "NOT safe"),
         ({"commits_are_safe": None}, "commits", "unknown"),

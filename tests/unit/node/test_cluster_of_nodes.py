@@ -243,7 +243,7 @@ async def test_disk_failure_stops_the_member():
 
 
 async def test_proposals_block_while_too_many_entries_are_uncommitted():
-    """propose waits while the limit is reached, propose_now refuses; both go on afterwards."""
+    """At the limit, propose waits and propose_without_waiting refuses; both go on afterwards."""
     settings = NodeSettings(
         heartbeat_seconds=0.05, election_seconds=1.0, uncommitted_bytes_max=1000
     )

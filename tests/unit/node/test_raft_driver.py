@@ -385,7 +385,7 @@ def test_at_startup_the_commit_index_is_raised_to_the_applied_index():
 
     assert initial_hard_state(recorded, applied=7, log=log) == HardState(3, 2, 7)
     assert initial_hard_state(recorded, applied=2, log=log) == recorded
-    with pytest.raises(RestartError, match=r"ends at Raft index 10.*11"):
+    with pytest.raises(RestartError, match=r"ends at index 10.*11"):
         initial_hard_state(recorded, applied=11, log=log)
     log.compact(8)
     with pytest.raises(RestartError, match="begins at index 9"):

@@ -1201,7 +1201,7 @@ async def test_dump_can_start_at_or_next_to_an_event_that_spans_two_packets() ->
 
 
 class Plain:
-    """Takes what `SemiSyncStream` makes of a dump."""
+    """Takes what `SemiSyncHeaderStripper` makes of a dump."""
 
     def __init__(self) -> None:
         self.data = bytearray()

@@ -179,7 +179,7 @@ def test_fast_path_append_is_one_write_and_one_sync_in_every_encoding(logs, form
     store = logs.open(at_rest=form, segment_bytes=1 << 16)
     append(store, entry(1), hard_state=commit(0))
     logs.disk.counts.clear()
-    assert "_make_room" not in calls_of_a_write(store, 2)
+    assert "_check_disk_space_for_write" not in calls_of_a_write(store, 2)
     assert (logs.disk.counts["pwritev"], logs.disk.counts["fdatasync"]) == (1, 1)
 
 

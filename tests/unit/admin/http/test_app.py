@@ -719,7 +719,7 @@ async def test_a_node_reports_its_catch_up_progress_after_a_snapshot(pair: Pair)
     assert (await browser.data("GET", "/status"))["catch_up"] is None
     pair.n2.node.catch_up = SnapshotCatchUpProgress(installing=True, begin=100, applied=3, end=0)
     found = await browser.refused("GET", "/ready")
-    assert found == (503, "this node is installing a snapshot")
+    assert found == (503, "this node is installing a snapshot from the leader")
     await browser.data("GET", "/health")
     pair.n2.node.catch_up = SnapshotCatchUpProgress(
         installing=False, begin=100, applied=150, end=300

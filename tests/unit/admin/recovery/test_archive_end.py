@@ -19,7 +19,7 @@ async def test_follower_reports_the_latest_recoverable_time_and_gtids_from_the_l
     told = await pair.n2.operations.archive.status()
     assert told is not None
     assert (told.recoverable_until, told.recoverable_gtid_set) == ("2023-11-14T22:14:00Z", GTIDS)
-    assert told.target == own.store_location
+    assert told.target == own.target
 
     def fail(_: int) -> None:
         raise PeerUnreachableError("n1 is away", was_sent=True)

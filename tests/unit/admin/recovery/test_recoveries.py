@@ -114,7 +114,10 @@ async def test_creating_a_recovery_returns_503_while_a_member_runs_an_older_vers
     old = MemberAttributes(member_id=pair.n2.node.id, command_version=4)
     await pair.n1.node.propose(encode_command(Command(member_attributes=old)))
     told = await Browser(pair.n1).refused("POST", "/recoveries", {"after": f"{A}:5"})
-    assert told == (503, "this needs a later version of kingbus than n2 runs")
+    assert told == (
+        503,
+        "the request was refused: this needs a later version of kingbus than n2 runs",
+    )
 
 
 async def test_temporary_recovery_user_cannot_be_given_another_channel_or_more_privileges(
@@ -138,4 +141,7 @@ async def test_number_of_concurrent_point_in_time_recoveries_is_limited(
     browser = Browser(pair.n1)
     await browser.data("POST", "/recoveries", {"after": f"{A}:3"})
     told = await browser.refused("POST", "/recoveries", {"after": f"{A}:3"})
-    assert told == (409, "there may be 1 recoveries at most")
+    assert told == (
+        409,
+        "cannot begin another point-in-time recovery: there may be 1 recoveries at most",
+    )

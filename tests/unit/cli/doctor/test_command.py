@@ -327,7 +327,7 @@ def test_doctor_names_the_member_with_the_smallest_disk_quota(healthy: Facts) ->
     measures(free_bytes=2 * GB, reserve_seconds=7200)(facts)
     member("n2", measures=HEALTHY.model_dump() | {"reserve_bytes": 6 << 30})(facts)
     (found,) = find_problems(facts, NOW)
-    assert found.cause.startswith("the smallest reserve-data-size is 6GB (on n2), which")
+    assert found.cause.startswith("the smallest reserve-data-size is 6GB (on n2), and the source")
     warning = describe_too_small_disk_budget({"n1": 9 << 30, "n2": 2 << 30, "n3": 0}, 1 << 30)
     assert warning.startswith("the smallest reserve-data-size (2GB, on n2) is less")
 

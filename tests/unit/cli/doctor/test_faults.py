@@ -96,7 +96,9 @@ def test_status_and_doctor_report_each_fault(
         fault(facts)
         for command in ("status", "doctor"):
             module = "doctor.command" if command == "doctor" else command
-            monkeypatch.setattr(f"kingbus.cli.{module}.fetch_report", lambda *_, facts=facts: facts)
+            monkeypatch.setattr(
+                f"kingbus.cli.{module}.fetch_cluster_health_report", lambda *_, facts=facts: facts
+            )
             run_cli_command([command])
             told.append(" ".join(capsys.readouterr().out.split()))
     before_status, before_doctor, after_status, after_doctor = told

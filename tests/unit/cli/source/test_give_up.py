@@ -58,7 +58,7 @@ def test_give_up_dry_run_limits_its_output_and_changes_nothing(
     _, _, _, rows, transactions, absent, last = capsys.readouterr().out.splitlines()
     assert "more rows: kingbus binlog events binlog.000001 --rows --from" in rows
     assert "kingbus binlog find --gtid" in transactions
-    assert absent.startswith("not shown") and str(gtids("a:10")) in absent
+    assert absent.startswith("some transactions are not shown") and str(gtids("a:10")) in absent
     assert "nothing was given up" in last and not given_up
 
 

@@ -92,9 +92,9 @@ async def test_changed_password_file_does_not_override_a_password_set_later_by_c
     assert node.log.text == "three"
 
     node.log.text = "typed later"
-    assert "/the/file differs from the one in the log" in await node.go_on()
-    assert "/the/file differs from the one in the log" in await node.read("three")
-    assert "/the/file differs from the one in the log" in await node.start("three")
+    assert "/the/file is not used: it differs from the one in the log" in await node.go_on()
+    assert "/the/file is not used: it differs from the one in the log" in await node.read("three")
+    assert "/the/file is not used: it differs from the one in the log" in await node.start("three")
     assert node.log.text == "typed later"
     assert await node.start("four") == ""
     assert node.log.text == "four"

@@ -116,7 +116,7 @@ async def test_valid_host_certificate_alone_does_not_authenticate_a_cluster_memb
         with pytest.raises(HelloRefusedError, match=f"member 9 answers there, not {b.id:x}"):
             await a.transport.call(b.id, "echo")
         b.secret = None
-        with pytest.raises(HelloRefusedError, match=r"is for 127\.0\.0\.1, but no member"):
+        with pytest.raises(HelloRefusedError, match=r"is valid for 127\.0\.0\.1, but no member"):
             await a.transport.call(b.id, "echo")
 
 
@@ -176,7 +176,7 @@ async def test_tls_reload_keeps_the_old_files_until_certificate_and_ca_match(tmp
     (problem,) = [each.problem for each in files.states() if each.problem]
     assert problem == (
         f"{directory}/issued.pem is not signed by an authority in {directory}/ca.pem; "
-        "the previous one is still used"
+        "the new certificate file is ignored, and the previous one is still used"
     )
     put(second)
     assert await files.refresh()

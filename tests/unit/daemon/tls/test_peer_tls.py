@@ -77,8 +77,10 @@ async def test_peer_certificate_must_match_the_senders_member_id_and_cluster(cap
             with pytest.raises((HelloRefusedError, PeerUnreachableError), match=wanted):
                 await impostor(cluster, *args, **kwargs).call(a.id, "echo")
 
-        await refused("certificate is of member 9, not of", {"hello": b.id, "certified": 9})
-        await refused("certificate is of cluster 7, this is", honest, cluster_id=7)
+        await refused(
+            "certificate is of member 9, but the node claims to be", {"hello": b.id, "certified": 9}
+        )
+        await refused("certificate is of cluster 7, but this is", honest, cluster_id=7)
         await refused("certificate is not a member's", honest, role="client")
         await refused("its authority is not trusted there", honest, key=OTHER_KEY)
         removal = MemberChange(kind=ChangeKind.REMOVE, member=cluster.named("b"))
@@ -90,7 +92,7 @@ async def test_peer_certificate_must_match_the_senders_member_id_and_cluster(cap
             "is of member 9",
             "is of cluster 7",
             "is not a member's",
-            "certificate of the other side is refused: its authority is not trusted",
+            "certificate of the other side is refused by this node: its authority is not trusted",
             "was removed",
         ):
             assert reason in told, told
