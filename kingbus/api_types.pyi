@@ -673,6 +673,22 @@ class PeerTlsData(TypedDict):
     required: bool
     without: list[str]
 
+class PlanRecovery(TypedDict):
+    channel: NotRequired[str]
+    backup_gtids: NotRequired[str | None]
+    backup_file: NotRequired[str]
+    backup_position: NotRequired[int]
+    before: NotRequired[str | None]
+    after: NotRequired[str | None]
+    until: NotRequired[str | None]
+    without: NotRequired[list[str]]
+    left_out: NotRequired[list[str]]
+    only: NotRequired[list[str] | None]
+    search: NotRequired[bool]
+    listed: NotRequired[int]
+    tells_backup: NotRequired[bool]
+    listener: NotRequired[str]
+
 class PlannedFileData(TypedDict):
     file: str
     bytes: int
@@ -765,22 +781,6 @@ RecoveryPlanData = TypedDict(
         "doubt": NotRequired[str],
     },
 )
-
-class RecoveryPlanRequest(TypedDict):
-    channel: NotRequired[str]
-    backup_gtids: NotRequired[str | None]
-    backup_file: NotRequired[str]
-    backup_position: NotRequired[int]
-    before: NotRequired[str | None]
-    after: NotRequired[str | None]
-    until: NotRequired[str | None]
-    without: NotRequired[list[str]]
-    left_out: NotRequired[list[str]]
-    only: NotRequired[list[str] | None]
-    search: NotRequired[bool]
-    listed: NotRequired[int]
-    tells_backup: NotRequired[bool]
-    listener: NotRequired[str]
 
 class RemoveChannel(TypedDict):
     name: str

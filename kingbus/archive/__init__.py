@@ -1,10 +1,22 @@
 """The binlog archive: a copy of the binlog files in S3 or a directory, from which replicas are
 served after the nodes have purged their own copies.
 
-The Raft leader uploads the files (`archiver`, `piece_writer`) and deletes expired ones (`cleanup`).
-Every node indexes them (`catalogue`) and serves them (`dumper`). `store` defines the storage
-interface, which `directory` and `s3` implement and `encrypting_store` wraps. `verify` checks an
-archive, `imports/` builds one from existing binlog files, and `restore_plan` and `restored_log`
-rebuild a lost cluster from one. This package must not depend on HTTP routes, configuration files or
-Raft.
+This package must not depend on HTTP routes, configuration files or Raft.
+
+| module | contains |
+|---|---|
+| `store`, `errors` | what a store is, and how it may fail |
+| `directory`, `s3`, `s3_connection` | the two kinds of store |
+| `encrypting_store`, `cipher`, `key_watch` | encryption around either, its format, and its keys |
+| `catalogue`, `archived_file`, `origin` | the archived files, and the entry of each |
+| `file_notes` | the tables and statements of a file, for searches |
+| `archiver`, `file_upload`, `chunks` | copying closed files |
+| `piece_writer`, `pieces` | copying the open file |
+| `file_stream`, `extended_log` | archived files as batches, before those of the node's own log |
+| `dumper`, `reads` | dumps from both, and the files that are being read |
+| `cleanup`, `keep_policy`, `over_limit` | deleting old files, and why some stay beyond the limit |
+| `backup_lists`, `backup_mirror` | backups and filtered replicas, copied to the archive |
+| `verify`, `checks` | checks of an archive |
+| `imports/` | an archive made from files |
+| `restore_plan`, `restored_log` | a new cluster's first log, made from an archive |
 """

@@ -1,13 +1,25 @@
 """Parses and encodes MySQL and MariaDB binlog data without doing any I/O.
 
-`ingest` is the entry point: it turns the replication stream from the source into batches of events,
-each of which becomes one Raft log entry. It finds packets with `packet_scanner`, parses them with
-`run_parser`, `steady_parser` (a fast path for small transactions) or `large_parser` (events of 16
-MiB or more), follows file changes with `file_tracker`, and builds batches with `batch_cutter`.
-`boundary` and `transactions` find where transactions begin and end, and `resume` says where to
-continue after a reconnect.
-
-`header`, `events`, `table_map`, `payload` and `artificial` handle single events. `gtid` has GTID
-sets, `checksum` has CRC32 checks, `semi_sync` has semi-sync acknowledgements, and the `mariadb*`
-modules have MariaDB's events and GTIDs.
+| module | contains |
+|---|---|
+| `ingest`, `stream_state` | turning a source's stream into batches, and what its parts share |
+| `receive_buffer`, `packet_layout`, `packet_scanner` | finding the packets and their events |
+| `run_parser`, `event_reader`, `tagged_gtids` | parsing many events at once |
+| `steady_parser` | the steady path: a few small transactions in one pass |
+| `large_parser` | parsing events of several packets |
+| `file_tracker` | changes of the file, heartbeats and gaps |
+| `batch`, `batch_cutter` | building a batch, and cutting it off |
+| `boundary`, `transactions` | where transactions begin and end |
+| `resume` | where a session of the receiver continues |
+| `header`, `event_types`, `events`, `charsets` | single events |
+| `table_map` | TABLE_MAP events, packed integers and MariaDB's compressed rows |
+| `payload` | MySQL's compressed transactions |
+| `checksum`, `large_event` | the CRC32 of events, and events of 16 MiB or more |
+| `artificial` | events that a source sends although they are in no file |
+| `gtid` | GTID sets |
+| `mariadb`, `mariadb_gtid`, `mariadb_compat` | MariaDB's events, GTIDs and older replicas |
+| `mariadb_order`, `mariadb_domains` | the order of a MariaDB domain, in a log and in a stream |
+| `semi_sync` | semi-sync headers and acknowledgements |
+| `arrays` | the type of arrays with a number for each event |
+| `errors` | the errors of events and of a source's stream |
 """

@@ -1,16 +1,30 @@
 """Runs one kingbus node as a process.
 
-`process` is the entry point, `startup` prepares the node, `wiring` builds its components, and
-`node_process` starts and stops their tasks. `side_tasks` restarts failed background tasks, and
-`supervisor` reports to systemd.
-
-`channel` and `channels` run the replication channels, `configured` copies settings from the
-configuration file into the Raft log, and `endpoints`, `authentication` and `tls` serve and protect
-the admin API. `cluster_view` and `channel_view` answer queries about the cluster and its channels.
-
-`disk`, `full_disk`, `capacity` and `packer` manage disk space. `healer` and `peer_entries` repair a
-corrupt Raft log. `copy`, `reopening`, `replay` and `freshness` handle a member that is far behind.
-`node_problems`, `measures` and the gauge modules report status and metrics.
+| module | contains |
+|---|---|
+| `process` | one process, from its options to its exit code |
+| `startup` | what happens before the node runs |
+| `wiring`, `deferred` | how the node's objects are built |
+| `node_process` | its tree of tasks, and the order in which they start and stop |
+| `copy`, `reopening` | copying a peer's files; closing the node to replace its own |
+| `side_tasks` | what the failure of a task means if commits do not need it |
+| `cluster_view`, `channel_view` | queries about the cluster, and across all channels |
+| `channel`, `channels` | one channel; all channels, and what the failure of one means |
+| `configured` | how the settings of the file get into the log |
+| `tls` | the node's certificates |
+| `endpoints`, `authentication` | the admin API and the metrics, and who may use them |
+| `attributes`, `new_voter` | what this member publishes, and whether it is a new voter |
+| `identity` | the random number behind a new cluster's server ids and uuids |
+| `trial` | whether a restored cluster replaces a lost one |
+| `recoveries`, `replica_memory` | the lifetime of recoveries; known replicas, over a restart |
+| `disk`, `full_disk`, `capacity` | use of the reserve, a full disk, and whether more fits |
+| `duties` | whether this node and the other voters have what a leader needs |
+| `packer` | when closed segments are packed |
+| `healer`, `peer_entries` | repairing a damaged log, with entries from peers |
+| `replay`, `freshness` | the reserve and the logins of a member that catches up |
+| `node_problems`, `measures`, `gauges`, `problem_gauge` | what the node reports about itself |
+| `site_gauge` | the metric of the primary, its commits, its successor and the guards |
+| `supervisor`, `turns` | systemd, and long turns of the event loop |
 """
 
 from kingbus.daemon.process import main

@@ -718,11 +718,7 @@ class RouteMethods(BaseClient):
         return self.ask("POST", "/recoveries", with_channel(body, channel), seconds=seconds)
 
     def post_recovery_plan(
-        self,
-        body: api_types.RecoveryPlanRequest,
-        *,
-        channel: str = "",
-        seconds: float = REPLY_SECONDS_MAX,
+        self, body: api_types.PlanRecovery, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> api_types.RecoveryPlanData:
         """Plan a recovery from a backup to a chosen end."""
         return self.ask("POST", "/recovery/plan", with_channel(body, channel), seconds=seconds)

@@ -72,7 +72,7 @@ Gtid = Annotated[str, Field(min_length=1, max_length=_GTID_CHARACTERS_MAX)]
 GtidSetField = Annotated[str, Field(min_length=1, max_length=GTID_SET_CHARACTERS_MAX)]
 
 
-class RecoveryPlanRequest(OfChannel):
+class PlanRecovery(OfChannel):
     """A request to plan a point-in-time recovery, which rolls a backup forward to just `before` or
     `after` a GTID, or `until` a time.
 
@@ -231,7 +231,7 @@ class RecoveryPlanData(Data):
 
 async def build_recovery_plan(
     channel: Channel,
-    request: RecoveryPlanRequest,
+    request: PlanRecovery,
     *,
     addresses: Sequence[str],
     received_until: float | None,
@@ -370,9 +370,7 @@ async def build_recovery_plan(
     )
 
 
-def _requested_table_patterns(
-    channel: Channel, request: RecoveryPlanRequest
-) -> TablePatterns | None:
+def _requested_table_patterns(channel: Channel, request: PlanRecovery) -> TablePatterns | None:
     if request.only is None:
         return None
     folds = channel.properties.variable("lower_case_table_names") in {"1", "2"}
@@ -380,7 +378,7 @@ def _requested_table_patterns(
 
 
 async def _find_recovery_target(
-    log: ReadableBinlog, request: RecoveryPlanRequest, received_until: float | None
+    log: ReadableBinlog, request: PlanRecovery, received_until: float | None
 ) -> RecoveryEndAtTime:
     if request.before is not None:
         return RecoveryEndAtTime(
@@ -398,7 +396,7 @@ async def _find_recovery_target(
     return await find_end_at_time(log, parse_time(request.until), received_until=received_until)
 
 
-async def _resolve_backup_gtid_set(log: ReadableBinlog, request: RecoveryPlanRequest) -> GtidSet:
+async def _resolve_backup_gtid_set(log: ReadableBinlog, request: PlanRecovery) -> GtidSet:
     if request.backup_gtids is None:
         return await gtids_before_position(log, request.backup_file, request.backup_position)
     try:
@@ -480,7 +478,7 @@ def _backup_lacks_all(backup: GtidSet, gtids: GtidSet) -> bool:
     return find_missing_gtids(backup, gtids) == gtids
 
 
-def _backup_binlog_file_time(log: ReadableBinlog, request: RecoveryPlanRequest) -> str | None:
+def _backup_binlog_file_time(log: ReadableBinlog, request: PlanRecovery) -> str | None:
     for file in log.state.files if request.backup_file else ():
         is_named = request.backup_file in {file.name, file.served_name}
         if is_named and request.backup_position <= file.end_position:

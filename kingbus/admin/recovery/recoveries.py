@@ -35,7 +35,7 @@ from kingbus.admin.common.operation import (
     Route,
 )
 from kingbus.admin.common.proposals import propose
-from kingbus.admin.recovery.plan import RecoveryPlanData, RecoveryPlanRequest, build_recovery_plan
+from kingbus.admin.recovery.plan import PlanRecovery, RecoveryPlanData, build_recovery_plan
 from kingbus.admin.users.capture import enforce_table_patterns_size_limit
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.errors import KingbusError
@@ -188,7 +188,7 @@ class RecoveryOperations:
         has_large_reply=True,
         cancel_on_disconnect=True,
     )
-    async def plan_recovery(self, request: RecoveryPlanRequest) -> RecoveryPlanData:
+    async def plan_recovery(self, request: PlanRecovery) -> RecoveryPlanData:
         """Plan how to roll a backup forward to a chosen transaction or time, using this node's log
         and the archive.
 

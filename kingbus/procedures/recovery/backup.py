@@ -231,7 +231,7 @@ def _parse_mysqldump_gtid_state(text: str, gtids: GtidSet, *, at: int) -> Backup
         raise BackupError(
             "mysqldump looked up GTID_PURGED after it had read the tables, so that it may name "
             "transactions that the dump lacks",
-            hint="take the dump with the option master-data=2, so that mysqldump also writes the "
+            hint="take the dump with --master-data=2, so that mysqldump also writes the "
             "source's position; if nothing was written during this dump, pass its "
             "GTID_PURGED value: --backup-gtids SET",
         )

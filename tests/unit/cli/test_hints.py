@@ -21,6 +21,7 @@ OTHER_PROGRAMS = (
     "fetch it again ",
     "fetch the files ",
     "has no primary key, ",
+    "take the dump with ",
     "the dump does not show ",
 )
 """How texts begin whose options are those of gcloud, mysqlbinlog or mysqldump."""
