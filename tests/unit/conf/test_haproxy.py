@@ -1,13 +1,20 @@
-"""HAProxy with conf/haproxy.cfg, before nodes whose answers the test chooses."""
+"""HAProxy with conf/haproxy.cfg, before nodes and a DNS server whose answers the test chooses."""
 
 import json
 import socket
+import struct
 import threading
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from socketserver import StreamRequestHandler, ThreadingTCPServer
+from socketserver import (
+    BaseRequestHandler,
+    StreamRequestHandler,
+    TCPServer,
+    ThreadingTCPServer,
+    UDPServer,
+)
 
 import pytest
 
@@ -16,11 +23,56 @@ from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.process
 
+DNS_ERROR_CODES = {"other": 2, "nx": 3, "refused": 5}
+DNS_FAILURES = (*DNS_ERROR_CODES, "timeout")
+"""The ways in which DNS can fail, as HAProxy's `hold` setting names them."""
 
-class Site:
-    """Three servers that greet with their address, and three nodes."""
+
+class NameServer:
+    """A DNS server that answers from `addresses`, or fails in the way that `failure` names."""
 
     def __init__(self, stack: ExitStack) -> None:
+        self.addresses: dict[str, str] = {}
+        self.failure = ""
+        self.asked: Counter[str] = Counter()
+        name_server = self
+
+        class Handler(BaseRequestHandler):
+            def handle(self) -> None:
+                query, listener = self.request
+                if reply := name_server.answer(query):
+                    listener.sendto(reply, self.client_address)
+
+        self.address = _serve(stack, UDPServer(("127.0.0.1", 0), Handler))
+
+    def answer(self, query: bytes) -> bytes:
+        labels, end = [], 12
+        while length := query[end]:
+            labels.append(query[end + 1 : end + 1 + length].decode())
+            end += 1 + length
+        name, question = ".".join(labels), query[12 : end + 5]
+        self.asked[name] += 1
+        failure, record = self.failure or ("" if name in self.addresses else "nx"), b""
+        if failure == "timeout":
+            return b""
+        if not failure and question.endswith(struct.pack("!HH", 1, 1)):  # Type A, class IN.
+            record = struct.pack("!HHHIH", 0xC00C, 1, 1, 0, 4)
+            record += socket.inet_aton(self.addresses[name])
+        flags = 0x8180 | DNS_ERROR_CODES.get(failure, 0)
+        return query[:2] + struct.pack("!5H", flags, 1, bool(record), 0, 0) + question + record
+
+    def wait_for_lookups(self, name: str) -> None:
+        """Wait for more queries than HAProxy sends before it gives up a lookup of `name`."""
+        before = self.asked[name]
+        wait_for(lambda: self.asked[name] > before + 16, what=f"further queries for {name}")
+
+
+class Site:
+    """Three servers that greet with their address, three nodes, and a DNS server."""
+
+    def __init__(self, stack: ExitStack, directory: Path) -> None:
+        self._stack, self._directory = stack, directory
+        self.dns = NameServer(stack)
         self.port = processes.free_port()
         self.states = ["leaderless"] * 3
         self.primary = ""
@@ -41,8 +93,43 @@ class Site:
                     self.wfile.write(site.answer(site.nodes.index(_address(self.request)), request))
                     self.rfile.read()
 
-        self.servers = [_serve(stack, Server) for _ in range(3)]
-        self.nodes = [_serve(stack, Node) for _ in range(3)]
+        self._server_handler = Server
+        self.servers = [self.add_server("127.0.0.1", 0) for _ in range(3)]
+        self.nodes = [_serve(stack, ThreadingTCPServer(("127.0.0.1", 0), Node)) for _ in range(3)]
+
+    def add_server(self, host: str, port: int) -> str:
+        return _serve(self._stack, ThreadingTCPServer((host, port), self._server_handler))
+
+    def start_haproxy(self, hosts: Sequence[str] = ("127.0.0.1",) * 3, hold: str = "24d") -> None:
+        """Start HAProxy with one of `hosts` for each pair of a server and a node.
+
+        `hold` replaces the time for which the file keeps an address while DNS fails. HAProxy's
+        default for that time is cut to 1 ms, so that a test notices if the file lacks a setting.
+        """
+        text = (installations.REPOSITORY / "conf/haproxy.cfg").read_text()
+        text = text.replace("2727", str(processes.free_port())).replace(" 24d\n", f" {hold}\n")
+        text = text.replace("bind :3306", f"bind 127.0.0.1:{self.port}")
+        dns = [f"nameserver test {self.dns.address}", "timeout resolve 50ms", "timeout retry 50ms"]
+        dns += [f"hold {failure} 1ms" for failure in DNS_FAILURES]
+        text = text.replace("parse-resolv-conf", "\n  ".join(dns))
+        for number, (host, server, node) in enumerate(
+            zip(hosts, self.servers, self.nodes, strict=True), 1
+        ):
+            text = text.replace(f"db{number}.example.com:3306", f"{host}:{_port(server)}")
+            text = text.replace(f"n{number}.example.com:2728", f"{host}:{_port(node)}")
+        file, log = self._directory / "haproxy.cfg", self._directory / "haproxy.log"
+        file.write_text(text)
+        # With no attempts, the system's resolver reads /etc/hosts but asks no DNS server.
+        environment = {"RES_OPTIONS": "attempts:0"}
+        command = [*installations.haproxy(), "-db", "-f", str(file)]
+        process = processes.start(command, log=log, environment=environment)
+        self._stack.callback(processes.kill, process)
+        wait_for(lambda: self.asked, what="a first check", explain=lambda: processes.tail(log))
+
+    def name_primary(self, host: str, server: str) -> None:
+        """Let the nodes name `server` as the primary under `host`, and wait until it is in use."""
+        self.primary, self.states = f"{host}:{_port(server)}", ["knows"] * 3
+        wait_for(lambda: self.reached() == server, what=f"a session at {server}")
 
     def answer(self, node: int, request: str) -> bytes:
         self.asked[node] += 1
@@ -62,7 +149,7 @@ class Site:
     def keep(self, *states: str) -> None:
         """Keep the nodes in these states for more checks than it takes to drop a server."""
         self.states, before = list(states), self.asked[0]
-        wait_for(lambda: self.asked[0] > before + 10, what="further checks")
+        wait_for(lambda: self.asked[0] > before + 20, what="further checks")
 
     def connect(self) -> socket.socket:
         return socket.create_connection(("127.0.0.1", self.port), timeout=60)
@@ -73,7 +160,12 @@ class Site:
 
 
 def _address(of: socket.socket) -> str:
-    return f"127.0.0.1:{of.getsockname()[1]}"
+    host, port = of.getsockname()
+    return f"{host}:{port}"
+
+
+def _port(address: str) -> int:
+    return int(address.rpartition(":")[2])
 
 
 def _received(connection: socket.socket) -> str:
@@ -82,8 +174,8 @@ def _received(connection: socket.socket) -> str:
     return ""
 
 
-def _serve(stack: ExitStack, handler: type[StreamRequestHandler]) -> str:
-    server = stack.enter_context(ThreadingTCPServer(("127.0.0.1", 0), handler))
+def _serve(stack: ExitStack, server: TCPServer) -> str:
+    stack.enter_context(server)
     threading.Thread(target=server.serve_forever, args=(0.02,)).start()
     stack.callback(server.shutdown)
     return _address(server.socket)
@@ -91,25 +183,14 @@ def _serve(stack: ExitStack, handler: type[StreamRequestHandler]) -> str:
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
-    command = installations.haproxy()
     with ExitStack() as stack:
-        site = Site(stack)
-        text = (installations.REPOSITORY / "conf/haproxy.cfg").read_text()
-        text = text.replace("2727", str(processes.free_port()))
-        text = text.replace("bind :3306", f"bind 127.0.0.1:{site.port}")
-        for number, (server, node) in enumerate(zip(site.servers, site.nodes, strict=True), 1):
-            text = text.replace(f"db{number}.example.com:3306", server)
-            text = text.replace(f"n{number}.example.com:2728", node)
-        file, log = tmp_path / "haproxy.cfg", tmp_path / "haproxy.log"
-        file.write_text(text)
-        stack.callback(processes.kill, processes.start([*command, "-db", "-f", str(file)], log=log))
-        wait_for(lambda: site.asked, what="a first check", explain=lambda: processes.tail(log))
-        yield site
+        yield Site(stack, tmp_path)
 
 
 def test_haproxy_keeps_the_current_primary_until_a_node_reports_a_new_primary(
     site: Site,
 ) -> None:
+    site.start_haproxy()
     assert not site.reached(), "at its start HAProxy takes the replicas for up"
     for state, server in (("knows", site.servers[1]), ("0.3.0", site.servers[2])):
         site.primary, site.states = server, ["leaderless", "frozen", state]
@@ -123,3 +204,45 @@ def test_haproxy_keeps_the_current_primary_until_a_node_reports_a_new_primary(
             assert not _received(session)
     site.keep("leaderless", "frozen", "frozen")
     assert not site.reached(), "a dropped server stays out"
+
+
+def test_haproxy_starts_with_unknown_names_and_uses_them_once_they_resolve(site: Site) -> None:
+    site.start_haproxy(["localhost", "late.test", "never.test"])
+    site.name_primary("localhost", site.servers[0])
+    site.primary = f"late.test:{_port(site.servers[1])}"
+    wait_for(lambda: not site.reached(), what="the former primary to be dropped")
+    assert not site.asked[1]
+    site.dns.addresses["late.test"] = "127.0.0.1"
+    site.name_primary("late.test", site.servers[1])
+    wait_for(lambda: site.asked[1], what="a check of the node whose name now resolves")
+
+
+def test_haproxy_follows_a_moved_primary_and_keeps_it_while_dns_fails(site: Site) -> None:
+    """The old address still accepts connections, as it would if another server had taken it."""
+    site.start_haproxy(["localhost"] * 3)
+    site.name_primary("localhost", site.servers[1])
+    moved = site.add_server("127.0.0.2", _port(site.servers[1]))
+    site.dns.addresses["localhost"] = "127.0.0.2"
+    site.name_primary("localhost", moved)
+    with site.connect() as session:
+        assert _received(session) == moved
+        for failure in DNS_FAILURES:
+            site.dns.failure = failure
+            site.dns.wait_for_lookups("localhost")
+            session.sendall(b"x")
+            assert _received(session) == "x" and site.reached() == moved, failure
+        site.primary = "nobody"
+        assert not _received(session)
+
+
+def test_haproxy_keeps_using_names_that_only_the_systems_resolver_knows(site: Site) -> None:
+    """DNS denies the name for longer than HAProxy can hold an address."""
+    site.start_haproxy(["localhost"] * 3, hold="1ms")
+    site.name_primary("localhost", site.servers[0])
+    with site.connect() as session:
+        assert _received(session) == site.servers[0]
+        site.dns.wait_for_lookups("localhost")
+        session.sendall(b"x")
+        assert _received(session) == "x"
+        site.name_primary("localhost", site.servers[2])
+        assert not _received(session)
