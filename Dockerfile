@@ -2,7 +2,6 @@
 # `data-dir: /var/lib/kingbus`, and a volume there. Only `recover undo` and `source rejoin` write
 # elsewhere, to /tmp, so the root file system can be read-only.
 # docs/operating/get-started.md shows it with Compose and Kubernetes.
-# The health check asks 127.0.0.1:2728 by HTTP; with another metrics-addr, give --health-cmd.
 FROM python:3.12-slim AS build
 WORKDIR /src
 COPY pyproject.toml setup.py conf/constraints.txt README.md LICENSE ./
@@ -27,8 +26,8 @@ VOLUME ["/tmp"]
 # Admin API, metrics and health, replicas, peers.
 EXPOSE 9595 2728 3390 9590
 STOPSIGNAL SIGTERM
-# At the default metrics-addr, or at 0.0.0.0:2728.
+# Asks for /health at the file's metrics-addr, or else at the default address.
 HEALTHCHECK --interval=15s --timeout=5s --start-period=60s \
-    CMD ["python", "-c", "import http.client as h; c = h.HTTPConnection('127.0.0.1', 2728, timeout=4); c.request('GET', '/health'); raise SystemExit(c.getresponse().status != 200)"]
+    CMD ["python", "-m", "kingbus.cli.health_probe", "/etc/kingbus/kingbus.yaml", "127.0.0.1:2728"]
 ENTRYPOINT ["kingbus"]
 CMD ["run", "--config", "/etc/kingbus/kingbus.yaml"]

@@ -19,7 +19,7 @@ data-dir: /var/lib/kingbus
 admin-url: http://127.0.0.1:9595
 
 ## Serves `/metrics`, `/health`, `/ready` and `/primary`. Uses HTTPS if `admin-url` does, and HTTP
-## on loopback.
+## on loopback. `/health` and `/ready` always answer HTTP too.
 metrics-addr: 127.0.0.1:2728
 
 ## The members of a new cluster: `name=url,name=url`, a list of `name=url`, or a section of

@@ -2,7 +2,7 @@
 # passwords; docs/operating/get-started.md has the commands. Set the source's address three times below.
 # Prometheus finds the nodes with
 #   dns_sd_configs: [{names: [nodes.kingbus.svc.cluster.local], type: A, port: 2728}]
-# A cluster-key-file can be part of the Secret: owned by root, it may have mode 0440 or 0640.
+# A cluster-key-file can be part of the Secret, whose files must not be readable by all users.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -148,6 +148,7 @@ spec:
             - {name: peers, containerPort: 9590}
             - {name: metrics, containerPort: 2728}
             - {name: mysql, containerPort: 3390}
+          # /health and /ready answer plain HTTP on this port, also with an https admin-url.
           # A start can take long: a lost index is rebuilt from the whole log.
           startupProbe:
             httpGet: {path: /health, port: metrics}

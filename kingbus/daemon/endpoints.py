@@ -10,7 +10,7 @@ import trio
 from kingbus import __version__, metrics
 from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.http.app import create_app
-from kingbus.admin.http.server import create_metrics_app, serve_http
+from kingbus.admin.http.server import create_metrics_app, require_tls_except_for_probes, serve_http
 from kingbus.admin.http.tls import HttpPortTlsConfig
 from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
@@ -109,9 +109,11 @@ class HttpEndpoints:
                 serve_http, app, sockets.admin, self._stop, limiter, self._build_port_tls_settings()
             )
             limiter = ConnectionLimiter("metrics", limits.metrics)
-            # Also allow plain HTTP for metrics if their port is on loopback, where nobody can
-            # eavesdrop, so that a local Prometheus needs no certificates.
-            tls = self._build_port_tls_settings(plain=bound_address(sockets.metrics).is_loopback)
+            tls = self._build_port_tls_settings(plain=True)
+            # Allow plain HTTP for all paths if the port is on loopback, where nobody can eavesdrop,
+            # so that a local Prometheus needs no certificates.
+            if tls is not None and not bound_address(sockets.metrics).is_loopback:
+                prometheus = require_tls_except_for_probes(prometheus, limiter.what)
             await nursery.start(serve_http, prometheus, sockets.metrics, self._stop, limiter, tls)
             task_status.started()
         self._stopped.set()

@@ -10,7 +10,7 @@ from kingbus import metrics
 from kingbus.admin.http.access import HEALTH_PATHS, AsgiApp, AsgiReceive, AsgiScope, AsgiSend
 from kingbus.admin.http.connection import HttpConnection
 from kingbus.admin.http.rules import route_template_for_path
-from kingbus.admin.http.tls import HttpPortTlsConfig, accept_tls_connection
+from kingbus.admin.http.tls import PLAIN_HTTP_REFUSAL_BODY, HttpPortTlsConfig, accept_tls_connection
 from kingbus.net.connection_limits import (
     ConnectionLimiter,
     ConnectionLimits,
@@ -23,6 +23,7 @@ HTTP_CONNECTIONS_MAX = 256
 # This limits how long pending HTTP replies may take at shutdown, because the node's whole shutdown
 # has only 10 s.
 HTTP_SHUTDOWN_SECONDS_MAX = 1.0
+_CONTAINER_PROBE_PATHS = frozenset({"/health", "/ready"})
 
 
 async def serve_http(
@@ -137,3 +138,31 @@ def create_metrics_app(
         )
 
     return app
+
+
+def require_tls_except_for_probes(app: AsgiApp, port: str) -> AsgiApp:
+    """Wrap `app` so that only `/health` and `/ready` are answered over plain HTTP. `port` names the
+    port in the metric of refused connections.
+
+    The probes of Docker and Kubernetes must work whatever the node's TLS settings are, and
+    Kubernetes cannot show a client certificate. These two paths need no credentials, and their
+    replies contain no secret.
+    """
+
+    async def checked(scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:
+        if scope["scheme"] == "https" or scope["path"] in _CONTAINER_PROBE_PATHS:
+            await app(scope, receive, send)
+            return
+        metrics.HTTP_TLS_CONNECTIONS_REFUSED.labels(port).inc()
+        body = PLAIN_HTTP_REFUSAL_BODY
+        headers = [
+            (b"content-type", b"application/json"),
+            (b"content-length", str(len(body)).encode()),
+            (b"connection", b"close"),
+        ]
+        await send({"type": "http.response.start", "status": 400, "headers": headers})
+        await send(
+            {"type": "http.response.body", "body": b"" if scope["method"] == "HEAD" else body}
+        )
+
+    return checked

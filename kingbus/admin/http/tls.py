@@ -5,7 +5,6 @@ of handshake messages, and this module limits the time. A client that sends plai
 gets an error in plain HTTP.
 """
 
-import json
 import socket
 import ssl
 from collections.abc import Callable
@@ -29,6 +28,9 @@ _log = get_logger("http")
 
 HANDSHAKE_SECONDS_MAX: Final = 10.0
 TLS_ALERT_SEND_SECONDS_MAX: Final = 1.0
+PLAIN_HTTP_REFUSAL_BODY: Final = (
+    b'{"message": "this port uses HTTPS: write https:// instead of http://"}'
+)
 _TLS_HANDSHAKE_RECORD_TYPE: Final = 0x16
 _OPENSSL_REASON_TEXTS: Final = {
     "UNSUPPORTED_PROTOCOL": "the client offers only TLS 1.1 or older",
@@ -153,10 +155,10 @@ async def _handshake_or_send_alert(secure: SecureStream) -> None:
 
 
 async def _reject_plain_http(stream: trio.SocketStream) -> None:
-    body = json.dumps({"message": "this port uses HTTPS: write https:// instead of http://"})
+    body = PLAIN_HTTP_REFUSAL_BODY
     await stream.send_all(
         b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: application/json\r\n"
-        b"content-length: %d\r\n\r\n%b" % (len(body), body.encode())
+        b"content-length: %d\r\n\r\n%b" % (len(body), body)
     )
     await close_write_side_and_drain(stream)
 
