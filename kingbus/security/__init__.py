@@ -3,6 +3,7 @@
 | module | contains |
 |---|---|
 | `secrets` | values that are never printed, and the cluster key |
+| `file_permissions` | whether a file with a secret is private enough |
 | `authority`, `authority_note` | the cluster's certificate authority |
 | `certificate_files`, `reloaded_files` | certificates that operators provide, and their renewal |
 | `requirement`, `revocations` | what a login requires of TLS, and revoked certificates |

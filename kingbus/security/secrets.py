@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Self
 from kingbus.durable_files import replace_file_atomically
 from kingbus.errors import KingbusError
 from kingbus.inputs.text_files import TextFileError, read_normalized_text_file
-from kingbus.texts import quote_shell_word
+from kingbus.security.file_permissions import is_private_file, make_private_hint
 
 # Import protobuf and cryptography only when needed, because they load slowly and `Secret` needs
 # neither.
@@ -151,15 +151,12 @@ class ClusterKeyring:
         """
         try:
             text = read_normalized_text_file(path, SECRET_FILE_BYTES_MAX)
-            status = path.stat()
+            is_private = is_private_file(path)
         except (TextFileError, OSError) as error:
             raise SecretError(f"{what} file {_unreadable_file_message(path, error)}") from None
-        if not has_private_permissions(
-            mode=status.st_mode, owner=status.st_uid, reader=os.geteuid()
-        ):
+        if not is_private:
             raise SecretError(
-                f"{what} file {path} is readable by other users",
-                hint=f"chmod 600 {quote_shell_word(path)}",
+                f"{what} file {path} is readable by other users", hint=make_private_hint(path)
             )
         try:
             first, *others = [bytes.fromhex(line) for line in text.split("\n") if line.strip()]
@@ -318,16 +315,6 @@ class ClusterKeyring:
                 f"cluster key {self.key_id} is wrong: it does not decrypt the announcement in the "
                 "Raft log to the expected text"
             )
-
-
-def has_private_permissions(*, mode: int, owner: int, reader: int) -> bool:
-    """Return whether a file's permissions are strict enough for a key.
-
-    Only the owner may have access, except that a file of root may be readable by its group.
-    Kubernetes mounts a Secret like that.
-    """
-    is_handed_over = owner == 0 and reader != 0
-    return not mode & (0o037 if is_handed_over else 0o077)
 
 
 def read_secret_file(path: Path) -> Secret:

@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 from kingbus.cli.common.cluster_identity import ClusterIdentity
 from kingbus.cli.common.errors import UsageError
-from kingbus.texts import quote_shell_word
+from kingbus.security.file_permissions import is_private_file, make_private_hint
 
 if TYPE_CHECKING:
     from kingbus.api_types import MemberData
@@ -142,7 +142,7 @@ def load_stored_logins() -> StoredClusterLogins:
     """
     file = logins_file_path()
     try:
-        status = file.stat()
+        is_private = is_private_file(file)
         text = file.read_text(encoding="utf-8")
     except (FileNotFoundError, NotADirectoryError):
         return StoredClusterLogins()
@@ -150,10 +150,8 @@ def load_stored_logins() -> StoredClusterLogins:
         raise UsageError(f"{file}: {error.strerror}") from None
     except UnicodeDecodeError:
         text = ""
-    if status.st_mode & 0o077:
-        raise UsageError(
-            f"{file} can be read by other users", hint=f"chmod 600 {quote_shell_word(file)}"
-        )
+    if not is_private:
+        raise UsageError(f"{file} can be read by other users", hint=make_private_hint(file))
     try:
         data = json.loads(text)
         found = [StoredClusterLogin.from_json(each) for each in data["logins"]]

@@ -13,7 +13,6 @@ from kingbus.security.secrets import (
     Secret,
     SecretError,
     WrongKeyError,
-    has_private_permissions,
     read_secret_file,
 )
 from tests.support.small_disk import FILLER, small_disk
@@ -120,10 +119,3 @@ def test_password_file_reader_returns_only_the_first_line(tmp_path: Path) -> Non
     assert read_secret_file(path).reveal() == " pass word "
     with pytest.raises(SecretError, match="No such file"):
         read_secret_file(tmp_path / "none")
-
-
-def test_root_owned_group_readable_key_file_counts_as_private() -> None:
-    """As Kubernetes does with `fsGroup`, whatever mode the manifest asks for."""
-    assert has_private_permissions(mode=0o440, owner=0, reader=999)
-    for mode, owner in ((0o444, 0), (0o660, 0), (0o440, 999), (0o440, 1000)):
-        assert not has_private_permissions(mode=mode, owner=owner, reader=999)
