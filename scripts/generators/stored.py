@@ -98,6 +98,10 @@ class Site:
         self.run(f"source set --addr {address(self.source)} --user {servers.REPLICATION_USER}")
         self.run("source start")
         workload.make_tables(self.source)
+        self.write_three_files()
+
+    def write_three_files(self) -> None:
+        """Write three binlog files at the source. The first is longer than a log segment."""
         for row_bytes in (1_500_000, 1000, 1000):
             self.source.execute("FLUSH BINARY LOGS")
             workload.giant_row(self.source, size=row_bytes)
@@ -212,8 +216,24 @@ def pack(site: Site) -> None:
     wait_for(lambda: site.segments()[active].packed, what="a packed segment")
 
 
+def age(site: Site) -> None:
+    """Let the node pull and purge so many binlog files that it stores their names as ranges."""
+    for _ in range(1100):
+        site.source.execute("FLUSH BINARY LOGS")
+    workload.small_transactions(site.source, 1)
+    log_forms.wait_stored(site.node, site.source)
+    wait_for(lambda: "numeric ranges" in site.node.log.read_text(), what="names as ranges")
+    oldest_kept = site.file_names()[-1]
+    site.source.execute("PURGE BINARY LOGS TO %s", oldest_kept)
+    site.run(f"binlog purge --to {oldest_kept}")
+    site.write_three_files()
+
+
 def record_instances(site: Site) -> None:
-    """Leave a promoted source, a former one, a replica not to be promoted, and maintenance."""
+    """Leave a promoted source, a former one, a replica not to be promoted, and maintenance.
+
+    The replica also gets a priority, and one more address is approved for the guards.
+    """
     promoted, other = site.new_server(2), site.new_server(3)
     for server, option in ((promoted, ""), (other, "--no-promote")):
         server.change_source(host=site.source.host, port=site.source.port)
@@ -223,6 +243,8 @@ def record_instances(site: Site) -> None:
     site.run(f"source failover --to {address(promoted)} --promote {servers.ADMIN_USER}")
     site.source = promoted
     workload.small_transactions(promoted, 10)
+    site.run(f"instance set {address(other)} --priority 7")
+    site.run(f"instance set {other.host}:{next(site.ports)} --approve")
     site.run("source maintenance on")
 
 
@@ -251,6 +273,7 @@ FORMS: dict[str, Sequence[Callable[[Site], None]]] = {
     "packed-sealed": (seal, Site.fill, pack),
     "instances": (Site.fill, record_instances),
     "copied": (Site.fill, pack, replace_by_copy),
+    "aged": (Site.fill, age),
 }
 
 

@@ -72,7 +72,8 @@ def wait_leading(node: KingbusNode) -> None:
 def expect_instances(stored: Stored, node: KingbusNode) -> None:
     if "instances" in stored.facts:  # since 0.4.0
         wait_leading(node)
-        assert instance_records(node) == stored.facts["instances"]
+        defaults = {"priority": 50, "is_approved": True}  # stored since 0.5.0
+        assert instance_records(node) == [defaults | each for each in stored.facts["instances"]]
 
 
 def successor(world: World, facts: dict[str, Any]) -> MySQLServer:

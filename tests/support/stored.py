@@ -78,5 +78,5 @@ def digests(directory: Path) -> dict[str, str]:
 
 def instance_records(node: KingbusNode) -> list[dict[str, Any]]:
     """The stored fields of each recorded database server."""
-    stored = ("address", "identity", "role", "may_promote")
+    stored = ("address", "identity", "role", "may_promote", "priority", "is_approved")
     return [{key: row[key] for key in stored} for row in node.get("/instances?compare=false")]
