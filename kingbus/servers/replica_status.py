@@ -169,6 +169,15 @@ class ReplicaStatus:
         return self.receive_error.number == _ER_ACCESS_DENIED
 
     @property
+    def is_running(self) -> bool:
+        """Whether the channel applies events, and receives them or is reconnecting.
+
+        Reconnecting counts, because the relay node or source that the channel was connected to may
+        have just died. A refused login does not count, because further attempts will fail too.
+        """
+        return self.applies and self.receives != "No" and not self.is_login_refused
+
+    @property
     def is_refused_for_missing_tls(self) -> bool:
         """Whether the source has refused the channel because it did not use TLS."""
         return self.receive_error.number == _ER_SECURE_TRANSPORT_REQUIRED

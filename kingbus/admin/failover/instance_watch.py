@@ -30,6 +30,7 @@ from kingbus.source.choice.fitness import (
     PromotionAssessment,
     PromotionObstacleKind,
     assess_promotion_fitness,
+    channel_connects_to,
     list_recorded_promotion_obstacles,
 )
 from kingbus.source.choice.inquiry import RelayIdentityProvider, SourceLoginParameters
@@ -167,16 +168,19 @@ class DatabaseServerMonitor:
         return facts if trio.current_time() - at < GUARD_REPORT_VALID_SECONDS else None
 
     def is_replicating(self, address: str) -> bool | None:
-        """Return whether any replication channel on the database server at `address` is receiving
-        and applying events, or None if no failover guard has recently reported on that server.
+        """Return whether the database server at `address` is replicating, or None if no failover
+        guard has recently reported on that server.
 
+        If the server has a channel to the relay or the source, its other channels do not count.
         The server's promotion check (`PromotionAssessment`) cannot answer this, because it names
         only the first problem found.
         """
         facts = self.recent_guard_observation(address)
         if facts is None:
             return None
-        return any(each.applies and each.receives != "No" for each in facts.links)
+        names = self._relay_and_source_names()
+        ours = [link for link in facts.links if channel_connects_to(link, names)]
+        return any(link.is_running for link in ours or facts.links)
 
     def approved_guard_addresses(self) -> list[str]:
         """List the server addresses that an administrator has approved, so that guards (the

@@ -455,9 +455,7 @@ def _list_replication_obstacles(
         yield PromotionObstacle(
             PromotionObstacleKind.STOPPED, reason, format_instance_add_command(address)
         )
-    # Count a replication channel whose I/O thread is reconnecting as running, because the relay
-    # node or source that it was connected to may have just died.
-    is_running = any(e.applies and e.receives != "No" and not e.is_login_refused for e in links)
+    is_running = any(link.is_running for link in links)
     for link in links:
         if is_running and not link.apply_error:
             continue
