@@ -170,7 +170,7 @@ def _of_another_cluster(node: KingbusNode, _directory: Path, _taken: int) -> Non
         (_taken_listener, 1, "server.addr: listen on"),
         (_log_is_a_file, 1, "log-dir"),
         (_data_is_a_file, 1, "cannot use the data directory"),
-        (_newer_directory, 1, "format 99"),
+        (_newer_directory, 1, "format version 99"),
         (_removed_before, 1, "n2 was removed from the cluster"),
         (_of_another_member, 1, "belongs to 'n7'"),
         (_of_another_cluster, 1, "belongs to a member of cluster 7"),
