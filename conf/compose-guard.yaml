@@ -1,5 +1,5 @@
-# Adds a guard to compose.yaml; docs/operating/automatic-failover.md says how to prepare the servers. Set
-# as the listener an address under which they reach this host. In this directory:
+# Adds a guard to compose.yaml; docs/operating/automatic-failover.md says how to prepare the servers. The
+# guard attaches them to the nodes at KINGBUS_HOST. In this directory, with compose.yaml's variables:
 #
 #   export KINGBUS_TARGET_PASSWORD=...
 #   docker compose --file compose.yaml --file compose-guard.yaml up --build --detach
@@ -15,7 +15,6 @@ services:
       - source
       - guard
       - --as=guard
-      - --listener=10.0.0.1:3390
       - --save-to=/var/lib/kingbus
     environment:
       KINGBUS_ADMIN: http://node1:9595
@@ -31,6 +30,8 @@ services:
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
+    # The transactions that a rewind removes are saved here. `docker compose down` keeps this
+    # volume, but `down --volumes` deletes it, so copy the files out first.
     volumes:
       - guard:/var/lib/kingbus
 

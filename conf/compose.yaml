@@ -1,18 +1,30 @@
 # A cluster of three nodes on one host, to try things out. In this directory:
 #
 #   export KINGBUS_SOURCE_PASSWORD=... KINGBUS_SERVER_PASSWORD=...
+#   export KINGBUS_HOST=10.0.0.1
 #   docker compose up --build --detach --wait
 #   docker compose exec node1 kingbus source set --addr HOST:3306 --user repl
 #   docker compose exec node1 kingbus source start
 #   docker compose exec node1 kingbus status
 #
-# Replicas connect to port 3390, 3391 or 3392 of this host as `replica`. The cluster's page is at
-# http://localhost:9595.
+# KINGBUS_HOST is the name or address at which replicas and the containers reach this host, so it
+# cannot be localhost. The nodes send replicas to its ports 3390, 3391 and 3392, where they log in
+# as `replica`. The cluster's page is at http://localhost:9595.
 name: kingbus
 
 x-node: &node
   image: kingbus:0.4.0
   build: ..
+  # Neither Compose nor kingbus expands variables in a node's file, so the node reads a copy that
+  # has this host's address in it.
+  entrypoint:
+    - sh
+    - -ec
+    - |
+      sed "s/this-host.invalid/$$KINGBUS_HOST/" /etc/kingbus/kingbus.yaml > /tmp/kingbus.yaml
+      exec kingbus "$$@"
+    - sh
+  command: [run, --config, /tmp/kingbus.yaml]
   restart: unless-stopped
   stop_grace_period: 30s
   read_only: true
@@ -21,7 +33,8 @@ x-node: &node
   ulimits:
     nofile: 65536
 
-x-passwords: &passwords
+x-environment: &environment
+  KINGBUS_HOST: ${KINGBUS_HOST:?the address at which replicas reach this host}
   KINGBUS_SOURCE_PASSWORD: ${KINGBUS_SOURCE_PASSWORD:?the password of the source's user}
   KINGBUS_SERVER_PASSWORD: ${KINGBUS_SERVER_PASSWORD:?the password that replicas will use}
 
@@ -30,7 +43,7 @@ services:
     <<: *node
     hostname: node1
     environment:
-      <<: *passwords
+      <<: *environment
       KINGBUS_ADMIN: http://node1:9595
     ports: ["3390:3390", "127.0.0.1:9595:9595"]
     volumes:
@@ -40,7 +53,7 @@ services:
     <<: *node
     hostname: node2
     environment:
-      <<: *passwords
+      <<: *environment
       KINGBUS_ADMIN: http://node2:9595
     ports: ["3391:3390", "127.0.0.1:9596:9595"]
     volumes:
@@ -50,7 +63,7 @@ services:
     <<: *node
     hostname: node3
     environment:
-      <<: *passwords
+      <<: *environment
       KINGBUS_ADMIN: http://node3:9595
     ports: ["3392:3390", "127.0.0.1:9597:9595"]
     volumes:

@@ -9,6 +9,8 @@ reserve-data-size: 4GB
 segment-size: 64MB
 server:
   addr: 0.0.0.0:3390
+  # The port that ../compose.yaml publishes. That file fills in the host from KINGBUS_HOST.
+  advertise: "this-host.invalid:3391"
   user: replica
 auth:
   insecure: true   # only this host and the other nodes reach the admin API

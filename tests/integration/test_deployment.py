@@ -25,8 +25,8 @@ def programs() -> None:
         skips.lacks(str(error))
 
 
-def test_docker_compose_config_accepts_the_compose_file_and_requires_both_passwords() -> None:
-    """With both passwords; without them it says which one is missing."""
+def test_docker_compose_config_accepts_the_compose_file_and_requires_its_variables() -> None:
+    """Compose needs the host and both passwords, and names a variable that is missing."""
     command = [installations.of_containers("docker-compose"), "-f", "conf/compose.yaml", "config"]
 
     def told(**passwords: str) -> "subprocess.CompletedProcess[str]":
@@ -38,10 +38,13 @@ def test_docker_compose_config_accepts_the_compose_file_and_requires_both_passwo
             text=True,
         )
 
-    whole = told(KINGBUS_SOURCE_PASSWORD="a", KINGBUS_SERVER_PASSWORD="b")
+    whole = told(KINGBUS_HOST="h", KINGBUS_SOURCE_PASSWORD="a", KINGBUS_SERVER_PASSWORD="b")
     assert whole.returncode == 0, whole.stderr
     assert set(json.loads(whole.stdout)["services"]) == {"node1", "node2", "node3"}
-    assert "the password that replicas will use" in told(KINGBUS_SOURCE_PASSWORD="a").stderr
+    without_password = told(KINGBUS_HOST="h", KINGBUS_SOURCE_PASSWORD="a")
+    assert "the password that replicas will use" in without_password.stderr
+    without_host = told(KINGBUS_SOURCE_PASSWORD="a", KINGBUS_SERVER_PASSWORD="b")
+    assert "the address at which replicas reach this host" in without_host.stderr
 
 
 def test_kubernetes_api_server_accepts_the_manifest(tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 Each stage begins with this machine's root directory in place of the Python image.
 """
 
-import json
 import re
 import shlex
 import shutil
@@ -15,7 +14,7 @@ from typing import Any
 from tests.support.installations import REPOSITORY
 from tests.support.roots import PATH, SETPRIV, Inside, Root, Roots
 
-_PASSWORD = re.compile(r"\$\{\w+:\?[^}]*\}")
+_REQUIRED_VARIABLE = re.compile(r"\$\{\w+:\?[^}]*\}")
 """A variable that has to be set."""
 
 
@@ -83,7 +82,7 @@ def _copy(stage: Stage, stages: dict[str, Stage], words: list[str]) -> None:
 
 class Container:
     """A service of conf/compose.yaml, with the limits that it has there. It can write to its volume
-    alone.
+    and to /tmp alone.
     """
 
     def __init__(
@@ -96,7 +95,8 @@ class Container:
         )
         user, _, group = image.settings["USER"].partition(":")
         chosen = {
-            name: _PASSWORD.sub("chosen", text) for name, text in service["environment"].items()
+            name: _REQUIRED_VARIABLE.sub("chosen", text)
+            for name, text in service["environment"].items()
         }
         self._limits = [
             *(*SETPRIV, f"--reuid={user}", f"--regid={group}", "--clear-groups"),
@@ -104,9 +104,7 @@ class Container:
             *("env", "--ignore-environment"),
             *(f"{name}={value}" for name, value in (image.environment | chosen).items()),
         ]
-        command = [
-            word for part in ("ENTRYPOINT", "CMD") for word in json.loads(image.settings[part])
-        ]
+        command = [word.replace("$$", "$") for word in service["entrypoint"] + service["command"]]
         config, volume = (each.split(":") for each in service["volumes"])
         root, kept = image.root.place, image.root.place.parent / volume[0]
         before = f"""
@@ -115,6 +113,7 @@ class Container:
             touch {root}{config[1]}
             mount --bind "{REPOSITORY / "conf" / config[0]}" {root}{config[1]}
             mount --bind {hosts} {root}/etc/hosts
+            mount -t tmpfs tmpfs {root}/tmp
             mount -o remount,bind,ro {root}
         """
         self.node: Inside = image.root.start(

@@ -100,6 +100,31 @@ def test_the_nodes_of_the_compose_file_form_a_cluster() -> None:
     assert len(set(published)) == len(published)
 
 
+@pytest.mark.process
+@pytest.mark.parametrize("host", ["192.0.2.7", "relay.example.com", "[2001:db8::7]"])
+def test_compose_nodes_advertise_the_ports_that_the_host_publishes(
+    tmp_path: Path, host: str
+) -> None:
+    """A replica outside the Compose network cannot resolve the services' names."""
+    for service in COMPOSE["services"].values():
+        assert service["environment"]["KINGBUS_HOST"].startswith("${KINGBUS_HOST:?")
+        file, mounted_at, _ = service["volumes"][0].split(":")
+        copy = tmp_path / "kingbus.yaml"
+        command = [
+            word.replace("$$", "$")
+            .replace(service["command"][-1], str(copy))
+            .replace(mounted_at, str(CONF / file))
+            .replace("exec kingbus", "exec echo")
+            for word in service["entrypoint"] + service["command"]
+        ]
+        environment = {"PATH": "/usr/bin:/bin", "KINGBUS_HOST": host}
+        arguments = subprocess.check_output(command, env=environment, text=True)
+        assert arguments == f"run --config {copy}\n"
+        server = config.load(copy).server
+        assert server is not None
+        assert str(server.advertise) == f"{host}:{service['ports'][0].partition(':')[0]}"
+
+
 def test_the_pods_of_the_manifest_form_a_cluster() -> None:
     """Every pod finds its configuration, whose names are those that Kubernetes gives it."""
     namespace = KUBERNETES["Namespace", "kingbus"]["metadata"]["name"]
