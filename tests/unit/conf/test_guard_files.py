@@ -1,13 +1,9 @@
-"""The guard's unit and containers fit the command and the nodes' files; so does ProxySQL's."""
+"""The guard's unit and containers fit the command and the nodes' files."""
 
 import re
 import shlex
-import sqlite3
-import subprocess
-from contextlib import closing
 from pathlib import Path
 
-import pytest
 import typer
 import yaml
 
@@ -54,6 +50,7 @@ def test_compose_guard_service_uses_the_nodes_admin_url_and_its_own_volume() -> 
         assert service[key] == node[key]
     assert options_of(service["command"])["save_to"] == service["environment"]["TMPDIR"] == VOLUME
     assert service["volumes"] == [f"{name}:{VOLUME}" for name in added["volumes"]]
+    assert "--listener" not in " ".join(service["command"]), "the nodes advertise their addresses"
     assert service["healthcheck"] == {"disable": True}
 
 
@@ -69,33 +66,3 @@ def test_guard_container_shares_no_volume_with_the_node_container() -> None:
     secrets = str(Path(options["target_password_file"]).parent)
     assert list(mounts.values()) == [options["save_to"], secrets]
     assert container["env"] == [{"name": "TMPDIR", "value": options["save_to"]}]
-
-
-@pytest.mark.process
-def test_proxysql_script_marks_only_the_current_primary_as_online(tmp_path: Path) -> None:
-    """ProxySQL is not run. Its admin interface is SQLite, which gets the script's statement."""
-    stand_ins = {
-        "curl": 'case "$*" in *off/*) exit 7;; *"/primary/$PRIMARY") echo 200;;'
-        """ *on/*) echo "$REFUSAL"503;; *) echo 503;; esac""",
-        "mysql": 'case "$5" in UPDATE*) echo "$5";; *runtime_*) echo a:1;; *) echo a:1 b:1;; esac',
-    }
-    for name, line in stand_ins.items():
-        (tmp_path / name).write_text(f"#!/bin/sh\n{line}\n")
-        (tmp_path / name).chmod(0o755)
-
-    def change(primary: str, refusal: str = "") -> str:
-        command = [CONF / "proxysql-primary.sh", "10", "off unsure on", tmp_path / "mysql"]
-        environment = {"PATH": f"{tmp_path}:/usr/bin:/bin", "PRIMARY": primary, "REFUSAL": refusal}
-        return subprocess.check_output(command, env=environment, text=True)
-
-    assert change("a:1") == change("none") == ""
-    assert "= 'none' THEN" in change("none", '{"code":"not-primary"}')
-    update, load = change("b:1").split(";")
-    assert load.strip() == "LOAD MYSQL SERVERS TO RUNTIME"
-    with closing(sqlite3.connect(":memory:")) as admin:
-        admin.execute("CREATE TABLE mysql_servers (hostgroup_id, hostname, port, status)")
-        rows = [(10, "a", 1, "ONLINE"), (10, "b", 1, "OFFLINE_HARD"), (20, "a", 1, "ONLINE")]
-        admin.executemany("INSERT INTO mysql_servers VALUES (?, ?, ?, ?)", rows)
-        admin.execute(update)
-        found = [status for (status,) in admin.execute("SELECT status FROM mysql_servers")]
-    assert found == ["OFFLINE_HARD", "ONLINE", "ONLINE"]
