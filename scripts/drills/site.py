@@ -1,0 +1,109 @@
+"""Follow the manual on six machines with systemd, from the installation to the removal.
+
+    scripts/drill site                    on MariaDB, and then on MySQL
+    scripts/drill site --flavor mariadb
+    scripts/drill site --hold             leave the machines running after a violation
+
+The drill needs root, debootstrap and systemd-nspawn (Debian's package systemd-container). The
+machines are containers in namespaces of the drill's own, and reach no other network. Their root
+directory is Debian with its MariaDB and HAProxy, which the first run builds and keeps in the cache.
+MySQL 8.4 comes from the cache too. kingbus is installed from the wheel of this tree.
+
+The commands are taken from the pages in docs/operating, with the site's addresses and passwords.
+The site begins with a source, a direct replica and an empty server. The drill installs three nodes,
+seeds the empty server, moves the replica to the relay, and sets up semi-sync, two guards and
+HAProxy. It then cuts the source's power, boots that machine again, reboots the new source as
+planned, replaces the leader's machine, verifies the replicas, and takes kingbus out. At last it
+restarts every server, to show that none of them still needs kingbus.
+
+An application writes all the time. After each step, every server that is in use must have every
+row that was confirmed to the application, and the checksums of the tables must be equal. The
+step's line gives the application's longest stall and its errors. A command that fails, or that
+does not print what the manual says, is a violation too. After a violation the logs are kept:
+`drill.log` has each command with its output, and each machine has its journal.
+
+A power cut disconnects a machine and kills its processes. It does not lose writes that were not
+synced, because all machines share one kernel.
+"""
+
+import argparse
+import functools
+import os
+import shlex
+import shutil
+import signal
+import sys
+import tempfile
+import traceback
+from collections.abc import Sequence
+from pathlib import Path
+
+from scripts.fetching.steps import FetchError
+from scripts.runner import environment
+from scripts.runner.summary import conclude
+from tests.drills.site import machines, software
+from tests.drills.site.databases import FLAVORS
+from tests.drills.site.drills import STEPS, perform
+from tests.drills.site.sites import Site
+from tests.support import installations
+
+_say = functools.partial(print, flush=True)
+
+
+def _follow_manual(site: Site, *, is_held: bool) -> bool:
+    """Take all steps up to the first violation, and return whether there was none."""
+    try:
+        for step in STEPS:
+            title = f"{site.flavor}: {step.__name__.replace('_', ' ')}"
+            try:
+                _say(f"{title}: {perform(site, step)}")
+            except Exception:  # noqa: BLE001 - the other flavor is still tried
+                _say(f"{title}: VIOLATION\n{traceback.format_exc()}")
+                if is_held:
+                    _hold(site)
+                return False
+        _say(f"{site.flavor}: all servers have the {len(site.writers.commits)} confirmed rows")
+        return True
+    finally:
+        site.end()
+
+
+def _hold(site: Site) -> None:
+    for machine in site.machines:
+        if machine.is_running:
+            _say(f"{machine.name}: {shlex.join(machine.shell_command)}")
+    _say("These commands open a shell on each machine. Press Enter to end the machines.")
+    sys.stdin.readline()
+
+
+def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
+    parser.add_argument("--flavor", choices=FLAVORS, help="of the servers; by default both")
+    parser.add_argument("--hold", action="store_true", help="wait for Enter after a violation")
+    given = parser.parse_args(words)
+    if given.catalogue:
+        parser.error("this drill configures its servers as the manual says, without --catalogue")
+    if os.geteuid() != 0 or not shutil.which("systemd-nspawn"):
+        parser.error("this drill needs root, and systemd-nspawn from the package systemd-container")
+    flavors = [given.flavor] if given.flavor else list(FLAVORS)
+    if "mysql" in flavors:
+        environment.fetch(installations.MYSQL_84)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the machines are removed
+
+    violations = 0
+    with tempfile.TemporaryDirectory(prefix="kingbus-wheels-") as scratch:
+        wheels = Path(scratch) / "wheels"
+        try:
+            root = software.machine_root()
+            software.build_wheels(wheels)
+        except FetchError as error:
+            parser.exit(2, f"{error}\n")
+        machines.enter_own_namespaces()
+        for flavor in flavors:
+            directory = Path(tempfile.mkdtemp(prefix=f"kingbus-site-{flavor}-"))
+            site = Site(flavor, root=root, wheels=wheels, directory=directory)
+            if _follow_manual(site, is_held=given.hold):
+                shutil.rmtree(directory)
+            else:
+                violations += 1
+                _say(f"logs are in {directory}")
+    return conclude(len(flavors), "site", violations)

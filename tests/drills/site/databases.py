@@ -1,0 +1,138 @@
+"""Set up and query the database server of a machine, which is MariaDB or MySQL."""
+
+import shlex
+from collections.abc import Iterable
+
+from tests.drills.site.machines import CommandError, Machine
+from tests.support.waiting import wait_for
+
+MYSQL_DIRECTORY = "/opt/mysql"
+"""Where the machines see MySQL, of which Debian has no package."""
+_SHARED_SETTINGS = (
+    "bind_address = 0.0.0.0",
+    "skip_name_resolve",
+    "log_bin = binlog",
+    "binlog_format = ROW",
+    "binlog_row_metadata = FULL",
+    "sync_binlog = 1",
+    "innodb_flush_log_at_trx_commit = 1",
+)
+_MYSQL_UNIT = f"""\
+[Unit]
+After=network-online.target
+Wants=network-online.target
+
+[Service]
+User=mysql
+ExecStart={MYSQL_DIRECTORY}/bin/mysqld --defaults-file=/etc/mysqld.cnf
+RuntimeDirectory=mysqld
+TimeoutSec=0
+# As in MySQL's own unit: after a CLONE, the server exits with 16 in order to be restarted.
+Environment=MYSQLD_PARENT_PID=1
+Restart=on-failure
+RestartForceExitStatus=16
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+class Database:
+    """A server whose `server_id` is the last number of its machine's address."""
+
+    unit: str
+    _client: str
+    _settings_file: str
+    _flavor_settings: tuple[str, ...]
+
+    def __init__(self, machine: Machine) -> None:
+        self.machine = machine
+        self.address = f"{machine.host}:3306"
+
+    def install(self) -> None:
+        """Configure the server like a source, and start it now and at every boot."""
+        own = (f"server_id = {self.machine.number}", f"report_host = {self.machine.host}")
+        self.machine.write(self._settings_file, "[mysqld]\n")
+        self.add_settings([*_SHARED_SETTINGS, *self._flavor_settings, *own])
+        self._initialize()
+        self.machine.run(f"systemctl enable --now {self.unit}")
+        self.wait_for_login()
+
+    def add_settings(self, lines: Iterable[str]) -> None:
+        with self.machine.path(self._settings_file).open("a") as file:
+            file.writelines(f"{line}\n" for line in lines)
+
+    def remove_settings(self, *beginnings: str) -> None:
+        file = self.machine.path(self._settings_file)
+        lines = file.read_text().splitlines(keepends=True)
+        file.write_text("".join(line for line in lines if not line.startswith(beginnings)))
+
+    def wait_for_login(self) -> None:
+        wait_for(
+            lambda: self.query("SELECT 1"),
+            what=f"a login at {self.address}",
+            seconds=60,
+            every=0.5,
+            tolerate=(CommandError,),
+        )
+
+    def execute(self, statements: str) -> str:
+        """Run statements as the server's root, and record them in the drill's log."""
+        return self.machine.run(f"{self._client} --execute {shlex.quote(statements)}")
+
+    def query(self, statement: str) -> list[str]:
+        """Return the rows of a query, each with tabs between its values."""
+        command = f"{self._client} --skip-column-names --execute {shlex.quote(statement)}"
+        return self.machine.run(command, is_logged=False).splitlines()
+
+    def replicate_from(self, source: "Database", password: str) -> None:
+        """Make the empty server an ordinary replica, as a site has them before it gets kingbus."""
+        raise NotImplementedError
+
+    def _initialize(self) -> None:
+        """Make the unit and the data directory, unless a package has made them."""
+
+
+class MariaDB(Database):
+    """Debian's package, with its own unit and option files."""
+
+    unit = "mariadb"
+    _client = "mariadb"
+    _settings_file = "/etc/mysql/mariadb.conf.d/90-site.cnf"
+    _flavor_settings = ("log_slave_updates = ON", "gtid_strict_mode = ON")
+
+    def replicate_from(self, source: Database, password: str) -> None:
+        self.execute(
+            f"CHANGE MASTER TO MASTER_HOST='{source.machine.host}', MASTER_USER='repl',"
+            f" MASTER_PASSWORD='{password}', MASTER_USE_GTID=slave_pos; START SLAVE"
+        )
+
+
+class MySQL(Database):
+    """MySQL 8.4 from the cache, with a unit like that of MySQL's own packages."""
+
+    unit = "mysqld-site"
+    _client = f"{MYSQL_DIRECTORY}/bin/mysql --no-defaults --socket=/run/mysqld/mysqld.sock -u root"
+    _settings_file = "/etc/mysqld.cnf"
+    _flavor_settings = (
+        f"basedir = {MYSQL_DIRECTORY}",
+        "datadir = /var/lib/mysqld",
+        "socket = /run/mysqld/mysqld.sock",
+        "mysqlx = OFF",
+        "gtid_mode = ON",
+        "enforce_gtid_consistency = ON",
+    )
+
+    def replicate_from(self, source: Database, password: str) -> None:
+        self.execute(
+            f"CHANGE REPLICATION SOURCE TO SOURCE_HOST='{source.machine.host}', SOURCE_USER='repl',"
+            f" SOURCE_PASSWORD='{password}', SOURCE_AUTO_POSITION=1, SOURCE_SSL=1; START REPLICA"
+        )
+
+    def _initialize(self) -> None:
+        self.machine.write(f"/etc/systemd/system/{self.unit}.service", _MYSQL_UNIT)
+        server = f"{MYSQL_DIRECTORY}/bin/mysqld --defaults-file={self._settings_file}"
+        self.machine.run(f"{server} --initialize-insecure --user=mysql")
+
+
+FLAVORS = {"mariadb": MariaDB, "mysql": MySQL}

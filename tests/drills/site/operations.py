@@ -1,0 +1,148 @@
+"""The steps that happen to a running site, up to the removal of kingbus."""
+
+from tests.drills.site.databases import Database
+from tests.drills.site.installation import install_software, start_node
+from tests.drills.site.machines import CommandError
+from tests.drills.site.pages import Section, expect, fitted
+from tests.drills.site.sites import GUARD_LOGIN, SOURCE_PASSWORD, Site
+from tests.support.waiting import wait_for
+
+
+def cut_power_of_source(site: Site) -> None:
+    """Let a guard replace the source while its machine is off."""
+    lost = site.source
+    lost.machine.cut_power()
+    server_id = site.writers.wait_for_commit().server_id
+    (site.source,) = (each for each in site.replicas if each.machine.number == server_id)
+    site.replicas.remove(site.source)
+
+
+def boot_former_source(site: Site) -> None:
+    """Let a guard rejoin the former source."""
+    (former,) = (each for each in site.servers if not each.machine.is_running)
+    former.machine.boot()
+    former.wait_for_login()
+    site.replicas.append(former)
+    site.wait_until_protected()
+
+
+def reboot_source_as_planned(site: Site) -> None:
+    """Reboot the source's machine while the guards are paused. The source must keep its role."""
+    section = Section("sources.md", "A planned restart")
+    machine = site.source.machine
+    site.wait_for_status()
+    expect("maintenance is on", site.operator.run(section.block("", 0)))
+    machine.run(f"systemctl stop {site.source.unit}")
+    machine.shut_down()
+    machine.boot()
+    site.source.wait_for_login()
+    unreachable = section.quoted("but the relay cannot")
+    wait_for(
+        lambda: unreachable not in " ".join(site.operator.run("kingbus status").split()),
+        what="the relay's return to the source",
+        every=1,
+    )
+    expect("maintenance is off", site.operator.run(section.block("", 1)))
+    assert site.writers.wait_for_commit().server_id == machine.number, "the source was replaced"
+    site.wait_until_protected()
+
+
+def replace_member(site: Site) -> None:
+    """Lose the leader's machine with its disk, and install a new machine at the same address."""
+    node = site.nodes[2]
+    members = Section("members.md", "Changing the members")
+    transfer = members.quoted("kingbus member transfer-leader")
+    site.operator.run(fitted(transfer, {"[NAME]": node.name}))
+    site.writers.wait_for_commit()
+    node.discard()
+    site.writers.wait_for_commit()
+    replace = Section("members.md", "Replacing a node").quoted("kingbus member replace")
+    site.operator.run(fitted(replace, {"NAME": node.name}))
+    node.boot()
+    install_software(node)
+    start_node(site, node)
+    site.wait_until_protected()
+    check = Section("replicas.md", "Checking the listeners").quoted("kingbus server check")
+    told = site.operator.run(f"KINGBUS_SERVER_PASSWORD={site.replica_password} {check}")
+    expect(f"{node.host}:3390", told)
+
+
+def verify_replicas(site: Site) -> None:
+    """Compare each replica with the source, with the login that the manual creates for that."""
+    section = Section("verify.md", "Run a comparison")
+    account = section.block("sql")
+    if site.flavor == "mariadb":
+        account = fitted(account, {"REPLICATION CLIENT": section.quoted("SLAVE MONITOR")})
+    site.source.execute(account)
+    for replica in site.replicas:
+        wait_for(
+            lambda replica=replica: "LOCK TABLES" in replica.query("SHOW GRANTS FOR verifier")[0],
+            what=f"the login at {replica.address}",
+            tolerate=(CommandError,),
+        )
+        told = site.operator.run(fitted(section.block("console"), {"db2:3306": replica.address}))
+        expect("all compared tables match, so the server is recorded as verified", told)
+
+
+def take_kingbus_out(site: Site) -> None:
+    """Remove kingbus while the application writes, and check that nothing of it is left."""
+    stop_guard = Section("sources.md", "Stopping and starting the guards").block("").splitlines()[0]
+    for machine in site.guards:
+        machine.run(stop_guard)
+    site.writers.move_to(site.source.machine.host)
+    site.source.remove_settings("rpl_semi_sync", "read_only")
+    words = {
+        "KINGBUS_TARGET_PASSWORD=... ": f"{GUARD_LOGIN}\n",
+        "10.0.0.9:3306": site.source.address,
+        "--as ana": "--as guard",
+    }
+    told = site.operator.run(fitted(Section("get-started.md", "1. Semi-sync").block("sh"), words))
+    expect(f"semi-sync is off at {site.source.address}", told)
+
+    site.operator.run(Section("get-started.md", "2. Replicas").block("sh"))
+    for replica in site.replicas:
+        _point_at_source(site, replica)
+    site.operator.run(Section("get-started.md", "3. The relay").block("sh"))
+    site.source.execute("DROP USER guard")
+
+    removal = Section("get-started.md", "4. Nodes and data")
+    guard_files = [removal.quoted(each) for each in ("/etc/kingbus-guard", "/var/lib/private")]
+    for machine in site.guards:
+        machine.run(removal.quoted("kingbus logout"))
+        unit = f"/etc/systemd/system/{removal.quoted('kingbus-guard.service')}"
+        machine.run(f"rm -r {unit} {' '.join(guard_files)}")
+    for node in site.nodes:
+        node.run(removal.block("sh"))
+        places = "/etc /opt /var/lib /usr/local/bin -maxdepth 4 ! -path '/etc/haproxy/*'"
+        left = node.run(f"find {places} -name 'kingbus*'; grep kingbus /etc/passwd /etc/group || :")
+        assert not left, f"{node.name} still has\n{left}"
+
+
+def _point_at_source(site: Site, replica: Database) -> None:
+    host = site.source.machine.host
+    if site.flavor == "mysql":
+        statements = Section("get-started.md", "2. Replicas").block("sql")
+        replica.execute(fitted(statements, {"10.0.0.9": host}))
+        return
+    words = {"'relay'": f"'{host}'", "3390": 3306, "'replica'": "'repl'", "...": SOURCE_PASSWORD}
+    change = fitted(Section("sources.md", "MariaDB").block("sql"), words)
+    replica.execute(f"STOP SLAVE;\n{change}START SLAVE")
+
+
+def restart_servers_without_kingbus(site: Site) -> None:
+    """Show that no setting is left that needs the relay or a guard after a restart."""
+    for server in site.servers:
+        server.machine.run(f"systemctl restart {server.unit}")
+        server.wait_for_login()
+    site.writers.wait_for_commit()
+
+
+STEPS = (
+    cut_power_of_source,
+    boot_former_source,
+    reboot_source_as_planned,
+    replace_member,
+    verify_replicas,
+    take_kingbus_out,
+    restart_servers_without_kingbus,
+)

@@ -1,0 +1,59 @@
+"""Prepare what the machines of a site get: their root directory, and the wheels of kingbus.
+
+The machines reach no other network, so everything is fetched before they boot.
+"""
+
+import hashlib
+import shutil
+import sys
+from pathlib import Path
+
+from scripts.fetching.steps import run
+from tests.drills.site.debian import SUITE, base_root, cached_root, run_apart
+from tests.support.installations import REPOSITORY
+
+_PACKAGES = "systemd-sysv dbus iproute2 openssh-server mariadb-server mariadb-backup haproxy"
+_SETUP = f"""
+mount -t proc proc /proc
+printf '#!/bin/sh\\nexit 101\\n' > /usr/sbin/policy-rc.d
+chmod +x /usr/sbin/policy-rc.d
+apt-get update
+apt-get install --yes --no-install-recommends {_PACKAGES}
+apt-get clean
+systemctl disable mariadb haproxy
+rm /usr/sbin/policy-rc.d
+: > /etc/machine-id
+"""
+
+
+def machine_root() -> Path:
+    """Return a Debian with systemd and sshd, in which MariaDB and HAProxy are not yet enabled."""
+
+    def build(root: Path) -> None:
+        run(["cp", "--archive", str(base_root()), str(root)], what="copying the root of Debian")
+        run_apart(["chroot", str(root), "sh", "-ec", _SETUP], what="installing Debian's packages")
+
+    return cached_root(f"site-{SUITE}-{_digest(_SETUP)}", build)
+
+
+def build_wheels(directory: Path) -> None:
+    """Fill a new directory with the wheel of this tree, and the wheels that it depends on."""
+    constraints = REPOSITORY / "conf/constraints.txt"
+    pip = [sys.executable, "-m", "pip", "--quiet"]
+
+    def download(target: Path) -> None:
+        python = run(
+            ["chroot", str(base_root()), "python3", "--version"], what="asking Debian's Python"
+        )
+        options = ["--only-binary=:all:", "--python-version", python.split()[1]]
+        command = [*pip, "download", *options, "--dest", str(target), "-r", str(constraints)]
+        run(command, what="fetching the dependencies of kingbus")
+
+    name = f"wheels-{SUITE}-{_digest(constraints.read_text())}"
+    shutil.copytree(cached_root(name, download), directory)
+    command = [*pip, "wheel", "--no-deps", "--wheel-dir", str(directory), str(REPOSITORY)]
+    run(command, what="building the wheel of kingbus")
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:12]
