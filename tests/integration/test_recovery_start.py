@@ -354,18 +354,18 @@ def test_recovery_checks_rows_changed_by_skipped_transactions_on_the_restored_se
         "INSERT INTO shop.bag SELECT 'é%', NOW(3), 1.2345678, 4 FROM shop.p",
     )
 
-    def without(mistake: str, *later: str) -> str:
+    def without(mistake: str, *later: str, options: tuple[str, ...] = ()) -> str:
         scene.restore("before", gtids := scene.back_up("before"))
         gtid = scene.write(mistake)
         scene.write(*later)
-        return scene.recover("--backup-gtids", gtids, "--without", gtid).stdout
+        return scene.recover("--backup-gtids", gtids, "--without", gtid, *options).stdout
 
     said = without(
         "UPDATE shop.c, shop.bag SET v = 0, t = 'x' WHERE id < 3",
         "ALTER TABLE shop.c DROP old, MODIFY v BIGINT, ADD INDEX (v), MODIFY d DECIMAL(9, 3)",
         "ALTER TABLE shop.c ADD n INT DEFAULT 9 AFTER id",
         "RENAME TABLE shop.c TO shop.items",
-        "UPDATE shop.items SET v = 8 WHERE id = 3",
+        "UPDATE shop.items SET p = 4 WHERE id = 3",
     )
     assert "holds exactly" in said and "of 2 tables that the mistake touched" in said, said
     said = without(
@@ -374,8 +374,9 @@ def test_recovery_checks_rows_changed_by_skipped_transactions_on_the_restored_se
         "UPDATE shop.items SET cents = d * 100",
         "CREATE TABLE shop.notes (id INT PRIMARY KEY, n INT)",
         "ALTER TABLE shop.items DROP n",
+        options=("--accept-dependent",),
     )
-    assert "the default in the new column cents" in said and "new shop.notes" in said, said
+    assert "column cents of shop.items" in said and "is not exact" in said, said
     said = without("DELETE FROM shop.items WHERE id < 3", "DELETE FROM shop.p WHERE id = 2")
     assert "rows of shop.items" in said.partition("Warning:")[2], said
     said = without("TRUNCATE shop.bag", "DELETE FROM shop.p WHERE id = 4")
@@ -442,7 +443,7 @@ def test_recovery_does_not_claim_to_have_verified_rows_it_could_not_check(world:
     said = scene.recover(*options, code=1).stderr
     assert f"column e of shop.t was made NOT NULL by {required}" in said, said
     said = scene.recover(*options, "--before", required).stdout
-    assert "it has lost w" in said and "the default in the new column n" in said, said
+    assert "may have filled column n of shop.t" in said and "is not exact" in said, said
     scene.on_server("SET sql_log_bin = 0; UPDATE shop.t SET n = 1, e = 'a'")
     end = re.search(r"has reached (\S+)", said)[1]
     assert "has reached" in scene.recover("--backup-gtids", end, "--without", mistake).stdout
