@@ -8,8 +8,13 @@
 # at any address. So that only your servers get the password, add --from-file=ca.pem to the secret,
 # and set KINGBUS_TARGET_TLS_CA to /run/secrets/guard/ca.pem; see docs/operating/security.md.
 #
-# A guard that starts while its node has no leader ends, and the pod is not ready until Kubernetes
-# has started it again.
+# A guard saves the transactions that it rewinds, and what it must remember over a restart, in the
+# directory `guard` of its pod's data volume. Keep those transactions: a client may have had them
+# confirmed. They outlast the pod, but not the volume, so copy them before you delete a claim:
+#
+#   kubectl -n kingbus cp -c guard kingbus-0:/var/lib/kingbus guard-kingbus-0
+#
+# A guard that starts before its node, or while the cluster has no leader, waits.
 spec:
   template:
     metadata:
@@ -28,7 +33,7 @@ spec:
             - --save-to=/var/lib/kingbus
           env:
             # A rewind keeps its rows in temporary files.
-            - {name: TMPDIR, value: /var/lib/kingbus}
+            - {name: TMPDIR, value: /tmp}
           resources:
             requests: {cpu: 100m, memory: 128Mi}
             limits: {memory: 1Gi}
@@ -37,10 +42,13 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
-            - {name: guard-files, mountPath: /var/lib/kingbus}
+            # The guard sees none of the node's files. It has no claim of its own, because
+            # Kubernetes lets no patch add one to a StatefulSet.
+            - {name: data, subPath: guard, mountPath: /var/lib/kingbus}
+            - {name: guard-files, mountPath: /tmp}
             - {name: guard-password, mountPath: /run/secrets/guard, readOnly: true}
       volumes:
-        # The transactions that a guard saves here end with the pod. No client had them confirmed.
+        # Only for temporary files, which end with the pod.
         - name: guard-files
           emptyDir: {}
         - name: guard-password

@@ -109,6 +109,10 @@ REPLICA_POSITIONS_FILE: Final = "replicas-seen"
 """The file with each replica's last known binlog position, so that the files which replicas still
 need are known even after all nodes have restarted.
 """
+GUARD_DIRECTORY: Final = "guard"
+"""The directory in which conf/kubernetes-guard.yaml lets the guard of the same pod keep its files.
+Kubernetes creates the directory, and a node never changes it.
+"""
 
 FILES_CREATED_BEFORE_JOINING: Final = (
     ROCKSDB_DIRECTORY,
@@ -143,6 +147,7 @@ FILES_ALLOWED_IN_EMPTY_DIRECTORY: Final = frozenset(
     {
         FORMAT_VERSION_FILE,
         f"{FORMAT_VERSION_FILE}.new",
+        GUARD_DIRECTORY,
         LOCK_FILE,
         "lost+found",
         f"{RESTORE_IN_PROGRESS_MARKER_FILE}.new",

@@ -1,6 +1,7 @@
 """What Docker Compose and Kubernetes themselves say of the files for them."""
 
 import json
+import re
 import shlex
 import subprocess
 from pathlib import Path
@@ -66,3 +67,7 @@ def test_kubernetes_api_server_accepts_the_manifest(tmp_path: Path) -> None:
         assert "statefulset.apps/kingbus created" in first.stdout
         assert again.returncode == 0, again.stderr
         assert "created" not in again.stdout
+        patch = (REPOSITORY / "conf/kubernetes-guard.yaml").read_text()
+        (command,) = re.findall(r"kubectl (.* patch .*)", patch)
+        guarded = kubectl(*command.split(), "--warnings-as-errors")
+        assert guarded.returncode == 0, guarded.stderr

@@ -28,6 +28,7 @@ from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.layout import (
     CLUSTER_KEY_FILE,
     FILES_CREATED_AS_MEMBER,
+    GUARD_DIRECTORY,
     LOST_LOG_MARKER_FILE,
     UNCONFIRMED_EMPTY_LOG_FILE,
 )
@@ -166,6 +167,9 @@ def rejoin_instructions(config: Config) -> str:
         # conf/kubernetes.yaml.
         pod, _, namespace = labels[:3]
         then = f"give it an empty volume: kubectl -n {namespace} delete pvc/data-{pod} pod/{pod}"
+        if any((config.data_dir / GUARD_DIRECTORY).glob("*")):
+            copy = f"kubectl -n {namespace} cp -c guard {pod}:/var/lib/kingbus guard-{pod}"
+            then = f"copy the files that its guard has saved, with `{copy}`, and {then}"
     command = f"kingbus member replace {format_shell_arguments(config.name, peer_url=url)}"
     return (
         f"To bring this node back into the cluster, run `{command}` at another member, unless "

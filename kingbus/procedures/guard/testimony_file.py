@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 
+from kingbus.durable_files import replace_file_atomically
 from kingbus.procedures.guard.witness import SemiSyncEvidence
 
 
@@ -54,5 +55,6 @@ class SemiSyncEvidenceFile:
         """
         with self._lock:
             if self._present != self._stored and self._present.must_be_saved_to_disk(time.time()):
-                self._path.write_text(json.dumps(asdict(self._present)))
+                text = json.dumps(asdict(self._present))
+                replace_file_atomically(self._path, text.encode(), mode=0o640)
                 self._stored = self._present

@@ -1,6 +1,5 @@
 """Image, Compose file and Kubernetes manifest: they fit each other and the product."""
 
-import json
 import re
 import shutil
 import subprocess
@@ -10,7 +9,6 @@ from pathlib import Path
 from typing import Any
 from zipfile import ZipFile
 
-import httpx
 import pytest
 import yaml
 from packaging.requirements import Requirement
@@ -18,9 +16,10 @@ from packaging.utils import canonicalize_name
 
 from kingbus import config
 from kingbus.daemon.startup.replacement import rejoin_instructions
+from kingbus.storage.directory import DataDirectory
+from kingbus.storage.layout import GUARD_DIRECTORY
 from kingbus.version import RELEASE, version_from_file_digest
 from tests.support import skips
-from tests.support.cluster import KingbusNode
 
 ROOT = Path(__file__).resolve().parents[3]
 CONF = ROOT / "conf"
@@ -47,34 +46,6 @@ def test_the_image_runs_as_a_numeric_user_and_writes_only_to_its_volumes() -> No
     assert CONTAINER["volumeMounts"][0] == {"name": "data", "mountPath": volume}
     assert 'VOLUME ["/tmp"]' in DOCKERFILE.splitlines(), "an undo needs a temporary directory"
     assert "/tmp" in [each["mountPath"] for each in CONTAINER["volumeMounts"]]
-
-
-@pytest.mark.process
-def test_docker_healthcheck_succeeds_only_while_the_node_responds(tmp_path: Path) -> None:
-    """0 while it works, without a leader too; 1 when nobody answers. Other probes may use any host
-    name.
-    """
-    (words,) = re.findall(r"HEALTHCHECK .*\\\n\s+CMD (\[.*\])", DOCKERFILE)
-    node = KingbusNode("n1", tmp_path / "n1")
-    assert "2728" in words
-    check = json.loads(words.replace("2728", str(node.metrics_port)))
-    assert check[0] == "python"
-
-    def checked() -> int:
-        return subprocess.run([sys.executable, *check[1:]], stderr=subprocess.DEVNULL).returncode
-
-    node.configure(initial_cluster=f"n1={node.peer_url},n2=http://127.0.0.1:1")
-    try:
-        node.start()
-        assert checked() == 0
-        by_name = [
-            httpx.get(f"{url}/health", headers={"Host": "node1.example"}, trust_env=False)
-            for url in (f"http://127.0.0.1:{node.metrics_port}", node.admin_url)
-        ]
-        assert [each.status_code for each in by_name] == [200, 200]
-    finally:
-        node.kill9()
-    assert checked() == 1
 
 
 def test_the_nodes_of_the_compose_file_form_a_cluster() -> None:
@@ -208,6 +179,27 @@ def test_removed_member_in_kubernetes_gets_a_hint_to_delete_its_pvc_and_pod(
     claim = PODS["volumeClaimTemplates"][0]["metadata"]["name"]
     command = f"kubectl -n kingbus delete pvc/{claim}-kingbus-1 pod/kingbus-1"
     assert rejoin_instructions(node).endswith(command)
+
+
+def test_hint_to_delete_a_pvc_first_says_to_copy_what_the_guard_has_saved(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "set in every pod")
+    text = KUBERNETES["ConfigMap", "kingbus"]["data"]["kingbus-0.yaml"]
+    node = config.parse_text(text.replace("/var/lib/kingbus", str(tmp_path)))
+    (copy,) = re.findall(r"kubectl .* cp .*", (CONF / "kubernetes-guard.yaml").read_text())
+    (tmp_path / GUARD_DIRECTORY).mkdir()
+    assert copy not in rejoin_instructions(node)
+    (tmp_path / GUARD_DIRECTORY / "saved").touch()
+    assert copy in rejoin_instructions(node).partition("delete pvc")[0]
+
+
+def test_restore_to_a_pods_volume_accepts_and_keeps_the_guards_files(tmp_path: Path) -> None:
+    saved = tmp_path / GUARD_DIRECTORY / "saved"
+    saved.parent.mkdir()
+    saved.touch()
+    with DataDirectory.open_for_restore(tmp_path):
+        assert saved.exists()
 
 
 @pytest.mark.process

@@ -8,6 +8,7 @@ import typer
 import yaml
 
 from kingbus.cli.source.guard import guard
+from kingbus.storage.layout import GUARD_DIRECTORY
 from kingbus.version import RELEASE
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -54,15 +55,18 @@ def test_compose_guard_service_uses_the_nodes_admin_url_and_its_own_volume() -> 
     assert service["healthcheck"] == {"disable": True}
 
 
-def test_guard_container_shares_no_volume_with_the_node_container() -> None:
+def test_guard_container_saves_to_a_persistent_volume_and_sees_no_file_of_the_node() -> None:
     pod = yaml.safe_load((CONF / "kubernetes-guard.yaml").read_text())["spec"]["template"]["spec"]
     *_, nodes = yaml.safe_load_all((CONF / "kubernetes.yaml").read_text())
     (container,), (node,) = pod["containers"], nodes["spec"]["template"]["spec"]["containers"]
     assert (container["image"], container["securityContext"]) == (IMAGE, node["securityContext"])
     options = options_of(container["args"])
-    mounts = {each["name"]: each["mountPath"] for each in container["volumeMounts"]}
-    assert list(mounts) == [each["name"] for each in pod["volumes"]]
-    assert mounts.keys().isdisjoint(each["name"] for each in node["volumeMounts"])
-    secrets = str(Path(options["target_password_file"]).parent)
-    assert list(mounts.values()) == [options["save_to"], secrets]
-    assert container["env"] == [{"name": "TMPDIR", "value": options["save_to"]}]
+    mounts = {each["mountPath"]: each for each in container["volumeMounts"]}
+    (claim,) = nodes["spec"]["volumeClaimTemplates"]
+    saved = mounts.pop(options["save_to"])
+    assert (saved["name"], saved["subPath"]) == (claim["metadata"]["name"], GUARD_DIRECTORY)
+    own = [each["name"] for each in mounts.values()]
+    assert own == [each["name"] for each in pod["volumes"]]
+    assert set(own).isdisjoint(each["name"] for each in node["volumeMounts"])
+    assert list(mounts) == ["/tmp", str(Path(options["target_password_file"]).parent)]
+    assert container["env"] == [{"name": "TMPDIR", "value": "/tmp"}]
