@@ -17,7 +17,9 @@ SAVE MYSQL SERVERS TO DISK;
 
 -- The arguments are the applications' hostgroup, the nodes' metrics-addr, a client option file, and
 -- the candidates' hostgroup. The option file has the host, port, user and password of the admin
--- interface, and ProxySQL's system user must be able to read it.
+-- interface, and ProxySQL's system user must be able to read it. An earlier row is deleted,
+-- because only one copy of the script runs at a time.
+DELETE FROM scheduler WHERE filename = '/usr/local/bin/proxysql-primary';
 INSERT INTO scheduler (active, interval_ms, filename, arg1, arg2, arg3, arg4) VALUES
   (1, 500, '/usr/local/bin/proxysql-primary', '10',
    'http://10.0.0.1:2728 http://10.0.0.2:2728 http://10.0.0.3:2728',
