@@ -15,8 +15,11 @@ source, and all members must have the same state and files.
 
 guarded (from 0.3.0 on): The site of `scripts/drill guard` runs the release's nodes, guards and
 `haproxy.cfg`, with the privileges that its manual grants. They are replaced in that order. No step
-may pause writes through HAProxy for more than 5 s, or cause a failover. After each step the source
-is killed, and the guards must replace and rejoin it with no confirmed commit lost.
+may pause writes through HAProxy for more than 5 s, or cause a failover. Between the steps the
+source is killed, and the guards must replace and rejoin it with no confirmed commit lost. Then
+`events` and `status` are read with the old and the new command, at a member of each version. In the
+end the drill follows the changelog's notes: `semi-sync on` once more, and the doctor's statements.
+From 0.4.0 on, the recorded roles, `--no-promote`, a wiped server's mark and maintenance must last.
 """
 
 import argparse

@@ -59,6 +59,7 @@ user list
 token list
 backup list
 channel list
+instance list
 recover list
 ca show
 ca issued

@@ -168,7 +168,7 @@ def guard(site: Site) -> str:
 
 def maintenance(site: Site) -> str:
     _do(site, "source", "maintenance", "on")
-    assert not _is_mixed(site), "an older leader would promote all the same"
+    assert site.has_maintenance or not _is_mixed(site), "an older leader would promote all the same"
     return _do(site, "source", "maintenance", "off").strip()
 
 
@@ -236,6 +236,20 @@ def instance_add(site: Site) -> str:
     return "attached and recorded"
 
 
+def priority(site: Site) -> str:
+    server = address(site.source)
+
+    def read_priorities() -> set[int | None]:
+        site.wait_equal()
+        rows = (row for node in site.cluster for row in node.get("/instances?compare=false"))
+        return {row.get("priority") for row in rows if row["address"] == server}
+
+    _do(site, "instance", "set", server, "--priority=70")
+    assert not _is_mixed(site), "an older member would drop the priority"
+    assert read_priorities() == {70}
+    return "every member lists it"
+
+
 FEATURES: dict[str, Callable[[Site], str]] = {
     "user --tables": tables,
     "user --tables with * and !": wildcards,
@@ -250,5 +264,6 @@ FEATURES: dict[str, Callable[[Site], str]] = {
     "source guard": guard,
     "source maintenance": maintenance,
     "instance add": instance_add,
+    "instance set --priority": priority,
     "source failover --promote": switchover,
 }

@@ -2,85 +2,25 @@
 
 import contextlib
 import os
-import re
-import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from tests.drills.estate.estates import linger
 from tests.drills.guarded import faults, rounds
 from tests.drills.guarded.faults import Fault
 from tests.drills.guarded.pauses import Felt
-from tests.drills.guarded.sites import GUARDS, OPERATOR, Site
-from tests.drills.upgrade.releases import Installed, released_file
-from tests.drills.upgrade.rolling import wait_for_check
+from tests.drills.guarded.sites import GUARDS
+from tests.drills.upgrade import notes
+from tests.drills.upgrade.records import RecordedInstances, hand_over_in_maintenance
+from tests.drills.upgrade.released_site import ReleasedSite
+from tests.drills.upgrade.reports import find_wrong_reports
 from tests.drills.upgrade.sites import lead
-from tests.support import processes
-from tests.support.cluster import KingbusNode
-from tests.support.processes import THIS_TREE
-from tests.support.scenes.member_tls import restart
-from tests.support.servers import ADMIN_PASSWORD, MySQLServer
 from tests.support.waiting import wait_for
 
 _PAUSE_SECONDS_MAX = 5.0
 _AFTERMATH_SECONDS = 6.0
 """Long enough for HAProxy to drop a server, and for the leader to forget a stopped guard."""
-
-
-class ReleasedSite(Site):
-    """A site that the release has built. Whatever is restarted later runs this tree."""
-
-    _ROUTED_WRITERS = 1
-    _WRITE_EVERY = 0.25
-
-    def __init__(self, commit: str, flavor: str, directory: Path) -> None:
-        super().__init__(flavor, directory / "site")
-        self._commit = commit
-        self._installed = Installed(commit, directory / "installed")
-        self._program = self._installed.program
-
-    def build(self) -> None:
-        super().build()
-        self._add_requests(per_second=4)
-        self._program = THIS_TREE
-
-    def must(self, *words: str) -> str:
-        """Run a command of the release."""
-        done = self._installed.run(*words, environment=self._environment())
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
-
-    def upgrade_member(self, node: KingbusNode) -> None:
-        wait_for_check(self.kingbus)
-        restart(node, self._program_on(node.name))
-        wait_for_check(self.kingbus)
-
-    def upgrade_guard(self, name: str) -> None:
-        processes.stop(self._guards[name])
-        log = self.guard_log(name)
-        known = len(log.read_text())
-        self.start_guard(name)
-        wait_for(lambda: "would promote" in log.read_text()[known:], what=name, seconds=60)
-
-    def upgrade_proxy(self) -> None:
-        """Reload HAProxy. The old process keeps its sessions."""
-        self._start_proxy("-sf", str(self._proxy.pid))
-
-    def _proxy_file(self) -> str:
-        if self._program == THIS_TREE:
-            return super()._proxy_file()
-        return released_file(self._commit, "conf/haproxy.cfg")
-
-    def _create_operator(self, source: MySQLServer) -> None:
-        # Up to 0.4.0 the guard's login is in promotion.md.
-        try:
-            page = released_file(self._commit, "docs/operating/automatic-failover.md")
-        except subprocess.CalledProcessError:
-            page = released_file(self._commit, "docs/operating/promotion.md")
-        grants = re.findall(r"^(GRANT [^;]*) TO guard;", page, re.MULTILINE)
-        source.execute("CREATE USER %s IDENTIFIED BY %s", OPERATOR, ADMIN_PASSWORD)
-        source.execute(f"{grants[-1] if self.flavor == 'mariadb' else grants[0]} TO {OPERATOR}")
 
 
 class GuardedUpgrade:
@@ -92,6 +32,8 @@ class GuardedUpgrade:
         self._say = say
         self._site = ReleasedSite(commit, flavor, directory)
         self._confirmed: set[int] = set()
+        self._records: RecordedInstances | None = None
+        self._failovers = 0
         self._violations = 0
         say(f"{commit} with its guards and haproxy.cfg, on {flavor}:")
 
@@ -100,8 +42,11 @@ class GuardedUpgrade:
         try:
             self._site.build()
             rounds.wait_ready(self._site)
+            if self._site.records_instances:
+                self._records = RecordedInstances(self._site)
             self._upgrade_members()
             self._upgrade_guards_and_proxy()
+            self._follow_notes()
             self._check_data()
         finally:
             self._site.end()
@@ -118,6 +63,9 @@ class GuardedUpgrade:
             site.upgrade_member(second)
             lead(site.cluster, second)
         self._kill_source()
+        if site.records_instances:
+            with self._step("an upgraded leader takes over during maintenance"):
+                hand_over_in_maintenance(site, old=leader, new=second)
         with self._step("the last member leads, and is upgraded"):
             lead(site.cluster, leader)
             site.upgrade_member(leader)
@@ -131,6 +79,18 @@ class GuardedUpgrade:
         with self._step("the other guard and haproxy.cfg are upgraded"):
             site.upgrade_guard(GUARDS[1])
             site.upgrade_proxy()
+
+    def _follow_notes(self) -> None:
+        site = self._site
+        if self._records is not None:
+            self._report(self._records.find_unconverted_marks())
+            self._say("the roles, --no-promote and the mark of the wiped server are compared")
+            self._records = None
+            site.remove_wiped_server()
+        with self._step("the relay's account gets its grant, and the doctor's advice is followed"):
+            notes.grant_reserved_connection(site)
+            self._report(notes.follow_doctor(site))
+            notes.log_column_names(site)
         self._kill_source()
 
     @contextlib.contextmanager
@@ -153,6 +113,7 @@ class GuardedUpgrade:
             self._violated(f"{source} was healthy, and has been replaced")
         applications.pause()
         self._note_commits()
+        self._check_records()
 
     def _kill_source(self) -> None:
         site = self._site
@@ -161,9 +122,20 @@ class GuardedUpgrade:
         self._note_commits()
         version = leader.status()["version"]
         self._say(f"  the source is killed under a leader of {version}: {outcome}")
+        self._failovers += outcome.has_failed_over
+        self._report(find_wrong_reports(site, failovers=self._failovers))
+        self._check_records()
+
+    def _check_records(self) -> None:
+        if self._records is not None:
+            self._report(self._records.find_changes())
 
     def _note_commits(self) -> None:
         self._confirmed.update(each.entry for each in self._site.applications.commits)
+
+    def _report(self, violations: Iterable[str]) -> None:
+        for text in violations:
+            self._violated(text)
 
     def _violated(self, text: str) -> None:
         self._violations += 1
@@ -176,6 +148,7 @@ class GuardedUpgrade:
             assert self._confirmed <= held, f"LOST at {name}: {sorted(self._confirmed - held)}"
         site.cluster.wait_equal()
         site.must("status", "--check")
+        site.released_kingbus("status", "--check").check_returncode()
         listed = site.kingbus("instance", "list").stdout
         assert all(server.host in listed for server in site.servers.values()), listed
         self._say(f"{len(self._confirmed)} confirmed commits are on all three servers")

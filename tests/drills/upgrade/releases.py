@@ -10,9 +10,10 @@ from tests.support.installations import REPOSITORY
 from tests.support.processes import Program
 from tests.support.waiting import slowdown
 
-RELEASES = ("083203a", "a126137a", "53524b8a", "a711cab7")
+RELEASES = ("083203a", "a126137a", "53524b8a", "a711cab7", "dc4b1ab8")
 """Oldest first. Add the commit of each release here."""
 _FIRST_WITH_GUARD = "a711cab7"
+_FIRST_WITH_INSTANCES = "dc4b1ab8"
 _LIST_COMMANDS = """
 import typer.main
 from kingbus.cli import main
@@ -28,7 +29,16 @@ walk(main.command_tree() if hasattr(main, "command_tree") else typer.main.get_co
 
 
 def has_guard(commit: str) -> bool:
-    words = "merge-base", "--is-ancestor", _FIRST_WITH_GUARD, commit
+    return _descends_from(commit, _FIRST_WITH_GUARD)
+
+
+def records_instances(commit: str) -> bool:
+    """Tell whether the release has `kingbus instance` and `kingbus source maintenance`."""
+    return _descends_from(commit, _FIRST_WITH_INSTANCES)
+
+
+def _descends_from(commit: str, ancestor: str) -> bool:
+    words = "merge-base", "--is-ancestor", ancestor, commit
     return subprocess.call(["git", "-C", REPOSITORY, *words]) == 0
 
 

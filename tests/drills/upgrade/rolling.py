@@ -7,8 +7,8 @@ from collections.abc import Callable
 from tests.drills.upgrade.answers import Answers
 from tests.drills.upgrade.features import FEATURES, RefusedError
 from tests.drills.upgrade.keys import lost
-from tests.drills.upgrade.releases import Installed
-from tests.drills.upgrade.sites import Site, lead
+from tests.drills.upgrade.releases import Installed, records_instances
+from tests.drills.upgrade.sites import MARIA, Site, is_in_maintenance, lead
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode
 from tests.support.processes import THIS_TREE, Program
 from tests.support.raw_reader import RawReader
@@ -39,7 +39,7 @@ class Upgrade:
         self._installed = Installed(commit, world.directory / "installed")
         self._released = self._installed.version()
         say(f"{commit} is installed from git, as {self._released}")
-        self._site = Site(world, self._installed.program)
+        self._site = Site(world, self._installed.program, has_maintenance=records_instances(commit))
 
     def run(self) -> None:
         site, installed = self._site, self._installed
@@ -54,6 +54,7 @@ class Upgrade:
                 "before",
             )
             before.collect()
+            self._begin_maintenance()
             self._upgrade(first, THIS_TREE)
             self._try_features(leader=third, when="one member upgraded, the leader not")
             self._upgrade(second, THIS_TREE)
@@ -64,11 +65,25 @@ class Upgrade:
             after.collect()
             self._compare(before, after)
             self._install_over_it(third)
+            self._check_maintenance()
         self._check_data()
 
     def _violated(self, text: str) -> None:
         self.violations.append(text)
         self._say(f"VIOLATION: {text}")
+
+    def _begin_maintenance(self) -> None:
+        """Let the release record a maintenance, in the channel where no feature needs a guard."""
+        if self._site.has_maintenance:
+            words = "source", "maintenance", "on", "--for=24h", f"--channel={MARIA}"
+            self._installed.run(*words, environment=self._site.environment()).check_returncode()
+
+    def _check_maintenance(self) -> None:
+        if self._site.has_maintenance:
+            if all(is_in_maintenance(node, MARIA) for node in self._site.cluster):
+                self._say("the maintenance that the release has begun is still on")
+            else:
+                self._violated("the upgrade has ended the maintenance")
 
     def _upgrade(self, node: KingbusNode, program: Program) -> None:
         site = self._site

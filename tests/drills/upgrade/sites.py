@@ -49,6 +49,11 @@ def lead(cluster: KingbusCluster, node: KingbusNode) -> None:
     wait_for(leads, what=f"{node.name} to lead", seconds=60, explain=cluster.logs)
 
 
+def is_in_maintenance(node: KingbusNode, channel: str = "") -> bool:
+    status = node.get("/binlog/syncer/status" + (f"?channel={channel}" if channel else ""))
+    return "maintenance is on" in status["failover"]["obstacle"]
+
+
 class Application(workload.WritingThread):
     """Writes to `server` whenever that takes writes, and keeps the rows that were confirmed."""
 
@@ -77,7 +82,9 @@ class Application(workload.WritingThread):
 class Site:
     """`source` and `standby` change places at each switchover."""
 
-    def __init__(self, world: World, program: Program) -> None:
+    def __init__(self, world: World, program: Program, *, has_maintenance: bool) -> None:
+        self.has_maintenance = has_maintenance
+        """Whether the release already knows `kingbus source maintenance`."""
         self.directory = world.directory
         self.archive = world.directory / "archive"
         self.archive.mkdir()
