@@ -5,7 +5,8 @@
 #
 # The argument is the data directory at HOST, which is emptied. Both machines need mariadb-backup,
 # and a login for root. USER must be able to log in at the donor from the donor's own machine.
-# UNIT names the server's systemd unit, and SSH the command that reaches a machine.
+# UNIT names the server's systemd unit, and SSH the command that reaches a machine. Socket units
+# that would start UNIT are stopped during the copy.
 #
 # All checks come before the server is stopped. Because of the next line, kingbus first runs the
 # script with SEED_CHECK=1, while the server is untouched. The script then ends after the checks.
@@ -137,15 +138,26 @@ check_room
 check_backup
 [[ -z ${SEED_CHECK:-} ]] || exit 0
 
+# Debian enables mariadb.socket, through which any connection would start the server in the middle
+# of the copy. A socket that an interrupted copy has stopped is recognised by being enabled.
+triggers=$(at "$SEED_HOST" "$SYSTEMCTL" show --value -p TriggeredBy "$UNIT")
+sockets=()
+for each in $triggers; do
+  if at "$SEED_HOST" "$SYSTEMCTL" is-active --quiet "$each" ||
+    at "$SEED_HOST" "$SYSTEMCTL" is-enabled --quiet "$each"; then
+    sockets+=("$each")
+  fi
+done
+
 at "$SEED_HOST" touch "$mark"
-at "$SEED_HOST" "$SYSTEMCTL" stop "$UNIT"
+for each in "${sockets[@]}" "$UNIT"; do at "$SEED_HOST" "$SYSTEMCTL" stop "$each"; done
 at "$SEED_HOST" find "$data/" -mindepth 1 ! -name "${mark##*/}" ! -name '*.pem' \
   '(' ! -type d -o -empty ')' -delete
 back_up | at "$SEED_HOST" mbstream -x -C "$data"
 at "$SEED_HOST" mariadb-backup --prepare --target-dir="$data"
 position=$(at "$SEED_HOST" sh -c 'cut -f3 "$0"/*backup_binlog_info' "$data")
 at "$SEED_HOST" chown -R --reference="$data/" "$data/"
-at "$SEED_HOST" "$SYSTEMCTL" start "$UNIT"
+for each in "${sockets[@]}" "$UNIT"; do at "$SEED_HOST" "$SYSTEMCTL" start "$each"; done
 
 for _ in {1..600}; do
   sql 'DO 0' 2>/dev/null && break
