@@ -172,7 +172,7 @@ def enable_semi_sync_replication(
         "each commit before its client is answered"
     )
     notes = [
-        f"{each['text']}. Do this {each['action']}"
+        f"{each['text']}. To do: {each['action']}"
         for each in status().get("problems", ())
         if each["code"] == SOURCE_LOCKOUT_RISK_PROBLEM_CODE
     ]
