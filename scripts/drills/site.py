@@ -13,8 +13,8 @@ The commands are taken from the pages in docs/operating, with the site's address
 The site begins with a source, a direct replica and an empty server. The drill installs three nodes,
 seeds the empty server, moves the replica to the relay, and sets up semi-sync, two guards and
 HAProxy. It then cuts the source's power, boots that machine again, reboots the new source as
-planned, replaces the leader's machine, verifies the replicas, and takes kingbus out. At last it
-restarts every server, to show that none of them still needs kingbus.
+planned, replaces the leader's machine, rebuilds a replica, verifies the replicas, and takes kingbus
+out. At last it restarts every server, to show that none of them still needs kingbus.
 
 An application writes all the time. After each step, every server that is in use must have every
 row that was confirmed to the application, and the checksums of the tables must be equal. The

@@ -90,7 +90,8 @@ class Database:
         raise NotImplementedError
 
     def _initialize(self) -> None:
-        """Make the unit and the data directory, unless a package has made them."""
+        """Do what the installation of the server's package does."""
+        raise NotImplementedError
 
 
 class MariaDB(Database):
@@ -106,6 +107,10 @@ class MariaDB(Database):
             f"CHANGE MASTER TO MASTER_HOST='{source.machine.host}', MASTER_USER='repl',"
             f" MASTER_PASSWORD='{password}', MASTER_USE_GTID=slave_pos; START SLAVE"
         )
+
+    def _initialize(self) -> None:
+        # As the package does. While the socket listens, any connection starts the server.
+        self.machine.run("systemctl enable --now mariadb.socket")
 
 
 class MySQL(Database):

@@ -61,8 +61,9 @@ def start_node(site: Site, node: Machine) -> None:
         "admin-url: https://10.0.0.1": f"admin-url: https://{node.host}",
     }
     settings = fitted(Section("get-started.md", "Three nodes").block("yaml"), words)
-    # The first step of "Routing applications".
-    node.write("/etc/kingbus/kingbus.yaml", f"{settings}metrics-addr: {node.host}:2728\n")
+    settings += f"metrics-addr: {node.host}:2728\n"  # for HAProxy
+    settings += "reserve-data-size: 4GB\n"  # the default may be more than the drill's disk has
+    node.write("/etc/kingbus/kingbus.yaml", settings)
     _copy_secret(site.operator, node, _TOKEN)
     node.run(Section("get-started.md", "With systemd").block("sh", 1))
 
@@ -79,12 +80,10 @@ def make_replicas(site: Site) -> None:
     logins = Section("automatic-failover.md", "1. Create the login")
     for server in (site.source, empty):
         server.execute(logins.block("sql", ("mysql", "mariadb").index(site.flavor)))
-    login, seed, _, _ = _replica_commands()
+    login, command, _, _ = _replica_commands()
     if site.flavor == "mariadb":
         _allow_ssh(site)
-        option = Section("making-replicas.md", "How the data is copied").quoted("--with 'conf/")
-        seed += " " + fitted(option, {"conf": _CONF, "DATADIR": "/var/lib/mysql"})
-    expect(f"{empty.address} is a read-only replica", site.operator.run(f"{login}\n{seed}"))
+    seed(site, empty, f"{login}\n{command}")
     site.replicas.append(empty)
 
     add = Section("replicas.md", "Moving a replica here, and back").quoted("kingbus instance add 1")
@@ -92,6 +91,14 @@ def make_replicas(site: Site) -> None:
     expect("the checks have passed, and nothing was changed", site.operator.run(dry_run))
     told = site.operator.run(fitted(dry_run, {" --dry-run": ""}))
     expect(f"{replica.address} is a read-only replica", told)
+
+
+def seed(site: Site, server: Database, command: str) -> None:
+    """Run an `instance seed`, on MariaDB with the shipped script as its copy command."""
+    if site.flavor == "mariadb":
+        option = Section("making-replicas.md", "How the data is copied").quoted("--with 'conf/")
+        command += " " + fitted(option, {"conf": _CONF, "DATADIR": "/var/lib/mysql"})
+    expect(f"{server.address} is a read-only replica", site.operator.run(command))
 
 
 def _replica_commands() -> list[str]:
@@ -115,11 +122,11 @@ def switch_semi_sync_on(site: Site) -> None:
     told = site.operator.run(f"{login}\n{switch_on}")
     expect(f"semi-sync is on at {site.source.address}, and confirmed commits are safe", told)
     # The guard's login may not grant the reserved connection, so the command prints statements.
-    statements = re.findall(r"(?:CREATE USER|GRANT) [^;\n]*'repl'[^;\n]*;", told)
+    statements = re.search(r"`(CREATE USER [^`]+)`", told)
     assert statements, f"no statements for the reserved connection are in\n{told}"
-    site.source.execute("\n".join(statements))
+    site.source.execute(statements[1])
     if site.flavor == "mariadb":
-        settings = re.findall(r"rpl_semi_sync_\w+ ?= ?\w+", told.partition("my.cnf")[2])
+        settings = re.findall(r"rpl_semi_sync_\w+ = \w+", told)
         assert settings, f"no settings for my.cnf are in\n{told}"
         site.source.add_settings(settings)
     section = Section("automatic-failover.md", "2. Make the replicas, and switch semi-sync on")
@@ -138,7 +145,12 @@ def start_guards(site: Site) -> None:
         machine.write("/root/guard.password", "guard-password\n")
         login = Section("get-started.md", "Login").quoted("kingbus login --config")
         machine.run(fitted(login, {"FILE": "/etc/kingbus/kingbus.yaml"}))
-        words = {"10.0.0.1": machine.host, "cp conf/": f"cp {_CONF}/"}
+        words = {
+            "10.0.0.1": machine.host,
+            "cp conf/": f"cp {_CONF}/",
+            # The steps after the power cut need guards that would promote again.
+            "--as guard": "--as guard --cool-down 15s",
+        }
         machine.run(fitted(section.block("sh", 1), words))
     for machine in site.guards:
         wait_for(

@@ -155,6 +155,7 @@ class Machine:
             stderr=subprocess.STDOUT,
             text=True,
             errors="replace",
+            start_new_session=True,  # no command may ask at the drill's terminal
         )
         record = f"{self.name}# {script.strip()}\n{done.stdout}[exit {done.returncode}]"
         if is_logged:

@@ -1,7 +1,7 @@
 """The steps that happen to a running site, up to the removal of kingbus."""
 
 from tests.drills.site.databases import Database
-from tests.drills.site.installation import install_software, start_node
+from tests.drills.site.installation import install_software, seed, start_node
 from tests.drills.site.machines import CommandError
 from tests.drills.site.pages import Section, expect, fitted
 from tests.drills.site.sites import GUARD_LOGIN, SOURCE_PASSWORD, Site
@@ -32,7 +32,10 @@ def reboot_source_as_planned(site: Site) -> None:
     machine = site.source.machine
     site.wait_for_status()
     expect("maintenance is on", site.operator.run(section.block("", 0)))
-    machine.run(f"systemctl stop {site.source.unit}")
+    if site.flavor == "mariadb":
+        machine.run(section.quoted("systemctl stop mariadb"))
+    else:
+        machine.run(f"systemctl stop {site.source.unit}")
     machine.shut_down()
     machine.boot()
     site.source.wait_for_login()
@@ -65,6 +68,15 @@ def replace_member(site: Site) -> None:
     check = Section("replicas.md", "Checking the listeners").quoted("kingbus server check")
     told = site.operator.run(f"KINGBUS_SERVER_PASSWORD={site.replica_password} {check}")
     expect(f"{node.host}:3390", told)
+
+
+def rebuild_replica(site: Site) -> None:
+    """Seed a replica again, while the guards and the leader keep connecting to it."""
+    replica = site.replicas[-1]
+    command = Section("making-replicas.md", "Clearing the mark").quoted("kingbus instance seed")
+    words = {"HOST:PORT": replica.address, "USER": "guard"}
+    seed(site, replica, f"{GUARD_LOGIN}\n{fitted(command, words)}")
+    site.wait_until_protected()
 
 
 def verify_replicas(site: Site) -> None:
@@ -142,6 +154,7 @@ STEPS = (
     boot_former_source,
     reboot_source_as_planned,
     replace_member,
+    rebuild_replica,
     verify_replicas,
     take_kingbus_out,
     restart_servers_without_kingbus,

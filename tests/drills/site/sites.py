@@ -70,5 +70,8 @@ class Site:
 
 def at_once(work: Callable[[T], object], items: Iterable[T]) -> None:
     """Do the same work for several machines or servers at the same time."""
-    with ThreadPoolExecutor(max_workers=6) as pool:
+    pool = ThreadPoolExecutor(max_workers=6)
+    try:
         list(pool.map(work, items))
+    finally:
+        pool.shutdown(wait=False)  # after an interrupt, the work ends with its machine

@@ -20,7 +20,7 @@ chmod +x /usr/sbin/policy-rc.d
 apt-get update
 apt-get install --yes --no-install-recommends {_PACKAGES}
 apt-get clean
-systemctl disable mariadb haproxy
+systemctl disable mariadb mariadb.socket haproxy
 rm /usr/sbin/policy-rc.d
 : > /etc/machine-id
 """
