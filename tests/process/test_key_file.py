@@ -93,7 +93,8 @@ def test_members_rebuild_a_lost_state_database_at_each_stage_of_key_rotation(
 
         def only_the_others_lack_the_key() -> bool:
             refusal = cluster.leader().request("POST", "/cluster/key/rotate").message
-            return refusal.startswith(", ".join(each.name for each in others) + ": key")
+            names = ", ".join(each.name for each in others)
+            return refusal.startswith(f"some nodes lack the new cluster key. {names}: key")
 
         wait_for(only_the_others_lack_the_key, what="the announcement", explain=cluster.logs)
         assert away.stop() == 0
