@@ -181,7 +181,7 @@ def judge(site: Site, fault: Fault, old: str, new: str) -> None:
     if new != old and fault.forbids_failover:
         raise ViolationError(f"{old} was replaced while a majority reached it")
     judge_data(site, old, new)
-    wait_for(site.is_ok, what="OK", every=1)
+    wait_for(lambda: site.kingbus("status", "--check").returncode == 0, what="OK", every=1)
 
 
 def judge_data(site: Site, old: str, new: str) -> None:

@@ -273,9 +273,6 @@ class Site:
     def status(self) -> dict[str, Any]:
         return self.cluster.running[0].receiver_status()
 
-    def is_ok(self) -> bool:
-        return self.kingbus("status", "--check").returncode == 0
-
     def instances(self, *, compare: bool = True) -> dict[str, dict[str, Any]]:
         """The rows of `instance list`, by the names of the servers."""
         rows = self.cluster.running[0].get(f"/instances?compare={str(compare).lower()}")

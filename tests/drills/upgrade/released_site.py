@@ -1,6 +1,5 @@
 """The site of `scripts/drill guard`, built by a release and then upgraded part by part."""
 
-import json
 import re
 import shutil
 import subprocess
@@ -66,10 +65,6 @@ class ReleasedSite(Site):
         status = super().status()
         unexpected = [each for each in status["problems"] if not self._is_expected(each)]
         return status | {"problems": unexpected}
-
-    def is_ok(self) -> bool:
-        problems = json.loads(self.kingbus("status", "--json").stdout)["problems"]
-        return all(self._is_expected(each) or "auth.insecure" in each["text"] for each in problems)
 
     def upgrade_member(self, node: KingbusNode) -> None:
         wait_for_check(self.kingbus)
