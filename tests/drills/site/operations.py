@@ -102,7 +102,9 @@ def take_kingbus_out(site: Site) -> None:
     for machine in site.guards:
         machine.run(stop_guard)
     site.writers.move_to(site.source.machine.host)
-    site.source.remove_settings("rpl_semi_sync", "read_only")
+    for server in site.servers:
+        server.remove_settings("rpl_semi_sync")
+    site.source.remove_settings("read_only")
     words = {
         "KINGBUS_TARGET_PASSWORD=... ": f"{GUARD_LOGIN}\n",
         "10.0.0.9:3306": site.source.address,
@@ -118,7 +120,7 @@ def take_kingbus_out(site: Site) -> None:
     site.source.execute("DROP USER guard")
 
     removal = Section("get-started.md", "4. Nodes and data")
-    guard_files = [removal.quoted(each) for each in ("/etc/kingbus-guard", "/var/lib/private")]
+    guard_files = [removal.quoted(each) for each in ("/etc/", "/var/lib/private/", "/var/lib/king")]
     for machine in site.guards:
         machine.run(removal.quoted("kingbus logout"))
         unit = f"/etc/systemd/system/{removal.quoted('kingbus-guard.service')}"
