@@ -7,7 +7,7 @@ from tests.drills.upgrade.released_site import NEVER_PROMOTED, ReleasedSite
 from tests.drills.upgrade.sites import address, is_in_maintenance, lead
 from tests.support.cluster import KingbusNode
 
-_LASTING_KEYS = ("identity", "may_promote", "is_wiped", "held", "tls")
+_LASTING_KEYS = ("identity", "may_promote", "is_wiped", "held")
 
 
 class RecordedInstances:
