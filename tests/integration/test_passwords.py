@@ -103,5 +103,5 @@ def test_changed_password_files_take_effect_without_interrupting_replication(
     node.start()
     workload.small_transactions(source, 3)
     replica.wait_for_gtids(source.gtid_executed())
-    told = f"{of_source} differs from the one in the log, which has precedence"
+    told = f"{of_source} is not used: it differs from the one in the log, which has precedence"
     wait_for(lambda: told in warnings(node), what="the warning", explain=lambda: warnings(node))
