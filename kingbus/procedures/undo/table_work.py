@@ -290,12 +290,12 @@ class TableUndo:
         if not self.shape.key and self._marked:
             if self.planned or self._marked.keys() != {RowSkipReason.UNDONE}:
                 raise UndoRefusedError(
-                    f"{table} has no usable key, so the rows to undo cannot be identified: some "
+                    f"{table} has no usable key, so the rows to undo are ambiguous: some "
                     "have changed since, or equal others in the table"
                 )
             if CHANGE_KIND_UPDATE not in self.logged.use.row_change_kinds and not is_proven_undone:
                 raise UndoRefusedError(
-                    f"{table} has no usable key, so it is unclear whether its rows need an undo: "
+                    f"{table} has no usable key, so it is ambiguous whether its rows need an undo: "
                     "they look undone already, but equal rows or later changes would look the "
                     "same"
                 )
