@@ -52,8 +52,10 @@ async def test_receiver_restarts_a_stalled_dump_if_the_source_still_answers_quer
     source = source_of(file, executed=f"{A_TEXT}:1-2", asks=lambda _event: True)
     async with pulling(source, semi_sync=True) as pull, trio.open_nursery() as nursery:
         await pull.until_whole(file)
-        nursery.start_soon(pull.receiver.spare.run, lambda: 1, lambda: True, trio.Event)
-        await pull.until(lambda: pull.receiver.spare.is_ready)
+        spare = pull.receiver.spare
+        nursery.start_soon(spare.run, lambda: 1, lambda: True, trio.Event)
+        # Wait for all spare connections, because the next dump takes one if its login is slow.
+        await pull.until(lambda: spare.responsive_connection_count == SPARE_CONNECTIONS_PER_VOTER)
         pull.receiver._timings = replace(SHORT, source_silence_seconds=0.5)
         pull.node.configure(pull.config(source.address, semi_sync=True))
         await pull.until(lambda: len(source.requests) > 2)  # the script has no heartbeats
