@@ -143,6 +143,7 @@ check_backup
 triggers=$(at "$SEED_HOST" "$SYSTEMCTL" show --value -p TriggeredBy "$UNIT")
 sockets=()
 for each in $triggers; do
+  [[ $each == *.socket ]] || continue
   if at "$SEED_HOST" "$SYSTEMCTL" is-active --quiet "$each" ||
     at "$SEED_HOST" "$SYSTEMCTL" is-enabled --quiet "$each"; then
     sockets+=("$each")
