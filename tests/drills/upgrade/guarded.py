@@ -122,9 +122,10 @@ class GuardedUpgrade:
         self._note_commits()
         version = leader.status()["version"]
         self._say(f"  the source is killed under a leader of {version}: {outcome}")
-        # A leader of 0.3.0 writes no event for a promotion.
-        self._failovers += outcome.has_failed_over and not version.startswith("0.3.")
-        self._report(find_wrong_reports(site, failovers=self._failovers))
+        self._failovers += outcome.has_failed_over
+        # A leader of 0.3.0 writes no event for a promotion. The first upgraded leader adds it.
+        if not version.startswith("0.3."):
+            self._report(find_wrong_reports(site, failovers=self._failovers))
         self._check_records()
 
     def _check_records(self) -> None:
