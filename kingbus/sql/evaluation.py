@@ -54,6 +54,7 @@ work limit is checked and other tasks may run.
 """
 
 Row = Sequence[CellValue]
+SubqueryRunner = Callable[[SelectStatement, "EvaluationScope"], Awaitable[Sequence[Row]]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,9 +80,7 @@ class EvaluationScope:
     the query's spelling.
     """
     outer_scope: "EvaluationScope | None" = None
-    run_subquery: (
-        "Callable[[SelectStatement, EvaluationScope], Awaitable[Sequence[Row]]] | None"
-    ) = None
+    run_subquery: SubqueryRunner | None = None
     """The function that executes a subquery; None where subqueries are not supported."""
 
     def find_column_index(self, word: BareIdentifier) -> int | None:
