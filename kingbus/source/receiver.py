@@ -465,28 +465,33 @@ class BinlogReceiver:
             await trio.sleep(max(left, POLL_SECONDS / 5))
             if self._outcome.is_running:
                 self._heard_at = trio.current_time() - self._sessions.source_silence_seconds
-            if (
-                self._outcome.is_running
-                and self._sessions.source_silence_seconds >= self._timings.source_silence_seconds
-            ):
+            if self._outcome.is_running and self._is_source_silent:
                 self._record_decision_code(SourceDecisionCode.UNREACHABLE)
                 self._set_status("connecting")
                 self._monitor.trigger_immediate_polls()
-                await self._reconnect_if_dump_silent()
+            # Ask for as long as the dump is silent, because the fault that silenced the dump may
+            # also have cost the spare connections, which need a moment to be replaced.
+            if self._is_dump_silent:
+                await self._reconnect_if_source_answers()
 
-    async def _reconnect_if_dump_silent(self) -> None:
+    @property
+    def _is_source_silent(self) -> bool:
+        return self._sessions.source_silence_seconds >= self._timings.source_silence_seconds
+
+    @property
+    def _is_dump_silent(self) -> bool:
+        """Whether the binlog dump has stopped sending heartbeats. A dump that has not reached the
+        end of the binary log does not count, because the source may still be reading its files.
+        """
+        return self._sessions.has_reached_binlog_end and self._is_source_silent
+
+    async def _reconnect_if_source_answers(self) -> None:
         """Reconnect if the binlog dump has gone silent although the source answers on another
         connection. That happens when a firewall has silently dropped the dump's TCP connection.
         """
         with trio.move_on_after(PING_TIMEOUT_SECONDS):
             is_answered = await self.spare.is_read_only() is not None
-            # A dump that has not reached the end of the binary log may be silent merely because the
-            # source is reading its files.
-            if (
-                is_answered
-                and self._sessions.has_reached_binlog_end
-                and not self._outcome.is_running
-            ):
+            if is_answered and self._is_dump_silent:
                 _log.warning(
                     "connecting again",
                     reason="the binlog dump is silent, but the source answers on another "

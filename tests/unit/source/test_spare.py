@@ -60,3 +60,19 @@ async def test_receiver_restarts_a_stalled_dump_if_the_source_still_answers_quer
         pull.node.configure(pull.config(source.address, semi_sync=True))
         await pull.until(lambda: len(source.requests) > 2)  # the script has no heartbeats
         nursery.cancel_scope.cancel()
+
+
+async def test_receiver_restarts_a_stalled_dump_if_spare_connections_come_only_later():
+    file = one_file()
+    source = source_of(file, executed=f"{A_TEXT}:1-2", asks=lambda _event: True)
+    async with pulling(source, semi_sync=True) as pull, trio.open_nursery() as nursery:
+        await pull.until_whole(file)
+        pull.receiver._timings = replace(SHORT, source_silence_seconds=0.5)
+        pull.node.configure(pull.config(source.address, semi_sync=True))
+        await pull.until(lambda: pull.receiver._is_dump_silent)
+        await pull.until(lambda: pull.receiver.status().status == "connecting")
+        assert len(source.requests) == 2
+
+        nursery.start_soon(pull.receiver.spare.run, lambda: 1, lambda: True, trio.Event)
+        await pull.until(lambda: len(source.requests) > 2)
+        nursery.cancel_scope.cancel()
