@@ -290,7 +290,7 @@ def _check_replica_progress(
     wait (`waited`) is too long.
     """
     channels = server.replica_status()
-    running = [each for each in channels if each.applies and each.receives != "No"]
+    running = [each for each in channels if each.is_running]
     errors = [error for each in channels if (error := each.apply_error or each.receive_error)]
     if (
         channels
