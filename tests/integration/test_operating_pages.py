@@ -79,6 +79,10 @@ ELSEWHERE = {
 EXAMPLE = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 """The server_uuid that the pages show."""
 ANA = {"...": ADMIN_PASSWORD, "ana": ADMIN_USER}
+HAS_RESERVED_CONNECTION = (
+    "SELECT COUNT(*) FROM mysql.global_grants"
+    " WHERE user = 'repl' AND priv = 'SERVICE_CONNECTION_ADMIN'"
+)
 
 
 def test_every_documentation_page_with_commands_is_covered_by_a_test() -> None:
@@ -194,6 +198,10 @@ def follow_accounts(
     replica.start_replica()
     follows(replica, source)
     assert "peerURLs" in reader.typed("security", {"-u ana": '-u "$(cat ana.token)"'})
+    approved = reader.typed("security", {"10.0.0.14:3306": address(replica)})
+    assert f"guards may log in at {address(replica)}" in approved
+    # test_guard_password.py shows that commands verify a server once the authority is named.
+    assert "KINGBUS_TARGET_TLS_CA=" in reader.next("security", "sh")
 
     prompt = f"-P {machines.replica_port}"
     asks = {" -p": f" --password={PASSWORD} -e 'SHOW GRANTS'", "-P 3390": prompt}
@@ -396,6 +404,8 @@ def test_documented_commands_for_chained_relays_and_source_failover_run_successf
         switch_over(reader, source, candidate)
         leave_stray_transaction(reader, machines, candidate, source)
         assert "commits are safe" in reader.typed("semi-sync", ANA)
+        run(source, reader.statements("semi-sync"))
+        assert source.value(HAS_RESERVED_CONNECTION)
         reader.assert_whole()
 
 
