@@ -12,7 +12,7 @@ _KINDS = {
     "filled or rewrote": "a backfill",
     "may have filled": "a possible backfill",
     "rows or more": "a bulk update",
-    "was moved there": "a column that may have moved",
+    "if that copied from": "a column that may have moved",
     "has no key": "a table without a key",
     "trigger": "triggers",
     "former order": "the order of columns",

@@ -162,7 +162,9 @@ class Operator:
                 continue
             for words in commands:
                 is_premature = name == "replica forget" and (refused or not of_refused)
-                if " ".join(words[:2]) == name and "SET" not in words and not is_premature:
+                # A refusal may name the command without the GTID set that it needs.
+                lacks_set = "SET" in words or (name in _COSTLY and not words[2:])
+                if " ".join(words[:2]) == name and not lacks_set and not is_premature:
                     yield from self._by_command(name, words, text, leaves=leaves)
 
     def _by_command(

@@ -14,7 +14,7 @@ from tests.support.rollouts import Rollout, rows_of
 
 CLEAN, WARNED, REFUSED = "clean", "warned", "refused"
 SOUND_REFUSED, WRONG_REFUSED = "sound backups refused", "wrong backups refused"
-_OF_CHANGED_COLUMNS = "which was changed by", "if the column was moved there"
+_OF_CHANGED_COLUMNS = "which was changed by", "if that copied from"
 _OF_KEYLESS = "has no key, so its rows do not show"
 
 
