@@ -82,8 +82,9 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def _tier(item: pytest.Item) -> str:
-    is_core = not item.get_closest_marker("process") or item.nodeid.startswith(tiers.CORE)
-    return "core" if is_core else "rest"
+    if item.get_closest_marker("process"):
+        return "core" if item.nodeid.startswith(tiers.CORE) else "rest"
+    return "rest" if item.nodeid.startswith(tiers.SLOW) else "core"
 
 
 @pytest.hookimpl(trylast=True)

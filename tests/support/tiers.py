@@ -1,7 +1,8 @@
-"""The tests with real processes that `scripts/test` runs; `scripts/test --rest` runs the others.
+"""Divides the tests between `scripts/test`, which has ten minutes, and `scripts/test --rest`.
 
-Each promise and each chapter of the manual has at least one. They may use only the servers of
-`scripts/servers --core`. An entry is the beginning of a test's id in tests/integration.
+`scripts/test` runs a test with real processes for each promise and each chapter of the manual.
+These tests may use only the servers of `scripts/servers --core`, and an entry is the beginning of a
+test's id in tests/integration. It also runs the tests that start no process, except for `SLOW`.
 """
 
 from pathlib import Path
@@ -89,3 +90,28 @@ CORE = tuple(
 CORE_FILES = frozenset(
     Path(__file__).resolve().parents[2] / test.partition("::")[0] for test in CORE
 )
+
+SLOW = (
+    "tests/damage/",
+    "tests/failover_search/",
+    "tests/wire/",
+    "tests/unit/admin/http/test_stored_secrets.py",
+    "tests/unit/archive/test_dumps.py",
+    "tests/unit/archive/test_pieces.py",
+    "tests/unit/binlog/test_ingest.py",
+    "tests/unit/daemon/tls/test_peer_tls.py",
+    "tests/unit/node/test_cluster_of_nodes.py",
+    "tests/unit/node/test_snapshots.py",
+    "tests/unit/recovery/test_dependents.py",
+    "tests/unit/relay/test_spans.py",
+    "tests/unit/replicas/test_dump_properties.py",
+    "tests/unit/replicas/test_relay_of_relay.py",
+    "tests/unit/replicas/test_stalled_readers.py",
+    "tests/unit/search/test_search.py",
+    "tests/unit/source/test_source_put_back.py",
+    "tests/unit/sql/test_budget.py",
+    "tests/unit/storage/test_corruption.py",
+)
+"""The tests that start no process but take the most time, about 40 % of all such tests' time.
+`scripts/test --rest` and `scripts/test --quick` run them.
+"""

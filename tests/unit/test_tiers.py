@@ -15,3 +15,7 @@ def test_every_test_listed_in_the_default_suite_exists_and_is_collected(request)
         file, _, name = test.partition("::")
         assert f"def {name.partition('[')[0]}" in (REPOSITORY / file).read_text(), test
         assert not has_all or any(each.startswith(test) for each in ids), test
+
+
+def test_slow_tests_exist():
+    assert [each for each in tiers.SLOW if not (REPOSITORY / each).exists()] == []
