@@ -106,6 +106,7 @@ class RowLossRiskFactors:
     source's data.
     """
     is_replica_status_hidden: bool = False
+    are_filters_hidden: bool = False
 
     def to_server_observation(self) -> ServerDurabilityReport:
         filters = [each for link in self.links for each in link.filters] or self.filters
@@ -142,6 +143,7 @@ def read_row_loss_risk_factors(reader: ServerQueries, address: str) -> RowLossRi
         lax_flushing=list_non_durable_settings(variables),
         links=[ReplicaStatus.from_status_row(row) for row in rows or ()],
         is_replica_status_hidden=rows is None,
+        are_filters_hidden=rows is None and not is_mariadb,
     )
 
 

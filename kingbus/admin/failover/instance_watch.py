@@ -167,6 +167,15 @@ class DatabaseServerMonitor:
         at, facts = self._facts.get(address, (-math.inf, None))
         return facts if trio.current_time() - at < GUARD_REPORT_VALID_SECONDS else None
 
+    def are_filters_unchecked(self, address: str) -> bool:
+        """Return whether neither the relay's account nor a guard can see the replication filters of
+        the database server at `address`.
+        """
+        return (
+            address in self._suspects.servers_with_hidden_filters
+            and self.recent_guard_observation(address) is None
+        )
+
     def is_replicating(self, address: str) -> bool | None:
         """Return whether the database server at `address` is replicating, or None if no failover
         guard has recently reported on that server.

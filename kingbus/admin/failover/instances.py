@@ -307,7 +307,10 @@ class DatabaseServerOperations:
             )
             entries = {each.address: each for each in self._records.list_recorded_servers()}
             found = rank_for_failover(
-                self._assess_manual_promotion(entries.get(each.address), each) for each in found
+                self._mention_unchecked_filters(
+                    self._assess_manual_promotion(entries.get(each.address), each), stored.user
+                )
+                for each in found
             )
         choice = self._records.choice(stored)
         following = next_failover_address(addresses, choice.address)
@@ -322,6 +325,20 @@ class DatabaseServerOperations:
             ]
         )
         return add_unchecked_replica_rows(rows, request.replicas, self._stored.channel_name())
+
+    def _mention_unchecked_filters(
+        self, found: PromotionAssessment, user: str
+    ) -> PromotionAssessment:
+        """Add a hint to a ready candidate whose replication filters nobody could see."""
+        if found.verdict != "ready" or found.hint:
+            return found
+        if not self.watch.are_filters_unchecked(found.address):
+            return found
+        return replace(
+            found,
+            hint="its replication filters were not checked, because the relay's account "
+            f"{user} lacks the privilege REPLICATION CLIENT; a promotion checks them",
+        )
 
     def _assess_manual_promotion(
         self, entry: DatabaseInstance | None, compared: PromotionAssessment

@@ -60,6 +60,10 @@ class PossibleRowLossOperations:
         self._inquiry = receiver.inquiry
         self._records = receiver.records
         self._stored = stored
+        self.servers_with_hidden_filters: set[str] = set()
+        """The addresses of the MySQL servers at which the relay's account could not see the
+        replication filters at the latest check. MariaDB shows its filters to every account.
+        """
 
     def _current_source_choice(self) -> SourceChoice:
         return self._records.choice(self._relay.state.source_config or SourceConfig())
@@ -81,6 +85,10 @@ class PossibleRowLossOperations:
                 signs = await connection.run_queries_in_thread(
                     partial(read_row_loss_risk_factors, address=login.address)
                 )
+                if signs.are_filters_hidden:
+                    self.servers_with_hidden_filters.add(login.address)
+                else:
+                    self.servers_with_hidden_filters.discard(login.address)
                 links = [each for each in signs.links if channel_connects_to(each, ours)]
                 sighting = replace(signs, links=links).to_server_observation()
                 if (wanted := self._build_observation_reply(sighting)).wants_binlog:

@@ -53,7 +53,7 @@ from kingbus.procedures.shared.catching_up import wait_for_replica_to_apply_gtid
 from kingbus.procedures.shared.channels import ChannelOrigin, identify_connected_server
 from kingbus.procedures.shared.next_source import FailoverRequest
 from kingbus.procedures.shared.observations import SettingsBeforeFence, is_temporary_kingbus_channel
-from kingbus.procedures.shared.relay import PromotionRelayClient
+from kingbus.procedures.shared.relay import PromotionRelayClient, report_omissions
 from kingbus.procedures.shared.rights import check
 from kingbus.servers.errors import ServerError, ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
@@ -156,6 +156,8 @@ class InstanceAddRun:
                     else nullcontext()
                 ):
                     self._apply_planned_changes(survey, planned, route)
+                channel = self._options.channel
+                report_omissions(self._member, channel, self._server, look(self._server))
 
     def _fetch_instance_record(self) -> DatabaseInstance:
         return roles.fetch_instance_by_address(self._member, self._options.channel, self._address)

@@ -11,7 +11,7 @@ from kingbus.procedures import roles
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.readiness.server_rules import obstacles_to_promotion
 from kingbus.procedures.shared.next_source import FailoverRequest
-from kingbus.procedures.shared.relay import PromotionRelayClient
+from kingbus.procedures.shared.relay import PromotionRelayClient, report_omissions
 from kingbus.servers.look import look
 from kingbus.servers.server import OperatorAccount
 from kingbus.source.choice.fitness import PromotionObstacleKind
@@ -40,7 +40,7 @@ def promotion_warnings_of_all_candidates(
     return [
         note
         for e in candidates
-        for note in _list_promotion_warnings(member, channel, account, e.address, e)
+        for note in _list_promotion_warnings(member, channel, account, e.address, e, records=True)
     ]
 
 
@@ -65,9 +65,11 @@ def _list_promotion_warnings(
     account: OperatorAccount,
     address: str,
     entry: DatabaseInstance | None,
+    *,
+    records: bool = False,
 ) -> Iterator[str]:
     """Yield a warning for each problem that would prevent promoting the server at `address` to
-    source.
+    source. With `records`, the cluster is also told of the server's replication filters.
 
     If the server cannot be checked, yield a warning instead of raising, because the command that
     prints these warnings has already done its work.
@@ -81,6 +83,8 @@ def _list_promotion_warnings(
             account.create_server_connection(address, seconds=RESPONSE_TIMEOUT_SECONDS)
         ) as server:
             facts = look(server)
+            if records:
+                report_omissions(member, channel, server, facts)
     except KingbusError as error:
         yield f"it is unknown whether {address} could be promoted: {error}. To check: {doctor}"
         return

@@ -3,6 +3,7 @@ judges whether they are ready for relaying, semi-sync, failover and undo. This m
 server.
 """
 
+import threading
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -23,7 +24,8 @@ from kingbus.procedures.readiness.shortfalls import (
     select_blocking_requirements,
 )
 from kingbus.procedures.shared import sightings
-from kingbus.procedures.shared.relay import relay_state
+from kingbus.procedures.shared.relay import relay_state, report_omissions
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.server import OperatorAccount
 from kingbus.servers.server_info import FILE_POSITION_MODE, GTID_MODE
@@ -97,6 +99,27 @@ def report_whether_server_crashed(
         sightings.report_server_start(member, channel, server, look(server))
 
 
+def _record_omissions(
+    member: ClusterConnection, channel: str, account: OperatorAccount, facts: DatabaseServerFacts
+) -> list[UnmetRequirement]:
+    """Tell the cluster of a replica's filters, and return a requirement if that has failed."""
+    try:
+        # The connection logs in only if the cluster asks for the server's binlog files.
+        with closing(account.create_server_connection(facts.address, login_seconds=5.0)) as server:
+            report_omissions(member, channel, server, facts)
+    except KingbusError as error:
+        return [
+            UnmetRequirement(
+                feature=CheckedFeature.FAILOVER,
+                text="the server leaves out changes of the source, and could not be marked as "
+                f"suspect: {error}",
+                action="repeat this command with a token that has the role operate",
+                is_only_recommendation=True,
+            )
+        ]
+    return []
+
+
 def assess_channel_readiness(
     member: ClusterConnection, channel: str, account: OperatorAccount, *, outage: str = ""
 ) -> ChannelReadiness:
@@ -115,6 +138,7 @@ def assess_channel_readiness(
             report_whether_server_crashed(member, channel, account, address)
         rows = api.get_instances(channel=channel, compare=True, seconds=COMPARE_SECONDS_MAX)
     is_by_position = bool(listeners.get("by_position"))
+    api_lock = threading.Lock()
 
     def check_server(row: InstanceData) -> ServerReadiness:
         address, is_source = row["address"], row["role"] == ROLE_SOURCE
@@ -140,6 +164,10 @@ def assess_channel_readiness(
                 )
             else:
                 shortfalls = server_rules.list_non_candidate_replica_advice(found)
+            if not is_source:
+                with api_lock:
+                    unrecorded = _record_omissions(member, channel, account, found.server_state)
+                shortfalls = [*shortfalls, *unrecorded]
             version, remedies = found.server_state.version, collect_server_fixes(found, shortfalls)
         return ServerReadiness(
             address=address,

@@ -37,6 +37,7 @@ from kingbus.procedures.shared import events, sightings, statements
 from kingbus.procedures.shared.next_source import FailoverRequest
 from kingbus.procedures.shared.observations import ConcurrentPromotionError
 from kingbus.procedures.shared.old_source import OldSourceController
+from kingbus.procedures.shared.relay import report_omissions
 from kingbus.procedures.shared.rights import check
 from kingbus.procedures.shared.sets import abbreviate_gtid_set
 from kingbus.procedures.undo.reports import format_row_count
@@ -314,6 +315,7 @@ class FormerSourceRejoiner:
                 raise make_reseed_required_error(options, state.dialect, str(error)) from error
             if options.adds or entry.identity:
                 self._record_server_as_replica(entry, state, inherits=judge_copy(self._server))
+            report_omissions(self._member, options.channel, self._server, look(self._server))
             if status.get("keeps_promotions"):
                 api.put_binlog_syncer_rejoined({"server_uuid": state.uuid}, channel=options.channel)
 

@@ -18,6 +18,7 @@ from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.seed.comparison import describe_missing_tables
 from kingbus.procedures.semi_sync import get_source_address, is_relay_source
 from kingbus.procedures.shared import sightings
+from kingbus.procedures.shared.relay import report_omissions
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
@@ -124,6 +125,7 @@ class DonorChooser:
             suspect = sightings.report_server_start(self._member, self._channel, server, facts)
             suspect = suspect or entry.suspect
             if not is_the_source:
+                report_omissions(self._member, self._channel, server, facts)
                 self._check_donor_is_promotable(
                     replace(entry, suspect=suspect), facts, is_named=is_named
                 )

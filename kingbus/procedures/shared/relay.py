@@ -294,6 +294,27 @@ def wait_for_commit_safety_record(member: ClusterConnection, channel: str) -> li
     return []
 
 
+def report_omissions(
+    member: ClusterConnection,
+    channel: str,
+    server: AdminServerConnection,
+    facts: DatabaseServerFacts,
+) -> None:
+    """Tell the cluster if a replica filters or skips the source's changes, so that the cluster
+    marks the replica as suspect. Raises AdminApiError and ServerError.
+
+    Every command that reads a replica's settings calls this function, because the relay's own
+    account may be unable to see a filter, and a filter that is removed later leaves no trace.
+    """
+    if not (facts.filters or facts.skips or any(link.filters for link in facts.links)):
+        return
+    status = member.api.get_binlog_syncer_status(channel=channel)
+    relay = relay_state(status, member.api.get_binlog_server_nodes(channel=channel)["nodes"], to="")
+    observation = sightings.build_server_observation(facts, relay.own | relay.upstream)
+    if observation.omissions:
+        sightings.send_server_observation(member, channel, server, observation)
+
+
 def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: str) -> RelayState:
     """Convert the admin API's status of the relay's replication from its source into a RelayState.
     `to` is the address of the replica being promoted. The older format of kingbus 0.2.0 is accepted
