@@ -671,11 +671,11 @@ class SourceExaminer:
         uuid = derive_server_identity("", info.server_id) if is_galera else info.server_uuid.lower()
         if info.replication in {"stopped", "none"} or uuid not in map(str.lower, self._attached()):
             return False
-        if info.replication != "unseen" or info.read_only:
+        if info.replication == "running" or info.read_only:
             return True
-        if create_server_gtid_comparer(info).find_local_writes_missing_at_relay(
-            self._relay.state.executed
-        ):
+        if info.replication == "unseen" and create_server_gtid_comparer(
+            info
+        ).find_local_writes_missing_at_relay(self._relay.state.executed):
             return False
         # The cached list says that this server is a replica of the relay, but the server is
         # writable and may have just been promoted. So ask all nodes for a fresh list of their

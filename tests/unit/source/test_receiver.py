@@ -32,6 +32,7 @@ from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, ClusterKeyr
 from kingbus.servers.questions import SourceQueries
 from kingbus.source.choice import candidates
 from kingbus.source.choice.candidates import SourceCheckError
+from kingbus.source.choice.inquiry import SourceLoginParameters
 from kingbus.source.monitor import watch as source_watch
 from kingbus.source.receiver import ReceiverTimings
 from kingbus.sql.status_values import compute_status_variables
@@ -1106,6 +1107,25 @@ async def test_a_just_promoted_replica_is_not_mistaken_for_a_replication_loop(mo
         sessions = pull.node.sessions()
         source.end()
         await pull.until(lambda: pull.node.sessions() > sessions)
+
+
+@pytest.mark.parametrize("is_still_attached", [False, True])
+async def test_writable_source_with_a_named_channel_is_a_replica_only_if_it_is_attached_now(
+    is_still_attached,
+):
+    async def attached_now():
+        return {SOURCE_UUID} if is_still_attached else set()
+
+    file, attached = one_file(), set()
+    source = source_of(file, executed=f"{A_TEXT}:1-2")
+    async with pulling(source, attached=lambda: attached, attached_now=attached_now) as pull:
+        await pull.until_whole(file)
+        login = SourceLoginParameters(config=pull.config(source.address), address=source.address)
+        connection, info = await pull.receiver.inquiry.connect_and_query_info(login)
+        connection.close()
+        attached.add(SOURCE_UUID)
+        promoted = replace(info, read_only=False, replication="configured")
+        assert await pull.receiver.inquiry._replicates_from_relay(promoted) == is_still_attached
 
 
 async def test_new_leader_keeps_the_current_source_instead_of_the_first_candidate():
