@@ -1,17 +1,25 @@
 """Guards put servers back into their roles after a fault, and leave what an operator has set."""
 
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
 
 import pymysql
 import pytest
 
+from kingbus.cli.common.any_member import ClusterConnection
+from kingbus.procedures.guard.rule import GuardAction
+from kingbus.procedures.guard.steps import GuardStepExecutor
+from kingbus.procedures.rejoin.runner import RejoinOptions
+from kingbus.security.secrets import Secret
+from kingbus.servers.look import look
 from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.servers.server import OperatorAccount
+from kingbus.state.instances import DatabaseInstance
 from tests.support import installations, processes, servers
 from tests.support.cluster import LISTENER_USER, KingbusNode, run_kingbus
 from tests.support.promotions import Estate, reconnect
 from tests.support.scenes.failover import address
-from tests.support.servers import ADMIN_USER, MySQLServer
+from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -136,3 +144,30 @@ def test_guard_fails_over_after_replicas_lose_their_relay_node_and_then_the_sour
     assert "is a read-only replica" in kingbus(*advice, ADMIN_USER)
     reconnect(other)
     estate.check()
+
+
+def test_guard_changes_no_server_if_maintenance_began_after_its_last_report(world: World) -> None:
+    estate = Estate(world, servers.mariadb(), nodes=1)
+    replica, account = estate.replicas[0], OperatorAccount(ADMIN_USER, Secret(ADMIN_PASSWORD))
+    replica.stop_replica()
+    replica.execute("SET GLOBAL read_only = OFF")
+    entry = DatabaseInstance(address=address(replica))
+    with ExitStack() as stack:
+        member = ClusterConnection(stack, estate.cluster.leader().admin_url, None)
+        server = stack.enter_context(closing(account.create_server_connection(entry.address)))
+        options = RejoinOptions(address=entry.address, account=account)
+        # The guard's main loop has not heard of the maintenance yet, and so permits every step.
+        steps = GuardStepExecutor(member, options, lambda _view: True, print)
+        view = member.api.post_binlog_syncer_guard_report({"name": "g"})
+
+        member.api.put_binlog_syncer_maintenance({"seconds": 3600})
+        for do in (GuardAction.FENCE, GuardAction.REJOIN):
+            steps.try_perform_action(do, view, entry, look(server))
+            assert not replica.value("SELECT @@read_only"), do
+
+        def is_fenced() -> bool:
+            steps.try_perform_action(GuardAction.FENCE, view, entry, look(server))
+            return bool(replica.value("SELECT @@read_only"))
+
+        member.api.put_binlog_syncer_maintenance({"seconds": 0})
+        wait_for(is_fenced, what="the fence after the maintenance")

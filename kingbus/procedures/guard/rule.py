@@ -209,6 +209,23 @@ def decide_server_action(
     return do
 
 
+def is_server_action_outdated(decided: GuardViewData, latest: GuardViewData, address: str) -> bool:
+    """Return whether an action at the server `address`, which was chosen from the cluster state
+    `decided`, must be chosen anew because of the state `latest`. That is the case if the source,
+    the promotion, the maintenance period or the cluster's record of that server has changed.
+    """
+    keys = "source", "promotion", "maintenance_until"
+    before, now = (
+        [
+            DatabaseInstance.from_api_row(row)
+            for row in view.get("instances", ())
+            if row["address"] == address
+        ]
+        for view in (decided, latest)
+    )
+    return before != now or any(decided.get(key) != latest.get(key) for key in keys)
+
+
 def _decide_action_at_source(
     view: GuardViewData, entry: DatabaseInstance, facts: DatabaseServerFacts
 ) -> GuardAction:

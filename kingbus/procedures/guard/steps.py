@@ -15,6 +15,7 @@ from kingbus.procedures import attachment, semi_sync
 from kingbus.procedures.guard.rule import (
     GuardAction,
     decide_server_action,
+    is_server_action_outdated,
     list_channels_needing_other_node,
 )
 from kingbus.procedures.member import ClusterConnection
@@ -40,6 +41,12 @@ from kingbus.state.promotion import OPEN
 from kingbus.texts import escape_and_truncate
 
 RETRY_SECONDS_MAX: Final = 15.0
+CONFIRMATION_SECONDS_MAX: Final = 3.0
+"""How long the failover guard waits for the cluster's leader to confirm an action at a server."""
+_CONFIRMATION_NAME: Final = "(confirmation)"
+"""The name under which a failover guard asks for the cluster state outside its periodic report. No
+guard has this name, so the request replaces no guard's report.
+"""
 REPLICA_REPOINT_COOLDOWN_SECONDS: Final = 5.0
 """How long the failover guard waits after pointing a replica at another relay node before moving
 the replica again. The pause avoids constant switching when the replica cannot reach any node.
@@ -78,7 +85,8 @@ class GuardStepExecutor:
     a replica, on one database server, in one thread.
 
     Before each action, the callback `may_act` is asked whether the cluster state that led to the
-    action is still current.
+    action is still current. That answer may be seconds old, so the cluster's leader is also asked
+    just before the server is changed.
     """
 
     def __init__(
@@ -152,7 +160,7 @@ class GuardStepExecutor:
             self._repoint_replica_to_other_node(view, facts)
             return
         with self._session_with_promotion_lock() as server:
-            if view.get("keeps_instances") and self._has_instance_record_changed(view):
+            if not self._is_action_confirmed_by_leader(view):
                 return
             if do is GuardAction.NOTE_WIPE:
                 # Mark the server's data as wiped only if nobody holds the rejoin lock. Reattaching
@@ -201,7 +209,8 @@ class GuardStepExecutor:
             # Read the replication channels again now that the promotion lock is held, because they
             # may have changed since the last poll.
             for link in list_channels_needing_other_node(look(server)):
-                if (node := nodes.get(link.address)) and self.may_act(view):
+                node = nodes.get(link.address)
+                if node and self.may_act(view) and self._is_action_confirmed_by_leader(view):
                     stop, change, start = attachment.change_node_statements(
                         facts.dialect, link.name, node
                     )
@@ -214,20 +223,21 @@ class GuardStepExecutor:
                         server.ask(start)
                     self.report(f"{facts.address} cannot reach {link.address}; moved it to {node}")
 
-    def _has_instance_record_changed(self, view: GuardViewData) -> bool:
-        """Return whether the cluster's record of this database server has changed since the state
-        `view` was fetched, for example because another failover guard updated it.
+    def _is_action_confirmed_by_leader(self, view: GuardViewData) -> bool:
+        """Fetch the cluster state anew, and return whether an action that was chosen from `view`
+        still applies. Raises AdminApiError.
+
+        `view` is older than the poll of the server. An operator may have begun maintenance and then
+        started the server in between, or another failover guard may have acted.
         """
-        latest = self.member.api.get_instances(channel=self.options.channel, compare=False)
-        before, now = (
-            [
-                DatabaseInstance.from_api_row(row)
-                for row in rows
-                if row["address"] == self.options.address
-            ]
-            for rows in (view["instances"], latest)
+        # The leader answers the report of a leaving guard without its long poll, and does not keep
+        # the report. Unlike the status, that reply states the maintenance period.
+        latest = self.member.api.post_binlog_syncer_guard_report(
+            {"name": _CONFIRMATION_NAME, "is_leaving": True},
+            channel=self.options.channel,
+            seconds=CONFIRMATION_SECONDS_MAX,
         )
-        return before != now
+        return not is_server_action_outdated(view, latest, self.options.address)
 
     def _perform_action_on_source(
         self,

@@ -1,7 +1,7 @@
 """When a guard promotes or changes a server, and when it must not."""
 
 import itertools
-from dataclasses import replace
+from dataclasses import asdict, replace
 
 import pytest
 
@@ -13,6 +13,7 @@ from kingbus.procedures.guard.rule import (
     assess_failover_readiness,
     decide_failover,
     decide_server_action,
+    is_server_action_outdated,
     rank_promotable_replicas,
 )
 from kingbus.servers.dialect import ReplicationSqlDialect
@@ -286,3 +287,27 @@ def test_guard_repoints_replicas_to_live_nodes_in_turn_and_never_bypasses_a_prox
     sources = {"nodes": [{"host": host, "port": 1, "up": host != "b"} for host in "abcd"]}
     assert [choose_next_relay_node(sources, f"{host}:1").host for host in "abcd"] == list("ccda")
     assert choose_next_relay_node(sources, "proxy:1") is None
+
+
+FORMER = asdict(DatabaseInstance(address="b:1", role="former-source", awaits_rejoin=True))
+OTHER = asdict(DatabaseInstance(address="c:1"))
+
+
+@pytest.mark.parametrize(
+    ("news", "is_outdated"),
+    [
+        ({}, False),
+        ({"reach": "lost", "guards": ["g"], "seconds_since_failover": 9}, False),
+        ({"instances": [FORMER, OTHER | {"started": 7}]}, False),
+        ({"maintenance_until": "soon"}, True),
+        ({"source": "b:1"}, True),
+        ({"promotion": {"state": "begun", "candidate": "b:1"}}, True),
+        ({"instances": [FORMER | {"awaits_rejoin": False}, OTHER]}, True),
+        ({"instances": [OTHER]}, True),
+    ],
+)
+def test_an_action_at_a_server_is_dropped_if_maintenance_began_or_its_premises_changed(
+    news, is_outdated
+):
+    decided = view("heard") | {"maintenance_until": None, "instances": [FORMER, OTHER]}
+    assert is_server_action_outdated(decided, decided | news, "b:1") == is_outdated
