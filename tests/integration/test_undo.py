@@ -123,6 +123,9 @@ def chains_and_swaps(shop: Shop) -> None:
     shop.round_trip("UPDATE t SET id = id + 10", "REPLACE INTO t (id, u) VALUES (11, 2), (7, 7)")
     shop.run("CREATE TABLE n (a FLOAT, b TEXT); INSERT n VALUES (.1, 'x'), (.1, 'x'), (NULL, 'X')")
     shop.round_trip("UPDATE n SET a = 3")
+    mistakes = "UPDATE n SET a = 4 WHERE a IS NULL", "INSERT n VALUES (5, 'y')"
+    (table,) = shop.undo(*map(shop.mistake, mistakes), "--apply")["tables"]
+    assert (table["insert"], table["delete"], table["replaced"]) == (1, 2, 1)
     shop.undo(shop.mistake("DELETE FROM n LIMIT 1"), "--apply", refused="ambiguous")
 
 

@@ -20,6 +20,10 @@ class TableUndoReport:
     insert: int = 0
     delete: int = 0
     update: int = 0
+    replaced: int = 0
+    """The number of updated rows that the undo restores with a DELETE and an INSERT, because the
+    table has no key. Each of these rows is counted in both `delete` and `insert`.
+    """
     changed: int = 0
     undone: int = 0
     rows: list[dict[str, str]] = field(default_factory=list)
@@ -74,7 +78,7 @@ class UndoReport:
 
     @property
     def planned_row_count(self) -> int:
-        return sum(each.insert + each.delete + each.update for each in self.tables)
+        return sum(each.insert + each.delete + each.update - each.replaced for each in self.tables)
 
     @property
     def rows_changed_since_count(self) -> int:

@@ -251,11 +251,13 @@ class TableUndo:
         written_keys = (
             session.query_rows(stage.select_rewritten_row_labels_sql(limit)) if written else []
         )
+        inserts, deletes = self.planned.get(INSERT, 0), self.planned.get(CHANGE_KIND_DELETE, 0)
         return self._make_table_report(
             written_since=written,
             written_keys=[key for (key,) in written_keys],
-            insert=self.planned.get(INSERT, 0),
-            delete=self.planned.get(CHANGE_KIND_DELETE, 0),
+            insert=inserts,
+            delete=deletes,
+            replaced=min(inserts, deletes, self.logged.keyless_update_count),
             update=self.planned.get(CHANGE_KIND_UPDATE, 0),
             changed=sum(
                 count for mark, count in self._marked.items() if mark != RowSkipReason.UNDONE

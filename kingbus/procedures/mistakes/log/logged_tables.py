@@ -4,7 +4,7 @@ the table's current columns.
 
 import heapq
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, zip_longest
 from operator import itemgetter
 from typing import Final
@@ -69,6 +69,10 @@ class TableChangeDecoder:
         self.shape = shape
         self.use = mistake.uses[shape.table]
         self.is_followed = later.is_whole
+        self.keyless_update_count = 0
+        """If the table has no key, the number of row updates in the transactions to undo.
+        `iter_net_changes` sets this number, because it yields each update as two changes.
+        """
         self._mistake = mistake
         self._later = later
         self._decoders = decoders
@@ -198,7 +202,7 @@ class TableChangeDecoder:
             {INSERT},
         )
         if not self.key:
-            changes = net_changes_of_keyless_table(steps)
+            changes = net_changes_of_keyless_table(self._count_keyless_updates(steps))
         elif is_plain and not self._later.has_changes_of_table(self.shape.table):
             # A single transaction that only inserts or only deletes cannot change a row twice, so
             # each row change is already a net change.
@@ -217,6 +221,13 @@ class TableChangeDecoder:
                 yield each._replace(fate=LaterRowOutcome.ADOPTED)
             else:
                 yield each
+
+    def _count_keyless_updates(self, steps: Iterable[RowImagePair]) -> Iterator[RowImagePair]:
+        """Yield the row changes `steps`, and count the unwanted updates among them."""
+        self.keyless_update_count = 0
+        for step in steps:
+            self.keyless_update_count += all(step) and not isinstance(step, LaterRowChange)
+            yield step
 
     def iter_row_changes(self, advance: Callable[[int], None]) -> Iterator[RowImagePair]:
         """Iterate over the before-image and after-image of every row change that the transactions

@@ -126,3 +126,8 @@ def test_report_lists_later_inserted_rows_on_one_line_per_table() -> None:
     table = TableUndoReport(table="a.t", insert=1, inserted_since=3, inserted_keys=["id=1", "id=2"])
     _, *lines = UndoReport(target="", tables=[table]).describe_later_writes()
     assert lines == ["  a.t (id=1), (id=2)", "  and 1 more of a.t: see --limit"]
+
+
+def test_an_updated_row_of_a_keyless_table_counts_as_one_undone_row() -> None:
+    table = TableUndoReport(table="a.t", insert=7, delete=5, replaced=5)
+    assert UndoReport(target="", tables=[table]).planned_row_count == 7
