@@ -50,7 +50,7 @@ def derive_cluster_verdict(
     # If the cluster has no leader, name only the problems of severity "down". Lesser problems are
     # then mere consequences, or are based on outdated information.
     named = faults if quorum.has_leader else worst
-    merged = merge_identical_problems(named)
+    merged = merge_identical_problems(_put_unreachable_source_before_its_commits(named))
     reasons = list(dict.fromkeys(found.headline or found.text for found in merged))
     # Several problems may each mean that one more failure would stop the cluster. Insert that
     # warning only once, after the last of those problems.
@@ -58,3 +58,18 @@ def derive_cluster_verdict(
     if causes:
         reasons.insert(max(causes) + 1, NO_FAULT_TOLERANCE_TEXT)
     return ClusterHealthVerdict(status=DOWN if worst else DEGRADED, reason="; ".join(reasons))
+
+
+def _put_unreachable_source_before_its_commits(
+    findings: Sequence[HealthFinding],
+) -> list[HealthFinding]:
+    """Move each finding that a source is unreachable in front of the more severe finding that the
+    source's commits wait. The first is a fact, while the second holds only if the source is up.
+    """
+    commits = {each.subject: at for at, each in enumerate(findings) if each.code == "commits-wait"}
+
+    def position(at: int) -> tuple[int, bool]:
+        is_unreachable = findings[at].code == "source-unreachable"
+        return commits.get(findings[at].subject, at) if is_unreachable else at, not is_unreachable
+
+    return [findings[at] for at in sorted(range(len(findings)), key=position)]

@@ -220,7 +220,7 @@ def find_unacknowledged_commits_problem(
             "semi-sync-off", "the source has no semi-sync plugin", action=ENABLE_SEMI_SYNC_COMMAND
         )
     if not semi_sync.is_enabled:
-        text = "semi-sync is off at the source, as after a restart that forgot the setting"
+        text = "semi-sync is off at the source: it was switched off, or a restart lost the setting"
         return problem("semi-sync-off", text, action=ENABLE_SEMI_SYNC_COMMAND)
     if not semi_sync.is_waiting:
         return problem(

@@ -462,7 +462,10 @@ def _build_instance_reply(
         hint = format_approve_address_command(entry.address)
     elif found.code == PromotionObstacleKind.UNSEEN:
         reason = "no guard has checked it yet"
-        hint = "unless one runs: kingbus source guard --as USER"
+        hint = (
+            "no guard has checked this server yet; if no guard runs, start one: "
+            "kingbus source guard --as USER"
+        )
     return replies.InstanceData(
         **asdict(entry) | {"suspect": entry.suspect or None},
         lacks=entry.suspect,

@@ -112,8 +112,12 @@ def format_selection_summary(summary: SelectionSummary) -> Iterator[str]:
     if not summary.transactions:
         return
     connections = [
-        f"{each['connection'] or 'not in the log'} at server {each['server_id']}"
-        f" ({each['transactions']:,})"
+        (
+            f"{each['connection']} at server {each['server_id']}"
+            if each["connection"]
+            else f"unknown at server {each['server_id']}, whose binlog does not name the connection"
+        )
+        + f" ({format_count_with_noun(each['transactions'] or 0, 'transaction')})"
         for each in summary.connections
     ]
     tables = [f"{escape_to_one_line(table)} ({count:,})" for table, count in summary.tables.items()]

@@ -119,7 +119,7 @@ def check_waiting_commits(report: ClusterHealthReport) -> Iterator[HealthFinding
             "commits-wait",
             _format_source_name(source, channel),
             text,
-            headline=text,
+            headline="if the source is up, its commits wait for the relay" if is_lost else text,
             cause="the source has semi-sync on, but nothing is pulled from it, so nobody "
             "acknowledges its commits",
             action=cause.action,
@@ -241,8 +241,8 @@ def _find_running_source_problems(source: SyncerStatusData, name: str) -> Iterat
             "semi-sync-off",
             name,
             "the source commits without waiting for the relay, though semi-sync is configured",
-            cause="semi-sync is not installed on the source, or is off, as after a restart "
-            "that lost the setting",
+            cause="semi-sync is not installed on the source, was switched off, or lost its setting "
+            "in a restart",
         )
 
 

@@ -8,6 +8,7 @@ from http import HTTPStatus
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
+from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.member import ClusterConnection
@@ -317,7 +318,20 @@ class ServerDataComparison:
                 channel=self._options.channel,
             )
         except AdminApiError as error:
-            return f"the cluster could not record the result: {error}"
+            return explain_unrecorded_result(error)
+
+
+def explain_unrecorded_result(error: AdminApiError) -> str:
+    """Return a sentence that tells the operator why the cluster has not stored the result of a
+    comparison, given the `error` with which the cluster answered.
+    """
+    if error.code != NO_SUCH_OPERATION and not str(error).startswith("no such route"):
+        return f"the cluster could not record the result: {error}"
+    return (
+        "the result of this comparison holds, but was not recorded, so no server was marked as "
+        "suspect or as verified: a member runs a kingbus older than 0.5.0. Upgrade all members "
+        "first (`kingbus cluster upgrade-check`), and then repeat the command"
+    )
 
 
 def _lowercase_table_name(table: QualifiedTableName) -> QualifiedTableName:

@@ -874,8 +874,10 @@ def _check_is_replaced_former_source(case: _CandidateSourceServer) -> SourceRule
         and case.retired is not None
         and not case.is_at_address
     ):
+        if case.report.replicates_from_relay:
+            return _replicates_from_relay_result(case)
         return SourceRuleExplanation(
-            f"{case.address} was replaced as the source by another server",
+            f"{case.address} is a former source, and has not been promoted again",
             f"To go back: {case.failover_command}",
         )
     return None

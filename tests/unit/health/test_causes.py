@@ -6,6 +6,7 @@ from typing import Any
 from kingbus.health.checks.examination import find_problems
 from kingbus.health.checks.finding import HealthFinding, condense_findings_for_display
 from kingbus.health.table import LIST_INSTANCES_COMMAND, PROBLEM_KINDS_BY_CODE
+from kingbus.health.verdict import derive_cluster_verdict
 from tests.support.health.reports import NOW, Facts, Fault, away, dead, member, source
 
 SOURCE, REPLICA, OTHER = "10.0.0.9:3306", "db7:3306", "db8:3306"
@@ -62,6 +63,16 @@ def test_an_unreachable_source_and_its_waiting_commits_are_shown_as_one_finding(
     codes, (found,) = shown(healthy, HOLDS_COMMITS, lost)
     assert codes == ["commits-wait", "source-unreachable"]
     assert "Connection refused; if it is up, commits" in found.text
+
+
+def test_the_verdict_names_an_unreachable_source_before_its_waiting_commits(healthy: Facts) -> None:
+    facts = copy.deepcopy(healthy)
+    HOLDS_COMMITS(facts)
+    source(status="connecting", error="Connection refused", code="unreachable")(facts)
+    assert str(derive_cluster_verdict(facts["cluster"], find_problems(facts, NOW))) == (
+        "DOWN the source cannot be reached: Connection refused; "
+        "if the source is up, its commits wait for the relay"
+    )
 
 
 def test_missing_guard_is_reported_separately_from_a_stopped_receiver(healthy: Facts) -> None:

@@ -38,6 +38,7 @@ def test_semi_sync_is_safe_only_if_the_source_must_wait_for_the_relay(
     found = find_unacknowledged_commits_problem("db:1", semi_sync, others=others)
     assert (found and found.code) == code
     assert code != "semi-sync-shared" or f"{count} = {others + 1}" in found.advice
+    assert code != "semi-sync-off" or "it was switched off, or a restart" in found.text
 
 
 @pytest.mark.parametrize(

@@ -179,6 +179,15 @@ def test_relay_switches_source_only_to_a_promoted_server(
     assert asked(told, health=health).allows_replication == is_taken
 
 
+def test_a_former_source_that_has_rejoined_is_described_like_any_other_replica() -> None:
+    former = server(A, read_only=True)
+    rejoined = asked(former, **REPLACED, is_attached=True, health="lost")
+    assert rejoined.code == "retired"
+    assert rejoined.text.endswith("replicates from this relay; it can be used once it is promoted")
+    detached = asked(former, **REPLACED, health="lost")
+    assert detached.text.endswith("is a former source, and has not been promoted again")
+
+
 def test_relay_returns_to_an_old_source_only_if_it_has_the_new_sources_transactions() -> None:
     later = f"{A}:1-5,{B}:1"
     assert asked(server(A, later), **REPLACED, has=later, health="lost").code == "promoted"

@@ -205,6 +205,12 @@ async def test_dead_instance_is_reported_until_it_returns_or_is_removed(
     assert await problems(None, 15) == ["instance-down"]
     assert await problems(known, 5) == []
     assert not any(each["promotable"] for each in await browser.data("GET", "/instances"))
+    await browser.data("PUT", "/instances", named | {"may_promote": True})
+    rows = {each["address"]: each for each in await browser.data("GET", "/instances")}
+    assert rows["db9:3306"]["hint"] == (
+        "no guard has checked this server yet; if no guard runs, start one: "
+        "kingbus source guard --as USER"
+    )
     assert await problems(replace(known, server_uuid=A), 5) == ["instance-replaced"]
     await browser.data("DELETE", "/instances", named)
     assert await problems(None, 20) == []
@@ -302,3 +308,14 @@ async def test_promotion_is_refused_while_a_member_runs_an_older_version(pair):
     state.members[pair.n2.node.id].command_version = MIN_VERSION_FOR_PROMOTIONS
     await browser.data("POST", PROMOTION, {"candidate": THIRD, "replaces": SECOND})
     assert state.to_record().version == MIN_VERSION_FOR_PROMOTIONS
+
+
+async def test_a_guard_confirms_an_action_at_once_and_without_leaving_a_report(
+    pair, autojump_clock
+):
+    browser, path = Browser(pair.n2), "/binlog/syncer/guard/report"
+    await browser.data("POST", path, {"name": "g", "source": FIRST, "candidate": SECOND})
+    until = await browser.data("PUT", "/binlog/syncer/maintenance", {"seconds": 60})
+    with trio.fail_after(0.9):  # The long poll would take a second of the simulated clock.
+        latest = await browser.data("POST", path, {"name": "(confirmation)", "is_leaving": True})
+    assert (latest["maintenance_until"], latest["guards"]) == (until, ["g"])
