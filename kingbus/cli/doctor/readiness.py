@@ -178,6 +178,10 @@ def _format_server_readiness(server: ServerReadiness) -> Iterator[str]:
                 "  If a guard runs, suspend automatic failover before the restart: kingbus "
                 "source maintenance on"
             )
+            yield (
+                "  End that pause once the server is back, or a source that starts read-only stays "
+                "read-only: kingbus source maintenance off"
+            )
 
 
 def _format_unmet_requirements(shortfalls: Sequence[UnmetRequirement]) -> Iterator[str]:
