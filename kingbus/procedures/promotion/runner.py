@@ -669,6 +669,11 @@ class Promotion:
         schedule = (
             events.read_scheduled_events(source.server, state) if is_primary and is_first else None
         )
+        # A source that is still read-only after a restart may have its event scheduler off only
+        # because of my.cnf. In that case, rely on what a guard saw before the restart.
+        saved = self._record.event_scheduler_state
+        if schedule and saved and saved.is_scheduler_on and has_started_read_only(state):
+            schedule = replace(schedule, is_scheduler_on=True)
         if (
             schedule is not None
             and schedule.events
@@ -805,7 +810,13 @@ class Promotion:
         if schedule is not None and schedule.events:
             failures = list(events.enable_scheduled_events(self._new, scene.new, schedule))
             self.notes += failures
-            if not failures:
+            if not (schedule.is_scheduler_on or scene.new.runs_events):
+                self.notes.append(
+                    "no scheduled event runs, because the event scheduler is off, as it was at the "
+                    f"old source. To start it, run at {self._to}: "
+                    f"{statements.set_event_scheduler_statement('ON')}"
+                )
+            elif not failures:
                 self._report(
                     f"scheduled events run at {self._to}: "
                     f"{events.format_event_names(schedule.events)}"
@@ -836,9 +847,9 @@ class Promotion:
             return []
         unknown = (
             "only the old source knows which scheduled events "
-            f"ran: {events.format_event_names(found)}"
+            f"ran, so these stay disabled: {events.format_event_names([e.name for e in found])}"
         )
-        return [f"{unknown}. Enable those at {self._to}: ALTER DEFINER = ... EVENT ... ENABLE"]
+        return [f"{unknown}. To enable them, {events.advise_on_enabling_events(found, new)}"]
 
     def _disable_old_source_scheduled_events(self, scene: PromotionObservations) -> None:
         assert self._record is not None, "it begins before the first step"

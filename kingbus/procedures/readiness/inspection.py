@@ -4,7 +4,7 @@ nothing at any server.
 
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final
@@ -13,7 +13,9 @@ from uuid import uuid4
 import trio
 
 from kingbus.procedures.semi_sync import read_grants_by_user_name
+from kingbus.procedures.shared import events
 from kingbus.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS, SourceConnection
+from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.privileges import Grants
@@ -63,7 +65,8 @@ class ServerInspection:
     `checks` are the results of `kingbus source check`. `persisted_variable_names` names the
     variables that SET PERSIST has stored, which take precedence over `my.cnf`.
     `relay_account_grants` holds the grants of the accounts that have the relay's MySQL user name,
-    as far as the login may see them.
+    as far as the login may see them. The same limit applies to the scheduled events in
+    `enabled_events` and `replicated_events`.
     """
 
     server_state: DatabaseServerFacts
@@ -72,6 +75,8 @@ class ServerInspection:
     persisted_variable_names: frozenset[str] = frozenset()
     relay_account_grants: Sequence[Grants] = ()
     has_thread_pool_but_no_extra_port: bool = False
+    enabled_events: Sequence[events.EventDefinition] = ()
+    replicated_events: Sequence[events.EventDefinition] = ()
 
     def origin_of_variable(self, variable: str) -> VariableOrigin:
         return self.origin_by_variable.get(variable, VariableOrigin.UNKNOWN)
@@ -97,6 +102,7 @@ def inspect_server(
         )
         relay_accounts = read_grants_by_user_name(server, relay_user)
         pool = server.variables(("thread_handling", "extra_port"))
+        enabled, replicated = _read_enabled_and_replicated_events(server)
     return ServerInspection(
         server_state=facts,
         checks=trio.run(_run_source_setting_checks, account, address, mode),
@@ -105,7 +111,22 @@ def inspect_server(
         relay_account_grants=relay_accounts,
         has_thread_pool_but_no_extra_port=facts.dialect.is_mariadb
         and pool == {"thread_handling": "pool-of-threads", "extra_port": "0"},
+        enabled_events=enabled,
+        replicated_events=replicated,
     )
+
+
+def _read_enabled_and_replicated_events(
+    server: AdminServerConnection,
+) -> tuple[list[events.EventDefinition], list[events.EventDefinition]]:
+    """Read the scheduled events that are enabled, and those that replication has disabled. Return
+    no events if the server cannot run any, because it was started with `event_scheduler=DISABLED`
+    or cannot read its table of events.
+    """
+    with suppress(ServerRefusedError):
+        if server.variables(("event_scheduler",)).get("event_scheduler") != "DISABLED":
+            return events.list_enabled_events(server), events.list_replicated_events(server)
+    return [], []
 
 
 def _read_variable_origins(

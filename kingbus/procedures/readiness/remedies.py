@@ -22,10 +22,14 @@ affects all sessions without a restart.
 
 `binlog_format` and `binlog_row_image` are not listed, because open sessions keep their old values.
 """
-_NO_RESTART_NEEDED_OPTION_PREFIXES: Final = ("read_only", SEMI_SYNC_VARIABLE_PREFIX)
-"""The prefixes of the `my.cnf` options (read_only and semi-sync) for which `kingbus doctor` asks
-for no restart. They matter only at the next start, because kingbus sets these variables on a
-running server itself.
+_NO_RESTART_NEEDED_OPTION_PREFIXES: Final = (
+    "read_only",
+    "event_scheduler",
+    SEMI_SYNC_VARIABLE_PREFIX,
+)
+"""The prefixes of the `my.cnf` options (read_only, event_scheduler and semi-sync) for which
+`kingbus doctor` asks for no restart. They matter only at the next start, because kingbus sets these
+variables on a running server itself.
 """
 
 

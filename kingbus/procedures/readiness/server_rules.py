@@ -12,7 +12,7 @@ from kingbus.api_types import InstanceData, SyncerStatusData
 from kingbus.procedures.readiness.inspection import ServerInspection, VariableOrigin
 from kingbus.procedures.readiness.shortfalls import CheckedFeature, UnmetRequirement
 from kingbus.procedures.rejoin import rights as rejoin_rights
-from kingbus.procedures.shared import rights, statements
+from kingbus.procedures.shared import events, rights, statements
 from kingbus.procedures.undo import rights as undo_rights
 from kingbus.servers import reserved_connection
 from kingbus.servers.facts import DatabaseServerFacts
@@ -102,6 +102,7 @@ def list_unmet_source_requirements(
     shortfalls = [
         *_find_server_setting_problems(found, is_source=True),
         *_find_read_only_source_problems(facts),
+        *_find_events_that_do_not_run(found),
         *_find_semi_sync_ack_problems(found, status),
         *_find_thread_pool_lockout_risk(found, is_source=True),
         *_find_unapproved_address_problem(row),
@@ -126,7 +127,11 @@ def list_unmet_source_requirements(
             )
         )
     if status["semi_sync"]:
-        shortfalls += [*_advise_semi_sync_in_my_cnf(found), *_advise_read_only_at_startup(found)]
+        shortfalls += [
+            *_advise_semi_sync_in_my_cnf(found),
+            *_advise_read_only_at_startup(found),
+            *_advise_event_scheduler_off_at_startup(found),
+        ]
     return shortfalls
 
 
@@ -169,6 +174,7 @@ def list_unmet_candidate_requirements(
         *_find_unapproved_address_problem(row),
         *_find_missing_failover_privileges(facts),
         *_advise_read_only_at_startup(found),
+        *_advise_event_scheduler_off_at_startup(found),
     ]
 
 
@@ -304,6 +310,67 @@ def _advise_read_only_at_startup(found: ServerInspection) -> Iterator[UnmetRequi
         else "",
         my_cnf_options={"read_only": "ON"},
     )
+
+
+def _advise_event_scheduler_off_at_startup(found: ServerInspection) -> Iterator[UnmetRequirement]:
+    """Recommend `event_scheduler = OFF` in `my.cnf` of a server that has scheduled events, because
+    `read_only` does not stop an event whose definer is an administrator. Replicated events count
+    too, because a promotion enables them.
+
+    `super_read_only` in `my.cnf` would not do. MariaDB lacks it, MySQL before 8.0.26 does not
+    restart the scheduler afterwards, and a promotion may persist `super_read_only = OFF`.
+    """
+    facts = found.server_state
+    names = [each.name for each in (*found.enabled_events, *found.replicated_events)]
+    is_unknown = found.origin_of_variable("event_scheduler") is VariableOrigin.UNKNOWN
+    if not names or not (facts.runs_events or is_unknown):
+        return
+    yield UnmetRequirement(
+        feature=CheckedFeature.FAILOVER,
+        text="read_only does not stop the scheduled events of an administrator, so a restarted "
+        f"source or former source could write ({events.format_event_names(names)}). The event "
+        "scheduler should be off at the start, "
+        + (
+            "and this server does not show whether its configuration says so"
+            if is_unknown
+            else "but my.cnf lacks that"
+        ),
+        is_only_recommendation=True,
+        action="with that setting, `kingbus source guard` starts the scheduler when it makes a "
+        "restarted source writable. If you make the source writable yourself, also run there: "
+        + statements.set_event_scheduler_statement("ON")
+        if facts.is_writable
+        else "",
+        my_cnf_options={"event_scheduler": "OFF"},
+    )
+
+
+def _find_events_that_do_not_run(found: ServerInspection) -> Iterator[UnmetRequirement]:
+    """Report the scheduled events that a promotion or a restart may have left off at the source.
+
+    A source that is read-only, or that replicates from another server, is not expected to run them.
+    The findings are only advice, because the operator may want an event to be off.
+    """
+    facts = found.server_state
+    if not facts.is_writable or any(not link.is_stopped for link in facts.links):
+        return
+    if found.replicated_events:
+        names = events.format_event_names([each.name for each in found.replicated_events])
+        yield UnmetRequirement(
+            feature=CheckedFeature.FAILOVER,
+            text="these scheduled events do not run, because they are still disabled from this "
+            f"server's time as a replica: {names}",
+            is_only_recommendation=True,
+            action=events.advise_on_enabling_events(found.replicated_events, facts),
+        )
+    if found.enabled_events and not facts.runs_events:
+        names = events.format_event_names([each.name for each in found.enabled_events])
+        yield UnmetRequirement(
+            feature=CheckedFeature.FAILOVER,
+            text=f"these scheduled events do not run, because the event scheduler is off: {names}",
+            is_only_recommendation=True,
+            action=f"to start it, run there: {statements.set_event_scheduler_statement('ON')}",
+        )
 
 
 def _find_semi_sync_ack_problems(

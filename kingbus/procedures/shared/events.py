@@ -5,13 +5,13 @@ source. So only the old source knows which events to enable. The statements of t
 written to the binary log.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing
+from dataclasses import dataclass
 from typing import Final
 
 from kingbus.procedures.shared import statements
 from kingbus.procedures.shared.observations import EventSchedulerState
-from kingbus.servers.client import RowByColumnName
 from kingbus.servers.dialect import quoted
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
@@ -26,6 +26,38 @@ _SCHEDULED_EVENTS_QUERY: Final = (
 )
 _ENABLED_EVENT_STATUSES: Final = frozenset({"ENABLED"})
 _REPLICATED_EVENT_STATUSES: Final = frozenset({"SLAVESIDE_DISABLED", "REPLICA_SIDE_DISABLED"})
+_ADVISED_EVENTS_MAX: Final = 10
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EventDefinition:
+    """A scheduled event, with the attributes that ALTER EVENT would replace with the values of the
+    session that runs it.
+    """
+
+    name: QualifiedTableName
+    definer: str
+    charset: str
+    collation: str
+
+    @property
+    def character_set_assignments(self) -> str:
+        """The assignments for SET that give a session the event's character set."""
+        return (
+            f"character_set_client = {quoted(self.charset)},"
+            f" collation_connection = {quoted(self.collation)}"
+        )
+
+    def alter_statement(self, status: str) -> str:
+        """Build the ALTER EVENT that sets the event's status, and keeps its definer."""
+        user, _, host = self.definer.rpartition("@")
+        definer = (
+            f"{quote_sql_identifier(user)}@{quote_sql_identifier(host)}"
+            if host
+            else quote_sql_identifier(user)
+        )
+        event = f"{quote_sql_identifier(self.name.schema)}.{quote_sql_identifier(self.name.name)}"
+        return f"ALTER DEFINER = {definer} EVENT {event} {status}"
 
 
 def read_scheduled_events(
@@ -38,7 +70,7 @@ def read_scheduled_events(
         return None
     return EventSchedulerState(
         is_scheduler_on=state.runs_events,
-        events=tuple(_read_events_with_status(server, _ENABLED_EVENT_STATUSES)),
+        events=tuple(each.name for each in list_enabled_events(server)),
     )
 
 
@@ -48,10 +80,8 @@ def enable_scheduled_events(
     """Enable the former source's scheduled events at the new source, and yield a message for each
     failure.
     """
-    rows = _read_events_with_status(server, _REPLICATED_EVENT_STATUSES)
-    yield from _set_event_status(
-        server, [row for event, row in rows.items() if event in schedule.events], "ENABLE"
-    )
+    moved = [each for each in list_replicated_events(server) if each.name in schedule.events]
+    yield from _set_event_status(server, moved, "ENABLE")
     if schedule.is_scheduler_on and not state.runs_events:
         try:
             server.ask(statements.set_event_scheduler_statement("ON"))
@@ -67,11 +97,7 @@ def disable_scheduled_events(
     """
     dialect = state.dialect
     word = "REPLICA" if not dialect.is_mariadb and dialect.version >= (8, 2) else "SLAVE"
-    return _set_event_status(
-        server,
-        _read_events_with_status(server, _ENABLED_EVENT_STATUSES).values(),
-        f"DISABLE ON {word}",
-    )
+    return _set_event_status(server, list_enabled_events(server), f"DISABLE ON {word}")
 
 
 def stop_events_at_old_source(
@@ -95,9 +121,38 @@ def stop_events_at_old_source(
         server.ask(statements.set_event_scheduler_statement("ON"))
 
 
-def list_replicated_events(server: AdminServerConnection) -> list[QualifiedTableName]:
+def list_enabled_events(server: AdminServerConnection) -> list[EventDefinition]:
+    """List the scheduled events that run whenever the event scheduler is on."""
+    return _read_events_with_status(server, _ENABLED_EVENT_STATUSES)
+
+
+def list_replicated_events(server: AdminServerConnection) -> list[EventDefinition]:
     """List the scheduled events that are disabled because they arrived through replication."""
-    return list(_read_events_with_status(server, _REPLICATED_EVENT_STATUSES))
+    return _read_events_with_status(server, _REPLICATED_EVENT_STATUSES)
+
+
+def advise_on_enabling_events(found: Sequence[EventDefinition], state: DatabaseServerFacts) -> str:
+    """Tell the operator how to make replicated events run at the source that `state` describes.
+
+    The operator has to choose among the events, because some may have been disabled on purpose.
+    """
+    steps = [] if state.runs_events else [statements.set_event_scheduler_statement("ON")]
+    session = ""
+    for each in found[:_ADVISED_EVENTS_MAX]:
+        if each.character_set_assignments != session:
+            session = each.character_set_assignments
+            steps.append(f"SET {session}")
+        steps.append(each.alter_statement("ENABLE"))
+    rest = (
+        f" (after these {_ADVISED_EVENTS_MAX} events, kingbus doctor --as USER shows the next ones)"
+        if len(found) > _ADVISED_EVENTS_MAX
+        else ""
+    )
+    return (
+        f"run at {state.address} as an administrator, with DISABLE in place of ENABLE for an event "
+        f"that should stay off{rest}: "
+        + " ".join(f"{escape_and_truncate(each, 1000)};" for each in steps)
+    )
 
 
 def format_event_names(events: Collection[QualifiedTableName]) -> str:
@@ -106,16 +161,21 @@ def format_event_names(events: Collection[QualifiedTableName]) -> str:
 
 def _read_events_with_status(
     server: AdminServerConnection, statuses: frozenset[str]
-) -> dict[QualifiedTableName, RowByColumnName]:
-    return {
-        QualifiedTableName(row["db"], row["name"]): row
+) -> list[EventDefinition]:
+    return [
+        EventDefinition(
+            name=QualifiedTableName(row["db"], row["name"]),
+            definer=str(row["definer"]),
+            charset=str(row["charset"]),
+            collation=str(row["collation"]),
+        )
         for row in server.ask(_SCHEDULED_EVENTS_QUERY)
         if row["status"] in statuses
-    }
+    ]
 
 
 def _set_event_status(
-    server: AdminServerConnection, rows: Collection[RowByColumnName], status: str
+    server: AdminServerConnection, found: Collection[EventDefinition], status: str
 ) -> Iterator[str]:
     """Set the status of scheduled events, and yield a message for each failure.
 
@@ -123,24 +183,14 @@ def _set_event_status(
     them with the session's values.
     """
     with closing(server.create_second_connection()) as session:
-        for row in rows:
-            user, _, host = str(row["definer"]).rpartition("@")
-            definer = (
-                f"{quote_sql_identifier(user)}@{quote_sql_identifier(host)}"
-                if host
-                else quote_sql_identifier(user)
-            )
-            event = f"{quote_sql_identifier(row['db'])}.{quote_sql_identifier(row['name'])}"
-            statement = f"ALTER DEFINER = {definer} EVENT {event} {status}"
-            if not (statement.isascii() or str(row["charset"]).startswith("utf8")):
-                yield f"run in {row['charset']} at {server.address}, unlogged: {statement}"
+        for event in found:
+            statement = event.alter_statement(status)
+            if not (statement.isascii() or event.charset.startswith("utf8")):
+                yield f"run in {event.charset} at {server.address}, unlogged: {statement}"
                 continue
             try:
                 session.ask("SET SESSION TRANSACTION READ WRITE")
-                session.ask(
-                    f"SET sql_log_bin = 0, character_set_client = {quoted(row['charset'])},"
-                    f" collation_connection = {quoted(row['collation'])}"
-                )
+                session.ask(f"SET sql_log_bin = 0, {event.character_set_assignments}")
                 session.ask(statement)
             except ServerRefusedError as error:
                 yield f"{statement} has failed: {error}"
