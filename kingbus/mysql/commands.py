@@ -321,14 +321,14 @@ def _count_uuids_in_gtid_set(gtid_set: bytes) -> int:
     return min(count, len(gtid_set) // _GTID_SERVER_ENTRY_BYTES)
 
 
-def encode_register_replica(command: RegisterReplicaCommand) -> bytes:
-    """Encode COM_REGISTER_SLAVE with an empty user and password, as replicas send it."""
+def encode_register_replica(command: RegisterReplicaCommand, *, user: bytes = b"") -> bytes:
+    """Encode COM_REGISTER_SLAVE with an empty password. Replicas leave the user empty too."""
     return (
         PayloadWriter()
         .append_uint(1, Command.REGISTER_SLAVE)
         .append_uint(4, command.server_id)
         .append_length_prefixed_bytes(command.host.encode())
-        .append_length_prefixed_bytes(b"")
+        .append_length_prefixed_bytes(user)
         .append_length_prefixed_bytes(b"")
         .append_uint(2, command.port)
         .append_uint(4, 0)

@@ -55,6 +55,17 @@ class ServerVersion:
         """
         return self.is_mariadb or self.is_mysql_before(*release)
 
+    @property
+    def keeps_dead_replica_entries(self) -> bool:
+        """Whether the server has MySQL's bug 29915479, which 5.6.48, 5.7.30 and 8.0.20 have fixed.
+
+        If a client registers as a replica and disconnects without requesting a binlog dump, such a
+        server keeps the entry in its list of replicas. The entry points to freed memory, and the
+        next SHOW SLAVE HOSTS can crash the server.
+        """
+        fixed = {(5, 6): (5, 6, 48), (5, 7): (5, 7, 30)}
+        return self.is_mysql_before(*fixed.get(self.series, (8, 0, 20)))
+
 
 @functools.lru_cache(maxsize=64)
 def parse_server_version(text: str) -> ServerVersion:

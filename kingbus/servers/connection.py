@@ -13,6 +13,7 @@ import select
 import socket
 import ssl
 from collections.abc import Callable, Sequence
+from functools import partial
 from ssl import SSLSocket
 from typing import Any, Final, TypeVar, cast
 
@@ -25,6 +26,7 @@ from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, Address
 from kingbus.mysql.compression import CompressionAlgorithm
 from kingbus.mysql.constants import Command
 from kingbus.mysql.errors import ProtocolError
+from kingbus.mysql.versions import parse_server_version
 from kingbus.net import idle_reads
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.problems import HealthProblem
@@ -87,6 +89,7 @@ limiter, so that they cannot use up trio's 40 default threads, which DNS look-up
 """
 _source_thread_limiter = trio.CapacityLimiter(_SOURCE_THREADS_MAX)
 
+_ER_UNKNOWN_ERROR: Final = 1105
 _MISSING_PRIVILEGE_ERROR_CODES: Final = frozenset((1044, 1045, 1227))
 """The MySQL error codes with which different server versions refuse a user that lacks the privilege
 REPLICATION SLAVE.
@@ -110,6 +113,7 @@ class SourceConnection:
         self._questions = SourceQueries(connection, address)
         self._socket: socket.socket | CompressedSocket | None = None
         self._is_sending = False
+        self._deferred_registration = b""
         self._poll: select.poll | None = None
         self.address = address
         self.is_spare = False
@@ -358,26 +362,37 @@ class SourceConnection:
         """
         await self._run(lambda: self._questions.kill_previous_dump(server_id))
 
-    async def register(self, *, server_id: int, host: str, port: int) -> None:
-        """Send COM_REGISTER_SLAVE. Raises SourcePrivilegeError if the user may not replicate."""
-        body = build_register_replica_body(server_id=server_id, host=host, port=port)
+    async def register(
+        self, *, server_id: int, host: str, port: int, is_for_dump: bool = False
+    ) -> None:
+        """Send COM_REGISTER_SLAVE. Raises SourcePrivilegeError if the user may not replicate.
 
-        def register() -> None:
-            self._parts._execute_command(Command.REGISTER_SLAVE, body)  # noqa: SLF001
-            try:
-                self._parts._read_ok_packet()  # noqa: SLF001
-            except pymysql.err.MySQLError as error:
-                if error.args[:1] and error.args[0] in _MISSING_PRIVILEGE_ERROR_CODES:
-                    raise SourcePrivilegeError(
-                        f"{self.address}: user {self._user!r} lacks the privilege REPLICATION SLAVE"
-                        f" (error {error.args[0]}: {error.args[-1]})",
-                        hint="At the source: "
-                        f"GRANT REPLICATION SLAVE ON *.* TO {quote_sql_string(self._user)}",
-                    ) from error
-                raise
-
-        await self._run(register)
+        An old MySQL can crash after a registration that no binlog dump follows (see
+        `keeps_dead_replica_entries`). At such a server this method only checks the privilege. With
+        `is_for_dump`, `start_dump` then registers immediately before it requests the dump.
+        """
+        build = partial(build_register_replica_body, server_id=server_id, host=host, port=port)
+        is_probe = parse_server_version(self._parts.server_version).keeps_dead_replica_entries
+        await self._run(partial(self._send_registration, build(is_probe=is_probe), is_probe))
+        if is_probe and is_for_dump:
+            self._deferred_registration = build()
         self.registered = host, port
+
+    def _send_registration(self, body: bytes, is_probe: bool) -> None:
+        self._parts._execute_command(Command.REGISTER_SLAVE, body)  # noqa: SLF001
+        try:
+            self._parts._read_ok_packet()  # noqa: SLF001
+        except pymysql.err.MySQLError as error:
+            code = error.args[0] if error.args else None
+            if code in _MISSING_PRIVILEGE_ERROR_CODES:
+                raise SourcePrivilegeError(
+                    f"{self.address}: user {self._user!r} lacks the privilege REPLICATION SLAVE"
+                    f" (error {code}: {error.args[-1]})",
+                    hint="At the source: "
+                    f"GRANT REPLICATION SLAVE ON *.* TO {quote_sql_string(self._user)}",
+                ) from error
+            if not (is_probe and code == _ER_UNKNOWN_ERROR):
+                raise
 
     async def set_gtid_start_position(self, position: str) -> None:
         """Send the relay's GTID position to MariaDB, so that the dump starts after that
@@ -415,6 +430,8 @@ class SourceConnection:
         """
 
         def send() -> None:
+            if self._deferred_registration:
+                self._send_registration(self._deferred_registration, is_probe=False)
             self._parts._execute_command(command, body)  # noqa: SLF001
 
         await self._run(send)

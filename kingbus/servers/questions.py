@@ -231,9 +231,10 @@ class SourceQueries(ServerQueries):
         self.rows("SET ROLE NONE")
         # Test whether the account can still replicate without its roles, with a statement that
         # needs the same privilege as a binlog dump.
+        listing = "SHOW REPLICAS" if version.is_mysql_at_least(8, 0, 22) else "SHOW SLAVE HOSTS"
         try:
             self.rows(
-                "SHOW REPLICAS" if version.is_mysql_at_least(8, 0, 22) else "SHOW SLAVE HOSTS"
+                "SHOW BINLOG EVENTS LIMIT 1" if version.keeps_dead_replica_entries else listing
             )
         except ServerError as error:
             if error.code != _ER_SPECIFIC_ACCESS_DENIED:

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from kingbus.mysql.versions import parse_server_version
 from kingbus.servers import expiry
 from kingbus.servers.questions import SourceQueries
 from kingbus.servers.semi_sync import SemiSyncState
@@ -36,7 +37,9 @@ class SourceConfigurationReport:
     tls_version: str
     """The TLS version of the connection; "" without TLS."""
     replicas: Mapping[int, str] | None = field(default_factory=dict)
-    """The addresses of the source's replicas by server id, or None if the user may not see them."""
+    """The addresses of the source's replicas by server id, or None if the user may not see them or
+    listing them could crash the server.
+    """
     filters: Mapping[str, str] | None = field(default_factory=dict)
     """The source's `binlog_do_db` and `binlog_ignore_db` filters, keyed by the option's name, or
     None if the user may not see them.
@@ -53,7 +56,9 @@ def read_source_configuration_report(questions: SourceQueries) -> SourceConfigur
     """
     variables = questions.variables(_SOURCE_CHECK_VARIABLES)
     encryption = questions.rows("SHOW SESSION STATUS LIKE 'Ssl_version'")
-    replicas = questions.run_first_accepted_statement("SHOW REPLICAS", "SHOW SLAVE HOSTS")
+    replicas = None
+    if not parse_server_version(questions.version).keeps_dead_replica_entries:
+        replicas = questions.run_first_accepted_statement("SHOW REPLICAS", "SHOW SLAVE HOSTS")
     written = questions.run_first_accepted_statement("SHOW BINARY LOG STATUS", "SHOW MASTER STATUS")
     retention = questions.query_rds_retention_hours()
     return SourceConfigurationReport(

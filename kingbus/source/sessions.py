@@ -428,7 +428,9 @@ class ReplicationSessionRunner:
             with trio.move_on_after(
                 REGISTER_REPLICA_SECONDS_MAX if self._spare.is_ready else math.inf
             ):
-                await connection.register(server_id=server_id, host=host, port=port)
+                await connection.register(
+                    server_id=server_id, host=host, port=port, is_for_dump=True
+                )
             if connection.registered is None:
                 raise SourceBusyError(f"{info.address}: no answer to the relay's registration")
         await self._records.record_server_as_source(

@@ -145,10 +145,16 @@ def build_dump_command(
     )
 
 
-def build_register_replica_body(*, server_id: int, host: str, port: int) -> bytes:
-    """Build the body of COM_REGISTER_SLAVE. User and password stay empty, as with real replicas."""
+def build_register_replica_body(
+    *, server_id: int, host: str, port: int, is_probe: bool = False
+) -> bytes:
+    """Build the body of COM_REGISTER_SLAVE. User and password stay empty, as with real replicas.
+
+    With `is_probe`, the user is longer than MySQL accepts. The server then checks the account's
+    privilege as usual, and afterwards refuses the registration with error 1105.
+    """
     name = host.encode()[:REPORT_HOST_BYTES_MAX].decode(errors="ignore")
     command = RegisterReplicaCommand(
         server_id=server_id, host=name, port=port & 0xFFFF, source_id=0
     )
-    return encode_register_replica(command)[1:]
+    return encode_register_replica(command, user=b"-" * 255 if is_probe else b"")[1:]

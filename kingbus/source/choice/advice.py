@@ -221,7 +221,17 @@ def _check_server_id(
             problem=f"the source's replica at {other} already uses the relay's server id {own_id}",
             hint="Unless that replica is this relay itself, choose another --server-id.",
         )
-    if own_id and survey.replicas is None:
+    is_unlisted = own_id and survey.replicas is None
+    if is_unlisted and parse_server_version(info.version).keeps_dead_replica_entries:
+        return SettingCheckResult(
+            name="server_id",
+            value=value,
+            verdict=VERDICT_UNKNOWN,
+            problem="the source's replicas were not listed, because SHOW SLAVE HOSTS can crash "
+            "this version of MySQL",
+            hint=f"Make sure that no replica has the relay's server id {own_id}.",
+        )
+    if is_unlisted:
         right = "REPLICATION MASTER ADMIN" if info.flavor == MARIADB else "REPLICATION SLAVE"
         return SettingCheckResult(
             name="server_id",
@@ -441,7 +451,9 @@ def _check_semi_sync_settings(
     are_relays = [
         each == own_id or each in _RELAY_SERVER_ID_RANGE for each in survey.replicas or {}
     ]
-    has_relay = any(are_relays)
+    # Without the list of replicas, one semi-sync client may well be the relay.
+    is_unsure = survey.replicas is None and semi_sync.clients > 0
+    has_relay = any(are_relays) or is_unsure
     # Prepare a warning against repointing the source's replicas to the relay too early, if any
     # replica other than the relay may be the one that sends semi-sync acknowledgements. The source
     # does not say which replicas do.
@@ -468,6 +480,11 @@ def _check_semi_sync_settings(
                 )
                 for loophole in found
             ),
+        )
+    if is_unsure:
+        problem = "the replicas could not be listed, so the semi-sync replica may not be the relay"
+        return SettingCheckResult(
+            name=name, value="ON", verdict=VERDICT_UNKNOWN, problem=problem, hint=moving
         )
     return SettingCheckResult(name=name, value="ON", hint=moving)
 

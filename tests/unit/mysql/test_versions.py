@@ -27,3 +27,10 @@ def test_server_version_string_is_parsed(text: str, numbers: tuple[int, ...], fl
 def test_mysql_version_comparisons_are_false_for_unknown_or_non_mysql_servers(text: str) -> None:
     assert not parse_server_version(text).is_mysql_at_least(8)
     assert not parse_server_version(text).is_mysql_before(99)
+
+
+def test_only_mysql_releases_before_the_fix_keep_dead_replica_entries() -> None:
+    old = ["5.5.62", "5.6.47", "5.7.29-log", "8.0.19"]
+    others = ["5.6.48", "5.7.30", "8.0.20", "8.4.2", "5.5.5-10.3.9-MariaDB", ""]
+    found = [e for e in old + others if parse_server_version(e).keeps_dead_replica_entries]
+    assert found == old
