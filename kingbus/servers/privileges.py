@@ -6,6 +6,7 @@ reporting an error. Each command declares a tuple of `PrivilegeRequirement`. Tup
 concatenated, and duplicates count once.
 """
 
+import functools
 import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -200,8 +201,8 @@ class Grants:
         grants.
         """
         granted, revoked = (
-            self._levels_with_privilege("GRANT", privilege),
-            self._levels_with_privilege("REVOKE", privilege),
+            _levels_with_privilege(tuple(self.lines), "GRANT", privilege),
+            _levels_with_privilege(tuple(self.lines), "REVOKE", privilege),
         )
         if place != GLOBAL_PRIVILEGE_LEVEL:
             is_revoked = QualifiedTableName(place.schema, "") in revoked
@@ -213,16 +214,6 @@ class Grants:
         return any(
             _grant_level_covers(on, place) if on.schema else not is_revoked for on in granted
         )
-
-    def _levels_with_privilege(self, verb: str, privilege: str) -> set[QualifiedTableName]:
-        return {
-            QualifiedTableName(_unquote_grant_name(found[3]), _unquote_grant_name(found[4]))
-            for found in filter(None, map(_GRANT_LINE_PATTERN.match, self.lines))
-            if found[1] == verb
-            and not {privilege, ALL_PRIVILEGES}.isdisjoint(
-                name.strip() for name in found[2].split(",")
-            )
-        }
 
     def has_required_privileges(
         self, needs: PrivilegeRequirements, dialect: ReplicationSqlDialect
@@ -334,6 +325,21 @@ def _format_grants_by_level(privileges: Iterable[tuple[str, QualifiedTableName]]
         f"{_quote_name_or_star(place.schema)}.{_quote_name_or_star(place.name)}"
         for place, found in names.items()
     ]
+
+
+@functools.lru_cache(maxsize=1024)
+def _levels_with_privilege(
+    lines: tuple[str, ...], verb: str, privilege: str
+) -> frozenset[QualifiedTableName]:
+    """Return the levels at which the `lines` of SHOW GRANTS grant or revoke `privilege`. The result
+    is cached, because a guard checks the same lines at every poll and every step of a failover.
+    """
+    return frozenset(
+        QualifiedTableName(_unquote_grant_name(found[3]), _unquote_grant_name(found[4]))
+        for found in filter(None, map(_GRANT_LINE_PATTERN.match, lines))
+        if found[1] == verb
+        and not {privilege, ALL_PRIVILEGES}.isdisjoint(name.strip() for name in found[2].split(","))
+    )
 
 
 def _privilege_name_for_version(dialect: ReplicationSqlDialect, name: str) -> str:
