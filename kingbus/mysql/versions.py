@@ -63,7 +63,7 @@ class ServerVersion:
         server keeps the entry in its list of replicas. The entry points to freed memory, and the
         next SHOW SLAVE HOSTS can crash the server.
         """
-        fixed = {(5, 6): (5, 6, 48), (5, 7): (5, 7, 30)}
+        fixed: dict[tuple[int, ...], tuple[int, ...]] = {(5, 6): (5, 6, 48), (5, 7): (5, 7, 30)}
         return self.is_mysql_before(*fixed.get(self.series, (8, 0, 20)))
 
 
