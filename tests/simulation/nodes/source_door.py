@@ -114,7 +114,9 @@ class SourceLink:
         info = self._world.source.info()
         return SourceSettings(gtid_mode=info.gtid_mode, variables=info.variables)
 
-    async def register(self, *, server_id: int, host: str, port: int) -> None:
+    async def register(
+        self, *, server_id: int, host: str, port: int, is_for_dump: bool = False
+    ) -> None:
         await self.wait()
         self.registered = host, port
 
