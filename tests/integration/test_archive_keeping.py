@@ -65,10 +65,15 @@ def test_archive_retention_deletes_old_binlogs_unless_a_recorded_backup_needs_th
         names = source.binlog_files()
         wait_archived(cluster, len(names) - 1)
         assert "NOTED" in done(follower, "backup", "note", "sunday", "--gtids", backup)
-        done(leader, "binlog", "purge", "--to", names[-1])
+        # A node that has just become the leader keeps files until it has read the archive's list.
+        wait_for(
+            lambda: names[-2] not in done(leader, "binlog", "purge", "--to", names[-1]),
+            what="the purge",
+            every=1,
+        )
 
         wait_for(
-            lambda: archived_names(leader) == names[2:-1],
+            lambda: archived_names(cluster.leader()) == names[2:-1],
             what="the files before the backup to be deleted",
             seconds=60,
             explain=lambda: [archive_of(leader), archived_names(leader), names],
