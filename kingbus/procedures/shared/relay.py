@@ -294,6 +294,15 @@ def wait_for_commit_safety_record(member: ClusterConnection, channel: str) -> li
     return []
 
 
+def fetch_relay_and_source_names(member: ClusterConnection, channel: str) -> frozenset[str]:
+    """Return the addresses and UUIDs of the relay and its sources, by which a replica's channel to
+    them is recognized. Raises AdminApiError.
+    """
+    nodes = member.api.get_binlog_server_nodes(channel=channel)["nodes"]
+    relay = relay_state(member.api.get_binlog_syncer_status(channel=channel), nodes, to="")
+    return relay.own | relay.upstream
+
+
 def report_omissions(
     member: ClusterConnection,
     channel: str,
@@ -303,14 +312,13 @@ def report_omissions(
     """Tell the cluster if a replica filters or skips the source's changes, so that the cluster
     marks the replica as suspect. Raises AdminApiError and ServerError.
 
-    Every command that reads a replica's settings calls this function, because the relay's own
-    account may be unable to see a filter, and a filter that is removed later leaves no trace.
+    A command must report a filter that it sees, because the relay's own account may be unable to
+    see the filter, and a filter that is removed later leaves no trace.
     """
     if not (facts.filters or facts.skips or any(link.filters for link in facts.links)):
         return
-    status = member.api.get_binlog_syncer_status(channel=channel)
-    relay = relay_state(status, member.api.get_binlog_server_nodes(channel=channel)["nodes"], to="")
-    observation = sightings.build_server_observation(facts, relay.own | relay.upstream)
+    ours = fetch_relay_and_source_names(member, channel)
+    observation = sightings.build_server_observation(facts, ours)
     if observation.omissions:
         sightings.send_server_observation(member, channel, server, observation)
 

@@ -14,7 +14,7 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.progress import ProgressBarUpdate
 from kingbus.procedures.semi_sync import get_source_address
-from kingbus.procedures.shared.relay import relay_state
+from kingbus.procedures.shared.relay import fetch_relay_and_source_names
 from kingbus.procedures.shared.sightings import build_server_observation, send_server_observation
 from kingbus.procedures.verify.definitions import ListedTable, list_tables
 from kingbus.procedures.verify.pair import ComparedServerPair, ReplicaLagError
@@ -193,10 +193,8 @@ class ServerDataComparison:
         Return the sequence number of the latest such mark on the verified server, so that a
         successful comparison does not clear a mark that is set later.
         """
-        channel, api = self._options.channel, self._member.api
-        nodes = api.get_binlog_server_nodes(channel=channel)["nodes"]
-        relay = relay_state(api.get_binlog_syncer_status(channel=channel), nodes, to="")
-        ours = relay.own | relay.upstream
+        channel = self._options.channel
+        ours = fetch_relay_and_source_names(self._member, channel)
         try:
             own, _ = (
                 send_server_observation(
