@@ -4,7 +4,7 @@
 #   export KINGBUS_TARGET_PASSWORD=...
 #   docker compose --file compose.yaml --file compose-guard.yaml up --build --detach
 #
-# Unless the nodes have an `auth` section, whoever reaches their admin API can make the guard log in
+# With `auth.insecure`, as in compose/, whoever reaches the nodes' admin API can make the guard log in
 # at any address. So that only your servers get the password, mount their authority's PEM file and
 # name it in KINGBUS_TARGET_TLS_CA; see docs/operating/security.md.
 services:

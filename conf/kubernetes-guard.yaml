@@ -4,7 +4,7 @@
 #   kubectl -n kingbus create secret generic guard --from-file=password=guard.password
 #   kubectl -n kingbus patch statefulset kingbus --patch-file conf/kubernetes-guard.yaml
 #
-# Unless the nodes have an `auth` section, whoever reaches their admin API can make a guard log in
+# Unless the nodes' admin API needs credentials, whoever reaches it can make a guard log in
 # at any address. So that only your servers get the password, add --from-file=ca.pem to the secret,
 # and set KINGBUS_TARGET_TLS_CA to /run/secrets/guard/ca.pem; see docs/operating/security.md.
 #
