@@ -48,6 +48,7 @@ ELSEWHERE = {
     "readiness": "test_readiness.py",
     "table-filters": "test_filter_drills.py",
     "tools": "test_tools.py",
+    "trial": "test_trial.py",
     "undo": "test_undo_drills.py",
     "verify": "test_verify.py",
 }

@@ -21,6 +21,7 @@ from tests.support.waiting import wait_for
 PAGES = REPOSITORY / "docs/operating"
 SECTIONS = {
     "setup": ("get-started.md", "Set up a site"),
+    "trial": ("trial.md", "Three nodes on one machine"),
     "quickstart": ("by-hand.md", "Quickstart"),
     "install": ("by-hand.md", "Installation"),
     "compose": ("compose.md", "With Docker Compose"),

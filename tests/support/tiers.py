@@ -61,6 +61,7 @@ CHAPTERS = {
     "semi-sync": ("test_semi_sync.py::test_semi_sync_status_is_shown_for_source_relay_and_replica[mariadb]",),
     "sources": _ONE_NODE,
     "tools": ("test_tools.py::test_gh_ost_heartbeat_tables_are_sent_only_to_filtered_replicas",),
+    "trial": _ONE_NODE,
     "undo-and-restore": (
         "test_undo_drills.py::test_undo_reverts_a_bad_transaction_unless_its_rows_changed_later[mariadb]",
     ),
