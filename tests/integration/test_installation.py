@@ -1,6 +1,6 @@
-"""The image and the service, made by the steps of the Dockerfile and of the manual, each in a root directory of its
-own.
+"""Each way to install kingbus works: a wheel, a git URL, the image and the service.
 
+The last two are made by the steps of the Dockerfile and of the manual, each in a root directory of its own.
 What only Docker and systemd can do is not done here: their own programs check the files for them.
 """
 
@@ -8,17 +8,23 @@ import json
 import re
 import shutil
 import signal
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 import yaml
 
+from kingbus.version import RELEASE
+from tests.support import skips
 from tests.support.image import Container, built
-from tests.support.installations import REPOSITORY
+from tests.support.installations import REPOSITORY, Installation
 from tests.support.manual import block, text_of, typed_parts
 from tests.support.networks import own_network
 from tests.support.roots import SETPRIV, own_roots
+from tests.support.scenes.named_site import check_five_commands, require_namespaces
 from tests.support.waiting import wait_for
+from tests.support.world import World
 
 pytestmark = pytest.mark.thorough
 
@@ -30,6 +36,41 @@ reserve-data-size: 1GB
 segment-size: 64MB
 auth: {token-file: /etc/kingbus/admin.token}
 """
+
+
+def output(*command: str | Path, directory: Path) -> str:
+    return subprocess.run(command, cwd=directory, stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
+
+
+def install(package: str | Path, directory: Path) -> Path:
+    """Install kingbus and only its dependencies into a new virtual environment, and return that."""
+    venv = directory / "venv"
+    output(sys.executable, "-m", "venv", venv, directory=directory)
+    output(venv / "bin/python", "-I", "-m", "pip", "install", package, directory=directory)
+    place = output(venv / "bin/python", "-I", "-c", "import kingbus; print(kingbus.__file__)", directory=directory)
+    assert Path(place).is_relative_to(venv)
+    return venv
+
+
+@pytest.mark.mysql
+def test_the_wheel_installs_outside_the_checkout_and_runs_the_five_commands(world: World, modern: Installation) -> None:
+    require_namespaces()
+    output(sys.executable, "-m", "pip", "wheel", "--no-deps", REPOSITORY, directory=world.directory)
+    (wheel,) = world.directory.glob(f"kingbus-{RELEASE}+*.whl")
+    check_five_commands(world, modern, venv=install(wheel, world.directory))
+
+
+@pytest.mark.mysql
+def test_a_git_url_installs_outside_the_checkout_and_runs_the_five_commands(
+    world: World, mariadb: Installation
+) -> None:
+    """pip installs the last commit, without uncommitted changes."""
+    require_namespaces()
+    skips.require_commit("HEAD")
+    commit = output("git", "rev-parse", "HEAD", directory=REPOSITORY)
+    venv = install(f"git+{REPOSITORY.as_uri()}", world.directory)
+    assert f"{RELEASE}+g{commit[:7]}" in output(venv / "bin/kingbus", "--version", directory=world.directory)
+    check_five_commands(world, mariadb, venv=venv)
 
 
 def test_the_containers_of_the_compose_file_form_a_healthy_cluster(tmp_path: Path) -> None:
