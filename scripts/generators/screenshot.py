@@ -1,23 +1,25 @@
 """Take screenshots of the page in Chromium.
 
-scripts/gen screenshot                   writes docs/page.png, from real servers after a failover
+scripts/gen screenshot                   writes docs/page.png, from a real site after a failover; needs root
 scripts/gen screenshot --all DIRECTORY   made-up scenes on a desktop and a phone, light and dark
 """
 
 import argparse
 import copy
 import itertools
+import os
 import tempfile
 from collections.abc import Sequence
-from contextlib import closing
 from pathlib import Path
 
 from kingbus import log
+from kingbus.procedures.setup.site import Site
+from kingbus.version import RELEASE
 from scripts.runner import environment
+from tests.support import installations
 from tests.support.browser import Page, opened_page
-from tests.support.first_screen_page import wait_for_scene
 from tests.support.health.reports import Facts, healthy_report
-from tests.support.scenes.operator_scenes import AFTER_FAILOVER, operator_scenes
+from tests.support.scenes.named_site import OPERATOR, named_site
 from tests.support.shown_page import busy_past, dies, estate, guarded, lags, leaves, teller
 from tests.support.world import World
 
@@ -68,32 +70,55 @@ def scenes() -> dict[str, tuple[Facts, Facts]]:
 def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     parser.add_argument("--all", type=Path, metavar="DIRECTORY")
     directory = parser.parse_args(words).all
+    if not directory and os.geteuid() != 0:
+        parser.error("only root can give the site's machines their host names")
     log.configure_logging(level="error")
-    with (
-        tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as temporary,
-        opened_page(Path(temporary) / "profile") as page,
-    ):
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as temporary:
         if directory:
-            take_made_up_scenes(page, directory)
+            with opened_page(Path(temporary) / "profile") as page:
+                take_made_up_scenes(page, directory)
         else:
-            take_real_site(page, Path(temporary))
+            take_real_site(Path(temporary))
     return 0
 
 
-def take_real_site(page: Page, directory: Path) -> None:
-    """Start nodes, servers and a guard in `directory`, and take the manual's picture."""
+def take_real_site(directory: Path) -> None:
+    """Set a site up with the README's commands, kill its primary under writes, and take the manual's picture."""
     defaults = {"segment_size": "16MB", "heartbeat_interval": "250ms", "election_timeout": "1500ms"}
     world = World(directory=directory, started=[], defaults=defaults)
     try:
-        with closing(operator_scenes(world)) as real:
-            scene = next(each for each in real if each.name == AFTER_FAILOVER)
-            page.resize(*SCREENS["desktop"])
-            page.open(scene.admin_url)
-            wait_for_scene(page, scene)
-            PICTURE.write_bytes(page.screenshot())
-            print(PICTURE)
+        with (
+            named_site(world, installations.modern(), nodes=("relay1", "relay2", "relay3")) as site,
+            opened_page(directory / "profile", prefix=site.on(OPERATOR)) as page,
+        ):
+            site.set_up()
+            log_in(page, Site.load(directory / "site"))
+            page.see(RELEASE, "3 running", "would take over")
+            with site.application():
+                site.await_commits()
+                site.kill_primary()
+            with site.application():
+                site.await_commits()
+                page.see("FAILED OVER", "writes paused", "the old source db1:3306 is down", "cool-down", seconds=60)
+                page.see("every confirmed commit is in the relay", "replicating")
+                picture = page.screenshot()
+            site.check_rows()
+    except Exception:
+        world.show_logs()
+        raise
     finally:
         world.end()
+    PICTURE.write_bytes(picture)
+    print(PICTURE)
+
+
+def log_in(page: Page, site: Site) -> None:
+    page.resize(*SCREENS["desktop"])
+    page.accept_certificates()
+    page.open(site.nodes[0].admin_url)
+    page.see("Token, or NAME:PASSWORD")
+    page.fill("#token", site.admin.token.reveal())
+    page.click("Log in")
 
 
 def take_made_up_scenes(page: Page, directory: Path) -> None:

@@ -9,7 +9,7 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -81,6 +81,10 @@ class Page:
     def open(self, url: str) -> None:
         """Go to a page."""
         assert "errorText" not in (answer := self._ask("Page.navigate", url=url)), answer
+
+    def accept_certificates(self) -> None:
+        """Do not warn of a cluster's own certificate authority."""
+        self._ask("Security.setIgnoreCertificateErrors", ignore=True)
 
     def run(self, script: str) -> Any:
         """The value of an expression; promises are waited for."""
@@ -168,8 +172,8 @@ class Page:
 
 
 @contextmanager
-def opened_page(directory: Path) -> Iterator[Page]:
-    """An empty page of a browser of its own, with its profile in `directory`."""
+def opened_page(directory: Path, *, prefix: Sequence[str] = ()) -> Iterator[Page]:
+    """An empty page of a browser of its own, with its profile in `directory`. `prefix` runs it elsewhere."""
     command = installations.chromium()
     to_browser, commands = os.pipe()
     answers, from_browser = os.pipe()
@@ -180,7 +184,7 @@ def opened_page(directory: Path) -> Iterator[Page]:
     redirected = f'exec "$@" 3<&{to_browser} 4>&{from_browser}'
     with (directory.parent / "browser.log").open("ab") as log:
         process = subprocess.Popen(
-            ["bash", "-c", redirected, "bash", *command, *options],
+            ["bash", "-c", redirected, "bash", *prefix, *command, *options],
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
