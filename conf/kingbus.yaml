@@ -174,7 +174,7 @@ log-level: info
 #   access-key-file: /etc/kingbus/archive.access
 #   ## File with the secret key; or set `KINGBUS_ARCHIVE_SECRET_KEY`.
 #   secret-key-file: /etc/kingbus/archive.secret
-#   ## zstd leaves about a third of the size, for about 10 ms of CPU time per MiB.
+#   ## zstd leaves about a third of the size, and costs the leader CPU time.
 #   compression: none
 #   ## `false` only copies, and never serves from the archive.
 #   serve: true
@@ -242,7 +242,7 @@ log-level: info
 # auth:
 #   ## File with a bearer token that allows everything.
 #   token-file: /etc/kingbus/admin.token
-#   ## File with a second token that may only read.
+#   ## File with a second token that may only read, which includes the binary logs.
 #   read-token-file: /etc/kingbus/read.token
 #   ## Require an account or a token. Create an administrator first, or set `first-admin`.
 #   accounts: false
