@@ -16,8 +16,10 @@ guarded (from 0.3.0 on): The site of `scripts/drill guard` runs the release's no
 privileges that its manual grants. They are replaced in that order. No step may pause writes through HAProxy for more
 than 5 s, or cause a failover. Between the steps the source is killed, and the guards must replace and rejoin it with no
 confirmed commit lost. Then `events` and `status` are read with the old and the new command, at a member of each
-version. In the end the drill follows the changelog's notes: `semi-sync on` once more, and the doctor's statements. From
-0.4.0 on, the recorded roles, `--no-promote`, a wiped server's mark and maintenance must last.
+version. In the end the drill follows the changelog's steps, with the SQL that they print, and the doctor's statements.
+From 0.4.0 on, the recorded roles, `--no-promote`, a wiped server's mark and maintenance must last. From 0.5.0 on, so
+must a suspect mark, priorities and approvals: no guard may log in at an unapproved address, and the suspect server must
+be passed over until it is verified, and then be promoted for its priority.
 """
 
 import argparse

@@ -3,10 +3,13 @@
 A feature returns what it has seen, or raises RefusedError. Add new ones to `FEATURES`.
 """
 
+import contextlib
 import json
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from uuid import uuid4
 
+import httpx
 import pymysql
 
 from tests.drills.upgrade.sites import MARIA, PAID, SOLD, Site, address
@@ -88,16 +91,34 @@ def recovery_empties(site: Site) -> str:
     return _recovery(site, site.channel.files(site.asked)[0]["name"], *options)
 
 
-def undo(site: Site) -> str:
+@contextlib.contextmanager
+def _expect_event(site: Site, text: str) -> Iterator[None]:
+    """Check that the events tell of the body. A leader of an older release need not."""
+
+    def count() -> int:
+        return sum(text in each["text"] for each in site.asked.get("/events?limit=1000"))
+
+    before = None if _is_mixed(site) else count()
+    yield
+    if before is not None:
+        wait_for(lambda: count() > before, what=f"the event `{text}`")
+
+
+def undo(site: Site, login: str = "") -> str:
     mistake = site.commit("UPDATE payroll.t SET v = 'wrong'")
     try:
-        _do(site, "recover", "undo", mistake, f"--target={site.target()}", "--apply")
+        with _expect_event(site, f"({mistake}), which changed"):
+            _do(site, "recover", "undo", mistake, login or f"--target={site.target()}", "--apply")
     except RefusedError:
         assert site.source.value("SELECT v FROM payroll.t") == "wrong"
         site.commit(f"UPDATE payroll.t SET v = '{PAID}'")
         raise
     assert site.source.value("SELECT v FROM payroll.t") == PAID
     return "the row is back"
+
+
+def undo_as(site: Site) -> str:
+    return undo(site, f"--as={ADMIN_USER}")
 
 
 def server_check(site: Site) -> str:
@@ -131,7 +152,8 @@ def semi_sync(site: Site) -> str:
         assert site.source.value("SELECT @@rpl_semi_sync_source_enabled") == (word == "on")
         site.application.wait_for_more()
 
-    switch("off")
+    with _expect_event(site, "an operator switched semi-sync off"):
+        switch("off")
     before = site.settings()
     try:
         switch("on")
@@ -248,6 +270,76 @@ def priority(site: Site) -> str:
     return "every member lists it"
 
 
+def restart_counts(site: Site) -> str:
+    """Report two unexamined restarts of a server without durable flushing, and then two orderly shutdowns."""
+    server = {
+        "address": f"127.0.0.1:{processes.free_port()}",
+        "identity": str(uuid4()),
+        "lax_flushing": "sync_binlog=0",
+    }
+
+    def report(**fields: object) -> str:
+        reply = site.asked.request("PUT", "/instances/sighting", server | fields)
+        if reply.status != 200 or not reply.data["is_stored"]:
+            assert "shutdown" in fields or not site.has_priorities, f"the release would take this report: {reply}"
+            raise RefusedError(reply.message if reply.status != 200 else "the report is not stored")
+        site.wait_equal()
+        return str(reply.data["suspect"])
+
+    assert [bool(report(started=each)) for each in (1000, 2000, 3000)] == [False, True, True]
+    if reason := report(started=3000, shutdown="last-orderly", orderly_shutdowns=2):
+        raise RefusedError(f"not counted: {reason}")
+    return "the server is not suspect"
+
+
+def listener_without_user(site: Site) -> str:
+    user, port = _create_user(site), processes.free_port()
+    try:
+        _do(site, "server", "start", f"--addr=127.0.0.1:{port}", f"--channel={MARIA}")
+        site.wait_equal()
+        pymysql.connect(host="127.0.0.1", port=port, user="cdc", password=user["password"]).close()
+        for node in site.cluster:
+            node.get("/cluster")
+        _do(site, "server", "stop", f"--channel={MARIA}")
+    finally:
+        site.asked.ask("DELETE", "/users", {"name": "cdc"})
+    return "a user of the cluster logs in"
+
+
+def first_admin(site: Site) -> str:
+    """Restart an upgraded member with the keys, and then again without them."""
+    node, is_mixed, login = site.asked, _is_mixed(site), ("first", "first-secret")
+    file, waiting = site.directory / "first-admin.password", "auth.first-admin waits until every member"
+    file.touch(mode=0o600)
+    file.write_text(login[1])
+
+    def restart_with(auth: object) -> None:
+        node.stop()
+        node.configure(auth=auth)
+        node.start()
+
+    def can_log_in() -> bool:
+        return httpx.get(f"{node.admin_url}/users", auth=login, trust_env=False, timeout=30).status_code == 200
+
+    restart_with({"accounts": True, "first-admin": login[0], "first-admin-password-file": str(file)})
+    wait_for(lambda: can_log_in() or (is_mixed and waiting in node.output()), what="the account", every=0.5)
+    restart_with(None)
+    wait_for(lambda: all(each.request("GET", "/users").status == 200 for each in site.cluster), what="open access")
+    site.wait_equal()
+    holders = sum(user["name"] == login[0] for each in site.cluster for user in each.get("/users"))
+    if not holders:
+        raise RefusedError(f"{waiting} is upgraded")
+    assert holders == len(site.cluster.nodes)
+    node.ask("DELETE", "/users", {"name": login[0]})
+    return "every member has the account"
+
+
+def next_step(site: Site) -> str:
+    for node in site.cluster:
+        assert "next_step" in json.loads(_do(site, "status", "--json", f"--admin={node.admin_url}"))
+    return "the status of every member has it"
+
+
 FEATURES: dict[str, Callable[[Site], str]] = {
     "user --tables": tables,
     "user --tables with * and !": wildcards,
@@ -255,6 +347,7 @@ FEATURES: dict[str, Callable[[Site], str]] = {
     "recover begin --only": recovery_only,
     "recover begin --without, MariaDB": recovery_empties,
     "recover undo": undo,
+    "recover undo --as": undo_as,
     "server check": server_check,
     "GET /primary": primary,
     "source clear-incident": clear_incident,
@@ -263,5 +356,9 @@ FEATURES: dict[str, Callable[[Site], str]] = {
     "source maintenance": maintenance,
     "instance add": instance_add,
     "instance set --priority": priority,
+    "counted restarts": restart_counts,
+    "server start without --user": listener_without_user,
+    "auth.first-admin": first_admin,
+    "status next_step": next_step,
     "source failover --promote": switchover,
 }

@@ -12,8 +12,13 @@ from tests.drills.guard.faults import Fault
 from tests.drills.guard.pauses import Felt
 from tests.drills.guard.sites import GUARDS
 from tests.drills.upgrade import notes
-from tests.drills.upgrade.records import RecordedInstances, hand_over_in_maintenance
-from tests.drills.upgrade.released_site import ReleasedSite
+from tests.drills.upgrade.records import (
+    RecordedInstances,
+    clear_suspect_mark,
+    find_lost_approval,
+    hand_over_in_maintenance,
+)
+from tests.drills.upgrade.released_site import FAVOURITE, ReleasedSite
 from tests.drills.upgrade.reports import find_wrong_reports
 from tests.drills.upgrade.sites import lead
 from tests.support.waiting import wait_for
@@ -77,6 +82,7 @@ class GuardedUpgrade:
         with self._step("the other guard and haproxy.cfg are upgraded"):
             site.upgrade_guard(GUARDS[1])
             site.upgrade_proxy()
+            notes.wait_for_short_timeouts(site)
 
     def _follow_notes(self) -> None:
         site = self._site
@@ -85,11 +91,20 @@ class GuardedUpgrade:
             self._say("the roles, --no-promote and the mark of the wiped server are compared")
             self._records = None
             site.remove_wiped_server()
-        with self._step("the relay's account gets its grant, and the doctor's advice is followed"):
+        if site.records_priorities:
+            self._report(find_lost_approval(site))
+            self._say("the suspect mark, the priorities and the approved addresses are compared")
+        with self._step("the changelog's steps and the doctor's advice are followed"):
+            notes.drop_locked_copies(site)
             notes.grant_reserved_connection(site)
+            notes.grant_new_privileges(site)
+            if site.records_priorities:
+                clear_suspect_mark(site)
             self._report(notes.follow_doctor(site))
             notes.log_column_names(site)
         self._kill_source()
+        if site.records_priorities and site.source() != FAVOURITE:
+            self._violated(f"{site.source()} was promoted, although {FAVOURITE} has a higher priority")
 
     @contextlib.contextmanager
     def _step(self, text: str) -> Iterator[None]:
@@ -143,7 +158,11 @@ class GuardedUpgrade:
 
     def _check_data(self) -> None:
         site = self._site
-        for name, server in site.servers.items():
+        source, servers = site.servers[site.source()], site.servers_by_address()
+        for server in site.further_replicas:
+            server.wait_for_gtids(source.gtid_executed())
+            assert server.checksums() == source.checksums(), f"{server.host} differs from the source"
+        for name, server in servers.items():
             held = {entry for (entry,) in server.execute("SELECT id FROM shop.ledger")}
             assert self._confirmed <= held, f"LOST at {name}: {sorted(self._confirmed - held)}"
         site.cluster.wait_equal()
@@ -151,4 +170,4 @@ class GuardedUpgrade:
         site.released_kingbus("status", "--check").check_returncode()
         listed = site.kingbus("instance", "list").stdout
         assert all(server.host in listed for server in site.servers.values()), listed
-        self._say(f"{len(self._confirmed)} confirmed commits are on all three servers")
+        self._say(f"{len(self._confirmed)} confirmed commits are on all {len(servers)} servers")

@@ -1,17 +1,57 @@
 """Follows the changelog's upgrade notes that change the database servers."""
 
 import json
+import re
 from collections.abc import Iterator
 from typing import Any
 
-from tests.drills.guard.sites import OPERATOR, name_at
-from tests.drills.upgrade.released_site import LOCKOUT_RISK, ReleasedSite
+from tests.drills.guard.sites import OPERATOR
+from tests.drills.upgrade.released_site import FAVOURITE, LOCKOUT_RISK, ReleasedSite
+from tests.drills.upgrade.sites import address
+from tests.support.installations import REPOSITORY
 from tests.support.servers import REPLICATION_USER
 from tests.support.waiting import wait_for
 
+_HEADING = "### Upgrading from 0.5.0"
+
+
+def _quote(pattern: str) -> list[str]:
+    """Return all matches in the changelog's steps, whose line breaks count as spaces."""
+    steps = (REPOSITORY / "docs/changelog.md").read_text().partition(_HEADING)[2].partition("\n#")[0]
+    found = re.findall(pattern, " ".join(steps.split()))
+    assert found, f"the changelog has no {pattern} under `{_HEADING}`"
+    return found
+
+
+def drop_locked_copies(site: ReleasedSite) -> None:
+    """Find and drop the locked accounts with the changelog's SQL. Only the replica that lacked the account has one."""
+    [query] = _quote(rf"(SELECT [^;]+); -- {'MariaDB' if site.flavor == 'mariadb' else 'MySQL'}")
+    [drop] = _quote(r"`([^`]*DROP USER '[^`]+)`")
+    found = [each for each in site.servers_by_address().values() if each.execute(query)]
+    assert found == ([site.unapproved] if site.unapproved else []), f"locked copies at {[*map(address, found)]}"
+    for server in found:
+        site.administer(server, drop)
+        assert not server.execute(query), "the locked copy is still there"
+
+
+def grant_new_privileges(site: ReleasedSite) -> None:
+    site.administer(site.servers[site.source()], f"GRANT SHOW VIEW ON *.* TO {OPERATOR}")
+    if site.flavor != "mariadb":
+        # A logged grant would stop the replica whose locked copy was dropped.
+        for server in {*site.servers_by_address().values()} - {site.unapproved}:
+            site.administer(server, f"SET sql_log_bin = 0; GRANT REPLICATION CLIENT ON *.* TO {REPLICATION_USER}")
+
+
+def wait_for_short_timeouts(site: ReleasedSite) -> None:
+    """Wait until the upgraded guards have shortened the replicas' timeouts of a minute. One of 10 s must stay."""
+    query, source = f"SELECT @@{site.word_for_replica}_net_timeout", site.source()
+    replicas = [server for name, server in site.servers.items() if name != source]
+    wait_for(lambda: all(each.value(query) == 3 for each in replicas), what="a timeout of 3 s at each replica")
+    assert all(each.value(query) == 10 for each in site.further_replicas)
+
 
 def grant_reserved_connection(site: ReleasedSite) -> None:
-    """Run `semi-sync on` once more. The status must warn until then, and no longer afterwards."""
+    """Run `semi-sync on` once more. If the source lacks the grant, the status must warn until then, and no longer."""
     privilege = "CONNECTION ADMIN" if site.flavor == "mariadb" else "SERVICE_CONNECTION_ADMIN"
 
     def count_grants() -> int:
@@ -22,8 +62,13 @@ def grant_reserved_connection(site: ReleasedSite) -> None:
         problems = site.cluster.leader().receiver_status()["problems"]
         return any(each["code"] == LOCKOUT_RISK for each in problems)
 
-    assert count_grants() == 0, "the release has granted the privilege already"
-    wait_for(is_warned, what=f"the warning {LOCKOUT_RISK}")
+    if site.records_priorities:
+        assert count_grants() == len(site.servers), "the release's grant has not replicated"
+        revoke = f"SET sql_log_bin = 0; REVOKE {privilege} ON *.* FROM {REPLICATION_USER}"
+        site.administer(site.servers[FAVOURITE], revoke)  # as if its account had been made after that grant
+    else:
+        assert count_grants() == 0, "the release has granted the privilege already"
+        wait_for(is_warned, what=f"the warning {LOCKOUT_RISK}")
     site.switch_semi_sync("on")
     rows = site.cluster.leader().ask("GET", "/instances")
     possible_sources = sum(row["may_promote"] or row["role"] == "source" for row in rows)
@@ -37,7 +82,7 @@ def follow_doctor(site: ReleasedSite) -> Iterator[str]:
     for server in _ask_doctor(site)["servers"]:
         for statement in server["statements"]:
             site.note(f"as an administrator at {server['address']}: {statement}")
-            site.servers[name_at(server["address"])].execute(statement)
+            site.servers_by_address()[server["address"]].execute(statement)
     for step in _ask_doctor(site)["steps"]:
         if not step["ready"]:
             yield f"after the doctor's statements, {step['step']} is not ready: {step['detail']}"

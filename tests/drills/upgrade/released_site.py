@@ -4,11 +4,14 @@ import re
 import shutil
 import subprocess
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.drills.guard.sites import GUARDS, OPERATOR, SERVERS, Site
-from tests.drills.upgrade.releases import Installed, records_instances, released_file
+import httpx
+
+from tests.drills.guard.sites import GUARDS, NODES, OPERATOR, SERVERS, Site
+from tests.drills.upgrade.releases import Installed, records_instances, records_priorities, released_file
 from tests.drills.upgrade.rolling import wait_for_check
 from tests.drills.upgrade.sites import address
 from tests.support import processes
@@ -16,11 +19,12 @@ from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode
 from tests.support.privileges import create_user
 from tests.support.processes import THIS_TREE
 from tests.support.scenes.member_tls import restart
-from tests.support.servers import ADMIN_PASSWORD, MySQLServer
+from tests.support.servers import ADMIN_PASSWORD, REPLICATION_USER, MySQLServer
 from tests.support.waiting import wait_for
 
-NEVER_PROMOTED = SERVERS[-1]
-"""The server that is added with `--no-promote`, if the release records instances."""
+FAVOURITE = SERVERS[-1]
+"""The server that a guard would promote if the release had not marked it."""
+_NO_ADMINISTRATOR = {"name": "olga", "password": "olga-secret", "role": "operate"}
 LOCKOUT_RISK = "lockout-risk"
 
 
@@ -28,7 +32,10 @@ class ReleasedSite(Site):
     """A site that the release has built. Whatever is restarted later runs this tree.
 
     If the release records instances, the guards take their candidates from that record. The record then also has a
-    fourth server, which the release's guards have marked as wiped.
+    fourth server, which the release's guards have marked as wiped. Under 0.4.0, FAVOURITE is added with `--no-promote`.
+
+    From 0.5.0 on, FAVOURITE is suspect and has a high priority. A fifth server has `--no-promote` and the highest
+    priority. A sixth is not approved, and was made without the relay's account.
     """
 
     _ROUTED_WRITERS = 1
@@ -37,8 +44,15 @@ class ReleasedSite(Site):
     def __init__(self, commit: str, flavor: str, directory: Path) -> None:
         super().__init__(flavor, directory / "site")
         self.records_instances = records_instances(commit)
+        self.records_priorities = records_priorities(commit)
         self.wiped: MySQLServer | None = None
-        self.expected_codes = {LOCKOUT_RISK}
+        self.unapproved: MySQLServer | None = None
+        self.never_promoted: MySQLServer
+        self.further_replicas: list[MySQLServer] = []
+        """The running replicas that HAProxy does not know."""
+        self.expected_problems: set[tuple[str, str]] = set()
+        """The code and subject of each problem that a mark must cause."""
+        self.expected_codes = set() if self.records_priorities else {LOCKOUT_RISK}
         """The problems that the upgrade notes announce, until the operator has followed them."""
         self._commit = commit
         self._installed = Installed(commit, directory / "installed")
@@ -50,8 +64,43 @@ class ReleasedSite(Site):
         super().build()
         if self.records_instances:
             self._add_and_wipe_a_server()
+        if self.records_priorities:
+            self._make_favourite_suspect()
+            self._add_unapproved_server()
         self._add_requests(per_second=4)
         self._program = THIS_TREE
+
+    @property
+    def word_for_replica(self) -> str:
+        return "slave" if self.flavor == "mariadb" else "replica"
+
+    @property
+    def approved_in_advance(self) -> str:
+        """An address that the release has approved, and at which it has recorded no server."""
+        return f"{self._host(NODES[1])}:3306"
+
+    def servers_by_address(self) -> dict[str, MySQLServer]:
+        """Return all servers except the wiped one."""
+        return {address(each): each for each in (*self.servers.values(), *self.further_replicas)}
+
+    def entry(self, server_address: str) -> dict[str, Any]:
+        rows = self.cluster.nodes[0].get("/instances?compare=false")
+        return next(dict(row) for row in rows if row["address"] == server_address)
+
+    def record_without_approval(self, server_address: str) -> None:
+        """Record a server as a user with the role `operate`."""
+        url, login = self.cluster.nodes[0].admin_url, (_NO_ADMINISTRATOR["name"], _NO_ADMINISTRATOR["password"])
+        reply = httpx.put(f"{url}/instances", json={"address": server_address}, auth=login, trust_env=False, timeout=30)
+        assert reply.status_code == 200, reply.text
+
+    def administer(self, server: MySQLServer, statements: str) -> None:
+        """Run statements that are separated by `; ` in a new session, with `super_read_only` off meanwhile."""
+        self.note(f"as an administrator at {address(server)}: {statements}")
+        if self.flavor != "mariadb" and server.value("SELECT @@GLOBAL.super_read_only"):
+            statements = f"SET GLOBAL super_read_only = OFF; {statements}; SET GLOBAL super_read_only = ON"
+        with server.connect() as session:
+            for statement in statements.split("; "):
+                session.cursor().execute(statement)
 
     def released_kingbus(self, *words: str) -> "subprocess.CompletedProcess[str]":
         """Run a command of the release, however far the upgrade has come."""
@@ -90,7 +139,8 @@ class ReleasedSite(Site):
 
     def _is_expected(self, problem: Mapping[str, str]) -> bool:
         is_about_wiped = self.wiped is not None and self.wiped.host in problem["subject"]
-        return is_about_wiped or problem["code"] in self.expected_codes
+        is_about_mark = (problem["code"], problem["subject"]) in self.expected_problems
+        return is_about_wiped or is_about_mark or problem["code"] in self.expected_codes
 
     def _run_kingbus(self, *words: str) -> "subprocess.CompletedProcess[str]":
         if self._program == THIS_TREE:
@@ -114,37 +164,65 @@ class ReleasedSite(Site):
 
     def _make_replicas(self) -> None:
         super()._make_replicas()
-        if self.records_instances:
-            # The server that must not be promoted comes first, where a guard would prefer it.
-            self._add_instance(self.servers[NEVER_PROMOTED], "--no-promote")
-            self._add_instance(self.servers[SERVERS[1]])
+        if not self.records_instances:
+            return
+        favourite = self.never_promoted = self.servers[FAVOURITE]
+        if self.records_priorities:
+            self.never_promoted = self._attach(self._start_empty_server(5, GUARDS[1]))
+            self.further_replicas.append(self.never_promoted)
+        # The server that must not be promoted comes first, where a guard would prefer it.
+        self._add_instance(self.never_promoted, "--no-promote")
+        self._add_instance(self.servers[SERVERS[1]])
+        if self.records_priorities:
+            # It comes last, so only its priority speaks for it.
+            self._add_instance(favourite)
+            self.must("instance", "set", address(favourite), "--priority=90")
+            self.must("instance", "set", address(self.never_promoted), "--priority=100")
+
+    def _attach(self, server: MySQLServer) -> MySQLServer:
+        node = self.cluster.nodes[0]
+        server.change_source(host=node.host, port=node.listen_port, user=LISTENER_USER, password=LISTENER_PASSWORD)
+        server.start_replica()
+        server.wait_for_gtids(self.servers[SERVERS[0]].gtid_executed())
+        return server
+
+    def _make_favourite_suspect(self) -> None:
+        """Let it ignore errors for a moment, so that afterwards only the mark speaks against it."""
+        server = self.servers[FAVOURITE]
+        server.execute(f"SET GLOBAL {self.word_for_replica}_exec_mode = IDEMPOTENT")
+        wait_for(lambda: self.entry(address(server))["suspect"], what=f"the mark of {FAVOURITE}")
+        server.execute(f"SET GLOBAL {self.word_for_replica}_exec_mode = STRICT")
+        self.expected_problems.add(("instance-suspect", address(server)))
+
+    def _add_unapproved_server(self) -> None:
+        server = self.unapproved = self._start_empty_server(6, NODES[0])
+        self.administer(server, f"SET sql_log_bin = 0; DROP USER {REPLICATION_USER}")
+        self.further_replicas.append(self._attach(server))
+        self.cluster.leader().ask("POST", "/users", _NO_ADMINISTRATOR)
+        self.cluster.wait_equal()
+        self.record_without_approval(address(server))
+        self.expected_problems.add(("instance-unfit", address(server)))
+        self.must("instance", "set", self.approved_in_advance, "--approve")
 
     def _add_instance(self, server: MySQLServer, *options: str) -> None:
         self.must("instance", "add", address(server), "--as", OPERATOR, *options)
 
     def _add_and_wipe_a_server(self) -> None:
         """Record a fourth server, put an empty one in its place, and wait for the guards' mark."""
-        server, node = self._start_empty_server(), self.cluster.nodes[0]
-        server.change_source(host=node.host, port=node.listen_port, user=LISTENER_USER, password=LISTENER_PASSWORD)
-        server.start_replica()
-        server.wait_for_gtids(self.servers[SERVERS[0]].gtid_executed())
+        server = self._attach(self._start_empty_server(4, GUARDS[0]))
         self._add_instance(server)
-
-        def entry() -> dict[str, Any]:
-            rows = node.get("/instances?compare=false")
-            return next(dict(row) for row in rows if row["address"] == address(server))
-
+        entry = partial(self.entry, address(server))
         wait_for(lambda: entry()["started"], what="the server's start time", explain=entry)
         server.kill9()
         identity = {path: path.read_bytes() for path in server.data_dir.glob("auto.cnf")}
         shutil.rmtree(server.directory)
-        self.wiped = self._start_empty_server(identity)
+        self.wiped = self._start_empty_server(4, GUARDS[0], identity)
         create_user(self.wiped, OPERATOR, self._RIGHTS)
         wait_for(lambda: entry()["is_wiped"], what="the mark of the wiped server", explain=entry)
 
-    def _start_empty_server(self, files: Mapping[Path, bytes] | None = None) -> MySQLServer:
-        """Start a fourth server on the first guard's host, with these files already in place."""
-        server = self._make_server(GUARDS[0], self.directory / "db4", len(SERVERS) + 1)
+    def _start_empty_server(self, number: int, host: str, files: Mapping[Path, bytes] | None = None) -> MySQLServer:
+        """Start a further server beside a guard or node, with these files already in place."""
+        server = self._make_server(host, self.directory / f"db{number}", number)
         for path, content in (files or {}).items():
             path.write_bytes(content)
         settings = "bind_address=0.0.0.0", "skip_name_resolve", "read_only=1", "binlog_format=ROW"

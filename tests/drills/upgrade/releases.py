@@ -39,6 +39,7 @@ def records_instances(commit: str) -> bool:
 
 
 def records_priorities(commit: str) -> bool:
+    """Tell whether the release is at least 0.5.0, with priorities, approvals, suspect marks and the reserved grant."""
     return _descends_from(commit, _FIRST_WITH_PRIORITIES)
 
 
