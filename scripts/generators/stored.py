@@ -13,6 +13,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+import httpx
+
 from kingbus.security.secrets import ClusterKeyring
 from kingbus.storage.files import LocalFileSystem, open_descriptor
 from kingbus.storage.segment import SegmentHeader, read_segment_header
@@ -45,6 +47,7 @@ class Site:
         self.world = world
         self.ports = iter(ports)
         self.facts: dict[str, Any] = {"flavor": flavor, "login": LOGINS, "channels": []}
+        self.has_listener_user = True
         self.source = self.new_server(1)
         self.node = self.new_node("kb0")
         self.node.configure(initial_cluster=f"kb0={self.node.peer_url}")
@@ -84,8 +87,11 @@ class Site:
         assert done.returncode == 0, f"kingbus {command}: {done.stdout}{done.stderr}"
 
     def listen(self) -> None:
-        wait_for(self.node.is_leader, what="leadership")
-        self.node.start_listener(user="kb", password=LOGINS["kb"])
+        wait_for(self.node.is_leader, what="leadership", tolerate=(AssertionError,))
+        if self.has_listener_user:
+            self.node.start_listener(user="kb", password=LOGINS["kb"])
+        else:
+            self.run(f"server start --addr {self.node.listen_address}")
 
     def fill(self) -> None:
         """Start the node, and let it pull four files. The second is longer than a segment."""
@@ -141,8 +147,9 @@ class Site:
         with tarfile.open(archive, "w:xz") as tar:
             tar.add(directory, ".", filter=without_owner_and_logs)
         facts = archive.with_name(archive.name.replace(".tar.xz", ".json"))
-        facts.write_text("{}")
+        facts.write_text(json.dumps(self.facts))
         stored = Stored.unpack(archive, self.world.directory / "unpacked")
+        stored.expect_hidden_state()
         self.facts["sha256"] = dict(sorted(stored.exported("exported").items()))
         # Not the open file, which may grow; nor a promoted server's, which is sent only in part.
         for original in sorted(self.world.directory.glob("db1/binlog/*.0*"))[1:-1]:
@@ -166,6 +173,22 @@ def seal(site: Site) -> None:
     site.node.configure(
         at_rest={"compress": "zstd", "encrypt": "cluster-key"}, cluster_key_file=site.new_key("cluster-key")
     )
+
+
+def create_first_admin(site: Site) -> None:
+    """Let `auth.first-admin` create an account, so that the listener needs no user of its own."""
+    node, file = site.node, site.world.directory / "first-password"
+    name, password = "ana", "ana-first-secret"
+    file.touch(mode=0o600)
+    file.write_text(password)
+    node.configure(auth={"accounts": True, "first-admin": name, "first-admin-password-file": str(file)})
+    node.start()
+    with httpx.Client(base_url=node.admin_url, auth=(name, password), trust_env=False, timeout=30) as api:
+        wait_for(lambda: api.get("/users").status_code == 200, what="the first administrator", every=0.5)
+    assert node.stop() == 0
+    node.configure(auth=None)  # The tests use the admin API without a login.
+    site.has_listener_user = False
+    site.facts |= {"login": {name: password, "app": LOGINS["app"]}, "hidden": {"had_first_admin": True}}
 
 
 def add_channel(site: Site) -> None:
@@ -228,7 +251,7 @@ def age(site: Site) -> None:
 def record_instances(site: Site) -> None:
     """Leave a promoted source, a former one, a replica not to be promoted, and maintenance.
 
-    The replica also gets a priority, and one more address is approved for the guards.
+    The replica also gets a priority and a suspect mark, and one more address is approved for the guards.
     """
     promoted, other = site.new_server(2), site.new_server(3)
     for server, option in ((promoted, ""), (other, "--no-promote")):
@@ -241,7 +264,23 @@ def record_instances(site: Site) -> None:
     workload.small_transactions(promoted, 10)
     site.run(f"instance set {address(other)} --priority 7")
     site.run(f"instance set {other.host}:{next(site.ports)} --approve")
+    restart_unexamined(site, other)
     site.run("source maintenance on")
+
+
+def restart_unexamined(site: Site, replica: MySQLServer) -> None:
+    """Restart a replica twice without durable flushing, which the relay's account may not examine.
+
+    It also ignores errors from then on, which makes it suspect.
+    """
+    for setting in ("sync_binlog = 0", "replica_exec_mode = IDEMPOTENT"):
+        replica.execute(f"SET PERSIST {setting}")
+    for _ in range(2):
+        replica.restart()
+        site.node.get("/instances")  # The leader logs in at each replica before it answers.
+    [entry] = (each for each in instance_records(site.node) if each["address"] == address(replica))
+    assert entry["suspect"], entry
+    site.facts["hidden"] = {"unexamined_restarts": {entry["identity"]: 2}}
 
 
 def replace_by_copy(site: Site) -> None:
@@ -267,6 +306,7 @@ FORMS: dict[str, Sequence[Callable[[Site], None]]] = {
     "instances": (Site.fill, record_instances),
     "copied": (Site.fill, pack, replace_by_copy),
     "aged": (Site.fill, age),
+    "first-admin": (create_first_admin, Site.fill),
 }
 
 

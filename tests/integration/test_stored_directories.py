@@ -68,7 +68,7 @@ def wait_leading(node: KingbusNode) -> None:
 def expect_instances(stored: Stored, node: KingbusNode) -> None:
     if "instances" in stored.facts:  # since 0.4.0
         wait_leading(node)
-        defaults = {"priority": 50, "is_approved": True}  # stored since 0.5.0
+        defaults = {"priority": 50, "is_approved": True, "suspect": None, "is_unexamined": False}  # for older facts
         assert instance_records(node) == [defaults | each for each in stored.facts["instances"]]
 
 
@@ -119,6 +119,7 @@ def test_old_data_directory_opens_intact_and_resumes_replication(world: World, a
     start(node)
     stored.expect(node, executed=executed)
     assert node.stop() == 0
+    stored.expect_hidden_state()
     after = stored.exported("after")
     closed = {name: digest for name, digest in held.items() if not name.endswith(".open")}
     assert closed.items() <= after.items()
@@ -150,6 +151,7 @@ def test_lost_state_database_is_rebuilt_after_a_binlog_purge(world: World, archi
     stored.expect(node, executed=stored.facts["executed"])
     expect_instances(stored, node)
     assert node.stop() == 0
+    stored.expect_hidden_state()
     after = stored.exported("after")
     held = stored.facts["sha256"]
     assert after == {name: digest for name, digest in held.items() if name != first}

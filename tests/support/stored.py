@@ -12,6 +12,7 @@ from typing import Any, Self
 import pymysql
 import yaml
 
+from kingbus.cli.binlog.file_sources import DataDirectoryBinlogFiles
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.installations import REPOSITORY
 
@@ -51,6 +52,16 @@ class Stored:
         assert done.returncode == 0, done.stderr
         return digests(target)
 
+    def expect_hidden_state(self) -> None:
+        """Compare what no route shows with the facts, which name only what is set. The node must be stopped."""
+        key = self.settings.get("cluster-key-file")
+        with DataDirectoryBinlogFiles(self.directory / "data", Path(key) if key else None) as files:
+            state = files.log.state
+        servers = state.choice.servers if state.choice else ()
+        counts = {each.identity: each.unexamined_count for each in servers if each.unexamined_count}
+        found = {"had_first_admin": state.had_first_admin, "unexamined_restarts": counts}
+        assert {key: value for key, value in found.items() if value} == self.facts.get("hidden", {}), found
+
     def expect(self, node: KingbusNode, *, executed: str) -> None:
         """Sets, files, channels and users are those that were stored; more may have come since."""
         status, facts = node.status(), self.facts
@@ -74,5 +85,5 @@ def digests(directory: Path) -> dict[str, str]:
 
 def instance_records(node: KingbusNode) -> list[dict[str, Any]]:
     """The stored fields of each recorded database server."""
-    stored = ("address", "identity", "role", "may_promote", "priority", "is_approved")
+    stored = ("address", "identity", "role", "may_promote", "priority", "is_approved", "suspect", "is_unexamined")
     return [{key: row[key] for key in stored} for row in node.get("/instances?compare=false")]
