@@ -18,9 +18,9 @@ from scripts.benchmark.figures import Series
 from scripts.benchmark.revisions import Product
 from scripts.benchmark.runs import Measured, in_turn, prepare_to_write, say
 from scripts.benchmark.throughput import watched
-from scripts.benchmark.workloads import purge_logs
+from scripts.benchmark.workloads import make_source, purge_logs
 from tests.support.cluster import KingbusCluster
-from tests.support.servers import MySQLServer, modern
+from tests.support.servers import MySQLServer
 from tests.support.waiting import wait_for
 
 SETTINGS = {"segment-size": "64MB", "reserve-data-size": "8GB"}
@@ -41,8 +41,7 @@ _MODES = {catalogue.LARGE_ROW_PLAIN: "disabled", catalogue.LARGE_ROW_TLS: "requi
 def measure(products: Sequence[Product], turns: int, directory: Path) -> Measured:
     """Three nodes; the source waits until a majority has the row."""
     measured = Measured(part="large-row", series={product.name: Series() for product in products})
-    extra = ("innodb_flush_log_at_trx_commit=0", "innodb_redo_log_capacity=2G", *SEMI_SYNC)
-    with MySQLServer(modern(), directory / "source", server_id=1, extra=extra) as source:
+    with make_source(directory / "source", "innodb_redo_log_capacity=2G", *SEMI_SYNC) as source:
         say(f"large-row: {_COMMITS} commits of {_ROW_BYTES} bytes, each way")
         source.execute("CREATE DATABASE bench")
         source.execute("CREATE TABLE bench.large (id INT AUTO_INCREMENT PRIMARY KEY, v LONGBLOB)")

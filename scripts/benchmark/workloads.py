@@ -69,7 +69,7 @@ def workloads(scale: float) -> list[Workload]:
 
 def make_source(directory: Path, *settings: str) -> MySQLServer:
     """A source that syncs nothing, so that it is not the bottleneck."""
-    fast = ("innodb_flush_log_at_trx_commit=0", "max_binlog_size=1G")
+    fast = ("sync_binlog=0", "innodb_flush_log_at_trx_commit=0", "max_binlog_size=1G")
     return MySQLServer(servers.modern(), directory, server_id=1, extra=(*fast, *settings))
 
 

@@ -65,7 +65,7 @@ def _fill(source: MySQLServer, clusters: dict[int, KingbusCluster], row_bytes: i
 def measure(sizes: Sequence[int], turns: int, row_bytes: int, directory: Path) -> list[list[str]]:
     """The table's lines: reserve, bytes of log and index, then the seconds to `ready`."""
     with ExitStack() as stack:
-        extra = ("max_binlog_size=128M", "innodb_flush_log_at_trx_commit=0", *CHURN_SETTINGS)
+        extra = ("max_binlog_size=128M", "sync_binlog=0", "innodb_flush_log_at_trx_commit=0", *CHURN_SETTINGS)
         source = MySQLServer(modern(), directory / "source", server_id=1, extra=extra)
         stack.enter_context(source)
         make_churn(source)

@@ -88,7 +88,13 @@ class Setup:
     """A source and a node of their own for one job."""
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
-        extra = ("innodb_flush_log_at_trx_commit=0", "max_binlog_size=1G", "innodb_redo_log_capacity=1G", *SEMI_SYNC)
+        extra = (
+            "sync_binlog=0",
+            "innodb_flush_log_at_trx_commit=0",
+            "max_binlog_size=1G",
+            "innodb_redo_log_capacity=1G",
+            *SEMI_SYNC,
+        )
         self.source = stack.enter_context(MySQLServer(modern(), directory / "source", server_id=1, extra=extra))
         make_tables(self.source)
         self.cluster = stack.enter_context(KingbusCluster(directory / "node", count=1, settings=_SETTINGS))
