@@ -27,6 +27,8 @@ SMALL, LARGE = 415, 10_000
 """Bytes of binary log in a transaction."""
 KEPT_SHARE, KEPT_MS = 0.95, 100
 """A rate is kept up with if the source reaches this share of it, at this median delay or less."""
+ZEROED_MB_MAX = 3.0
+"""The MB/s up to which the log writes zeros ahead. Above it, syncs of over 64 KiB are frequent, and stop the zeros."""
 _FIT_ROUNDS = 500
 
 
@@ -106,6 +108,11 @@ def _storing(traffic: Traffic) -> list[float]:
     return [1, traffic.rate, traffic.mb_per_second]
 
 
+def _writing(traffic: Traffic) -> list[float]:
+    zeroed = traffic.mb_per_second if traffic.mb_per_second <= ZEROED_MB_MAX else 0.0
+    return [*_storing(traffic), zeroed]
+
+
 def _serving(traffic: Traffic) -> list[float]:
     sending = [traffic.readers, traffic.readers * traffic.mb_per_second]
     encrypting = sending if traffic.tls else [0.0, 0.0]
@@ -135,7 +142,7 @@ class Model:
     def __init__(self, samples: Sequence[Sample]) -> None:
         self.leader_percent = _fit(samples, _storing, lambda each: each.leader_percent)
         self.follower_percent = _fit(samples, _serving, lambda each: each.server_percent)
-        self.written_mb = _fit(samples, _storing, lambda each: each.written_mb)
+        self.written_mb = _fit(samples, _writing, lambda each: each.written_mb)
 
     def replicas_per_node(self, traffic: Traffic, *, gbit: float) -> int:
         """How many replicas a follower can serve; 0 if the leader cannot feed two followers."""

@@ -149,8 +149,7 @@ def checks_table(figures: Calibration) -> str:
         holds = all(abs(predicted - measured) <= measured / 3 for predicted, measured in pairs)
         verdict = "yes" if holds else "no"
         rows.append((*_load(each.reached), _readers(each.traffic), *cells, verdict))
-    caption = f"Predicted (and measured) at `{figures.revision}` on {figures.machine}:\n\n"
-    return caption + markdown((*head, "within a third"), rows)
+    return "Predicted (and measured):\n\n" + markdown((*head, "within a third"), rows)
 
 
 def far_table(_: Calibration) -> str:

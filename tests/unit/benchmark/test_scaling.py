@@ -29,7 +29,7 @@ def sample(traffic: Traffic) -> Sample:
         p99_ms=20,
         leader_percent=20 + traffic.rate / 500 + mb,
         server_percent=10 + mb + traffic.readers * reader,
-        written_mb=0.4 + 1.1 * mb,
+        written_mb=0.4 + 1.1 * mb + (mb if mb <= scaling.ZEROED_MB_MAX else 0),
     )
 
 
