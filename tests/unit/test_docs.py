@@ -135,3 +135,13 @@ def test_the_table_of_contents_lists_every_page() -> None:
         for page in (ROOT / "docs" / folder).glob("*.md")
     ]
     assert [name for name in names if f"({name})" not in contents] == []
+
+
+def test_the_figures_of_the_readme_are_in_the_benchmarks_tables() -> None:
+    def figures(page: str) -> set[str]:
+        return set(re.findall(r"\| \**([\d.,]+)\** (?=\|)", page))
+
+    headline = figures((ROOT / "README.md").read_text(encoding="utf-8"))
+
+    assert headline
+    assert headline <= figures(text("benchmark.md"))
