@@ -45,7 +45,9 @@ def join(
     keys = [found.cluster_key_file] if found.cluster_key_file is not None else []
     # With a join token, skip TLS certificate verification. The token contains the fingerprint of the cluster's CA,
     # which authenticates the cluster instead.
-    api = create_admin_client(via, credentials, hint=hint, key_files=keys, is_public=shown is not None)
+    api = create_admin_client(
+        via, credentials, hint=hint, key_files=keys, data_dir=found.data_dir, is_public=shown is not None
+    )
     logins.add_member_url_to_login(via, str(found.admin_url))
     options = daemon.options_of(found, joining=JoinArguments(admin_client=api, stays_learner=learner, join_token=shown))
     raise typer.Exit(daemon.main(options))

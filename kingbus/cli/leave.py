@@ -33,6 +33,8 @@ def leave(
     # Any member may handle the request, because the request itself names the node to remove.
     url = via or StoredLoginUrl(found.admin_url)
     keys = [cluster_key_file_path(found)]
-    with create_admin_client(url, token_file or found.auth.token_file, hint=hint, key_files=keys) as api:
+    with create_admin_client(
+        url, token_file or found.auth.token_file, hint=hint, key_files=keys, data_dir=found.data_dir
+    ) as api:
         api.delete_members(build_leave_request(found, api))
     print_stdout(f"{found.name} was removed from the cluster")

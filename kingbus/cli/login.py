@@ -86,7 +86,8 @@ def _tls_settings_from_cluster_key(url: str, config: "Config", fingerprint: str)
             if not key_file.exists():
                 with AdminClient(url, tls=ClientTls(verifies=False)) as api:
                     api.get_authority()
-            return _confirm_ca_and_build_tls_settings(url, build_admin_tls_settings(None, [key_file]), fingerprint)
+            tls = build_admin_tls_settings(None, [key_file], config.data_dir)
+            return _confirm_ca_and_build_tls_settings(url, tls, fingerprint)
         except AdminApiError as error:
             if isinstance(error, UntrustedError) and config.admin_tls.cert is not None:
                 hint = f"--ca must name the authority that signed {config.admin_tls.cert}"

@@ -29,6 +29,7 @@ def create_admin_client(
     via: str = "",
     announcer: ExpectedCluster | None = None,
     key_files: Sequence[Path] = (),
+    data_dir: Path | None = None,
     is_public: bool = False,
     asks_others: bool = True,
 ) -> "AdminClient":
@@ -38,7 +39,8 @@ def create_admin_client(
     * `via` is the admin URL of the node whose member list supplied `admin`. The stored login of
       `via` is then used, and the node at `admin` must belong to the same cluster. `announcer`
       identifies that cluster, and is looked up if omitted.
-    * `key_files` may contain the cluster key, from which the cluster's CA is derived.
+    * `key_files` may contain the cluster key, from which the cluster's CA is derived. `data_dir` belongs to the node
+      that uses them.
     * With `is_public` the node's certificate is not verified, so no token may be sent.
     * Without --admin, the client falls back to another member of the stored login if the node is
       down. Commands about one specific node set `asks_others` to False.
@@ -72,7 +74,7 @@ def create_admin_client(
         raise AdminApiError(
             f"{admin} would receive the token unencrypted", hint="configure an https admin-url on that member"
         )
-    tls = build_admin_tls_settings(login, key_files) if admin.startswith("https:") else None
+    tls = build_admin_tls_settings(login, key_files, data_dir) if admin.startswith("https:") else None
     if tls is not None and is_public:
         tls = replace(tls, verifies=False)
     options: dict[str, Any] = {name: text for name, text in hints.items() if text}

@@ -4,6 +4,7 @@ The options are added automatically to every command that uses the admin API, so
 them.
 """
 
+import os
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -18,6 +19,7 @@ from kingbus.cli.common.errors import UsageError
 if TYPE_CHECKING:
     from kingbus.admin.api.client_tls import ClientTls
     from kingbus.cli.common.logins import StoredClusterLogin
+    from kingbus.security.secrets import ClusterKeyring
 
 
 @dataclass(slots=True)
@@ -105,11 +107,13 @@ def has_ca_option() -> bool:
     return _current_https_values.ca is not None
 
 
-def build_admin_tls_settings(login: "StoredClusterLogin | None", key_files: Sequence[Path] = ()) -> "ClientTls":
+def build_admin_tls_settings(
+    login: "StoredClusterLogin | None", key_files: Sequence[Path] = (), data_dir: Path | None = None
+) -> "ClientTls":
     """Build the TLS settings for connecting to the admin API. Raises UsageError for unusable certificate files.
 
     The node's certificate is verified with the first available CA: the --ca file, the CA stored by `kingbus login`, or
-    the CA derived from a cluster key in `key_files`.
+    the CA derived from a cluster key in `key_files`. `data_dir` belongs to the node that uses those files.
     """
     from kingbus.admin.api.client_tls import ClientTls
     from kingbus.security.secrets import Secret
@@ -127,18 +131,31 @@ def build_admin_tls_settings(login: "StoredClusterLogin | None", key_files: Sequ
     for file in key_files:
         if file.exists():
             from kingbus.security.authority import all_ca_generations_pem
-            from kingbus.security.secrets import ClusterKeyring
-            from kingbus.storage.layout import CLUSTER_KEY_FILE
 
-            secret = ClusterKeyring.load(file)
-            # Each cluster key yields a CA. During a key rotation, an operator's cluster-key-file may list the next key
-            # first, so trust all its keys. The key file in a node's data directory lists the current key first; its
-            # former keys may have leaked, so do not trust them.
-            others = secret.decrypt_only_keys if file.name != CLUSTER_KEY_FILE else ()
-            text = "".join(all_ca_generations_pem(each) for each in (secret, *others))
+            text = "".join(map(all_ca_generations_pem, _read_trusted_keys(file, data_dir)))
             origin = f"the authority of the cluster key {file}, or one that this system trusts"
             return replace(tls, authorities=text, also_system=True, origin=origin)
     return tls
+
+
+def _read_trusted_keys(file: Path, data_dir: Path | None) -> "list[ClusterKeyring]":
+    """Return the keys in `file` whose CA the members may use. A former key may have leaked, and is left out if known.
+
+    A node's own file begins with the current key. An operator's file begins with the next key until `key rotate`.
+    """
+    from kingbus.security.authority_note import read_ca_generation_file
+    from kingbus.security.secrets import ClusterKeyring
+    from kingbus.storage.layout import CERTIFICATE_AUTHORITY_FILE, CLUSTER_KEY_FILE
+
+    first = ClusterKeyring.load(file)
+    if data_dir is not None:
+        if file.resolve() == data_dir.resolve() / CLUSTER_KEY_FILE:
+            return [first]
+        # From its first rotation on, the node notes which key is in use.
+        if os.access(note := data_dir / CERTIFICATE_AUTHORITY_FILE, os.R_OK):
+            current = read_ca_generation_file(note, first).secret
+            return [first] if current == first else [first, current]
+    return [first, *first.decrypt_only_keys]
 
 
 def read_ca_certificates(file: Path, option: str = "--ca") -> str:

@@ -172,7 +172,7 @@ def repair(
 
     count = 0
     keys = [data_dir / CLUSTER_KEY_FILE] if key_file is None else [key_file]
-    with create_admin_client(source, token_file, key_files=keys) as api:
+    with create_admin_client(source, token_file, key_files=keys, data_dir=data_dir) as api:
         for line in repair_data_directory_from_peer(data_dir, api, key_file=key_file):
             print_stdout(line)
             count += 1

@@ -10,11 +10,13 @@ import pytest
 from kingbus.admin.api.client_tls import ClientTls
 from kingbus.cli.common import logins
 from kingbus.cli.common.logins import StoredClusterLogin
-from kingbus.cli.login import _add_cluster_ca_to_trusted
+from kingbus.cli.common.trust import build_admin_tls_settings
+from kingbus.cli.login import _add_cluster_ca_to_trusted, _parse_ec_certificates
 from kingbus.cli.main import run_cli_command
-from kingbus.security.authority import ClusterCertificateAuthority
+from kingbus.security.authority import ClusterCertificateAuthority, TrustedAuthorities
+from kingbus.security.authority_note import write_ca_generation_file
 from kingbus.security.secrets import ClusterKeyring
-from kingbus.storage.layout import CLUSTER_KEY_FILE
+from kingbus.storage.layout import CERTIFICATE_AUTHORITY_FILE, CLUSTER_KEY_FILE
 from tests.support.admin.running_api import RunningApi
 from tests.support.issued import AUTHORITY, EXPIRED, OTHER_AUTHORITY, authority_file, issue
 
@@ -188,13 +190,28 @@ def test_login_works_when_the_key_file_already_contains_the_next_cluster_key(
     secure: RunningApi, token: str, tmp_path: Path
 ) -> None:
     """The next key is already the first one in the file, and the cluster still has the other."""
-    keys, node = tmp_path / "cluster.keys", tmp_path / "node.yaml"
+    keys, node = tmp_path / CLUSTER_KEY_FILE, tmp_path / "node.yaml"
     secure.pair.secret.with_new_encryption_key(ClusterKeyring.generate_random_key()).store(keys)
     node.write_text(
         f"{{name: n2, peer-url: 'http://localhost:1', admin-url: '{secure.url}', "
-        f"data-dir: {tmp_path}, cluster-key-file: {keys}, auth: {{token-file: {token}}}}}"
+        f"data-dir: {tmp_path}/data, cluster-key-file: {keys}, auth: {{token-file: {token}}}}}"
     )
     assert run_cli_command(["login", "--config", str(node)]) == 0
+
+
+def test_a_key_that_was_rotated_away_is_not_trusted(tmp_path: Path) -> None:
+    old, new = ClusterKeyring.generate_random_key(), ClusterKeyring.generate_random_key()
+    (data := tmp_path / "data").mkdir()
+
+    def trusted(folder: Path) -> list[ClusterKeyring]:
+        old.with_new_encryption_key(new).store(file := folder / CLUSTER_KEY_FILE)
+        known = dict(_parse_ec_certificates(build_admin_tls_settings(None, [file], data).authorities))
+        return [key for key in (old, new) if TrustedAuthorities(secret=key).authority.fingerprint in known]
+
+    assert trusted(data) == [new]
+    for current, expected in (old, [old, new]), (new, [new]):
+        write_ca_generation_file(data / CERTIFICATE_AUTHORITY_FILE, TrustedAuthorities(secret=current))
+        assert trusted(tmp_path) == expected
 
 
 def test_login_trusts_both_the_operators_ca_and_the_cluster_ca() -> None:
