@@ -115,9 +115,14 @@ def can_write(folder: Path, user: User | None) -> bool:
 
 
 def start_services(names: Sequence[str]) -> None:
-    """Enable and start the services, and see that they stay up. A running one is left alone."""
+    """Enable and start the services, and see that they stay up. A running one is left alone.
+
+    A new service that fails is disabled again. systemd would retry for ever, and two empty nodes that a member has
+    refused would found a cluster of their own as soon as that member stops.
+    """
     _run(["systemctl", "daemon-reload"])
     for name in names:
+        is_new = all(_try(["systemctl", question, name]).returncode for question in ("is-enabled", "is-active"))
         try:
             _run(["systemctl", "enable", "--now", name])
             ask = ["systemctl", "show", "--property=MainPID", "--value", name]
@@ -126,8 +131,10 @@ def start_services(names: Sequence[str]) -> None:
             if process == "0" or _run(ask) != process:
                 raise SetupError("it has exited")
         except SetupError as error:
+            is_disabled = is_new and not _try(["systemctl", "disable", "--now", name]).returncode
             raise SetupError(
-                f"the service {name} is installed, but has not started: {error}",
+                f"the service {name} is installed, but has not started{', and is disabled' if is_disabled else ''}: "
+                f"{error}",
                 hint=f"`journalctl -u {name}` says why; then repeat this command",
             ) from None
 

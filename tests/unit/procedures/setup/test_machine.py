@@ -1,0 +1,26 @@
+"""What `setup install` asks of systemd when a service does not start."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from kingbus.procedures.setup.machine import start_services
+from kingbus.procedures.setup.site import SetupError
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("is_new", [True, False])
+def test_only_a_new_service_that_fails_is_disabled(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_new: bool
+) -> None:
+    program, calls = tmp_path / "systemctl", tmp_path / "calls"
+    failing = "enable|is-active" + "|is-enabled" * is_new
+    program.write_text(f'#!/bin/sh\necho "$*" >>"{calls}"\ncase $1 in {failing}) exit 1; esac\n')
+    program.chmod(0o755)
+    if not os.access(program, os.X_OK):
+        pytest.skip("the temporary directory allows no programs, so the real systemctl would run")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(SetupError, match="has not started"):
+        start_services(["kingbus", "kingbus-guard"])
+    assert calls.read_text().splitlines()[-1] == f"{'disable' if is_new else 'enable'} --now kingbus"
