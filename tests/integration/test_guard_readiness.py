@@ -141,3 +141,16 @@ def test_a_guard_is_missed_neither_by_a_new_leader_nor_in_a_slow_promotion(world
             site.wait(is_heard_again, "a report of the busy guard")
             assert "promoted" not in site.log.read_text()
         site.wait(lambda: site.write(site.candidate), "the failover")
+
+
+def test_a_guard_warns_when_its_candidate_option_ends_no_promote(world: World):
+    with ExitStack() as stack:
+        site = Site(world, stack)
+        processes.kill(site.guard)
+        assert "overrides" not in site.log.read_text()
+        words = "instance", "add", address(site.candidate), "--as", servers.ADMIN_USER, "--no-promote"
+        done = run_kingbus(*words, environment=site.environment())
+        assert done.returncode == 0, done
+        site.start_guard()
+        site.wait(lambda: "--candidate overrides that" in site.log.read_text(), "the warning")
+        site.wait_ready()

@@ -44,8 +44,8 @@ def guard(
         typer.Option(
             "--candidate",
             metavar="HOST:PORT",
-            help="A server that may be promoted; repeat it. Among equal priorities the first "
-            "is preferred. By default, those of `kingbus instance list`.",
+            help="A server that may be promoted, which ends its --no-promote; repeat it. Among equal priorities the "
+            "first is preferred. By default, those of `kingbus instance list`.",
         ),
     ] = None,
     more: Annotated[list[str] | None, typer.Argument(metavar="[HOST:PORT]...", help="Further candidates.")] = None,

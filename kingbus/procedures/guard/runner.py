@@ -33,7 +33,7 @@ from kingbus.source.choice.reasons import explain_candidate_choice
 from kingbus.state.approvals import format_approve_address_command
 from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_SOURCE, DatabaseInstance
 from kingbus.state.promotion import NOT_REOPENED_TEXT, OPEN, PROMOTION_CALLING_OFF, SAFETY_UNKNOWN_TEXT
-from kingbus.texts import escape_and_truncate, quote_shell_word, remove_backticks
+from kingbus.texts import escape_and_truncate, format_instance_add_command, quote_shell_word, remove_backticks
 
 LEADER_REPORT_INTERVAL_SECONDS: Final = 0.2
 BUSY_REPORT_INTERVAL_SECONDS: Final = 1.0
@@ -362,6 +362,7 @@ class Guard:
                 threading.Thread(target=self._poll_server_until_stopped, args=(watcher,), daemon=True).start()
         permitted = {each["address"] for each in view.get("instances", ()) if each["may_promote"]}
         self._unrecorded = [each for each in self._unrecorded if each not in permitted]
+        self._warn_of_overridden_marks(view)
         if not view.get("keeps_instances") or self._said.get("record"):
             return
         try:
@@ -375,6 +376,18 @@ class Guard:
                     "record",
                     "the failover candidates given with --candidate are not recorded in the "
                     f"cluster: {error.explain()}",
+                )
+
+    def _warn_of_overridden_marks(self, view: GuardViewData) -> None:
+        """Say once which `--candidate` servers the cluster has on record as not to be promoted."""
+        for row in view.get("instances", ()):
+            # An address without an identity was never added, so nobody can have marked it.
+            if row["identity"] and (address := row["address"]) in self._unrecorded:
+                self._report_if_changed(
+                    f"candidate {address}",
+                    f"warning: {address} was not recorded as a candidate, or was added with --no-promote; --candidate "
+                    "overrides that, for all guards. To forbid its promotion, restart this guard without that "
+                    f"candidate, and run: {format_instance_add_command(address)} --no-promote",
                 )
 
     def _known_servers_by_address(self, view: GuardViewData) -> dict[str, DatabaseInstance]:
