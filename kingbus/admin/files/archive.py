@@ -96,10 +96,12 @@ class ArchiveOperations:
         """List the archived binlog files, with the faults that can be found without reading the files' contents. Raises
         UnavailableError if the archive cannot be reached.
         """
+        checks = self._require_archive_checks()
+        # Only a node with an archive has loaded this module, and an upgrade may have replaced its file since the start.
         from kingbus.archive.verify import list_accepted_gaps
 
         try:
-            files, faults = await self._require_archive_checks().files()
+            files, faults = await checks.files()
         except ArchiveError as error:
             raise UnavailableError(str(error), hint=error.hint) from error
         return replies.ArchiveToVerifyData(
