@@ -24,7 +24,7 @@ from kingbus.cli.source.logins import (
     build_operator_account,
     parse_address_option,
 )
-from kingbus.cli.source.roles import NonSourceServerArgument, working
+from kingbus.cli.source.roles import working
 from kingbus.texts import escape_and_truncate
 
 if TYPE_CHECKING:
@@ -35,7 +35,9 @@ _UNCOMPARED_OBJECTS_NOTE = "column defaults, constraints and table options are n
 
 
 def verify(
-    server: NonSourceServerArgument,
+    server: Annotated[
+        str, typer.Argument(metavar="HOST:PORT", help="The server to check. The source needs --against.")
+    ],
     user: AdminUserOption,
     against: Annotated[
         str, typer.Option("--against", metavar="HOST:PORT", help="Compare with this server instead of the source.")
@@ -58,7 +60,7 @@ def verify(
     """Compare a server's tables and rows with the source's, while applications keep writing.
 
     The command changes no server, and records the result in the cluster. The exit status is 0 only if every table was
-    compared and is equal.
+    compared and is equal. If the last line says that the result was not recorded, a suspect server stays suspect.
 
     Differences in accounts, grants, indexes, triggers, routines, views and events are named too. They count only at a
     server that a replication filter has made suspect, which then stays so.

@@ -79,7 +79,7 @@ def lock_and_inspect_member(data_dir: Path, *, key_file: Path | None = None) -> 
             log = RaftLogStore.open_for_reading(directory.log_path, keys=keys)
             try:
                 survivor = examine(identity, database, log)
-                summary = _summarize_member_data(survivor, directory, database, log)
+                summary = _summarize_member_data(survivor, directory, database, log, keys, key_file)
                 form = log.form()
             finally:
                 log.close()
@@ -132,7 +132,12 @@ def _finish_snapshot_install(
 
 
 def _summarize_member_data(
-    survivor: SurvivingMember, directory: DataDirectory, database: StateStore, log: RaftLogStore
+    survivor: SurvivingMember,
+    directory: DataDirectory,
+    database: StateStore,
+    log: RaftLogStore,
+    keys: LogEncryptionKeyring,
+    key_file: Path | None,
 ) -> dict[str, Any]:
     relays = RelayStateMachine.load(database=database, log=log, runner=_fail_on_worker_thread_call)
     state = relays.state
@@ -151,9 +156,9 @@ def _summarize_member_data(
         "executed_with_whole_log": str(state.executed),
     }
     if state.cluster_key is not None:
-        summary["cluster_key"] = (
-            "in the data directory" if (directory.path / CLUSTER_KEY_FILE).exists() else "not in the data directory"
-        )
+        place = key_file or "the data directory"
+        is_there = state.cluster_key.key_id in keys if key_file else (directory.path / CLUSTER_KEY_FILE).exists()
+        summary["cluster_key"] = f"in {place}" if is_there else f"not in {place}"
     if survivor.has_interrupted_attempt:
         summary["unfinished"] = "this completes an interrupted recovery"
     return summary

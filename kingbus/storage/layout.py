@@ -48,7 +48,7 @@ CHECKPOINT_DIRECTORY: Final = "checkpoint"
 to copy.
 """
 
-# A node refuses to start if its data directory contains RESTORING_FILE, REMOVED_MARKER_FILE or LOST_LOG_MARKER_FILE.
+# A node refuses to start if its data directory contains one of the next three files.
 RESTORE_IN_PROGRESS_MARKER_FILE: Final = "restoring"
 """The marker file that exists while `kingbus storage restore` has not finished filling the data directory from a binlog
 archive.

@@ -184,9 +184,12 @@ def test_recovered_server_can_become_the_source_without_replaying_skipped_gtids(
     assert "1 later transaction depends on what is left out" in told and dependent in told
     assert not new.checksums()
     too = told.rpartition("--without ")[2].strip(")\n")
-    assert "holds exactly" in recovered(node, new, "--without", mistake, "--without", too)
+    said = recovered(node, new, "--without", mistake, "--without", too)
+    assert "holds exactly" in said
     done = node.command("source", "failover", "--to", f"127.0.0.1:{new.port}")
     assert done.returncode == 0 and "rebuild them" in done.stderr, done.stderr
+    for advice in said, done.stderr:
+        assert ("--erase --with COMMAND" in advice) is (flavor == "mariadb")
     old.kill9()
 
     commit(new, "INSERT INTO shop.t VALUES (4, 4, 0)")

@@ -29,6 +29,7 @@ from kingbus.pb.command_pb2 import Command, SourceChoice, SourceConfig
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.security.secrets import Secret
 from kingbus.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.errors import SourceBusyError, SourceUnreachableError
 from kingbus.servers.group import WRITES_OUTSIDE_GROUP_REASON, candidate_source_addresses
 from kingbus.servers.server_info import FILE_POSITION_MODE, SourceInfo
@@ -190,10 +191,11 @@ class SourceFailover:
                 f"relay never received: {loss}"
             )
         if left_out := self._relay.state.gtids_skipped_by_recovery.subtract(decode_optional_gtid_set(before.left_out)):
+            can_clone = ReplicationSqlDialect.from_version_string(info.version).has_clone_plugin
             notes.append(
                 f"the new source {address} was restored without {escape_and_truncate(str(left_out), 500)}. Replicas "
                 "that have applied these transactions have different rows although their GTID sets are equal: rebuild "
-                f"them with `{format_instance_seed_command()} --from {quote_shell_word(address)}`"
+                f"them with `{format_instance_seed_command(can_clone=can_clone)} --from {quote_shell_word(address)}`"
             )
         return address, notes + await self._wait_for_first_event(address, answer_at)
 

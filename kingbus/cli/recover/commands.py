@@ -330,7 +330,7 @@ def run(
         behind += f". Once it has caught up, repeat the command with this as the backup: --backup-gtids '{done['end']}'"
     warnings = [*filter(None, [behind]), *recovery.verification.warnings]
     if not as_json:
-        _print_recovery_result(str(server.address), done, recovery, warnings, options.table_patterns, copying=copying)
+        _print_recovery_result(server, done, recovery, warnings, options.table_patterns, copying=copying)
         return
     show_json(
         {
@@ -402,7 +402,7 @@ def _instructions_to_copy_tables_back(
 
 
 def _print_recovery_result(
-    address: str,
+    server: "RestoredServer",
     done: RecoveryPlanData,
     recovery: "PointInTimeRecovery",
     warnings: list[str],
@@ -418,7 +418,7 @@ def _print_recovery_result(
 
     names = named(recovery.planner.left_out)
     part = f" for {escape_and_truncate(','.join(only), 500)} only" if only else ""
-    print_stdout(f"{address} {'has reached' if warnings else 'holds exactly'} {done['end']}{part}")
+    print_stdout(f"{server.address} {'has reached' if warnings else 'holds exactly'} {done['end']}{part}")
     if names and not warnings:
         print_stdout(f"without the changes of {names} (left out by this recovery),")
     elif names and recovery.planner.is_left_out:
@@ -441,7 +441,7 @@ def _print_recovery_result(
         )
         print_stdout(
             "and the replicas' GTID sets do not show that difference. Use "
-            f"`{format_instance_seed_command()} --from SOURCE`."
+            f"`{format_instance_seed_command(can_clone=server.dialect.has_clone_plugin)} --from SOURCE`."
         )
     if copying:
         print_stdout(*copying)
@@ -604,7 +604,11 @@ def _print_recovery_plan(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
             )
             return
         if left_out and not plan["stops"]:
-            print_stdout("Next: kingbus recover run, or kingbus recover begin, with the same options.")
+            print_stdout(
+                "Next: kingbus recover run with the same options, or attach the server manually after "
+                "kingbus recover begin, which needs the same --without options "
+                "and one of --before, --after and --until."
+            )
             return
         if not plan["statements"]:
             print_stdout("The backup is already at the requested end point: there is nothing to apply.")

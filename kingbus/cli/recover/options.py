@@ -207,4 +207,5 @@ def format_exactness_verdict(warnings: Sequence[str], *, skipped: int = 0, verb:
     reasons += [format_count_with_noun(skipped, "skipped row")] if skipped else []
     if not reasons:
         return f"The result {verb} exact."
-    return f"The result {verb} not exact: check the {' and the '.join(reasons)} above."
+    negated = "would not be" if verb == "would be" else f"{verb} not"
+    return f"The result {negated} exact: check the {' and the '.join(reasons)} above."

@@ -6,7 +6,11 @@ import pytest
 
 from kingbus.cli.binlog.file_sources import DataDirectoryBinlogFiles
 from kingbus.cli.main import run_cli_command
+from kingbus.offline.force_new_cluster import lock_and_inspect_member
+from kingbus.pb.command_pb2 import ClusterKey, Command
+from kingbus.raft.types import Entry
 from kingbus.security.secrets import ClusterKeyring
+from kingbus.state.command import encode_command
 from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey
 from kingbus.storage.errors import MissingEncryptionKeyError
 from tests.support.lost_majority import Machine
@@ -47,6 +51,16 @@ def test_recover_needs_the_cluster_key_to_open_an_encrypted_log(
 
     assert machine.examine().is_only_member
     assert names(machine) == segments
+
+
+def test_recover_says_whether_the_given_file_has_the_cluster_key(tmp_path: Path, secret: ClusterKeyring) -> None:
+    data, key, other = tmp_path / "data", tmp_path / "key", tmp_path / "other"
+    ClusterKeyring.generate_random_key().store(other)
+    announcement = encode_command(Command(cluster_key=ClusterKey(key_id=secret.key_id)))
+    Machine(data, real=True, more=[Entry(2, 7, data=announcement)])
+    for file, said in (key, f"in {key}"), (other, f"not in {other}"), (None, "not in the data directory"):
+        with lock_and_inspect_member(data, key_file=file) as member:
+            assert member.summary_for_operator["cluster_key"] == said
 
 
 def test_verify_opens_an_encrypted_log_with_the_key_file_in_the_data_directory(

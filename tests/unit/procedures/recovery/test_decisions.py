@@ -8,7 +8,7 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.recover.options import parse_without_gtids
+from kingbus.cli.recover.options import format_exactness_verdict, parse_without_gtids
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.recovery import checks, evidence, steps
 from kingbus.procedures.recovery.nodes import RelayNodeSelector
@@ -435,3 +435,7 @@ def test_recovery_progress_sums_applied_bytes_across_binlog_files() -> None:
     places = [("binlog.000001", 150), ("binlog.000001", 250), ("binlog.000002", 4), ("", 0)]
     assert [steps.count_applied_binlog_bytes(files, *place) for place in places] == [0, 50, 100, 0]
     assert steps.count_applied_binlog_bytes(files, "binlog.000002", 700) == 796
+
+
+def test_verdict_of_a_dry_run_with_a_warning() -> None:
+    assert format_exactness_verdict(["a doubt"], verb="would be").startswith("The result would not be exact:")
