@@ -21,7 +21,7 @@ from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.reasons import pymysql_error_text
-from kingbus.mysql.constants import DumpFlag
+from kingbus.mysql.constants import Command, DumpFlag
 from kingbus.mysql.errors import ProtocolError
 from kingbus.security.secrets import Secret
 from kingbus.servers.dialect import ReplicationSqlDialect
@@ -43,6 +43,8 @@ from kingbus.statements.statement import QualifiedTableName
 RowByColumnName = dict[str, Any]
 
 _ER_ACCESS_DENIED: Final = 1045
+_MULTI_STATEMENTS_ON: Final = b"\0\0"
+_MULTI_STATEMENTS_OFF: Final = b"\1\0"
 _CONNECTION_LOST_ERROR_CODES: Final = frozenset((0, 1053, 1927, 2002, 2003, 2006, 2013, 2055, 3169, 4031))
 """The PyMySQL error codes that mean that the server is shutting down or the connection was lost, as opposed to a
 rejected statement.
@@ -213,6 +215,27 @@ class BlockingDatabaseClient:
     def execute_statements(self, statements: Iterable[str], *, seconds: float = 0.0) -> None:
         for statement in statements:
             self.ask(statement, seconds=seconds)
+
+    def execute_in_one_request(self, statements: Iterable[str], *, seconds: float = 0.0) -> None:
+        """Send statements together, so that the server runs them all even if this client dies.
+
+        The server stops at the first one that fails.
+        """
+        self._set_option(_MULTI_STATEMENTS_ON)
+        try:
+            with self._close_connection_if_lost(), self._ensure_connected(seconds).cursor() as cursor:
+                cursor.execute("; ".join(statements))
+                while cursor.nextset():
+                    pass
+        finally:
+            if self.is_connected:
+                self._set_option(_MULTI_STATEMENTS_OFF)
+
+    def _set_option(self, option: bytes) -> None:
+        parts = cast("Parts", self._ensure_connected(0.0))
+        with self._close_connection_if_lost():
+            parts._execute_command(Command.SET_OPTION, option)  # noqa: SLF001
+            parts._read_packet()  # noqa: SLF001
 
     def get_sql_dialect(self) -> ReplicationSqlDialect:
         """Return the SQL dialect for the server's flavor and version. The server is asked once for each login."""

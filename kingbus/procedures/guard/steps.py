@@ -74,17 +74,18 @@ def _run_while_pinging_lock_session(server: AdminServerConnection, work: Callabl
     done.result()
 
 
-def _change_channel(server: AdminServerConnection, changes: list[str], start: str) -> None:
-    """Stop and change a channel, and start it again even after an error or if the guard is stopped.
+def change_channel(server: AdminServerConnection, changes: list[str], start: str) -> None:
+    """Stop and change a channel, and start it again even after an error or if the guard is killed or cut off.
 
     The next guard would assume that an operator had stopped the channel, and leave it so.
     """
 
     def change() -> None:
         try:
-            server.execute_statements(changes, seconds=STOP_REPLICA_SECONDS_MAX)
-        finally:
+            server.execute_in_one_request([*changes, start], seconds=STOP_REPLICA_SECONDS_MAX)
+        except KingbusError:
             server.ask(start)
+            raise
 
     # Python waits for an executor's thread before it exits, unlike for the calling daemon thread.
     with ThreadPoolExecutor(1) as pool:
@@ -204,7 +205,7 @@ class GuardStepExecutor:
                 node = nodes.get(link.address)
                 if node and self.may_act(view) and self._is_action_confirmed_by_leader(view):
                     stop, change, start = attachment.change_node_statements(facts.dialect, link.name, node)
-                    _change_channel(server, [stop, change], start)
+                    change_channel(server, [stop, change], start)
                     self.report(f"{facts.address} cannot reach {link.address}; moved it to {node}")
 
     def _shorten_net_timeout(self, server: AdminServerConnection) -> None:
@@ -219,7 +220,7 @@ class GuardStepExecutor:
         stop, change, start = attachment.change_channel_statements(facts.dialect, link.name, {"HEARTBEAT_PERIOD": "1"})
         # Find a missing privilege before replication is stopped.
         server.ask(f"SET GLOBAL {name} = @@GLOBAL.{name}")
-        _change_channel(server, [stop, change, f"SET GLOBAL {name} = {seconds}"], start)
+        change_channel(server, [stop, change, f"SET GLOBAL {name} = {seconds}"], start)
         self.report(f"note: set {name} to {seconds} at {server.address}, in case a node goes silent")
 
     def _is_action_confirmed_by_leader(self, view: GuardViewData) -> bool:

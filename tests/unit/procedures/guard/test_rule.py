@@ -286,6 +286,7 @@ def test_guard_repoints_a_replica_that_cannot_connect_to_its_only_relay_node(ver
         ("8.4.2", 60, [{"has_backlog": True}], True),
         ("8.4.2", 10, [{}], False),
         ("8.4.2", 60, [{"applies": False}], False),
+        ("8.4.2", 60, [{"receives": "No"}], False),
         ("8.4.2", 60, [{"address": "elsewhere:1"}], False),
         ("8.4.2", 60, [{}, {"name": "other", "address": "elsewhere:1"}], False),
         ("10.11.6-MariaDB", 60, [{}], True),
