@@ -2,6 +2,8 @@
 
 import contextlib
 import os
+import re
+import shlex
 import signal
 import threading
 from collections.abc import Iterator
@@ -309,6 +311,25 @@ def test_promotion_needs_accept_loss_if_the_source_died_with_semi_sync_off(world
     new, other = estate.replicas[:: -1 if runs[0].returncode else 1]
     assert estate.lasting_state(other) == before[other]
     assert not estate.write(other)
+    estate.source, estate.replicas = new, [other]
+    assert estate.write(new)
+    estate.check()
+
+
+@thorough
+def test_advice_to_accept_errant_transactions_promotes_the_replica(world: World) -> None:
+    estate = estate_of(world, MYSQL_9, nodes=1)
+    node, (new, other) = estate.cluster.leader(), estate.replicas
+    estate.check()
+    for statement in ("SET GLOBAL super_read_only = OFF", "FLUSH PRIVILEGES", "SET GLOBAL super_read_only = ON"):
+        new.execute(statement)
+    listed = node.command("source", "candidates", "--to", f"{new.host}:{new.port}", "--send-password")
+    assert "--as USER --accept-errant" in listed.stdout, listed
+
+    refused = estate.promote(new, "--hook", "echo moved the application")
+    (advice,) = re.findall(r"kingbus (source failover .* --accept-errant [\w:-]+)", refused.stderr)
+    done = run_kingbus(*shlex.split(advice), environment=estate.environment(), seconds=200)
+    assert (done.returncode, "moved the application" in done.stderr) == (0, True), done
     estate.source, estate.replicas = new, [other]
     assert estate.write(new)
     estate.check()

@@ -1,5 +1,6 @@
 """`kingbus source candidates` and `failover`: compare the possible next sources, and switch to one of them."""
 
+import re
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -23,7 +24,7 @@ from kingbus.cli.common.output import print_stderr, print_stdout, show_json, sho
 from kingbus.cli.source.logins import build_operator_account, interruptible, parse_address_option, run_hook, show_notes
 from kingbus.errors import KingbusError
 from kingbus.procedures.shared.next_source import API_REQUEST_SECONDS_MAX, FailoverRequest
-from kingbus.texts import add_channel_option_to_commands
+from kingbus.texts import add_channel_option_to_commands, quote_shell_word, quote_shell_words
 
 if TYPE_CHECKING:
     from kingbus.procedures.promotion.runner import PromotionOptions
@@ -215,7 +216,15 @@ def failover(
     with ExitStack() as stack:
         member = ClusterConnection(stack, admin, token_file)
         if options is not None:
-            reply = _run_promotion(member, options, as_json=as_json)
+            values = {
+                "--target-password-file": target_password_file,
+                "--kill-after": kill_after,
+                "--wait": wait,
+                "--attach": attach,
+                "--hook": hook,
+            }
+            given = [word for name, value in values.items() if value for word in (name, str(value))]
+            reply = _run_promotion(member, options, given, as_json=as_json)
         elif seconds:
             reply = _switch_source_when_caught_up(member, request, seconds, attach)
         else:
@@ -269,7 +278,28 @@ def _build_promotion_options(
     )
 
 
-def _run_promotion(member: ClusterConnection, options: "PromotionOptions", *, as_json: bool) -> FailoverData:
+def _carry_options_into_advice(text: str, options: "PromotionOptions", given: list[str]) -> str:
+    """Add this promotion's options, which a node does not know, to its advice to repeat the failover and accept a risk.
+
+    `given` has the options whose text is not kept in `options`.
+    """
+    request, account = options.failover_request, options.account
+    words = ["--as", account.user, *account.login_policy.tls_command_line_options(), *given]
+    words += (word for each in options.relay_addresses for word in ("--listener", str(each)))
+    if request.accepted_errant_gtids:
+        words += "--accept-errant", request.accepted_errant_gtids
+    if request.accept_loss:
+        words.append("--accept-loss")
+    if request.accept_unproven_history:
+        words.append("--accept-unproven")
+    to = f"--to {quote_shell_word(request.candidate_address)}"
+    advised = re.escape(to) + "(?: --as USER)?(?= -+accept-)"
+    return re.sub(advised, lambda _: f"{to} {quote_shell_words(words)}", text)
+
+
+def _run_promotion(
+    member: ClusterConnection, options: "PromotionOptions", given: list[str], *, as_json: bool
+) -> FailoverData:
     from kingbus.procedures.loop import SourceSwitchTimeoutError
     from kingbus.procedures.promotion.runner import Promotion
 
@@ -280,7 +310,8 @@ def _run_promotion(member: ClusterConnection, options: "PromotionOptions", *, as
             promotion.run()
     except (KingbusError, KeyboardInterrupt) as error:
         why = error.explain() if isinstance(error, KingbusError) else "interrupted"
-        print_stderr(f"kingbus: {add_channel_option_to_commands(why, channel)}")
+        why = _carry_options_into_advice(add_channel_option_to_commands(why, channel), options, given)
+        print_stderr(f"kingbus: {why}")
         show_notes(promotion.notes, channel)
         raise typer.Exit(EXIT_CODE_NEW_SOURCE_BEHIND if isinstance(error, SourceSwitchTimeoutError) else 1) from error
     return {"mysql_addr": options.failover_request.candidate_address, "notes": list(dict.fromkeys(promotion.notes))}

@@ -630,6 +630,13 @@ class _CandidateSourceServer:
     def failover_command(self) -> str:
         return f"kingbus source failover --to {quote_shell_word(self.address)}"
 
+    def advise_failover_with(self, consent: str) -> str:
+        """Advise the failover with an option that accepts a risk. A replica must be promoted too."""
+        is_promoted = self.appears_promoted or self.is_chosen or self.is_group_or_galera_member
+        if is_promoted or not self.context.is_failover:
+            return f"`{self.failover_command} {consent}`"
+        return f"`{self.failover_command} --as USER {consent}`. Without --as, only the relay switches to it"
+
 
 # The following rules check whether the relay can replicate from the server at all, for example whether the server
 # writes a binary log.
@@ -947,8 +954,7 @@ def _check_errant_transactions(case: _CandidateSourceServer) -> SourceRuleExplan
         f"{case.address} has errant transactions, which did not come from the source: {errant}. "
         f"Replicas would {case.sets.errant_effect_text}, and might differ from it",
         f"Choose another server (`kingbus source candidates`), or rebuild this one (`{_seed_command(case)}`). If its "
-        "binary log shows that they do no harm: "
-        f"`kingbus source failover --to {quote_shell_word(case.address)} --accept-errant {errant}`",
+        "binary log shows that they do no harm: " + case.advise_failover_with(f"--accept-errant {errant}"),
     )
 
 
@@ -958,7 +964,7 @@ def _check_comparison_refused(case: _CandidateSourceServer) -> SourceRuleExplana
     return SourceRuleExplanation(
         f"{case.address}: {case.proof.refusal}",
         "Choose another server (`kingbus source candidates`). If you know that this server's data equals that of the "
-        f"replicas: `kingbus source failover --to {quote_shell_word(case.address)} --accept-unproven`",
+        "replicas: " + case.advise_failover_with("--accept-unproven"),
     )
 
 
@@ -1008,7 +1014,7 @@ def _check_other_candidate_is_ahead(case: _CandidateSourceServer) -> SourceRuleE
                 f"{other.address} has transactions of the old source that {case.address} and the relay lack: {left}",
                 "Fail over to that server instead: "
                 f"kingbus source failover --to {quote_shell_word(other.address)} --promote USER. To go on without "
-                f"those transactions: {case.failover_command} --accept-loss",
+                "those transactions: " + case.advise_failover_with("--accept-loss"),
             )
     return None
 

@@ -115,7 +115,8 @@ class Operator:
 
     def _ways(self, text: str) -> Iterator[_Way]:
         """What the text advises and can be done here, the cheapest first."""
-        estate, commands = self._estate, commands_in(text)
+        # This operator keeps the primary, and so takes the advised form that switches only the relay.
+        estate, commands = self._estate, commands_in(text.replace("--as USER --accept-", "--accept-"))
         endpoint = f"{estate.endpoint.host}:{estate.endpoint.port}"
         if any(f"{each} is a second writer" in text for each in (endpoint, estate.source.address)):
             pulled = estate.receiver().get("current_addr")
