@@ -1,6 +1,7 @@
 """`kingbus setup` from a primary with direct replicas to a failover, with real servers."""
 
 import json
+import shutil
 from urllib.parse import urlsplit
 
 import pytest
@@ -136,6 +137,37 @@ def test_refusals_change_nothing_and_an_idle_site_goes_step_by_step(scene: Setup
     with scene.application(scene.primary):
         scene.await_commits()
     scene.check(scene.primary, scene.replicas)
+
+
+@pytest.mark.thorough
+def test_second_attempt_is_refused_until_the_first_one_has_left_the_archive(world: World) -> None:
+    scene, archive = SetupScene(world, servers.mariadb()), world.directory / "archive"
+
+    def stop() -> None:
+        for service in (*scene.nodes.values(), *scene.guards.values()):
+            service.kill()
+
+    archive.mkdir()
+    scene.install("--archive", str(archive))
+    scene.start(*scene.nodes)
+    wait_for(lambda: list(archive.rglob("*.json")), what="the first cluster's list of backups")
+    stop()
+    scene.nodes.clear()
+    shutil.rmtree(scene.folder)
+
+    scene.install("--archive", str(archive))
+    scene.start(*scene.nodes)
+    wait_for(lambda: any("another cluster" in e.log.read_text() for e in scene.nodes.values()), what="a leader")
+    before = scene.state()
+    assert f"{archive} belongs to another cluster" in scene.apply("--yes", status=1)
+    assert scene.state() == before
+
+    shutil.rmtree(archive)
+    archive.mkdir()
+    stop()
+    scene.start(*scene.nodes)
+    assert "Relay: ready" in scene.apply("--yes", "--until", "relay")
+    assert "Nothing is to change" in scene.apply("--yes", "--until", "relay")
 
 
 @pytest.mark.thorough

@@ -80,12 +80,12 @@ class SetupScene:
         sys.stdout.write(done.stdout + done.stderr)
         return done.stdout + done.stderr
 
-    def install(self) -> None:
+    def install(self, *more: str) -> None:
         """Prepare the site and install its bundles, without starting anything."""
         network = f"127.{1 + secrets.randbelow(250)}.{secrets.randbelow(250)}"
         hosts = [f"{network}.{number}" for number in (1, 2, 3)]
         options = ("--as", ADMIN_USER, "--nodes", ",".join(hosts), "--to", str(self.folder))
-        self.run("setup", "prepare", *map(address_of, self.servers), *options)
+        self.run("setup", "prepare", *map(address_of, self.servers), *options, *more)
         for host in hosts:
             root, bundle = self._world.directory / host, self.folder / f"{host}.bundle"
             said = self.run("setup", "install", str(bundle), "--root", str(root))

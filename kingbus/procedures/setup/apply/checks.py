@@ -12,6 +12,7 @@ from kingbus.procedures.setup.apply import accounts
 from kingbus.procedures.setup.apply.accounts import AccountState
 from kingbus.procedures.setup.apply.nodes import NODE_HINT, NotYetError
 from kingbus.procedures.setup.apply.state import ClusterState, ServerState, SiteState
+from kingbus.procedures.setup.bundle import NODE_CONFIG
 from kingbus.procedures.setup.site import SetupError, Site
 from kingbus.procedures.setup.survey import Server
 from kingbus.procedures.shared import rights, statements
@@ -51,6 +52,15 @@ def require_nodes(cluster: ClusterState) -> None:
     """Require all nodes for a setup. A finished site may be mended while one is down."""
     if cluster.faults and not cluster.is_armed:
         raise NotYetError("; ".join(cluster.faults), hint=NODE_HINT)
+
+
+def require_own_archive(cluster: ClusterState) -> None:
+    if cluster.foreign_archive:
+        raise SetupError(
+            f"the archive {cluster.foreign_archive} belongs to another cluster, such as that of an earlier set-up",
+            hint=f"change archive.to in /{NODE_CONFIG} at every node or, if that cluster is gone for good, move the "
+            "archive's contents away. Then restart the nodes",
+        )
 
 
 def require_accounts(site: Site, server: ServerState, cluster: ClusterState, goal: CheckedFeature) -> None:

@@ -8,6 +8,7 @@ from typing import Final
 
 from kingbus.admin.api.client import AdminApiError, AdminClient, UntrustedError
 from kingbus.admin.api.client_tls import ClientTls
+from kingbus.archive.errors import ArchiveObjectConflictError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.setup.site import Node, SetupError, Site
 from kingbus.security.secrets import Secret
@@ -65,6 +66,17 @@ class SiteNodes:
                 elif not each["listener"]:
                     found[name] = f"node {name} does not listen for replicas (`kingbus server start`)"
         return list(found.values())
+
+    def find_foreign_archive(self) -> str:
+        """Return the archive's location if another cluster has written there. The relay must never have pulled."""
+        # Only the leader notices a cluster that has left its list of backups, but no binlog file.
+        for client in self._clients.values():
+            found = client.get_archive()
+            if found and (
+                found["files"] or found["recoverable_gtid_set"] or ArchiveObjectConflictError.hint in found["error"]
+            ):
+                return found["target"]
+        return ""
 
     def _ask_all(self) -> dict[Node, AdminApiError]:
         """Point `api` at the first node that has a leader, and return the errors of the others."""

@@ -18,6 +18,7 @@ from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
 from kingbus.source.choice.fitness import channel_connects_to
 from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_SEEDING
+from kingbus.texts import format_source_rejoin_command
 
 LAG_SECONDS_MAX: Final = 5
 """A replica with more lag is not expected to reach the primary's present position soon."""
@@ -129,6 +130,7 @@ def make_plan(site: Site, state: SiteState, goal: CheckedFeature, no_promote: Co
     )
     if any(map(plan.addresses, (Action.PULL, Action.MOVE, Action.SEMI_SYNC, Action.ARM))):
         checks.require_nodes(cluster)
+    checks.require_own_archive(cluster)
     for each in (primary, *replicas):
         checks.require_accounts(site, each, cluster, goal)
     if plan.steps:
@@ -232,7 +234,7 @@ def _why_aside(server: ServerState, cluster: ClusterState) -> str:
     if record and (record.awaits_rejoin or record.role == ROLE_FORMER_SOURCE):
         return (
             f"{server.address} is a former source, and is left out. Unless a guard rejoins it: "
-            f"kingbus source rejoin {server.address} --as USER"
+            f"{format_source_rejoin_command(server.address)}"
         )
     if record and record.role == ROLE_SEEDING:
         return f"{server.address} is being seeded, and is left out"

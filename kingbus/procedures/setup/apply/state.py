@@ -44,6 +44,8 @@ class ClusterState:
     """The nodes that are down, cut off, or closed to replicas."""
     closed_ports: Sequence[str] = ()
     """The listeners and metrics ports that this machine does not reach."""
+    foreign_archive: str = ""
+    """The archive's location, if another cluster has written there and this relay has never pulled."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -118,6 +120,7 @@ def _read_cluster(site: Site, nodes: SiteNodes) -> ClusterState:
         records={each.address: each for each in records},
         faults=silent or nodes.find_closed_ports(),
         closed_ports=[str(port) for port in ports if not is_open(port)],
+        foreign_archive="" if silent or has_pulled else nodes.find_foreign_archive(),
     )
 
 
