@@ -56,6 +56,7 @@ from kingbus.texts import (
     escape_and_truncate,
     format_instance_add_command,
     format_instance_verify_command,
+    format_source_rejoin_command,
     quote_shell_word,
 )
 
@@ -538,7 +539,7 @@ def _build_server_down_problem(entry: DatabaseInstance, found: PromotionAssessme
     elif entry.awaits_rejoin and guards_act and not (entry.held or entry.is_wiped):
         action += "; a guard then makes it a replica"
     elif entry.role == ROLE_FORMER_SOURCE:
-        action += f" with read_only=ON, then run `kingbus source rejoin {word} --as USER`"
+        action += f" with read_only=ON, then run `{format_source_rejoin_command(entry.address)}`"
     return Problem(
         code="instance-down",
         subject=entry.address,
@@ -571,7 +572,7 @@ def _find_problems_needing_operator(entry: DatabaseInstance, identity: str) -> I
             f"`{format_instance_verify_command(address)}`. If the server does not belong to this cluster: `{remove}`",
         )
     elif entry.held:
-        rejoin = f"kingbus source rejoin {word} --as USER"
+        rejoin = format_source_rejoin_command(address)
         yield Problem(
             code="transactions-kept",
             subject=address,

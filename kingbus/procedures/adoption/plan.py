@@ -22,6 +22,7 @@ from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.state.choice import select_gtids_written_by
 from kingbus.state.instances import ROLE_FORMER_SOURCE, DatabaseInstance
+from kingbus.texts import format_source_rejoin_command
 
 
 class AttachStep(Enum):
@@ -97,7 +98,7 @@ def plan_attachment(
         raise ErrantTransactionsError(
             f"{facts.address} was the source, and has transactions that no replica has: "
             f"{abbreviate_gtid_set(stranded)}",
-            hint=f"to list and save those transactions, run: kingbus source rejoin {facts.address} --as USER",
+            hint=f"to list and save those transactions, run: {format_source_rejoin_command(facts.address)}",
         )
     stays = channel is not None and not _needs_change_source(channel, wish)
     require_safe_to_attach_to_relay(
