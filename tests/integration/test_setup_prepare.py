@@ -8,7 +8,7 @@ import pymysql
 import pytest
 
 from kingbus.procedures.setup.site import Site
-from tests.support import processes, servers
+from tests.support import installations, processes, servers
 from tests.support.cluster import run_kingbus
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER
 from tests.support.waiting import wait_for
@@ -113,3 +113,30 @@ def test_prepare_leads_from_default_settings_and_refuses_unfit_sites(world, tmp_
 
     replica.execute("CREATE DATABASE stray")
     refuses(f"{address(replica)} has errant transactions")
+
+
+@pytest.mark.thorough
+def test_old_dump_thread_of_a_reconnected_replica_is_no_unlisted_replica(world, tmp_path):
+    """With semi-sync, such a thread outlives its connection at an idle MySQL 5.7."""
+    extra = [f"plugin_load_add=semisync_{side}.so" for side in ("master", "slave")]
+    primary, *replicas = listed = [
+        world.server(servers.release(installations.MYSQL_57), f"db{n}", server_id=n, extra=extra) for n in (1, 2, 3)
+    ]
+
+    def prepare(listed):
+        options = ("--as", ADMIN_USER, "--nodes", ",".join(NODES), "--to", str(tmp_path / f"site{len(listed)}"))
+        environment = {"KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD}
+        done = run_kingbus("setup", "prepare", *map(address, listed), *options, environment=environment)
+        assert done.returncode == 0, done
+        return done.stdout
+
+    primary.execute("SET GLOBAL rpl_semi_sync_master_enabled = ON")
+    for replica in replicas:
+        replica.execute("SET GLOBAL rpl_semi_sync_slave_enabled = ON")
+        replica.change_source(host=primary.host, port=primary.port)
+    for replica in replicas * 3:
+        replica.stop_replica()
+        replica.start_replica()
+        wait_for(lambda each=replica: each.replica_status()["Replica_IO_Running"] == "Yes", what="a connection")
+    assert "not listed" not in prepare(listed)
+    assert "not listed" in prepare(listed[:2])

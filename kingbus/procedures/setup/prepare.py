@@ -6,9 +6,11 @@ command can be repeated.
 
 import os
 import shutil
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 from kingbus.config import loading
 from kingbus.durable_files import replace_file_atomically
@@ -19,6 +21,8 @@ from kingbus.procedures.setup.site import CA_FILE, KEY_FILE, PROXY_FILE, TARGET_
 from kingbus.security.authority import TrustedAuthorities
 from kingbus.security.secrets import ClusterKeyring
 from kingbus.servers.server import OperatorAccount
+
+STALE_DUMP_SECONDS_MAX: Final = 10.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,6 +63,7 @@ def prepare_site(request: Request, account: OperatorAccount) -> Prepared:
     """Check the servers, and write the folder. This call blocks, and raises KingbusError."""
     # One after the other, so that a wrong password counts as one failed login.
     servers = [survey.read_server(account, str(address), relay_user=contents.RELAY_USER) for address in request.servers]
+    servers = [_without_stale_dumps(account, each, servers) for each in servers]
     # Read the primary last, or its newest transactions would seem errant at a replica.
     primary = survey.with_fresh_gtids(account, topology.find_primary(servers))
     replicas = [each for each in servers if each.address != primary.address]
@@ -86,6 +91,17 @@ def prepare_site(request: Request, account: OperatorAccount) -> Prepared:
         advised=[cnf[needs.server.address] for needs in settings.list_advised(found)],
         notes=[*topology.describe_unlisted(servers), *settings.list_notes(found), *_list_notes(request)],
     )
+
+
+def _without_stale_dumps(
+    account: OperatorAccount, server: survey.Server, servers: Sequence[survey.Server]
+) -> survey.Server:
+    """Wait for the old dump threads of replicas that have just reconnected, which would count as unlisted replicas."""
+    deadline = time.monotonic() + STALE_DUMP_SECONDS_MAX
+    while topology.has_extra_dumps(server, servers) and time.monotonic() < deadline:
+        time.sleep(0.5)
+        server = survey.with_fresh_dumps(account, server)
+    return server
 
 
 def _build_files(

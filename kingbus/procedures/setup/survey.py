@@ -64,8 +64,7 @@ def read_server(account: OperatorAccount, address: str, *, relay_user: str) -> S
     facts.require_privileges(SEE_REPLICATION)
     with _connect(account, address) as link:
         files = link.run_first_accepted_statement("SHOW BINARY LOGS") or []
-        dumps = link.run_first_accepted_statement(_DUMPS_SQL) or []
-        hosts = [str(row["host"]).rsplit(":", 1)[0] for row in dumps]
+        hosts = _read_dump_hosts(link)
         purged = None
         if files and facts.dialect.is_mariadb:
             purged = link.rows("SELECT BINLOG_GTID_POS(%s, 4)", (files[0]["Log_name"],))[0][0]
@@ -85,6 +84,15 @@ def read_server(account: OperatorAccount, address: str, *, relay_user: str) -> S
 def with_fresh_gtids(account: OperatorAccount, server: Server) -> Server:
     with _connect(account, server.address) as link:
         return replace(server, gtids=_read_gtids(link, server.facts))
+
+
+def with_fresh_dumps(account: OperatorAccount, server: Server) -> Server:
+    with _connect(account, server.address) as link:
+        return replace(server, dump_hosts=_read_dump_hosts(link))
+
+
+def _read_dump_hosts(link: AdminServerConnection) -> list[str]:
+    return [str(row["host"]).rsplit(":", 1)[0] for row in link.run_first_accepted_statement(_DUMPS_SQL) or []]
 
 
 def _connect(account: OperatorAccount, address: str) -> "closing[AdminServerConnection]":

@@ -83,11 +83,16 @@ def check_replica(replica: Server, primary: Server, servers: Sequence[Server]) -
             raise _channel_error(replica, link)
 
 
+def has_extra_dumps(server: Server, servers: Sequence[Server]) -> bool:
+    """Tell whether a server that cannot name its replicas has more dump threads than the listed replicas need."""
+    return server.replicas is None and len(server.dump_hosts) > sum(len(_channels(each, [server])) for each in servers)
+
+
 def describe_unlisted(servers: Sequence[Server]) -> Iterator[str]:
     """Name the replicas of the listed servers that are not listed themselves."""
     listed = {each.facts.server_id for each in servers}
     effect = (
-        "Such a replica stays where it is, and does not follow a failover. After the set-up, "
+        "An unlisted replica stays where it is, and does not follow a failover. After the set-up, "
         "move it with `kingbus instance add`, and repeat `apply` to create its accounts"
     )
     for server in servers:
@@ -100,10 +105,11 @@ def describe_unlisted(servers: Sequence[Server]) -> Iterator[str]:
             if others:
                 named = ", ".join(others)
                 yield f"not listed, but a replica of {server.address}: {named}. {effect}"
-        elif len(server.dump_hosts) > sum(len(_channels(each, [server])) for each in servers):
+        elif has_extra_dumps(server, servers):
             yield (
-                f"{server.address} has replicas that are not listed: its binary log is read from "
-                f"{', '.join(sorted(server.dump_hosts))}. {effect}"
+                f"{server.address} may have replicas that are not listed: its binary log is read from "
+                f"{', '.join(sorted(server.dump_hosts))}, where a replica that has just reconnected can appear twice. "
+                f"{effect}"
             )
 
 
