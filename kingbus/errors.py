@@ -12,6 +12,10 @@ ERROR_MESSAGE_CHARACTERS_MAX = 8192
 """Error messages are truncated to this many characters, because some quote a very long GTID set or server reply."""
 
 
+DIFFERENT_LOGS_TEXT = "the logs differ, because nodes with empty data directories have founded the cluster again"
+"""Why two members with the same cluster id refuse each other. The health checks look for this text in a refusal."""
+DIFFERENT_LOGS_ADVICE = "keep every data directory, and follow 'A cluster founded twice' in the manual"
+
 REPLACE_MEMBER_ADVICE = (
     "run `kingbus member replace NAME` at another member. Only if that succeeds, start this node "
     "on an empty data directory: otherwise the majority may need this one"

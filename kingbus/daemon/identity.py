@@ -4,6 +4,8 @@ servers.
 The cluster id is not unique enough, because it is computed from `initial-cluster`, so two deployments of the same
 configuration share it. The first leader writes the random number to the Raft log before it creates the cluster key. An
 older cluster that has a key but no such number keeps using the cluster id.
+
+Members also compare the number when they connect, because nodes that lost their data can found the cluster again.
 """
 
 import secrets
@@ -38,6 +40,18 @@ class ServerIdentityGenerator:
         self._relays = relays
         self._led_at: float | None = None
         self._is_needed = False
+        self._number = 1 + secrets.randbits(63)
+
+    def log_id(self) -> int:
+        """Return the number by which members recognize this node's log, or 0 if none is known.
+
+        A leader that still waits for an absent member gives the number that it will propose. It has applied all
+        commits, so an absent member that returns with a number has it from another log.
+        """
+        state = self._relays.state
+        if self._node.leadership.is_ready and not state.has_final_server_ids:
+            return self._number
+        return state.drawn_identity
 
     async def step(self, *, needs_key: bool = False) -> bool:
         """On the leader, write the random number for the cluster's server id and UUID to the Raft log, if all members'
@@ -51,7 +65,7 @@ class ServerIdentityGenerator:
             return True
         if not node.leadership.is_ready:
             return False
-        command = Command(drawn_identity=DrawnIdentity(number=1 + secrets.randbits(63)))
+        command = Command(drawn_identity=DrawnIdentity(number=self._number))
         members = [member.id for member in node.cluster]
         if state.highest_common_format_version(members) < version_needed(command):
             # Generate no random server id, because a member with an older kingbus version would still derive its server

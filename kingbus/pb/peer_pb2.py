@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15kingbus/pb/peer.proto\x12\x0ckingbus.peer\"\xb1\x01\n\x05Hello\x12\x10\n\x08protocol\x18\x01 \x01(\r\x12\x12\n\ncluster_id\x18\x02 \x01(\x06\x12\x0e\n\x06sender\x18\x03 \x01(\x06\x12\x10\n\x08receiver\x18\x04 \x01(\x06\x12\x0c\n\x04lane\x18\x05 \x01(\t\x12\x0f\n\x07version\x18\x06 \x01(\t\x12\x17\n\x0f\x63ommand_version\x18\x07 \x01(\r\x12\x11\n\tpeer_urls\x18\x08 \x03(\t\x12\x15\n\rmembers_index\x18\t \x01(\x04\"{\n\nHelloReply\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x01 \x01(\x08\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x0c\n\x04\x63ode\x18\x03 \x01(\t\x12\x13\n\x0btakes_calls\x18\x04 \x01(\x08\x12(\n\x05proof\x18\x05 \x01(\x0b\x32\x19.kingbus.peer.MemberProof\"G\n\x0bMemberProof\x12\x12\n\ncluster_id\x18\x01 \x01(\x06\x12\x11\n\tmember_id\x18\x02 \x01(\x06\x12\x11\n\tsignature\x18\x03 \x01(\x0c\"(\n\x05Probe\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x0f\n\x07sent_ns\x18\x02 \x01(\x06\"A\n\nProbeReply\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x0f\n\x07sent_ns\x18\x02 \x01(\x06\x12\x12\n\nreplied_ns\x18\x03 \x01(\x06\"$\n\x04\x43\x61ll\x12\x0e\n\x06method\x18\x01 \x01(\t\x12\x0c\n\x04\x62ody\x18\x02 \x01(\x0c\":\n\tCallReply\x12\x0e\n\x06status\x18\x01 \x01(\r\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15kingbus/pb/peer.proto\x12\x0ckingbus.peer\"\xc1\x01\n\x05Hello\x12\x10\n\x08protocol\x18\x01 \x01(\r\x12\x12\n\ncluster_id\x18\x02 \x01(\x06\x12\x0e\n\x06sender\x18\x03 \x01(\x06\x12\x10\n\x08receiver\x18\x04 \x01(\x06\x12\x0c\n\x04lane\x18\x05 \x01(\t\x12\x0f\n\x07version\x18\x06 \x01(\t\x12\x17\n\x0f\x63ommand_version\x18\x07 \x01(\r\x12\x11\n\tpeer_urls\x18\x08 \x03(\t\x12\x15\n\rmembers_index\x18\t \x01(\x04\x12\x0e\n\x06log_id\x18\n \x01(\x06\"{\n\nHelloReply\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x01 \x01(\x08\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x0c\n\x04\x63ode\x18\x03 \x01(\t\x12\x13\n\x0btakes_calls\x18\x04 \x01(\x08\x12(\n\x05proof\x18\x05 \x01(\x0b\x32\x19.kingbus.peer.MemberProof\"G\n\x0bMemberProof\x12\x12\n\ncluster_id\x18\x01 \x01(\x06\x12\x11\n\tmember_id\x18\x02 \x01(\x06\x12\x11\n\tsignature\x18\x03 \x01(\x0c\"(\n\x05Probe\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x0f\n\x07sent_ns\x18\x02 \x01(\x06\"A\n\nProbeReply\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x0f\n\x07sent_ns\x18\x02 \x01(\x06\x12\x12\n\nreplied_ns\x18\x03 \x01(\x06\"$\n\x04\x43\x61ll\x12\x0e\n\x06method\x18\x01 \x01(\t\x12\x0c\n\x04\x62ody\x18\x02 \x01(\x0c\":\n\tCallReply\x12\x0e\n\x06status\x18\x01 \x01(\r\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,17 +32,17 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'kingbus.pb.peer_pb2', _glob
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_HELLO']._serialized_start=40
-  _globals['_HELLO']._serialized_end=217
-  _globals['_HELLOREPLY']._serialized_start=219
-  _globals['_HELLOREPLY']._serialized_end=342
-  _globals['_MEMBERPROOF']._serialized_start=344
-  _globals['_MEMBERPROOF']._serialized_end=415
-  _globals['_PROBE']._serialized_start=417
-  _globals['_PROBE']._serialized_end=457
-  _globals['_PROBEREPLY']._serialized_start=459
-  _globals['_PROBEREPLY']._serialized_end=524
-  _globals['_CALL']._serialized_start=526
-  _globals['_CALL']._serialized_end=562
-  _globals['_CALLREPLY']._serialized_start=564
-  _globals['_CALLREPLY']._serialized_end=622
+  _globals['_HELLO']._serialized_end=233
+  _globals['_HELLOREPLY']._serialized_start=235
+  _globals['_HELLOREPLY']._serialized_end=358
+  _globals['_MEMBERPROOF']._serialized_start=360
+  _globals['_MEMBERPROOF']._serialized_end=431
+  _globals['_PROBE']._serialized_start=433
+  _globals['_PROBE']._serialized_end=473
+  _globals['_PROBEREPLY']._serialized_start=475
+  _globals['_PROBEREPLY']._serialized_end=540
+  _globals['_CALL']._serialized_start=542
+  _globals['_CALL']._serialized_end=578
+  _globals['_CALLREPLY']._serialized_start=580
+  _globals['_CALLREPLY']._serialized_end=638
 # @@protoc_insertion_point(module_scope)

@@ -31,6 +31,7 @@ class Hello(_message.Message):
     COMMAND_VERSION_FIELD_NUMBER: _builtins.int
     PEER_URLS_FIELD_NUMBER: _builtins.int
     MEMBERS_INDEX_FIELD_NUMBER: _builtins.int
+    LOG_ID_FIELD_NUMBER: _builtins.int
     protocol: _builtins.int
     cluster_id: _builtins.int
     sender: _builtins.int
@@ -41,6 +42,8 @@ class Hello(_message.Message):
     command_version: _builtins.int
     members_index: _builtins.int
     """of the membership that the sender uses; shows which side is out of date"""
+    log_id: _builtins.int
+    """tells apart clusters that have the same id; 0: unknown"""
     @_builtins.property
     def peer_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """where the sender can be dialled, for a receiver that does not know it yet"""
@@ -57,10 +60,11 @@ class Hello(_message.Message):
         command_version: _builtins.int = ...,
         peer_urls: _abc.Iterable[_builtins.str] | None = ...,
         members_index: _builtins.int = ...,
+        log_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "command_version", b"command_version", "lane", b"lane", "members_index", b"members_index", "peer_urls", b"peer_urls", "protocol", b"protocol", "receiver", b"receiver", "sender", b"sender", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "command_version", b"command_version", "lane", b"lane", "log_id", b"log_id", "members_index", b"members_index", "peer_urls", b"peer_urls", "protocol", b"protocol", "receiver", b"receiver", "sender", b"sender", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -10,6 +10,7 @@ depend on sockets.
 from dataclasses import dataclass
 from enum import Enum
 
+from kingbus.errors import DIFFERENT_LOGS_ADVICE, DIFFERENT_LOGS_TEXT
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.errors import MembershipError
 from kingbus.membership.member import normalize_url
@@ -90,7 +91,12 @@ class Verdict:
         )
 
 
-def judge(hello: peer_pb2.Hello, *, member_id: int, cluster: Cluster) -> Verdict:
+def logs_differ(own_id: int, other_id: int) -> bool:
+    """Return whether two log ids are both known, and are not the same."""
+    return bool(own_id and other_id) and own_id != other_id
+
+
+def judge(hello: peer_pb2.Hello, *, member_id: int, cluster: Cluster, log_id: int = 0) -> Verdict:
     """Decide whether to accept a connection from another node, given that node's handshake message and this node's view
     of the cluster membership.
 
@@ -111,6 +117,8 @@ def judge(hello: peer_pb2.Hello, *, member_id: int, cluster: Cluster) -> Verdict
     if hello.cluster_id != cluster.cluster_id and not (is_call and hello.cluster_id == 0):
         own = f"a member of {cluster.cluster_id:x}" if cluster.cluster_id else "in no cluster yet"
         return Verdict(code=Refusal.CLUSTER, reason=f"cluster {hello.cluster_id:x}, this is {own}")
+    if logs_differ(log_id, hello.log_id):
+        return Verdict(code=Refusal.CLUSTER, reason=f"{DIFFERENT_LOGS_TEXT}; {DIFFERENT_LOGS_ADVICE}")
     if hello.receiver != member_id and not (is_call and hello.receiver == 0):
         return Verdict(code=Refusal.RECEIVER, reason=f"meant for member {hello.receiver:x}, this is {member_id:x}")
     if hello.sender in cluster.removed:

@@ -222,6 +222,7 @@ class LaneSender:
         self._rested = trio.Event()
         self._in_flight: Sequence[Message] = ()
         self._unproven: trio.CancelScope | None = None
+        self._open = trio.CancelScope()
         # The open connection to the other node while no send is in progress, so that `push` may write to it directly;
         # otherwise None.
         self._idle: Connection | None = None
@@ -250,6 +251,10 @@ class LaneSender:
         """
         if self._unproven is not None:
             self._unproven.cancel()
+
+    def reconnect(self) -> None:
+        """Close the connection, if there is one, so that `run` repeats the handshake."""
+        self._open.cancel()
 
     def wake(self) -> None:
         """Cut short the pause between attempts to connect to the other node, so that the next attempt
@@ -305,6 +310,7 @@ class LaneSender:
         try:
             async with trio.open_nursery() as nursery:
                 probes = _UnansweredLivenessProbes()
+                self._open = nursery.cancel_scope
                 if connection.doubt is None:
                     self._unproven = nursery.cancel_scope
 
@@ -492,6 +498,11 @@ class Peer:
         """
         for lane in self._lanes.values():
             lane.renew()
+
+    def reconnect(self) -> None:
+        """Reopen both connections."""
+        for lane in self._lanes.values():
+            lane.reconnect()
 
     async def run(self) -> None:
         """Keep both outgoing connections to the other node open (one for Raft log entries, one for votes and

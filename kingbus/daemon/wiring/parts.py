@@ -63,6 +63,7 @@ class NodeComponents:
 
         passwords = PasswordDigestStore(opened.directory)
         self._identity = ServerIdentityGenerator(node, relays)
+        self.consensus.transport.identify_log(self._identity.log_id)
         shared = SharedChannelDependencies(
             options=opened.options,
             node=node,
@@ -169,8 +170,10 @@ class NodeComponents:
         """Choose the random seed from which the cluster's MySQL server id and UUID are derived, then distribute the
         cluster's secret key to the members.
 
-        The seed must be chosen first, because it cannot be changed once the key is recorded in the Raft log.
+        The seed must be chosen first, because it cannot be changed once the key is recorded in the Raft log. A member
+        with another seed may have connected before this node knew its own.
         """
+        self.consensus.transport.disconnect_other_logs()
         if await self._identity.step(needs_key=self.security.cluster_key_distributor.is_needed):
             await self.security.cluster_key_distributor.step()
 

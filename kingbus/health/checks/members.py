@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from kingbus.errors import DIFFERENT_LOGS_ADVICE, DIFFERENT_LOGS_TEXT
 from kingbus.health.checks.finding import Finding, build_finding
 from kingbus.health.checks.warnings import list_self_reported_problems
 from kingbus.health.quorum import RaftQuorumStatus
@@ -37,10 +38,26 @@ def _members_reporting_a_leader(report: ClusterHealthReport) -> list[str]:
     return [name for name, port in report.get("admin_ports", {}).items() if port == "led"]
 
 
+def _members_with_another_log(report: ClusterHealthReport) -> list[str]:
+    rows = build_member_table_rows(report)
+    return [each["name"] for each in rows if DIFFERENT_LOGS_TEXT in (each.get("problem") or "")]
+
+
 def find_leader_and_quorum_problems(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report a cluster without a leader or without a majority of voters, or a node that is cut off from the others."""
     quorum, ports = RaftQuorumStatus(report["cluster"]), report.get("admin_ports", {})
     if quorum.has_leader:
+        return
+    if not quorum.has_majority and (others := _members_with_another_log(report)):
+        own = report["node"]["name"]
+        yield build_finding(
+            "node-cut-off",
+            own,
+            f"this node has another log than {', '.join(others)}",
+            headline=f"node {own} has another log than {', '.join(others)}",
+            cause=DIFFERENT_LOGS_TEXT,
+            action=DIFFERENT_LOGS_ADVICE,
+        )
         return
     if others := _members_reporting_a_leader(report):
         own = report["node"]["name"]
@@ -99,7 +116,14 @@ def check_absent_members(report: ClusterHealthReport) -> Iterator[Finding]:
             "text": f"{name}: does not answer: {reason}" if reason else "",
             "headline": quorum.member_count_text if member["state"] == "down" else no_answer,
         }
-        if member["state"] != "down":
+        if DIFFERENT_LOGS_TEXT in reason:
+            problem, code = "it runs, but has another log", "member-silent"
+            texts = {
+                "headline": f"{name} has another log",
+                "cause": DIFFERENT_LOGS_TEXT,
+                "action": DIFFERENT_LOGS_ADVICE,
+            }
+        elif member["state"] != "down":
             problem, code = "it is connected but does not answer", "member-silent"
         elif port == "hangs":
             problem, code = "its port is open, but it does not answer", "member-silent"

@@ -68,3 +68,16 @@ def test_cluster_server_id_and_uuid_are_never_replaced_once_possibly_in_use() ->
         assert not state.apply(state.index + 1, DRAWN).is_accepted
         assert RelayState.from_record(state.to_record()).drawn_identity == number
     assert drawn.relay.state.to_record().version == MIN_VERSION_FOR_CLUSTER_IDENTITY
+
+
+async def test_waiting_leader_names_its_log_by_the_number_that_it_will_propose(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The leader of a log that can get no number names none."""
+    state = RelayState()
+    draw = leader_of(state, monkeypatch, *[COMMAND_FORMAT_VERSION_MAX] * 3)
+    named = draw.log_id()
+    assert await draw.step()
+    assert named == draw.log_id() == state.drawn_identity != 0
+
+    old = RelayState()
+    old.cluster_key = ClusterKey(key_id="k")
+    assert leader_of(old, monkeypatch).log_id() == 0

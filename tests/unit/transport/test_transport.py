@@ -342,6 +342,38 @@ def test_removed_member_id_from_another_cluster_gets_a_cluster_mismatch_error():
     assert judge(hello, member_id=1, cluster=cluster).code == Refusal.REMOVED
 
 
+@pytest.mark.parametrize(("own", "theirs"), [(0, 0), (0, 3), (3, 0), (3, 3), (3, 4)])
+def test_only_two_known_and_different_log_ids_are_a_mismatch(own, theirs):
+    """The mismatch comes first: a removal in another log must not end the sender."""
+    cluster = Cluster(cluster_id=7, index=5, removed=frozenset({9}))
+    hello = peer_pb2.Hello(protocol=PROTOCOL, cluster_id=7, sender=9, receiver=1, lane="urgent", log_id=theirs)
+
+    code = judge(hello, member_id=1, cluster=cluster, log_id=own).code
+    assert code == (Refusal.CLUSTER if theirs == 4 else Refusal.REMOVED)
+
+
+async def test_member_that_learns_its_log_id_late_disconnects_another_log():
+    """Both directions are closed, and open again as soon as the ids agree."""
+    async with members("a", "b") as (cluster, a, b):
+        links = a.transport.facts(cluster.named("b").id), b.transport.facts(cluster.named("a").id)
+        log_ids = {"a": 3, "b": 4}
+        a.transport.identify_log(lambda: log_ids["a"])
+        await eventually(lambda: all(each.connected for each in links))
+        since = links[0].connected_since
+        a.transport.renew()
+        await eventually(lambda: links[0].connected_since != since and all(each.connected for each in links))
+
+        b.transport.identify_log(lambda: log_ids["b"])
+
+        def are_refused():
+            b.transport.disconnect_other_logs()
+            return all("the logs differ" in each.last_error and not each.connected for each in links)
+
+        await eventually(are_refused)
+        log_ids["a"] = 4
+        await eventually(lambda: all(each.connected for each in links))
+
+
 async def test_connections_to_a_node_that_has_not_yet_joined_log_no_warning(caplog):
     """They know it before it knows them: every join begins like this."""
     newcomer = Transport(member_id=7, cluster=Cluster(cluster_id=0), random=random.Random(7), timings=TIMINGS)
