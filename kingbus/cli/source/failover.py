@@ -286,8 +286,13 @@ def _carry_options_into_advice(text: str, options: "PromotionOptions", given: li
     request, account = options.failover_request, options.account
     words = ["--as", account.user, *account.login_policy.tls_command_line_options(), *given]
     words += (word for each in options.relay_addresses for word in ("--listener", str(each)))
-    if request.accepted_errant_gtids:
-        words += "--accept-errant", request.accepted_errant_gtids
+    if accepted := request.accepted_errant_gtids:
+        option = "--accept-errant"
+        if f"{option} " in text:
+            # The node names only the GTIDs that are not accepted yet, and a repeated option would replace the first.
+            text = text.replace(f"{option} ", f"{option} {quote_shell_word(accepted)},")
+        else:
+            words += option, accepted
     if request.accept_loss:
         words.append("--accept-loss")
     if request.accept_unproven_history:

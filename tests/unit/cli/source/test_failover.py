@@ -1,5 +1,6 @@
 """`kingbus source candidates`, and `failover --wait` with its progress and exit codes."""
 
+import shlex
 from dataclasses import replace
 from typing import Any
 
@@ -8,8 +9,13 @@ import pytest
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.main import run_cli_command
+from kingbus.cli.source.failover import _carry_options_into_advice
 from kingbus.pb.command_pb2 import Command, SourceConfig
 from kingbus.procedures.promotion import relay_only
+from kingbus.procedures.promotion.runner import PromotionOptions
+from kingbus.procedures.shared.next_source import FailoverRequest
+from kingbus.security.secrets import Secret
+from kingbus.servers.server import OperatorAccount
 from kingbus.source.choice.fitness import PromotionAssessment
 from tests.support.admin.running_api import RunningApi
 
@@ -271,3 +277,16 @@ def test_failover_without_a_reply_reports_that_its_outcome_is_unknown(
     options = lose_first_member(monkeypatch, api, at="PUT")
     assert run_cli_command(["source", "failover", "--wait", "1ms", *options]) == 1
     assert "it is unknown whether" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("accepted", "further"), [(f"{A}:1", f"{A}:2"), ("0-2-7..7", "0-2-9..9")])
+def test_advice_to_accept_further_errant_transactions_keeps_the_accepted_ones(accepted: str, further: str) -> None:
+    request = FailoverRequest(candidate_address="h:1", channel="", accepted_errant_gtids=accepted)
+    options = PromotionOptions(failover_request=request, account=OperatorAccount("dba", Secret("")), timeout_seconds=1)
+
+    *words, gtids = shlex.split(
+        _carry_options_into_advice(f"--to h:1 --as USER --accept-errant {further}", options, [])
+    )
+
+    assert words == ["--to", "h:1", "--as", "dba", "--accept-errant"]
+    assert GtidSet.parse(gtids) == GtidSet.parse(accepted).union(GtidSet.parse(further))
