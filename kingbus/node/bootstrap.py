@@ -584,7 +584,8 @@ def emptied_directory_error(name: str, teller: str, *, took_part_again: bool = F
     return BootstrapError(
         f"{teller} says that {name} has taken part in the cluster before, but its data directory"
         f" {'was' if took_part_again else 'is'} empty",
-        hint=f"The member has lost its record of Raft votes, so it needs a new member id. {condition} this at another "
+        hint="If most members have lost their data, stop them and follow 'A lost majority' in the manual. Otherwise "
+        f"this member needs a new member id, since it has lost its record of Raft votes. {condition} this at another "
         f"member, then start the node again: {_member_replace_command(name)}",
     )
 

@@ -216,8 +216,8 @@ class GuardOperations:
             return
         if not found.guards and not found.guards_unknown:
             action = (
-                "start kingbus source guard --as USER. To do without guards from now on, "
-                "start one and stop it with Ctrl-C"
+                "start kingbus source guard --as USER, or restart the service kingbus-guard. To do without guards from "
+                "now on, start one and stop it with Ctrl-C"
             )
         elif found.obstacle == MAINTENANCE_ON_TEXT:
             action = END_MAINTENANCE_COMMAND

@@ -14,6 +14,7 @@ from kingbus.node.bootstrap import (
     NewClusterDecision,
     RestartDecision,
     decide_start_mode,
+    emptied_directory_error,
     has_member_removed_marker,
     prepare_node_start,
     require_acked_entries_in_log,
@@ -508,3 +509,9 @@ async def test_a_member_with_a_database_but_an_empty_log_refuses_to_start(direct
 
     with pytest.raises(RestartError, match="its log is empty"):
         await prepared(directory, config, members=CLUSTER.to_record())
+
+
+def test_an_emptied_member_is_told_the_way_on_with_and_without_a_majority():
+    hint = emptied_directory_error("a", "b").hint
+    assert "'A lost majority'" in hint
+    assert hint.endswith("kingbus member replace a")
