@@ -49,14 +49,16 @@ def test_log_corruption_is_found_by_scrub_and_fixed_by_storage_repair(world: Wor
     assert sound.returncode == 0, sound
     assert sound.stdout.count(": equal") >= SEGMENTS_MIN
 
+    # Where a segment ends depends on the batches, so some are short.
+    segment = next(each for each in segments(damaged)[1:-1] if each.stat().st_size > 400_000)
     # A body of which the node itself has read nothing since: it is in no cache of its own.
     damaged.stop()
     damaged.start()
-    flip(segments(damaged)[1], 300_000)
+    flip(segment, 300_000)
     scrubbed = other.command("cluster", "scrub")
     assert scrubbed.returncode == 1, scrubbed
     assert f"{damaged.name} is damaged" in scrubbed.stderr
-    assert f"{segments(damaged)[1]}: corrupt at byte" in scrubbed.stderr
+    assert f"{segment}: corrupt at byte" in scrubbed.stderr
     assert other.name not in scrubbed.stderr
     running = run_kingbus("storage", "verify", "--data-dir", str(damaged.data_dir))
     assert running.returncode == 1
@@ -68,12 +70,12 @@ def test_log_corruption_is_found_by_scrub_and_fixed_by_storage_repair(world: Wor
     assert other.command("cluster", "scrub").returncode == 0
 
     damaged.stop()
-    flip(segments(damaged)[1], 300_000)
+    flip(segment, 300_000)
     words = ("--data-dir", str(damaged.data_dir))
     assert run_kingbus("storage", "verify", *words).returncode == 1
     repaired = run_kingbus("storage", "repair", *words, "--from", other.admin_url)
     assert repaired.returncode == 0, repaired
-    assert str(segments(damaged)[1]) in repaired.stdout
+    assert str(segment) in repaired.stdout
     verified = run_kingbus("storage", "verify", *words)
     assert verified.returncode == 0, verified
     damaged.start()
