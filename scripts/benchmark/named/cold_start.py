@@ -20,10 +20,11 @@ from pathlib import Path
 from scripts.benchmark.runs import in_turn, say, settle
 from scripts.benchmark.startup import start_cold
 from scripts.benchmark.tables import aligned
+from scripts.benchmark.workloads import make_source
 from scripts.runner import environment
 from tests.support.cluster import KingbusCluster
 from tests.support.reserve import CHURN_SETTINGS, churn, make_churn, taken_by
-from tests.support.servers import MySQLServer, modern
+from tests.support.servers import MySQLServer
 
 GB = 1 << 30
 MB = 1 << 20
@@ -65,9 +66,7 @@ def _fill(source: MySQLServer, clusters: dict[int, KingbusCluster], row_bytes: i
 def measure(sizes: Sequence[int], turns: int, row_bytes: int, directory: Path) -> list[list[str]]:
     """The table's lines: reserve, bytes of log and index, then the seconds to `ready`."""
     with ExitStack() as stack:
-        extra = ("max_binlog_size=128M", "sync_binlog=0", "innodb_flush_log_at_trx_commit=0", *CHURN_SETTINGS)
-        source = MySQLServer(modern(), directory / "source", server_id=1, extra=extra)
-        stack.enter_context(source)
+        source = stack.enter_context(make_source(directory / "source", "max_binlog_size=128M", *CHURN_SETTINGS))
         make_churn(source)
         clusters = _clusters(sizes, directory, stack)
         for cluster in clusters.values():

@@ -38,12 +38,12 @@ from scripts.benchmark.large_row import SEMI_SYNC, insert, wait_for_relay
 from scripts.benchmark.runs import say
 from scripts.benchmark.tables import aligned
 from scripts.benchmark.watching import Watch, memory
-from scripts.benchmark.workloads import make_tables
+from scripts.benchmark.workloads import make_source, make_tables
 from scripts.runner import environment
 from tests.support.channels import NamedChannel
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
 from tests.support.raw_reader import drain
-from tests.support.servers import MySQLServer, modern
+from tests.support.servers import MySQLServer
 from tests.support.waiting import wait_for
 
 TIMES = 10
@@ -88,14 +88,7 @@ class Setup:
     """A source and a node of their own for one job."""
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
-        extra = (
-            "sync_binlog=0",
-            "innodb_flush_log_at_trx_commit=0",
-            "max_binlog_size=1G",
-            "innodb_redo_log_capacity=1G",
-            *SEMI_SYNC,
-        )
-        self.source = stack.enter_context(MySQLServer(modern(), directory / "source", server_id=1, extra=extra))
+        self.source = stack.enter_context(make_source(directory / "source", "innodb_redo_log_capacity=1G", *SEMI_SYNC))
         make_tables(self.source)
         self.cluster = stack.enter_context(KingbusCluster(directory / "node", count=1, settings=_SETTINGS))
         self.node: KingbusNode = self.cluster.leader()
