@@ -37,9 +37,9 @@ def drop_locked_copies(site: ReleasedSite) -> None:
 def grant_new_privileges(site: ReleasedSite) -> None:
     site.administer(site.servers[site.source()], f"GRANT SHOW VIEW ON *.* TO {OPERATOR}")
     if site.flavor != "mariadb":
-        # A logged grant would stop the replica whose locked copy was dropped.
+        [grant] = _quote(r"`([^`]*GRANT REPLICATION CLIENT [^`]+)`")
         for server in {*site.servers_by_address().values()} - {site.unapproved}:
-            site.administer(server, f"SET sql_log_bin = 0; GRANT REPLICATION CLIENT ON *.* TO {REPLICATION_USER}")
+            site.administer(server, grant)
 
 
 def wait_for_short_timeouts(site: ReleasedSite) -> None:
