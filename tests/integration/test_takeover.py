@@ -111,7 +111,7 @@ def test_commits_continue_after_a_leader_change_without_a_new_source_login(world
     # In a new file, the last transaction is compared by a dump of its own.
     source.execute("FLUSH BINARY LOGS")
     newest = source.execute("SHOW BINARY LOGS")[-1][0]
-    wait_for(lambda: cluster.leader().ask("GET", "/binlog/files")[-1]["name"] == newest, what=newest)
+    wait_for(lambda: newest in [each["name"] for each in cluster.leader().get("/binlog/files")], what=newest)
     for obstacle, statement in ((no_connection_left(source), INSERT), (contextlib.nullcontext(), "DROP USER leaver")):
         wait_for_spares(cluster)
         leader, follower = cluster.leader(), cluster.followers()[0]
