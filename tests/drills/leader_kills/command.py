@@ -143,8 +143,8 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
         try:
             drill(world, kills=given.kills, with_released=given.released)
         except AssertionError:
-            world.show_logs()
             traceback.print_exc()
+            world.show_logs()
             return conclude(1, "run", 1)
         finally:
             world.end()

@@ -51,8 +51,8 @@ def _features(commit: str, names: Sequence[str]) -> int:
             upgrade = Upgrade(world, commit, names, _say)
             upgrade.run()
         except Exception:  # noqa: BLE001 - the other releases are still tried
-            world.show_logs()
             traceback.print_exc()
+            world.show_logs()
             return 1
         finally:
             world.end()
