@@ -24,8 +24,11 @@ Process = subprocess.Popen[bytes] | ForkedProcess
 _PR_SET_PDEATHSIG = 1
 _libc = ctypes.CDLL(None, use_errno=True)
 STORED_PORTS = range(25_100, 25_200)
-"""The stored directories of released versions have these in their logs, and cannot use others."""
-_PORTS = [port for port in range(10_000, 32_000) if port not in STORED_PORTS]
+"""The ports that `scripts/gen stored` writes into new stored directories."""
+_STORED_HUNDREDS = {22_300, 23_800, STORED_PORTS.start, 26_000, 26_700, 28_200}
+"""The stored directories of released versions have ports of these hundreds in their logs, and cannot use others."""
+PORTS = [port for port in range(10_000, 32_000) if port - port % 100 not in _STORED_HUNDREDS]
+"""What `free_port` chooses from."""
 _given_ports: set[int] = set()
 _lasting_thread = ThreadPoolExecutor(1)
 """Starts processes for other threads: PR_SET_PDEATHSIG kills when the starting thread ends."""
@@ -34,7 +37,7 @@ _lasting_thread = ThreadPoolExecutor(1)
 def _own_ports() -> list[int]:
     """A part of them for each process that runs tests beside others."""
     worker = os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")
-    return _PORTS[int(worker) :: int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))]
+    return PORTS[int(worker) :: int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))]
 
 
 def free_port() -> int:
