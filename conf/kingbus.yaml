@@ -30,6 +30,11 @@ metrics-addr: 127.0.0.1:2728
 ## `new` starts a cluster; `existing` joins one to which this node was added.
 initial-cluster-state: new
 
+## How many founders must answer that they are empty before they found the cluster: `all` or
+## `majority`. Without this key it is `majority`, which lets two of three nodes that boot without
+## their data volumes found the cluster a second time.
+initial-cluster-quorum: all
+
 ## How often the leader sends a heartbeat.
 heartbeat-interval: 100ms
 

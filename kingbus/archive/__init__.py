@@ -18,6 +18,7 @@ This package must not depend on HTTP routes, configuration files or Raft.
 | `cleanup`, `keep_policy`, `over_limit` | deleting old files, and why some stay beyond the limit |
 | `backup_lists`, `backup_mirror` | backups and filtered replicas, copied to the archive |
 | `verify`, `checks` | checks of an archive |
+| `writers` | whether a cluster has written to an archive |
 | `imports/` | an archive made from files |
 | `restore_plan`, `restored_log` | a new cluster's first log, made from an archive |
 """

@@ -45,6 +45,11 @@ class RestoreMetadata:
     If this number is 0, the cluster id is used instead.
     """
 
+    @property
+    def is_imported(self) -> bool:
+        """Whether the file came from `kingbus archive import`, which knows no address of the source."""
+        return self.source is not None and not self.source.source_address
+
     @classmethod
     def from_relay_state(cls, state: RelayState, row: FileRow) -> Self:
         """Collect the source's properties and the relay's identity that are archived with a binlog file, so that the

@@ -141,9 +141,7 @@ def _infer_filtered_replicas(
     Return () if the archive was written by an import or by a kingbus version without table filters, so that no record
     is expected. Return None (unknown) if a record may have been lost.
     """
-    source = newest.origin.source
-    is_imported = source is not None and not source.source_address
-    is_expected = is_imported or not newest.origin.relay_identity_seed
+    is_expected = newest.origin.is_imported or not newest.origin.relay_identity_seed
     return () if is_expected and not find_backup_list_keys(catalogue.store) else None
 
 

@@ -67,7 +67,7 @@ def run(
         found = load_config_or_print_problems(config)
         from kingbus import daemon
 
-        options = daemon.options_of(found)
+        options = daemon.options_of(found, file=config.absolute())
     else:
         assert source is not None
         settings = {

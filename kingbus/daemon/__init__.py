@@ -14,8 +14,8 @@
 | `host_names` | the names that the node looks up before it needs them |
 | `tls` | the node's certificates |
 | `endpoints`, `authentication` | the admin API and the metrics, and who may use them |
-| `attributes`, `new_voter` | what this member publishes, and whether it is a new voter |
-| `identity` | the random number behind a new cluster's server ids and uuids |
+| `attributes` | what this member publishes |
+| `identity` | the log id, which is behind a cluster's server ids and uuids |
 | `trial` | whether a restored cluster replaces a lost one |
 | `recoveries`, `replica_memory` | the lifetime of recoveries; known replicas, over a restart |
 | `disk`, `full_disk`, `capacity` | use of the reserve, a full disk, and whether more fits |

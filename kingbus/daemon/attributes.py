@@ -7,7 +7,6 @@ from kingbus.admin.keys.rotation import MIN_VERSION_FOR_KEY_IDS
 from kingbus.daemon.authentication import ClusterAuthRequirementTracker
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.daemon.new_voter import EmptyVoterDataLossCheck
 from kingbus.daemon.tls.peer_trust import PeerCertificateRule
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import MemberAttributes
@@ -28,7 +27,6 @@ class MemberAttributePublisher:
         *,
         node: RaftDriver,
         view: ClusterView,
-        new_voter: EmptyVoterDataLossCheck,
         keys: ClusterKeyDistributor,
         peer_trust: PeerCertificateRule,
         encrypts: bool,
@@ -39,7 +37,6 @@ class MemberAttributePublisher:
         self._fixed = fixed
         self._node = node
         self._view = view
-        self._new_voter = new_voter
         self._keys = keys
         self._peer_trust = peer_trust
         self._encrypts = encrypts
@@ -54,11 +51,6 @@ class MemberAttributePublisher:
         Raises a KingbusError if the attributes cannot be replicated.
         """
         current = self._current_attributes()
-        if not self._new_voter.has_passed:
-            # Publish nothing until `EmptyVoterDataLossCheck` has passed. That check runs when a node starts with an
-            # empty data directory, and treats any Raft log entry about the node as proof that the node ran before and
-            # lost its data.
-            return
         if self._view.state().members.get(current.member_id) == current:
             return
         if self._node.status().leader_id and self._node.cluster.get(current.member_id) is not None:

@@ -1,23 +1,26 @@
-"""Generates the random number from which a new cluster derives the `server_id` and `server_uuid` that it shows to MySQL
-servers.
+"""Keeps the log id: the random number from which a cluster derives the `server_id` and `server_uuid` that MySQL sees.
 
 The cluster id is not unique enough, because it is computed from `initial-cluster`, so two deployments of the same
-configuration share it. The first leader writes the random number to the Raft log before it creates the cluster key. An
-older cluster that has a key but no such number keeps using the cluster id.
-
-Members also compare the number when they connect, because nodes that lost their data can found the cluster again.
+configuration share it. The founders agree on the log id before their first entry, and members compare it when they
+connect. The first leader writes it to the Raft log before it creates the cluster key. An older cluster that has a key
+but no such number keeps using the cluster id.
 """
 
 import secrets
+from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 import trio
 
 from kingbus.admin.common.proposals import propose
+from kingbus.node.machine import ThreadRunner
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, DrawnIdentity
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.command import version_needed
+from kingbus.state.relay_state import RelayState
+from kingbus.storage.directory import DataDirectory
 
 MEMBER_VERSIONS_WAIT_SECONDS_MAX: Final = 15.0
 URGENT_VERSIONS_WAIT_SECONDS_MAX: Final = 3.0
@@ -28,30 +31,47 @@ IDENTITY_WAIT_SECONDS_MAX: Final = 5.0
 """How long a MySQL client that connects to a new cluster waits for the leader to generate the cluster's server id and
 UUID.
 """
+UNNUMBERED_LOG_ID: Final = 1
+"""Stands for every log that has no random number, and tells it from any log that is founded today."""
+
+
+def draw_log_id() -> int:
+    return UNNUMBERED_LOG_ID + 1 + secrets.randbits(63)
+
+
+class LogId:
+    """The id of this node's log. It is kept in the identity file too, so that it is known without the database."""
+
+    def __init__(self, directory: DataDirectory, state: Callable[[], RelayState], runner: ThreadRunner) -> None:
+        self._directory = directory
+        self._state = state
+        self._runner = runner
+
+    def get(self) -> int:
+        """Return the id, or 0 while a log that an older version began has not shown it."""
+        state, identity = self._state(), self._directory.identity
+        assert identity is not None
+        return state.drawn_identity or identity.log_id or (UNNUMBERED_LOG_ID if state.has_final_server_ids else 0)
+
+    async def store(self) -> None:
+        """Add the id to an identity file that lacks it."""
+        identity = self._directory.identity
+        if identity is not None and identity.log_id != self.get():
+            await self._runner(self._directory.replace_identity, replace(identity, log_id=self.get()))
 
 
 class ServerIdentityGenerator:
-    """Generates, on a new cluster's leader, the random number from which the cluster's MySQL server id and UUID are
-    derived. Clients can wait until the number exists.
+    """Writes the log id to a new cluster's log, and lets clients wait for that.
+
+    `agreed` is the founders' number. It is 0 if one of them had an older version, and the leader then draws one.
     """
 
-    def __init__(self, node: RaftDriver, relays: RelayStateMachine) -> None:
+    def __init__(self, node: RaftDriver, relays: RelayStateMachine, *, agreed: int = 0) -> None:
         self._node = node
         self._relays = relays
         self._led_at: float | None = None
         self._is_needed = False
-        self._number = 1 + secrets.randbits(63)
-
-    def log_id(self) -> int:
-        """Return the number by which members recognize this node's log, or 0 if none is known.
-
-        A leader that still waits for an absent member gives the number that it will propose. It has applied all
-        commits, so an absent member that returns with a number has it from another log.
-        """
-        state = self._relays.state
-        if self._node.leadership.is_ready and not state.has_final_server_ids:
-            return self._number
-        return state.drawn_identity
+        self._number = agreed or draw_log_id()
 
     async def step(self, *, needs_key: bool = False) -> bool:
         """On the leader, write the random number for the cluster's server id and UUID to the Raft log, if all members'

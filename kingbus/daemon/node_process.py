@@ -8,19 +8,17 @@
      |- purger.run                      keeps the log within its reserve
      |- room                            waits for space on a full disk, and transfers leadership
      |- admin, metrics                  HTTP; an error in a request ends that request only
-     |- new_voter                       checks that a voter with an empty directory is a new one
      '- side tasks                      a failure here is a problem and a restart, see `side_tasks`
          |- reconcile                   cluster key, certificate, attributes, channels, recoveries
          |- reloading                   SIGHUP: reads password files again
-         |- keep_informed               tells the service manager how the process is doing
          '- those of `_restartable_tasks_by_name`      packer, span noter, archiver, journal and
          others
     signals                             outside the nursery: SIGTERM and SIGINT begin the stop
+    readiness                           outside the nursery: informs the service manager
 
-Start: bind the addresses; lock and read the directory; open the database; join a cluster, if requested; decide how to
-bootstrap; open log and relay state; build the objects and load the cluster key; run the tasks; write one `ready` line
-to stderr. The addresses are bound before anything is written, so a port in use changes nothing. The peer port listens
-only once it is served: until then peers must be refused immediately instead of waiting.
+Start: bind the addresses; open the node, as `startup.start` says; build the objects and load the cluster key; run the
+tasks; write one `ready` line to stderr. The addresses are bound before anything is written, so a port in use changes
+nothing. The peer port listens only while it is served: otherwise peers must be refused immediately instead of waiting.
 
 Stop, within 10 s: (1) transfer leadership, if this node leads, and send replicas to other nodes; (2) close the
 listeners and their dumps; (3) let pending HTTP replies end; (4) cancel receiver, node and transport; (5) close log,
@@ -29,7 +27,6 @@ starts in the same way, but keeps its addresses.
 """
 
 import gc
-import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -42,10 +39,10 @@ from kingbus.admin.status.cluster_status import EXIT_REPORT_RPC_METHOD, EXIT_REP
 from kingbus.daemon.configured.reconcile import run_reconcile_loop
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.options import NodeOptions
+from kingbus.daemon.startup.readiness import Readiness
 from kingbus.daemon.startup.signals import ShutdownRequest
 from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.startup.start import OpenedNode
-from kingbus.daemon.supervisor import notify_service_manager
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.daemon.wiring.parts import NodeComponents
 from kingbus.errors import KingbusError
@@ -116,7 +113,7 @@ class NodeProcess:
         credentials = self._parts.control.reloading.latest or self._options.credentials
         return replace(self._options, credentials=credentials, join_arguments=None)
 
-    async def run(self, stop: ShutdownRequest) -> Removed | None:
+    async def run(self, stop: ShutdownRequest, readiness: Readiness) -> Removed | None:
         """Run the node until SIGTERM or SIGINT arrives, the node is removed from the cluster, or its data files have to
         be replaced.
 
@@ -124,13 +121,13 @@ class NodeProcess:
         raised.
         """
         try:
-            return await self._run(stop)
+            return await self._run(stop, readiness)
         except* DamagedDatabaseError:
             if not self._reopening.request_restart_if_index_damaged(self._database):
                 raise
         return None
 
-    async def _run(self, stop: ShutdownRequest) -> Removed | None:
+    async def _run(self, stop: ShutdownRequest, readiness: Readiness) -> Removed | None:
         parts, retention, control = self._parts, self._parts.retention, self._parts.control
         tasks = control.side_tasks
         removed: Removed | None = None
@@ -164,17 +161,20 @@ class NodeProcess:
             await nursery.start(control.reloading.run, stop, tasks)
             nursery.start_soon(run_reconcile_loop, parts.reconcile_steps(), parts.consensus.view.changed, tasks)
             nursery.start_soon(parts.consensus.room.run, self._node, self._relays.notify_config_watchers)
-            nursery.start_soon(parts.new_voter.run)
             nursery.start_soon(self._watch_leadership)
             for name, task in self._restartable_tasks_by_name().items():
                 nursery.start_soon(tasks.run, name, task)
             # Exclude the existing objects from garbage collection. They are permanent, and scanning them would stall
             # the event loop for 40 ms at each full collection.
             gc.freeze()
-            if not self._reopening.was_ready:
-                self._reopening.was_ready = True
-                self._print_ready_line()
-            nursery.start_soon(tasks.run, "watchdog", partial(notify_service_manager, stop.requested))
+            readiness.announce(
+                self._options,
+                name=self._identity.name,
+                member_id=self._identity.member_id,
+                role=self._node.status().role,
+                admin=control.endpoints.admin_url,
+                listen=parts.channels.default.server.address,
+            )
             await _wait_for_any(stop.requested, self._reopening.wanted)
             with trio.move_on_after(SHUTDOWN_SECONDS_MAX) as timeout:
                 await self._shut_down_gracefully(removed=removed is not None)
@@ -238,16 +238,6 @@ class NodeProcess:
             term = await self._node.leadership.wait_ready()
             self._relays.notify_config_watchers()
             await self._node.leadership.wait_lost(term)
-
-    def _print_ready_line(self) -> None:
-        listening = self._parts.channels.default.server.address
-        peer = "none" if self._options.is_standalone else str(self._options.config.peer_url)
-        status = self._node.status()
-        sys.stderr.write(
-            f"ready name={self._identity.name} id={status.member_id:x} role={status.role} peer={peer} "
-            f"admin={self._parts.control.endpoints.admin_url} listen={listening if listening is not None else 'none'}\n"
-        )
-        sys.stderr.flush()
 
     # --- stopping -------------------------------------------------------------------------------
 

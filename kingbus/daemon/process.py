@@ -16,15 +16,15 @@ from kingbus.daemon.loop_latency import EventLoopLatencyRecorder
 from kingbus.daemon.node_process import NodeProcess
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.options import NodeOptions, StartRefusedError
+from kingbus.daemon.startup.readiness import Readiness
 from kingbus.daemon.startup.replacement import (
-    MemberReplacedAtStartError,
-    has_only_failed_start_files,
     rejoin_instructions,
 )
 from kingbus.daemon.startup.signals import ShutdownRequest
 from kingbus.daemon.startup.sockets import BoundNodeSockets, check_replica_port_is_free, open_sockets
 from kingbus.daemon.startup.start import open_node
-from kingbus.daemon.supervisor import is_run_by_service_manager, notify_service_manager
+from kingbus.daemon.startup.waiting import WaitingRoom
+from kingbus.daemon.supervisor import is_run_by_service_manager
 from kingbus.errors import KingbusError
 from kingbus.net.idle_reads import IdleReadingClock
 from kingbus.net.open_files import (
@@ -90,7 +90,9 @@ def _first_error_in_group(error: BaseException) -> BaseException:
 async def _run_node_with_signal_handling(options: NodeOptions, stop: ShutdownRequest) -> None:
     async with trio.open_nursery() as nursery:
         await nursery.start(stop.watch_for_stop_signals)
-        await _open_sockets_and_run_node(options, stop)
+        readiness = Readiness()
+        nursery.start_soon(readiness.inform_service_manager, stop.requested)
+        await _open_sockets_and_run_node(options, stop, readiness)
         nursery.cancel_scope.cancel()
 
 
@@ -104,7 +106,7 @@ def _raise_open_files_limit() -> None:
         _log.info("the limit of open files is low", limit=limit, replicas_max=replicas)
 
 
-async def _open_sockets_and_run_node(options: NodeOptions, stop: ShutdownRequest) -> None:
+async def _open_sockets_and_run_node(options: NodeOptions, stop: ShutdownRequest, readiness: Readiness) -> None:
     runner = BlockingCallRunner(32)
     _raise_open_files_limit()
     with ExitStack() as stack:
@@ -112,7 +114,7 @@ async def _open_sockets_and_run_node(options: NodeOptions, stop: ShutdownRequest
         await check_replica_port_is_free(options)
         reopening = NodeReopenController(options.config.data_dir)
         while not stop.requested.is_set():
-            options = await _open_and_run_node(options, sockets, stop, runner, reopening)
+            options = await _open_and_run_node(options, sockets, stop, runner, reopening, readiness=readiness)
 
 
 async def _open_and_run_node(
@@ -121,6 +123,8 @@ async def _open_and_run_node(
     stop: ShutdownRequest,
     runner: BlockingCallRunner,
     reopening: NodeReopenController,
+    *,
+    readiness: Readiness,
 ) -> NodeOptions:
     """Open the node's data directory, run the node until it stops, and close the directory. Return the options for the
     next run, in case the node restarts inside this process to replace its data files.
@@ -128,28 +132,22 @@ async def _open_and_run_node(
     with ExitStack() as stack:
         with sockets.duplicate_sockets() as lent:
             with stop.new_startup_cancel_scope() as starting:
-                async with trio.open_nursery() as nursery:
-                    if reopening.was_ready:
-                        nursery.start_soon(notify_service_manager, stop.requested)
-                    if reopening.wanted.is_set():
-                        # The node is restarting inside this process. Undo `gc.freeze()`, so that the objects of the
-                        # previous run can be garbage collected.
-                        gc.unfreeze()
-                        gc.collect()
-                        await runner(reopening.replace_data_files)
-                    opened = await open_node(options, runner, stack)
-                    nursery.cancel_scope.cancel()
+                if reopening.wanted.is_set():
+                    # The node is restarting inside this process. Undo `gc.freeze()`, so that the objects of the
+                    # previous run can be garbage collected.
+                    gc.unfreeze()
+                    gc.collect()
+                    await runner(reopening.replace_data_files)
+                opened = await open_node(options, WaitingRoom(lent, runner, readiness), runner, stack)
                 reopening.record_database_damage(opened)
                 node = NodeProcess(opened, lent, runner, reopening)
                 stack.callback(node.close)
                 await node.load_keys_and_certificates()
             if starting.cancelled_caught:
                 return options
-            removed = await node.run(stop)
+            removed = await node.run(stop, readiness)
         if removed is not None:
             await runner(partial(write_member_removed_marker, opened.directory, told_by=removed.told_by))
-            if await has_only_failed_start_files(options.config, opened.directory, runner):
-                raise MemberReplacedAtStartError(f"member {options.config.name} was replaced while this node started")
             sys.stderr.write(f"this node was removed from the cluster\n{rejoin_instructions(options.config)}\n")
         # Close in a worker thread, because closing joins threads and syncs to disk.
         await runner(stack.close)

@@ -95,7 +95,6 @@ class NodeReopenController:
     def __init__(self, data_dir: Path) -> None:
         self._data_dir = data_dir
         self.wanted = trio.Event()
-        self.was_ready = False
         self.damage = ""
         """The description of the corruption found in the index database, or an empty string. It is kept for the status
         until the member has caught up again.

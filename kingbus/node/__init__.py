@@ -14,7 +14,8 @@ Use `raft_driver.RaftDriver`; `machine` says what it needs from other layers.
     no leader   `succession` (when to stand for election), `open_requests` (what is asked again),
                 `force_new_cluster` (after a lost majority)
     start       `bootstrap` (start, join, restart), `dial_back`, `discovery` (what members ask),
-                `invitation` (how an empty node hears of its cluster)
+                `invitation` (how an empty node hears of its cluster), `inquiry` (what it asks),
+                `admission` (whether it may take part)
     values      `status`, `errors`
 
 Only `discovery` imports `raft_driver`. The other modules are given what they need, or declare it as a Protocol

@@ -1,16 +1,12 @@
 """Decides whether a starting node creates a new Raft cluster, joins an existing cluster, or restarts.
 
-A node with a Raft log on disk restarts from that log, and ignores `initial-cluster`. A node without a log creates a
-cluster with the other listed members if `initial-cluster-state` is `new`, and joins if it is `existing`. Even with
-`new`, the node joins if the cluster has a newer member of the same name, as after `kingbus member replace`.
-
-`decide_start_mode` makes the decision without I/O. `prepare_node_start` checks it with the other members and writes the
-node's identity file. Refusing to start is always safe, because a node without a log has not voted or acknowledged
-anything.
+A node with a Raft log on disk restarts from that log, and ignores `initial-cluster`. A node without a log is a founder
+if `initial-cluster-state` is `new`, and joins if it is `existing`. `decide_start_mode` reads that
+intention from the configuration and the directory. `admission` has the last word, from the other nodes' answers.
 """
 
 import json
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
@@ -29,12 +25,7 @@ from kingbus.storage.directory import DataDirectory, NodeIdentity
 from kingbus.storage.layout import LOST_LOG_MARKER_FILE, MEMBERS_AT_JOIN_FILE, NODE_REMOVED_MARKER_FILE
 from kingbus.texts import format_shell_arguments
 from kingbus.transport.errors import TransportError
-
-JOIN_TIMEOUT_SECONDS = 10.0
-"""How long a joining node keeps asking the cluster's members until one of them lists the node.
-Retries are needed because a follower may not yet have applied the membership change that added the node.
-"""
-_JOIN_RETRY_PAUSE_SECONDS = 0.25
+from kingbus.transport.hello import logs_differ
 
 ClusterInfoFetcher = Callable[[str], Awaitable[ClusterInfoReply]]
 """An async function that fetches the cluster's member list and leader from the member at a peer URL. It raises
@@ -55,6 +46,7 @@ class BootstrapConfig:
     peer_url: str
     initial_cluster: Sequence[tuple[str, Sequence[str]]]
     is_new: bool = True
+    needs_all_founders: bool = False
     lists_all_members: bool = True
     key_id: str = ""
 
@@ -110,6 +102,12 @@ class BootstrapResult:
     notes: tuple[str, ...] = ()
     key_id: str = ""
     requires_tls: bool = False
+
+
+AdmissionWaiter = Callable[
+    [BootstrapConfig, NewClusterDecision | JoinDecision, NodeIdentity | None], Awaitable[BootstrapResult]
+]
+"""Waits until a node without a log may start. The identity is that of an earlier start which wrote no log."""
 
 
 async def _skip_cluster_key_fetch(_prepared: BootstrapResult) -> None:
@@ -200,6 +198,7 @@ async def prepare_node_start(
     *,
     members: record_pb2.Members | None,
     runner: ThreadRunner,
+    wait_for_admission: AdmissionWaiter,
     ask: ClusterInfoFetcher = fetch_cluster_info,
     admit: Callable[[BootstrapResult], Awaitable[None]] = _skip_cluster_key_fetch,
 ) -> BootstrapResult:
@@ -210,7 +209,7 @@ async def prepare_node_start(
     `admit` fetches the cluster's secret key for a joining node. Raises the same errors as `decide_start_mode`.
     """
     if (directory.path / LOST_LOG_MARKER_FILE).exists():
-        raise emptied_directory_error(config.name, "the log", took_part_again=True)
+        raise emptied_directory_error(config.name)
     torn, identity = directory.has_torn_log, directory.identity
     joined = read_membership_saved_at_join(directory)
     decision = decide_start_mode(
@@ -223,195 +222,65 @@ async def prepare_node_start(
         joined=joined,
         asked_to_join=(directory.path / MEMBERS_AT_JOIN_FILE).exists(),
     )
-    if members is not None and not isinstance(decision, RestartDecision):
+    if isinstance(decision, RestartDecision):
+        return await _prepare_restart(config, decision, members, joined, ask)
+    if members is not None:
         raise RestartError(
             "the data directory has a member's database, but its log is empty",
             hint=f"Restore the log, or replace the member: {_member_replace_command(config.name)}",
         )
-    answers = (
-        await fetch_cluster_info_from_members(config.other_peer_urls, ask)
-        if isinstance(decision, NewClusterDecision)
-        else {}
-    )
-    if isinstance(decision, NewClusterDecision) and _was_replaced_in_cluster(decision.member, answers):
-        decision, config = (JoinDecision(peer_urls=tuple(answers)), replace(config, lists_all_members=False))
-    match decision:
-        case NewClusterDecision():
-            prepared = await _prepare_new_cluster(config, decision, ask, answers, torn=torn)
-        case JoinDecision():
-            # This node has joined before, so do not require the setting initial-cluster to list all members. Members
-            # that joined with a token may be missing from that setting.
-            if joined is not None:
-                config = replace(config, lists_all_members=False)
-            prepared = await _prepare_join(config, decision, ask, identity)
-            assert prepared.expected_membership is not None
-            await admit(prepared)
-            await runner(_save_membership_at_join, directory, prepared.expected_membership)
-        case RestartDecision():
-            return await _prepare_restart(config, decision, members, joined, ask)
-    await runner(directory.write_identity_file, prepared.identity)
+    if torn and identity is not None and isinstance(decision, NewClusterDecision):
+        # The unfinished first write shows that this founder was admitted, and has never voted.
+        return prepare_founder(decision, log_id=identity.log_id)
+    prepared = await wait_for_admission(config, decision, identity)
+    admitted = prepared.identity
+    directory.require_matching_identity(member_id=admitted.member_id, cluster_id=admitted.cluster_id)
+    if prepared.path == "join":
+        assert prepared.expected_membership is not None
+        await admit(prepared)
+        await runner(_save_membership_at_join, directory, prepared.expected_membership)
+    await runner(directory.replace_identity, admitted)
     return prepared
 
 
-def _build_node_identity(name: str, member: Member, cluster: Cluster, *, origin_id: int = 0) -> NodeIdentity:
-    return NodeIdentity(
-        name=name,
-        member_id=member.id,
-        cluster_id=cluster.cluster_id,
-        origin_id=origin_id,
-        created=datetime.now(tz=UTC).isoformat(timespec="seconds"),
-    )
-
-
-def _was_replaced_in_cluster(member: Member, answers: Mapping[str, ClusterInfoReply]) -> bool:
-    """Return whether a running cluster has a member with this node's name and peer URL but another member id, as after
-    `kingbus member replace`.
-    """
-    for answer in answers.values():
-        known = answer.cluster.named(member.name)
-        if known is None or known.id == member.id or known.peer_urls[0] not in member.peer_urls:
-            continue
-        if known.learner or known.id in answer.bootstrapped:
-            return True
-    return False
-
-
-async def _prepare_new_cluster(
-    config: BootstrapConfig,
-    decision: NewClusterDecision,
-    ask: ClusterInfoFetcher,
-    answers: Mapping[str, ClusterInfoReply],
-    *,
-    torn: bool,
-) -> BootstrapResult:
-    """Check that this node may create a new cluster, and return its identity and initial member list. Raises
-    BootstrapError if the other founding members' `answers` contradict this node's configuration.
-
-    `torn` means that a crash interrupted the node's very first Raft log write. The node may then start afresh even if
-    other members have already seen it.
-    """
-    cluster, member = decision.cluster, decision.member
-    own = normalize_urls([config.peer_url])[0]
-    for url in await fetch_cluster_info_from_members([each for each in member.peer_urls if each != own], ask):
-        raise BootstrapError(
-            f"initial-cluster gives {url} to {config.name}, but another node answers there",
-            hint="Give every node its own name, in `name` and in initial-cluster.",
-        )
-    for url, answer in answers.items():
-        theirs = answer.cluster
-        _check_cluster_key_matches(config, url, answer)
-        if theirs.cluster_id != cluster.cluster_id:
-            raise BootstrapError(
-                f"{url} belongs to cluster {theirs.cluster_id:x} (members: {_format_member_names(theirs)}); by "
-                f"initial-cluster this is {cluster.cluster_id:x}",
-                hint="initial-cluster must be the same on all members of a new cluster; to add a "
-                "member to an existing one, use `kingbus join`.",
-            )
-        _check_not_removed(config.name, member.id, url, answer)
-        if member.id in answer.bootstrapped and not torn:
-            raise emptied_directory_error(config.name, url)
+def prepare_founder(decision: NewClusterDecision, *, log_id: int) -> BootstrapResult:
+    """Build the start of a node that begins its log with one entry for each founder."""
+    cluster = decision.cluster
     return BootstrapResult(
         path="start",
-        identity=_build_node_identity(config.name, member, cluster),
+        identity=_build_node_identity(decision.member, cluster, log_id=log_id),
         cluster=cluster.emptied(),
         bootstrap=cluster.members,
-        # The membership that the new cluster will have once its first Raft entries, one for each founding member, have
-        # been applied.
         expected_membership=replace(cluster, index=len(cluster)),
     )
 
 
-async def _prepare_join(
-    config: BootstrapConfig, decision: JoinDecision, ask: ClusterInfoFetcher, identity: NodeIdentity | None
-) -> BootstrapResult:
-    """Ask the cluster's members until one of them lists this node as a member, and return the information that the node
-    needs to join.
-
-    `identity` is the identity file left by an earlier start that wrote no Raft log, if any. Raises BootstrapError if
-    joining is impossible.
-    """
-    problem = "no member of initial-cluster answers"
-    with trio.move_on_after(JOIN_TIMEOUT_SECONDS):
-        while True:
-            answers = await fetch_cluster_info_from_members(decision.peer_urls, ask)
-            for url, answer in answers.items():
-                _check_cluster_key_matches(config, url, answer)
-                if identity is not None:
-                    _check_not_removed(identity.name, identity.member_id, url, answer)
-            if answers:
-                clusters = {answer.cluster.cluster_id for answer in answers.values()}
-                if len(clusters) > 1:
-                    problem = "the members of initial-cluster belong to different clusters: " + (
-                        ", ".join(f"{url} to {a.cluster.cluster_id:x}" for url, a in answers.items())
-                    )
-                    break
-                newest = max(answers.values(), key=lambda answer: answer.cluster.index)
-                cluster = newest.cluster
-                member = cluster.named(config.name)
-                if member is not None and normalize_url(config.peer_url) in member.peer_urls:
-                    _check_no_earlier_participation(member, answers)
-                problem = describe_join_mismatch(config, cluster)
-                if not problem:
-                    assert member is not None
-                    return BootstrapResult(
-                        path="join",
-                        identity=_build_node_identity(config.name, member, cluster, origin_id=newest.origin_id),
-                        cluster=cluster.emptied(),
-                        expected_membership=cluster,
-                        key_id=newest.key_id,
-                        requires_tls=newest.requires_tls,
-                    )
-                if member is not None:
-                    # Stop retrying. The cluster already lists this node, so the mismatch lies in the node's
-                    # configuration and waiting cannot fix it.
-                    break
-            await trio.sleep(_JOIN_RETRY_PAUSE_SECONDS)
-    raise BootstrapError(f"cannot join: {problem}")
+def prepare_joiner(member: Member, answer: ClusterInfoReply) -> BootstrapResult:
+    """Build the start of a node that gets its whole log from the cluster that `answer` describes."""
+    return BootstrapResult(
+        path="join",
+        identity=_build_node_identity(member, answer.cluster, log_id=answer.log_id, origin_id=answer.origin_id),
+        cluster=answer.cluster.emptied(),
+        expected_membership=answer.cluster,
+        key_id=answer.key_id,
+        requires_tls=answer.requires_tls,
+    )
 
 
-def _check_cluster_key_matches(config: BootstrapConfig, url: str, answer: ClusterInfoReply) -> None:
-    """Raise BootstrapError if the encryption key in `cluster-key-file` differs from the key that the cluster uses.
-
-    The check runs before anything is written. A member that cannot decrypt the stored passwords would stop later, and
-    leave the cluster short of a voter.
-    """
-    if config.key_id and answer.key_id and config.key_id != answer.key_id:
-        raise BootstrapError(
-            f"cluster-key-file holds key {config.key_id}, {url} says that the cluster has {answer.key_id}",
-            hint="Every member must have the same cluster-key-file, or none at all.",
-        )
+def _build_node_identity(member: Member, cluster: Cluster, *, log_id: int, origin_id: int = 0) -> NodeIdentity:
+    return NodeIdentity(
+        name=member.name,
+        member_id=member.id,
+        cluster_id=cluster.cluster_id,
+        origin_id=origin_id,
+        log_id=log_id,
+        created=datetime.now(tz=UTC).isoformat(timespec="seconds"),
+    )
 
 
-def _check_not_removed(name: str, member_id: int, url: str, answer: ClusterInfoReply) -> None:
-    if member_id in answer.cluster.removed:
-        raise MemberRemovedError(f"{url} says that {name} was removed from the cluster")
-
-
-def _check_no_earlier_participation(member: Member, answers: Mapping[str, ClusterInfoReply]) -> None:
-    """Raise BootstrapError if this node's Raft log is empty, but a peer says that the member has run before.
-
-    Such a member has forgotten its votes and acknowledgements, so Raft's safety requires it to rejoin under a new
-    member id.
-    """
-    for url, answer in answers.items():
-        if member.id in answer.bootstrapped:
-            raise emptied_directory_error(member.name, url)
-
-
-def describe_join_mismatch(config: BootstrapConfig, cluster: Cluster) -> str:
-    """Return a message that says how this node's name, `peer-url` or `initial-cluster` conflicts with the member list
-    of the cluster that it is joining. Return "" if there is no conflict.
-    """
-    own = normalize_urls([config.peer_url])[0]
-    member = cluster.named(config.name)
-    if member is None:
-        other = cluster.at(own)
-        if other is not None:
-            return (
-                f"the cluster has registered the peer URL {own} under the name {other.name}, but "
-                f"this node is named {config.name}"
-            )
-        return f"the cluster has no member {config.name}: add it first (kingbus member add)"
+def describe_join_mismatch(config: BootstrapConfig, member: Member, cluster: Cluster) -> str:
+    """Say how `peer-url` or `initial-cluster` conflicts with the cluster that lists this node, or return ""."""
+    own = normalize_url(config.peer_url)
     problems = []
     if own not in member.peer_urls:
         problems.append(f"peer-url is {own}, the cluster has {config.name} at {', '.join(member.peer_urls)}")
@@ -555,6 +424,8 @@ async def require_acked_entries_in_log(
     for url, answer in (await fetch_cluster_info_from_members(urls, ask)).items():
         if answer.cluster.cluster_id != prepared.identity.cluster_id:
             continue
+        if logs_differ(answer.log_id, prepared.identity.log_id):
+            continue
         known = answer.acknowledged.get(own, (0, 0))
         if (hard_state.term, last_index) < known:
             term, index = known
@@ -564,42 +435,23 @@ async def require_acked_entries_in_log(
             )
 
 
-def _format_member_names(cluster: Cluster) -> str:
-    return ", ".join(member.name for member in cluster) or "none yet"
-
-
 def has_member_removed_marker(directory: DataDirectory) -> bool:
     """Return whether the data directory has the marker file which says that its node was removed from the cluster."""
     return (directory.path / NODE_REMOVED_MARKER_FILE).exists()
 
 
-def emptied_directory_error(name: str, teller: str, *, took_part_again: bool = False) -> BootstrapError:
-    """Build the error for a member that has run before, but whose data directory has been emptied.
-    `teller` names the peer that reported this.
-
-    With `took_part_again`, the member has already run with the emptied directory. Restoring its older log is then no
-    solution either, because the member has acknowledged more entries since.
-    """
-    condition = "Run" if took_part_again else "If data-dir is right and its content is lost, run"
+def emptied_directory_error(name: str) -> BootstrapError:
+    """Build the error for a directory with `LOST_LOG_MARKER_FILE`, whose member voted again after losing its log."""
     return BootstrapError(
-        f"{teller} says that {name} has taken part in the cluster before, but its data directory"
-        f" {'was' if took_part_again else 'is'} empty",
+        f"the log says that {name} has taken part in the cluster before, but its data directory was empty",
         hint="If most members have lost their data, stop them and follow 'A lost majority' in the manual. Otherwise "
-        f"this member needs a new member id, since it has lost its record of Raft votes. {condition} this at another "
+        "this member needs a new member id, since it has lost its record of Raft votes. Run this at another "
         f"member, then start the node again: {_member_replace_command(name)}",
     )
 
 
 def _member_replace_command(name: str) -> str:
     return f"kingbus member replace {format_shell_arguments(name)}"
-
-
-def write_data_lost_marker(directory: DataDirectory) -> None:
-    """Write a marker file into the data directory of a node that has lost its Raft log, so that the node refuses to
-    start until `kingbus member replace` is used. Does blocking I/O.
-    """
-    note = {"found": datetime.now(tz=UTC).isoformat(timespec="seconds")}
-    directory.write_file(LOST_LOG_MARKER_FILE, (json.dumps(note) + "\n").encode())
 
 
 def write_member_removed_marker(directory: DataDirectory, *, told_by: int) -> None:

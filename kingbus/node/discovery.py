@@ -1,5 +1,6 @@
-"""Implements two RPCs on a node's peer port: `cluster` returns the member list, and `health` returns the node's Raft
-role.
+"""Implements the RPCs with which a starting node finds out what runs at a peer URL.
+
+A member answers `cluster` with the member list, and `health` with its Raft role. A node without a log answers `empty`.
 
 Non-members may call them, because a starting or joining node knows only an address. If the cluster requires TLS
 certificates, a non-member gets the full member list only by naming a member that was added but has never run. Bodies
@@ -9,7 +10,8 @@ are JSON, with hexadecimal ids. This module must not depend on sockets.
 import json
 import ssl
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
+from enum import StrEnum
 from typing import Any
 
 from kingbus.membership.cluster import Cluster
@@ -24,6 +26,7 @@ from kingbus.transport.transport import Transport
 
 CLUSTER_INFO_RPC_METHOD = "cluster"
 HEALTH_RPC_METHOD = "health"
+EMPTY_NODE_RPC_METHOD = "empty"
 # The timeout for asking another node about its cluster or health. It is generous, because a running member answers in
 # milliseconds.
 PEER_QUERY_SECONDS_MAX = 3.0
@@ -48,6 +51,13 @@ class ClusterInfoReply:
     origin_id: int = 0
     acknowledged: Mapping[int, tuple[int, int]] = field(default_factory=dict)
     requires_tls: bool = False
+    log_id: int = 0
+    has_leader: bool = False
+    """Whether the member knows a leader. `leader_id` is hidden from a caller that may not see that member."""
+    last_index: int | None = None
+    """The end of the member's log. Versions up to 0.6.0 do not say it."""
+    is_current: bool = True
+    """False while the member replays its log after a start or an election, and so may not know who has run."""
 
     def encode(self) -> bytes:
         """Encode this description of the cluster as the JSON body of the `cluster` RPC reply."""
@@ -75,6 +85,10 @@ class ClusterInfoReply:
                 "key_id": self.key_id,
                 "origin_id": f"{self.origin_id:x}",
                 "requires_tls": self.requires_tls,
+                "log_id": f"{self.log_id:x}",
+                "has_leader": self.has_leader,
+                "last_index": self.last_index,
+                "is_current": self.is_current,
                 "acknowledged": {f"{each:x}": at for each, at in self.acknowledged.items()},
             }
         ).encode()
@@ -110,13 +124,75 @@ class ClusterInfoReply:
                 key_id=str(found.get("key_id", "")),
                 origin_id=int(found.get("origin_id", "0"), 16),
                 requires_tls=bool(found.get("requires_tls", False)),
+                log_id=_checked_log_id(int(found.get("log_id", "0"), 16)),
+                has_leader=bool(found.get("has_leader", found["leader_id"] != "0")),
+                last_index=None if found.get("last_index") is None else int(found["last_index"]),
+                is_current=bool(found.get("is_current", True)),
                 acknowledged={
                     int(each, 16): (int(term), int(index))
                     for each, (term, index) in found.get("acknowledged", {}).items()
                 },
             )
-        except (KeyError, TypeError, ValueError, AttributeError, RecursionError) as error:
+        except (KeyError, TypeError, ValueError, AttributeError, OverflowError, RecursionError) as error:
             raise ValueError(f"not a description of a cluster: {describe_json_error(error)}") from None
+
+
+def _checked_log_id(number: int) -> int:
+    if not 0 <= number < 1 << 64:
+        raise ValueError("the log id is not an unsigned 64-bit number")
+    return number
+
+
+class Stance(StrEnum):
+    """What an empty node says to founding the cluster."""
+
+    READY = "ready"
+    UNSURE = "unsure"
+    KNOWS_CLUSTER = "knows-cluster"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EmptyNodeReply:
+    """An empty node's description of itself.
+
+    `nonce` identifies its process. `cluster_id` follows from its `initial-cluster`, and is 0 unless it is a founder.
+    `log_id` is the id with which it would begin the log, or 0 while it has none.
+    """
+
+    name: str
+    nonce: int
+    cluster_id: int
+    key_id: str
+    stance: Stance
+    log_id: int
+
+    def encode(self) -> bytes:
+        return json.dumps(asdict(self)).encode()
+
+    @classmethod
+    def decode(cls, data: bytes) -> "EmptyNodeReply":
+        """Parse a reply. Raises ValueError if it is malformed."""
+        try:
+            found = json.loads(data)
+            return cls(
+                name=str(found["name"]),
+                nonce=int(found["nonce"]),
+                cluster_id=int(found["cluster_id"]),
+                key_id=str(found["key_id"]),
+                stance=Stance(found["stance"]),
+                log_id=_checked_log_id(int(found["log_id"])),
+            )
+        except (KeyError, TypeError, ValueError, OverflowError, RecursionError) as error:
+            raise ValueError(f"not a description of an empty node: {describe_json_error(error)}") from None
+
+
+async def ask_if_empty(url: str, *, dial: Dial = dial) -> EmptyNodeReply | None:
+    """Return what the empty node at `url` says, or None if another node runs there. Raises TransportError."""
+    reply = await call_url(url, EMPTY_NODE_RPC_METHOD, timeout_seconds=PEER_QUERY_SECONDS_MAX, dial=dial)
+    try:
+        return EmptyNodeReply.decode(reply.body) if reply.status == 200 else None
+    except ValueError as error:
+        raise PeerUnreachableError(f"{url}: {error}") from None
 
 
 def register_discovery_rpc_handlers(
@@ -127,6 +203,7 @@ def register_discovery_rpc_handlers(
     key_id: Callable[[], str] = lambda: "",
     origin_id: int = 0,
     requires_tls: Callable[[], bool] = lambda: False,
+    log_id: Callable[[], int] = lambda: 0,
 ) -> None:
     """Register the `cluster` and `health` RPC handlers, with which other nodes query this node for the member list and
     its Raft role.
@@ -134,6 +211,7 @@ def register_discovery_rpc_handlers(
     `took_part` returns whether the Raft log shows that a member has run before. `key_id` returns the id of the
     cluster's secret key. `origin_id` is the cluster's original id, if a recovery has changed the id.
     """
+    committed_at_start = node.status().committed
 
     async def cluster(caller: int, body: bytes) -> bytes:
         known = node.cluster
@@ -143,6 +221,7 @@ def register_discovery_rpc_handlers(
             if member.id == node.member_id or node.peers.is_known_to_have_log(member.id) or took_part(member.id)
         }
         status = node.status()
+        is_new_leader = status.leader_id == node.member_id and not node.leadership.is_ready
         is_closed = requires_tls()
         if is_closed and not caller:
             known = _members_for_anonymous_caller(body.decode(errors="replace"), known, seen)
@@ -155,6 +234,10 @@ def register_discovery_rpc_handlers(
             bootstrapped=frozenset(seen),
             key_id=key_id(),
             origin_id=origin_id,
+            log_id=log_id(),
+            has_leader=bool(status.leader_id),
+            last_index=status.last_index,
+            is_current=status.applied >= committed_at_start and not is_new_leader and status.catch_up is None,
             acknowledged={
                 member.id: at for member in known if (at := node.peers.last_acked_term_and_index(member.id)) != (0, 0)
             },

@@ -35,6 +35,7 @@ INVITE_RPC_METHOD: Final = "invite"
 INVITATION_INTERVAL_SECONDS: Final = 0.5
 # Peeking at this many bytes of a new connection is enough to see a complete TLS ClientHello.
 _TLS_PEEK_BYTES: Final = 4096
+_UNGREETED_CONNECTIONS_MAX: Final = 16
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,9 +113,18 @@ class InvitationListener:
     cluster already has a member `name` at this address.
     """
 
-    def __init__(self, name: str, security: Security) -> None:
+    def __init__(self, name: str, security: Security, *, invited: Callable[[str, str], None]) -> None:
+        """Prepare the port. `invited` gets the name and peer URL of each member that sends an invitation."""
         self._name = name
-        self._security = security
+        self._invited = invited
+        self.transport = Transport(
+            member_id=0,
+            cluster=Cluster(cluster_id=0),
+            random=random.SystemRandom(),
+            security=security,
+            greeted=self._record_peer_hello,
+        )
+        self.transport.register(INVITE_RPC_METHOD, self._answer_invitation, strangers=True)
         self.invitation: ClusterJoinInvitation | None = None
         self._has_members_hello = False
         self._is_for_another = False
@@ -132,36 +142,27 @@ class InvitationListener:
         has_dialled = self._has_members_hello or len(self._without_hello) > 1
         return has_dialled and not self._is_for_another
 
-    async def wait_for_invitation(self, listener: trio.SocketListener) -> None:
-        """Accept connections on the peer port until an existing cluster sends an `invite` RPC that names this node.
-        Store that message in `invitation`.
-        """
-        transport = Transport(
-            member_id=0,
-            cluster=Cluster(cluster_id=0),
-            random=random.SystemRandom(),
-            security=self._security,
-            greeted=self._record_peer_hello,
-        )
+    async def _answer_invitation(self, _caller: int, body: bytes) -> bytes:
+        invitation = ClusterJoinInvitation.decode(body)
+        if invitation.name != self._name:
+            self._is_for_another = True
+        elif invitation.sender != self._name:
+            self.invitation = invitation
+            self._invited(invitation.sender, invitation.sender_url)
+        return b""
 
-        async def invited(_caller: int, body: bytes) -> bytes:
-            invitation = ClusterJoinInvitation.decode(body)
-            if invitation.name != self._name:
-                self._is_for_another = True
-            elif invitation.sender != self._name:
-                self.invitation = invitation
-                nursery.cancel_scope.cancel()
-            return b""
+    async def serve(self, listener: trio.SocketListener) -> None:
+        """Accept connections on the peer port until cancelled. The latest invitation is kept in `invitation`."""
 
         async def accept(stream: trio.SocketStream, visitor: ConnectionSlot) -> None:
             with suppress(OSError), trio.move_on_after(PEER_QUERY_SECONDS_MAX):
                 # Detect a cluster member by the server name (SNI) in its TLS ClientHello. That name is unencrypted, so
                 # peeking at the socket finds it.
-                if CLUSTER_NAME.encode() in await stream.socket.recv(_TLS_PEEK_BYTES, socket.MSG_PEEK):
+                peeked = await stream.socket.recv(_TLS_PEEK_BYTES, socket.MSG_PEEK)
+                if CLUSTER_NAME.encode() in peeked and len(self._without_hello) < _UNGREETED_CONNECTIONS_MAX:
                     self._without_hello.add(name_of(stream))
-            await transport.accept(stream, visitor)
+            await self.transport.accept(stream, visitor)
 
-        transport.register(INVITE_RPC_METHOD, invited, strangers=True)
         door = ConnectionLimiter("peers", PortConnectionLimits.for_current_process().peers)
         async with trio.open_nursery() as nursery:
             await door.serve([listener], accept, refuse=trio.aclose_forcefully, nursery=nursery)

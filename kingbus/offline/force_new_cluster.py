@@ -71,7 +71,7 @@ def lock_and_inspect_member(data_dir: Path, *, key_file: Path | None = None) -> 
             raise CannotForceClusterError(f"{data_dir} holds no member with a log")
         require_directory_of_member(identity.name, identity, is_removed=has_member_removed_marker(directory))
         if (data_dir / LOST_LOG_MARKER_FILE).exists():
-            raise emptied_directory_error(identity.name, "the log", took_part_again=True)
+            raise emptied_directory_error(identity.name)
         database = StateStore.open(directory.rocksdb_path)
         try:
             if database.installing() is not None:

@@ -258,6 +258,14 @@ def has_incomplete_first_write(directory: Path, files: FileSystem | None = None)
     return bool(found.entries and not found.log_start.index and found.hard_state.is_empty)
 
 
+def has_seen_no_election(directory: Path) -> bool:
+    """Return whether the Raft log is missing, or is still in the term in which its founder wrote the first entries."""
+    found = _scan_log_if_single_segment(directory, LocalFileSystem())
+    if found is None or isinstance(found, bool):
+        return not found
+    return not found.log_start.index and found.hard_state.term <= 1
+
+
 def discard_torn(directory: Path, files: FileSystem | None = None) -> bool:
     """Delete the Raft log if a crash interrupted its very first write, so that the node starts again with an empty log.
 

@@ -59,6 +59,8 @@ class NodeIdentity:
     created: str = ""
     origin_id: int = 0
     former_ids: tuple[int, ...] = ()
+    log_id: int = 0
+    """The number that tells this log from others with the same cluster id, or 0 until it is known."""
 
     @property
     def original_cluster_id(self) -> int:
@@ -81,6 +83,8 @@ class NodeIdentity:
             fields["origin_id"] = f"{self.origin_id:016x}"
         if self.former_ids:
             fields["former_ids"] = [f"{each:016x}" for each in self.former_ids]
+        if self.log_id:
+            fields["log_id"] = f"{self.log_id:016x}"
         fields["crc"] = _identity_checksum(fields)
         return (json.dumps(fields, indent=2) + "\n").encode()
 
@@ -101,6 +105,7 @@ class NodeIdentity:
                 created=str(fields.get("created", "")),
                 origin_id=int(fields.get("origin_id", "0"), 16),
                 former_ids=tuple(int(each, 16) for each in fields.get("former_ids", ())),
+                log_id=int(fields.get("log_id", "0"), 16),
             )
         except (TypeError, KeyError, AttributeError) as error:
             raise ValueError(f"not an identity: {describe_json_error(error)}") from None
@@ -286,9 +291,7 @@ class DataDirectory:
         self._identity = identity
 
     def replace_identity(self, identity: NodeIdentity) -> None:
-        """Overwrite the node's name and ids in the data directory's identity file, for `--force-new-cluster`, which
-        changes the cluster id. This call blocks until the file is synced.
-        """
+        """Write the identity file, whatever it said before. Blocks until the file is synced."""
         self.write_file(IDENTITY_FILE, identity.encode())
         self._identity = identity
 

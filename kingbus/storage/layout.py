@@ -13,9 +13,7 @@ LOCK_FILE: Final = "LOCK"
 subdirectory `log/` has its own lock file of the same name.
 """
 IDENTITY_FILE: Final = "identity.json"
-"""The file with the name, member id and cluster id of the node that owns the data directory. It is rewritten only by
-`--force-new-cluster`.
-"""
+"""The file with the name, member id, cluster id and log id of the node that owns the data directory."""
 
 RAFT_LOG_DIRECTORY: Final = "log"
 """The subdirectory with the Raft log's segment files. These files hold the entries and Raft's term and vote; the
@@ -58,14 +56,10 @@ NODE_REMOVED_MARKER_FILE: Final = "removed.json"
 data directory.
 """
 LOST_LOG_MARKER_FILE: Final = "forgot.json"
-"""The marker file that a node writes when it finds that it has lost its Raft log and started with an empty one. The
-node then refuses to start again in this data directory.
-"""
+"""Written by versions up to 0.6.0, if the node had taken part in Raft again after losing its log."""
 
 UNCONFIRMED_EMPTY_LOG_FILE: Final = "unconfirmed"
-"""A marker file that exists while a node that started with an empty Raft log has not yet confirmed that it is really
-new, and has not lost an earlier log.
-"""
+"""Written by versions up to 0.6.0, whose founders began their log before they knew that they were new."""
 LOGIN_BARRIER_INDEX_FILE: Final = "logins-from"
 """The file with the Raft log index that a lagging node must apply before it accepts client logins, so that the node
 does not use outdated user accounts.

@@ -18,7 +18,7 @@ from kingbus.daemon.tls.peer_tls import PeerTlsConnector, certificate_identity
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.net.sockets import open_listening_socket
-from kingbus.node.bootstrap import JOIN_TIMEOUT_SECONDS, BootstrapResult
+from kingbus.node.bootstrap import BootstrapResult
 from kingbus.node.dial_back import (
     REACHABILITY_TOKEN_BYTES,
     answer_reachability_checks,
@@ -39,6 +39,7 @@ from kingbus.transport.errors import TransportError
 
 _log = log.get_logger("daemon")
 
+KEY_FETCH_SECONDS_MAX = 10.0
 _PEER_RETRY_PAUSE_SECONDS = 0.25
 
 
@@ -116,8 +117,21 @@ class StartupPeerClient:
                     f"cannot join: this node has no cluster key, and cannot get it: {problem}",
                     hint="Copy the cluster-key-file of another member to this node.",
                 )
+        elif self._key is not None:
+            # The answers are not needed, but a member's certificate shows which certificate authority is current.
+            await self._ask_any_member(prepared)
         if prepared.requires_tls:
             await self._runner(self._directory.write_file, PEER_TLS_REQUIRED_MARKER_FILE, b"required\n")
+
+    async def _ask_any_member(self, prepared: BootstrapResult) -> None:
+        async def ask(url: str) -> None:
+            with suppress(TransportError):
+                if (await self.ask_for_membership(url)).key_id == prepared.key_id:
+                    nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for url in _other_peer_urls(prepared):
+                nursery.start_soon(ask, url)
 
     @asynccontextmanager
     async def report_errors_to_peers(self, prepared: BootstrapResult) -> AsyncIterator[None]:
@@ -190,11 +204,9 @@ class StartupPeerClient:
 
         All members are tried in turn, because some may not know yet that this node has joined.
         """
-        assert prepared.expected_membership is not None
-        own, hello = prepared.identity.member_id, _build_hello_message(prepared.identity)
-        urls = [url for each in prepared.expected_membership if each.id != own for url in each.peer_urls]
+        urls, hello = _other_peer_urls(prepared), _build_hello_message(prepared.identity)
         problem = "there is no other member"
-        with trio.move_on_after(JOIN_TIMEOUT_SECONDS):
+        with trio.move_on_after(KEY_FETCH_SECONDS_MAX):
             while True:
                 for url in urls:
                     try:
@@ -236,6 +248,11 @@ class StartupPeerClient:
         """
         is_strict = self._is_strict or (self._directory.path / PEER_TLS_REQUIRED_MARKER_FILE).exists()
         return self._key if is_strict else None
+
+
+def _other_peer_urls(prepared: BootstrapResult) -> list[str]:
+    members = prepared.expected_membership or ()
+    return [url for each in members if each.id != prepared.identity.member_id for url in each.peer_urls]
 
 
 def _build_hello_message(identity: NodeIdentity) -> peer_pb2.Hello:

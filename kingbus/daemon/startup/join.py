@@ -22,7 +22,7 @@ from kingbus.admin.api.token_text import TokenText
 from kingbus.admin.api.validation import validated
 from kingbus.api_types import NameToken, RemoveMember
 from kingbus.config import Config
-from kingbus.daemon.startup.replacement import ExistingClusterDetectedError, wait_for_cluster_invitation
+from kingbus.daemon.startup.replacement import wait_for_cluster_invitation
 from kingbus.daemon.startup.token_join import (
     JoinDiscoveryReply,
     JoinRequestFailedError,
@@ -102,10 +102,7 @@ async def join_unless_member(
             # original command, whose join token is already used. So wait for the cluster to connect to this node and
             # invite it.
             has_key = config.cluster_key_file is None or bool(key_id)
-            try:
-                found = await wait_for_cluster_invitation(config, listens) if joining.join_token and has_key else None
-            except ExistingClusterDetectedError:
-                found = None
+            found = await wait_for_cluster_invitation(config, listens) if joining.join_token and has_key else None
             if found is None:
                 raise
             return found

@@ -4,6 +4,7 @@ command-line arguments. Building the options reads only the credential files.
 
 import os
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kingbus.config import Config
@@ -35,13 +36,17 @@ class NodeOptions:
     is_standalone: bool = False
     peer_listen_address: Address | None = None
     join_arguments: "JoinArguments | None" = None
+    config_file: Path | None = None
+    """The file that `config` was read from, for commands in advice."""
 
 
 class StartRefusedError(KingbusError):
     """The node refuses to start because of its options or environment, such as an unwritable log-dir or `python -O`."""
 
 
-def options_of(config: Config, *, standalone: bool = False, joining: "JoinArguments | None" = None) -> NodeOptions:
+def options_of(
+    config: Config, *, standalone: bool = False, joining: "JoinArguments | None" = None, file: Path | None = None
+) -> NodeOptions:
     """Build the options of a process, reading the credentials from files and the environment.
 
     Raises ConfigError, which lists every problem.
@@ -56,4 +61,5 @@ def options_of(config: Config, *, standalone: bool = False, joining: "JoinArgume
         is_standalone=standalone,
         peer_listen_address=None if standalone else config.peer_url.address,
         join_arguments=joining,
+        config_file=file,
     )

@@ -14,12 +14,12 @@ import trio
 from kingbus import log
 from kingbus.config import Config
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
-from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address, MemberUrl
 from kingbus.net.sockets import open_listening_socket
 from kingbus.node.bootstrap import fetch_cluster_info_from_members, read_membership_saved_at_join
 from kingbus.node.discovery import ClusterInfoReply, fetch_cluster_info
 from kingbus.node.invitation import INVITATION_INTERVAL_SECONDS, InvitationListener
+from kingbus.storage.crash_scan import has_seen_no_election
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import StorageError
 from kingbus.storage.files import LocalFileSystem
@@ -46,40 +46,30 @@ LOOPBACK_PEER_CONNECT_WAIT_SECONDS: Final = 1.2 * INVITATION_INTERVAL_SECONDS
 is short because failed connection attempts on loopback need no timeout.
 """
 INVITATION_WAIT_SECONDS: Final = 5.0
-"""After an existing member has connected to a node with an empty data directory, the node waits this long for the
-invitation to join that member's cluster.
-"""
+"""How long a node waits for the invitation once somebody has connected to it."""
+
+
+def invitation_listen_seconds(listens: Address) -> float:
+    return LOOPBACK_PEER_CONNECT_WAIT_SECONDS if listens.is_loopback else PEER_CONNECT_WAIT_SECONDS
 
 
 async def wait_for_cluster_invitation(config: Config, listens: Address) -> Config | None:
-    """When a node starts with an empty data directory, wait briefly for an existing cluster to connect and invite the
-    node, as happens after `kingbus member replace`.
+    """After a refused `kingbus join`, listen briefly for a cluster that already has this node as a member.
 
-    Return the configuration for joining that cluster, or None if no cluster connects. Raises
-    ExistingClusterDetectedError if members connect but send no invitation.
+    Return the configuration for joining that cluster, or None if none sends an invitation.
     """
-    visitors = InvitationListener(config.name, PeerTlsConnector(None))
+    waiting = trio.CancelScope()
+    visitors = InvitationListener(config.name, PeerTlsConnector(None), invited=lambda *_: waiting.cancel())
     with open_listening_socket(listens, what="peer-url") as opened:
-        with trio.move_on_after(
-            LOOPBACK_PEER_CONNECT_WAIT_SECONDS if listens.is_loopback else PEER_CONNECT_WAIT_SECONDS
-        ) as no:
+        with trio.move_on_after(invitation_listen_seconds(listens)) as nobody:
             await trio.lowlevel.wait_readable(opened)
-        if no.cancelled_caught:
+        if nobody.cancelled_caught:
             return None
         async with trio.SocketListener(trio.socket.from_stdlib_socket(opened)) as listener:
-            with trio.move_on_after(INVITATION_WAIT_SECONDS):
-                await visitors.wait_for_invitation(listener)
+            with waiting, trio.move_on_after(INVITATION_WAIT_SECONDS):
+                await visitors.serve(listener)
     found = visitors.invitation
     if found is None:
-        if visitors.was_contacted_by_member:
-            name = format_shell_arguments(config.name)
-            raise ExistingClusterDetectedError(
-                f"members of an existing cluster are connecting to {config.peer_url}, so this "
-                "node refuses to start a second cluster",
-                hint=f"If this node lost its data, upgrade the other members, run `kingbus member replace {name}` at "
-                "one of them, and start it again. To start a new cluster instead, first run "
-                f"`kingbus member remove {name}` at one of the other members, or stop them.",
-            )
         return None
     _log.info("a cluster has this node as a member", told_by=found.sender_url)
     update = {"initial_cluster": found.members, "initial_cluster_state": "existing"}
@@ -97,7 +87,7 @@ async def has_only_failed_start_files(config: Config, directory: DataDirectory, 
     identity = directory.identity
     if identity is None or identity.name != config.name:
         return False
-    is_marked = any((directory.path / each).exists() for each in (LOST_LOG_MARKER_FILE, UNCONFIRMED_EMPTY_LOG_FILE))
+    is_marked = (directory.path / LOST_LOG_MARKER_FILE).exists()
     if not is_marked and await runner(lambda: directory.has_log):
         return False
     known = [*config.initial_members]
@@ -114,6 +104,14 @@ async def has_only_failed_start_files(config: Config, directory: DataDirectory, 
         and answer.cluster.named(config.name) is not None
         for answer in (await fetch_cluster_info_from_members(sorted(others), ask)).values()
     )
+
+
+def is_unconfirmed_founding(directory: DataDirectory) -> bool:
+    """Return whether a version up to 0.6.0 began this log without asking anybody, and never voted or stored more.
+
+    Such a directory is as good as empty, and its node may have lost its data. Blocks.
+    """
+    return (directory.path / UNCONFIRMED_EMPTY_LOG_FILE).exists() and has_seen_no_election(directory.log_path)
 
 
 def delete_failed_start_files(config: Config, directory: DataDirectory) -> None:
@@ -133,7 +131,7 @@ def delete_failed_start_files(config: Config, directory: DataDirectory) -> None:
             LocalFileSystem().sync_directory(directory.path)
     except OSError as error:
         raise StorageError(f"cannot empty {directory.path}: {error}") from error
-    _log.info("this member was replaced; deleted the files that an earlier failed start left in its data directory")
+    _log.info("deleted the files that an earlier, unfinished start left in the data directory")
 
 
 def _is_same_file(path: Path, other: Path | None) -> bool:
@@ -159,17 +157,3 @@ def rejoin_instructions(config: Config) -> str:
         f"To bring this node back into the cluster, run `{command}` at another member, unless "
         f"that was done; then {then}"
     )
-
-
-class MemberReplacedAtStartError(KingbusError):
-    """While this node was starting, `kingbus member replace` replaced the member as which it started. The node has to
-    be started again.
-    """
-
-    hint = "Start it again, and it joins as the new member."
-
-
-class ExistingClusterDetectedError(KingbusError):
-    """A node with an empty data directory refuses to found a new cluster, because members of an existing cluster
-    connect to it without inviting it to join.
-    """

@@ -15,21 +15,26 @@ from typing import TYPE_CHECKING
 
 from kingbus import log
 from kingbus.config import Config
+from kingbus.daemon.startup.blank_directory import is_blank, wait_until_quiet
 from kingbus.daemon.startup.discovery import StartupPeerClient
 from kingbus.daemon.startup.options import NodeOptions, StartRefusedError
 from kingbus.daemon.startup.refused_start import prepare_directory_cleanup
 from kingbus.daemon.startup.replacement import (
     delete_failed_start_files,
     has_only_failed_start_files,
-    wait_for_cluster_invitation,
+    is_unconfirmed_founding,
 )
+from kingbus.daemon.startup.waiting import DirectoryFilledError, WaitingRoom
 from kingbus.daemon.trial import starts_as_trial_restore
 from kingbus.inputs.addresses import MemberUrl
 from kingbus.membership.cluster import Cluster
 from kingbus.node.bootstrap import (
     BootstrapConfig,
     BootstrapResult,
-    ClusterInfoFetcher,
+    JoinDecision,
+    NewClusterDecision,
+    RestartDecision,
+    decide_start_mode,
     prepare_node_start,
     require_acked_entries_in_log,
 )
@@ -47,11 +52,9 @@ from kingbus.storage.errors import DamagedDatabaseError
 from kingbus.storage.layout import (
     BALLAST_FILE,
     CLUSTER_KEY_FILE,
-    MEMBERS_AT_JOIN_FILE,
     PEER_URL_FILE,
     ROCKSDB_DIRECTORY,
     STANDALONE_PEER_URL_FILE,
-    UNCONFIRMED_EMPTY_LOG_FILE,
 )
 from kingbus.storage.log import RaftLogStore
 from kingbus.storage.log_keys import derive_log_encryption_keys
@@ -98,10 +101,6 @@ class OpenedNode:
     """The newer certificate authorities that peers presented during the start, or None. This happens if the cluster key
     was rotated while this node was down.
     """
-    ask_for_membership: ClusterInfoFetcher
-    """A function that takes the peer URL of another cluster member, and fetches that member's view of the cluster
-    membership.
-    """
     database_damage: str = ""
     """A description of the corruption that was found in the node's index database during startup, or an empty string if
     the database was intact.
@@ -112,7 +111,9 @@ class OpenedNode:
     """
 
 
-async def open_node(options: NodeOptions, runner: BlockingCallRunner, stack: ExitStack) -> OpenedNode:
+async def open_node(
+    options: NodeOptions, room: WaitingRoom, runner: BlockingCallRunner, stack: ExitStack
+) -> OpenedNode:
     """Open a starting node's data directory, index database and Raft log, and register their closing on `stack`. Raises
     a KingbusError on failure.
 
@@ -124,7 +125,7 @@ async def open_node(options: NodeOptions, runner: BlockingCallRunner, stack: Exi
         await runner(rename_corrupt_index_database, options.config.data_dir, damage)
     with ExitStack() as first:
         try:
-            opened = await _open_node(options, runner, first)
+            opened = await _open_node(options, room, runner, first)
         except DamagedDatabaseError as error:
             first.close()
             damage = str(error)
@@ -133,7 +134,7 @@ async def open_node(options: NodeOptions, runner: BlockingCallRunner, stack: Exi
         else:
             stack.push(first.pop_all())
             return replace(opened, database_damage=damage, uses_damaged_database=mark.exists())
-    return replace(await _open_node(options, runner, stack), database_damage=damage)
+    return replace(await _open_node(options, room, runner, stack), database_damage=damage)
 
 
 def rename_corrupt_index_database(data_dir: Path, problem: str) -> bool:
@@ -150,14 +151,27 @@ def rename_corrupt_index_database(data_dir: Path, problem: str) -> bool:
     return True
 
 
-async def _open_node(options: NodeOptions, runner: BlockingCallRunner, stack: ExitStack) -> OpenedNode:
+async def _open_node(
+    options: NodeOptions, room: WaitingRoom, runner: BlockingCallRunner, stack: ExitStack
+) -> OpenedNode:
+    """Take a node through its start, in this order.
+
+    1. On a blank directory, wait until the other nodes admit this one. Nothing is written before that.
+    2. Lock the directory, open the database, and finish what a crash has interrupted.
+    3. For `kingbus join`, ask the cluster to add this node.
+    4. Restart from the log if there is one. Otherwise store the identity under which the node is admitted.
+    5. Open the log, and load the relay state.
+    """
+    admitted = await _wait_if_blank(options, room, runner)
+
     clean_up = prepare_directory_cleanup(options.config.data_dir)
     directory = await runner(DataDirectory.open_or_create, options.config.data_dir)
     stack.callback(directory.close)
-    if await has_only_failed_start_files(options.config, directory, runner):
+    is_unconfirmed = await runner(is_unconfirmed_founding, directory)
+    if is_unconfirmed or await has_only_failed_start_files(options.config, directory, runner):
         await runner(delete_failed_start_files, options.config, directory)
         directory.close()
-        return await _open_node(options, runner, stack)
+        return await _open_node(options, room, runner, stack)
     refused = stack.enter_context(ExitStack())
     if options.join_arguments is not None:
         refused.callback(clean_up)
@@ -170,20 +184,22 @@ async def _open_node(options: NodeOptions, runner: BlockingCallRunner, stack: Ex
     key_id = secret.key_id if secret is not None else ""
     await runner(_finish_snapshot_install, options.config, directory, database, secret)
     await runner(_rebuild_index_database_if_empty, directory, database, secret)
+
     options = await _join_if_requested(options, directory, key_id)
     refused.pop_all()
     if secret is None:
         secret = await runner(_load_configured_cluster_key, options, directory)
         key_id = secret.key_id if secret is not None else ""
     options = await runner(_resolve_wildcard_peer_url, options, directory, database)
-    bootstrap = await runner(_bootstrap_config, options, directory, key_id)
-    is_unused = directory.identity is None and not (directory.path / MEMBERS_AT_JOIN_FILE).exists()
-    if is_unused and not bootstrap.other_peer_urls and options.peer_listen_address is not None:
-        config = await wait_for_cluster_invitation(options.config, options.peer_listen_address)
-        if config is not None:
-            bootstrap = replace(
-                bootstrap, initial_cluster=config.initial_members, is_new=False, lists_all_members=False
-            )
+
+    async def wait_for_admission(
+        config: BootstrapConfig, decision: NewClusterDecision | JoinDecision, identity: NodeIdentity | None
+    ) -> BootstrapResult:
+        return admitted or await room.wait(options, config, decision, identity)
+
+    bootstrap = _bootstrap_config(options, key_id)
+    if options.is_standalone:
+        bootstrap = await runner(_standalone_bootstrap_config, options.config, directory)
     peer_mode = options.config.peer_tls.mode
     applied = await runner(database.checkpoint)
     questions = StartupPeerClient(
@@ -201,19 +217,12 @@ async def _open_node(options: NodeOptions, runner: BlockingCallRunner, stack: Ex
         directory,
         members=database.members(),
         runner=runner,
+        wait_for_admission=wait_for_admission,
         ask=questions.ask_for_membership,
         admit=questions.fetch_key_after_join,
     )
-    for note in prepared.notes:
-        _log.info(note)
-    has_neighbours = not (options.is_standalone or options.config.peer_url.address.is_loopback)
-    if prepared.path == "start" and len(prepared.bootstrap) == 1 and has_neighbours:
-        _log.warning(
-            "this node starts a new cluster by itself: initial-cluster names no other",
-            hint="To form one cluster of several nodes, list all of them in initial-cluster, or use kingbus join.",
-        )
-    if len(prepared.bootstrap) > 1:
-        await runner(directory.write_file, UNCONFIRMED_EMPTY_LOG_FILE, b"")
+    _log_start(options, prepared)
+
     async with questions.report_errors_to_peers(prepared):
         if prepared.path == "start" and await runner(discard_torn, directory.log_path):
             _log.warning("first log write was incomplete; starting with an empty log")
@@ -243,7 +252,35 @@ async def _open_node(options: NodeOptions, runner: BlockingCallRunner, stack: Ex
             starts_as_trial_restore=await runner(starts_as_trial_restore, directory.path, options.config.archive),
             startup_cluster_key=questions.startup_cluster_key,
             newer_peer_authorities=questions.newer_peer_authorities,
-            ask_for_membership=questions.ask_for_membership,
+        )
+
+
+async def _wait_if_blank(options: NodeOptions, room: WaitingRoom, runner: BlockingCallRunner) -> BootstrapResult | None:
+    """Return how a node on a blank directory starts, or None if the directory or `kingbus join` has to say that."""
+    config = options.config
+    if options.is_standalone or options.join_arguments is not None or config.peer_url.address.is_wildcard:
+        return None
+    while await runner(is_blank, config.data_dir):
+        key_file = config.cluster_key_file
+        bootstrap = _bootstrap_config(options, (await runner(ClusterKeyring.load, key_file)).key_id if key_file else "")
+        decision = decide_start_mode(bootstrap, identity=None, has_log=False)
+        assert not isinstance(decision, RestartDecision)
+        try:
+            return await room.wait(options, bootstrap, decision)
+        except DirectoryFilledError as error:
+            _log.info(f"{error}; starting from it once its files have stopped changing")
+            await wait_until_quiet(config.data_dir, runner)
+    return None
+
+
+def _log_start(options: NodeOptions, prepared: BootstrapResult) -> None:
+    for note in prepared.notes:
+        _log.info(note)
+    has_neighbours = not (options.is_standalone or options.config.peer_url.address.is_loopback)
+    if prepared.path == "start" and len(prepared.bootstrap) == 1 and has_neighbours:
+        _log.warning(
+            "this node starts a new cluster by itself: initial-cluster names no other",
+            hint="To form one cluster of several nodes, list all of them in initial-cluster, or use kingbus join.",
         )
 
 
@@ -391,22 +428,21 @@ def _resolve_wildcard_peer_url(options: NodeOptions, directory: DataDirectory, d
     return replace(options, config=config.model_copy(update={"peer_url": MemberUrl.parse(text)}))
 
 
-def _bootstrap_config(options: NodeOptions, directory: DataDirectory, key_id: str) -> BootstrapConfig:
-    """Build the settings (name, peer URL and initial members) from which a starting node decides whether to create a
-    cluster, join a cluster or restart.
-
-    Does blocking file I/O for a standalone node, whose generated peer URL is stored in the data directory.
-    """
+def _bootstrap_config(options: NodeOptions, key_id: str) -> BootstrapConfig:
     config = options.config
-    if not options.is_standalone:
-        return BootstrapConfig(
-            name=config.name,
-            peer_url=str(config.peer_url),
-            initial_cluster=config.initial_members,
-            is_new=config.initial_cluster_state == "new",
-            lists_all_members=options.join_arguments is None,
-            key_id=key_id,
-        )
+    return BootstrapConfig(
+        name=config.name,
+        peer_url=str(config.peer_url),
+        initial_cluster=config.initial_members,
+        is_new=config.initial_cluster_state == "new",
+        needs_all_founders=config.initial_cluster_quorum == "all",
+        lists_all_members=options.join_arguments is None,
+        key_id=key_id,
+    )
+
+
+def _standalone_bootstrap_config(config: Config, directory: DataDirectory) -> BootstrapConfig:
+    """Read a standalone node's name and peer URL from its directory, storing a new URL at the first start. Blocks."""
     identity = directory.identity
     name = identity.name if identity is not None else config.name
     file = directory.path / STANDALONE_PEER_URL_FILE

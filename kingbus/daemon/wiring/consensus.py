@@ -10,6 +10,7 @@ from kingbus.daemon.copy.donating import DataFileDonorService
 from kingbus.daemon.copy.recipient import Recipient
 from kingbus.daemon.freshness import OutdatedAccountsLoginGate
 from kingbus.daemon.full_disk import DiskSpaceMonitor
+from kingbus.daemon.identity import LogId
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.tls.peer_policy import PeerTlsPolicy
@@ -53,6 +54,8 @@ class ConsensusComponents:
             command_version=COMMAND_FORMAT_VERSION_MAX,
             security=self.peer_tls,
         )
+        self.log_id = LogId(opened.directory, lambda: relays.state, runner)
+        self.transport.identify_log(self.log_id.get)
         self.writer = RaftLogWriterThread()
         self.node = RaftDriver(
             member_id=member_id,
@@ -112,4 +115,5 @@ class ConsensusComponents:
             key_id=self.view.recorded_cluster_key_id,
             origin_id=prepared.identity.origin_id,
             requires_tls=policy.is_required,
+            log_id=self.log_id.get,
         )

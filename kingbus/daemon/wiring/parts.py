@@ -22,7 +22,6 @@ from kingbus.daemon.configured.reconcile import ReconcileStep
 from kingbus.daemon.deferred import LateBoundReference
 from kingbus.daemon.duties import LeaderFitnessChecker
 from kingbus.daemon.identity import ServerIdentityGenerator
-from kingbus.daemon.new_voter import EmptyVoterDataLossCheck
 from kingbus.daemon.recoveries import RecoveryExpiryManager
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.sockets import BoundNodeSockets
@@ -62,8 +61,7 @@ class NodeComponents:
         security.set_target_once(self.security)
 
         passwords = PasswordDigestStore(opened.directory)
-        self._identity = ServerIdentityGenerator(node, relays)
-        self.consensus.transport.identify_log(self._identity.log_id)
+        self._identity = ServerIdentityGenerator(node, relays, agreed=opened.bootstrap_result.identity.log_id)
         shared = SharedChannelDependencies(
             options=opened.options,
             node=node,
@@ -110,15 +108,6 @@ class NodeComponents:
         )
         operations.set_target_once(self.control.operations)
 
-        self.new_voter = EmptyVoterDataLossCheck(
-            opened.bootstrap_result,
-            opened.directory,
-            node=node,
-            relays=relays,
-            runner=runner,
-            passed=relays.notify_config_watchers,
-            ask=opened.ask_for_membership if opened.startup_cluster_key is None else None,
-        )
         self._attributes = self._build_attribute_publisher(opened, channel_view)
         self._first_admin = FirstAdmin(
             opened.options, node=node, relays=relays, forward=self.control.operations.forward, runner=runner
@@ -141,7 +130,6 @@ class NodeComponents:
             ),
             node=self.consensus.node,
             view=self.consensus.view,
-            new_voter=self.new_voter,
             keys=self.security.cluster_key_distributor,
             peer_trust=self.security.peer_certificate_rule,
             encrypts=self.consensus.encrypts,
@@ -156,6 +144,7 @@ class NodeComponents:
         """
         return {
             "cluster key": self._set_up_identity_and_key,
+            "log id": self.consensus.log_id.store,
             "certificate": self.security.listener_certificate.maintain_certificate,
             "certificates in use": self.security.certificates.refresh,
             "attributes": self._attributes.publish_if_changed,

@@ -108,6 +108,7 @@ def _node_config(site: Site, node: Node, reserve: int, archive: Archive | None) 
         "admin-url": node.admin_url,
         "metrics-addr": str(node.metrics),
         "initial-cluster": [f"{each.name}={each.peer_url}" for each in site.nodes],
+        "initial-cluster-quorum": "all",
         "data-dir": "/var/lib/kingbus",
         "reserve-data-size": f"{megabytes}MB" if megabytes % 1024 else f"{megabytes >> 10}GB",
         "cluster-key-file": f"/{bundle.CLUSTER_KEY}",

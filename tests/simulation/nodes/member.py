@@ -15,10 +15,12 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from kingbus.membership.cluster import Cluster
-from kingbus.node.bootstrap import BootstrapConfig, prepare_node_start, write_member_removed_marker
+from kingbus.node.admission import Admission, Wait, WaitKind
+from kingbus.node.bootstrap import BootstrapConfig, BootstrapResult, prepare_node_start, write_member_removed_marker
 from kingbus.node.core import to_raft_conf_state
 from kingbus.node.discovery import fetch_cluster_info, register_discovery_rpc_handlers
 from kingbus.node.errors import BootstrapError, MemberRemovedError
+from kingbus.node.inquiry import Inquiry
 from kingbus.node.machine import CommittedEntryBatch, FastPathComponents
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.raft.raw_node import RawNode
@@ -176,6 +178,8 @@ class Member:
         self._scope = trio.CancelScope()
         self._ended = trio.Event()
         self._began = trio.Event()
+        self._door: Callable[[Wire], None] | None = None
+        """Accepts connections while the process has no log yet."""
         self._power_goes = False
 
     def __repr__(self) -> str:
@@ -207,7 +211,7 @@ class Member:
 
     @property
     def listens(self) -> bool:
-        return self.is_running
+        return self.is_running or self._door is not None
 
     @property
     def leads(self) -> bool:
@@ -241,7 +245,7 @@ class Member:
         await self._ended.wait()
 
     def cut_off(self) -> None:
-        self.is_running = False
+        self.is_running, self._door = False, None
         if self._power_goes:
             self.is_dead_machine = True
             self.world.network.machine_ended(self.name)
@@ -291,11 +295,7 @@ class Member:
         if isinstance(error, MemberRemovedError):
             self.is_removed = True
             return
-        if (
-            isinstance(error, BootstrapError)
-            and not self.disk.durable.last_index()
-            and "has taken part in the cluster before" not in str(error)  # no disk is ever emptied
-        ):
+        if isinstance(error, BootstrapError) and not self.disk.durable.last_index():
             # It has not begun: the operator tries again.
             self.world.note("refused", self.name, str(error))
             return
@@ -315,7 +315,14 @@ class Member:
                 seed_empty_database_from_snapshot(directory, database, log)
         config = BootstrapConfig(name=self.name, peer_url=self.url, initial_cluster=self.initial, is_new=self.is_new)
         ask = partial(fetch_cluster_info, dial=dial)
-        prepared = await prepare_node_start(config, directory, members=database.members(), runner=runner, ask=ask)
+        prepared = await prepare_node_start(
+            config,
+            directory,
+            members=database.members(),
+            runner=runner,
+            ask=ask,
+            wait_for_admission=self._wait_for_admission,
+        )
         identity = prepared.identity
         if prepared.path == "start":
             await runner(disk.discard_torn)
@@ -352,10 +359,32 @@ class Member:
             fast_path=FastPathComponents(WatchedMachine(self), runner),
         )
         self.transport.attach(self.node)
-        register_discovery_rpc_handlers(self.transport, self.node)
+        register_discovery_rpc_handlers(self.transport, self.node, log_id=lambda: identity.log_id)
         self._watch_core()
         world.note("up", self.name, f"{prepared.path} {self.id:x} applied {relay.applied_index}")
         await self._serve(directory, database)
+
+    async def _wait_for_admission(self, config, decision, identity) -> BootstrapResult:
+        dial = self.world.network.dialler(self.name)
+        admission = Admission(config, decision, identity, nonce=1 + self._rng.getrandbits(63))
+        inquiry = Inquiry(admission, ask=partial(fetch_cluster_info, dial=dial), dial=dial)
+        transport = Transport(member_id=0, cluster=Cluster(cluster_id=0), random=self._rng, dial=dial)
+        inquiry.answer_at(transport)
+
+        def judge(wait: Wait) -> None:
+            assert wait.kind is not WaitKind.LOST, f"no disk is ever emptied, but {wait.text}"
+            if wait.kind is WaitKind.UNLISTED and trio.current_time() > gives_up_at:
+                raise BootstrapError(wait.text)  # the operator stops it
+
+        gives_up_at = trio.current_time() + 10
+        async with trio.open_nursery() as nursery:
+            self._door = partial(nursery.start_soon, transport.accept)
+            try:
+                prepared = await inquiry.run(judge)
+            finally:
+                self._door = None
+            nursery.cancel_scope.cancel()
+        return prepared
 
     def _finish_install(self, directory: DataDirectory, database: StateStore) -> None:
         identity = directory.identity
@@ -403,6 +432,9 @@ class Member:
 
     def accept(self, wire: Wire) -> None:
         """Somebody has dialled this member."""
+        if self._door is not None:
+            self._door(wire)
+            return
         assert self._nursery is not None
         self._nursery.start_soon(self.transport.accept, wire)
 

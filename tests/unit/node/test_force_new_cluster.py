@@ -54,7 +54,9 @@ async def restart(machine):
         members = database.members()
         database.close()
         config = BootstrapConfig(name="a", peer_url="http://h:1", initial_cluster=LISTED)
-        prepared = await prepare_node_start(config, directory, members=members, runner=runner, ask=ask)
+        prepared = await prepare_node_start(
+            config, directory, members=members, runner=runner, ask=ask, wait_for_admission=ask
+        )
     assert disk.locked == set()
     return prepared
 

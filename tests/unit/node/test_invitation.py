@@ -17,8 +17,11 @@ from tests.support.memory_node import eventually
 
 @pytest.fixture
 async def port(nursery):
-    visitors, listener = (InvitationListener("n1", PeerTlsConnector(None)), await open_listener("127.0.0.1", 0))
-    nursery.start_soon(visitors.wait_for_invitation, listener)
+    visitors, listener = (
+        InvitationListener("n1", PeerTlsConnector(None), invited=lambda *_: None),
+        await open_listener("127.0.0.1", 0),
+    )
+    nursery.start_soon(visitors.serve, listener)
     return visitors, f"http://127.0.0.1:{listener.socket.getsockname()[1]}"
 
 

@@ -1,0 +1,129 @@
+"""Runs a node that has no log until it may found or join a cluster. `node.admission` decides that.
+
+Meanwhile the node writes nothing, and its peer port answers only invitations and other empty nodes. An ordinary start
+passes through here unnoticed. A node that has to wait longer logs why, opens its other ports, and reports `ready`.
+"""
+
+from functools import partial
+
+import trio
+
+from kingbus import log
+from kingbus.daemon.identity import draw_log_id
+from kingbus.daemon.startup.blank_directory import is_blank, wait_until_filled
+from kingbus.daemon.startup.options import NodeOptions
+from kingbus.daemon.startup.readiness import Readiness
+from kingbus.daemon.startup.replacement import invitation_listen_seconds
+from kingbus.daemon.startup.sockets import BoundNodeSockets
+from kingbus.daemon.tls.peer_tls import PeerTlsConnector
+from kingbus.errors import KingbusError
+from kingbus.net.sockets import open_listening_socket
+from kingbus.node.admission import Admission, Wait
+from kingbus.node.bootstrap import BootstrapConfig, BootstrapResult, JoinDecision, NewClusterDecision
+from kingbus.node.discovery import fetch_cluster_info
+from kingbus.node.inquiry import Inquiry
+from kingbus.node.invitation import InvitationListener
+from kingbus.storage.directory import NodeIdentity
+from kingbus.threads import BlockingCallRunner
+
+_log = log.get_logger("daemon")
+
+UNNOTICED_SECONDS = 2.5
+"""How long a start may wait, beyond listening for invitations, before the node says that it waits."""
+REMINDER_SECONDS = 60.0
+
+
+class DirectoryFilledError(KingbusError):
+    """The blank data directory got a member's files while the node waited, so the start begins again."""
+
+
+class WaitingRoom:
+    """The life of a process before it is a member."""
+
+    def __init__(self, sockets: BoundNodeSockets, runner: BlockingCallRunner, readiness: Readiness) -> None:
+        self._sockets = sockets
+        self._runner = runner
+        self._readiness = readiness
+
+    async def wait(
+        self,
+        options: NodeOptions,
+        config: BootstrapConfig,
+        decision: NewClusterDecision | JoinDecision,
+        identity: NodeIdentity | None = None,
+    ) -> BootstrapResult:
+        """Return how the node starts, however long that takes. Raises DirectoryFilledError, and as `Admission`."""
+        address, path = options.peer_listen_address, options.config.data_dir
+        listen_seconds = 0.0 if address is None else invitation_listen_seconds(address)
+        admission = Admission(config, decision, identity, nonce=draw_log_id(), listen_seconds=listen_seconds)
+        security = PeerTlsConnector(None)
+        ask = partial(fetch_cluster_info, name=config.name, dial=security.dial)
+        inquiry = Inquiry(admission, ask=ask, dial=security.dial)
+        visitors = InvitationListener(config.name, security, invited=admission.note_invitation)
+        inquiry.answer_at(visitors.transport)
+        was_blank = await self._runner(is_blank, path)
+        notice = _Notice()
+
+        async def answer_peers() -> None:
+            assert address is not None
+            with open_listening_socket(address, what="peer-url") as opened:
+                async with trio.SocketListener(trio.socket.from_stdlib_socket(opened)) as listener:
+                    await visitors.serve(listener)
+
+        async def watch_directory() -> None:
+            await wait_until_filled(path, self._runner)
+            nursery.cancel_scope.cancel()
+
+        def report(wait: Wait) -> None:
+            admission.has_unknown_callers = visitors.was_contacted_by_member
+            if trio.current_time() >= noticed_at and notice.update(wait):
+                member_id = decision.member.id if isinstance(decision, NewClusterDecision) else 0
+                nursery.start_soon(self._open_ports, options, member_id, notice)
+
+        prepared = None
+        async with trio.open_nursery() as nursery:
+            if address is not None:
+                nursery.start_soon(answer_peers)
+            if was_blank:
+                nursery.start_soon(watch_directory)
+            if options.config.archive is not None and admission.may_found:
+                # A node without an archive never loads the archive's modules.
+                from kingbus.daemon.startup.archive_check import watch_archive
+
+                await nursery.start(watch_archive, options, admission)
+            noticed_at = trio.current_time() + listen_seconds + UNNOTICED_SECONDS
+            prepared = await inquiry.run(report)
+            nursery.cancel_scope.cancel()
+        if prepared is None or (was_blank and not await self._runner(is_blank, path)):
+            raise DirectoryFilledError(f"{path} is no longer empty")
+        return prepared
+
+    async def _open_ports(self, options: NodeOptions, member_id: int, notice: "_Notice") -> None:
+        self._readiness.announce(
+            options,
+            name=options.config.name,
+            member_id=member_id,
+            role="follower",
+            admin=str(options.config.admin_url),
+            listen=None,
+        )
+
+
+class _Notice:
+    """The reason for waiting that operators see. It is logged when it changes, and as a reminder."""
+
+    def __init__(self) -> None:
+        self._wait: Wait | None = None
+        self._logged_at = 0.0
+
+    def current(self) -> Wait:
+        assert self._wait is not None
+        return self._wait
+
+    def update(self, wait: Wait) -> bool:
+        """Take the latest reason, and return whether it is the first."""
+        before, self._wait = self._wait, wait
+        if wait != before or trio.current_time() >= self._logged_at + REMINDER_SECONDS:
+            self._logged_at = trio.current_time()
+            _log.warning(wait.text, hint=wait.action)
+        return before is None
