@@ -88,6 +88,8 @@ class ArchiveAwareBinlogDumper:
         self._dumper = dumper
         self._identity = identity
         self._free = dumps_max
+        self._first_file_when_listed = 1
+        """The ordinal of the node's oldest file when a dump last had the archive listed."""
         self._retry_for_seconds = retry_for_seconds
         self.state = BinlogStateWithArchive(lambda: log.state, catalogue)
         """The binlog files and GTID sets that are offered to replicas: the node's local files plus the archived files
@@ -156,13 +158,14 @@ class ArchiveAwareBinlogDumper:
     def _make_purge_error_retryable(self, error: DumpRefusedError) -> DumpRefusedError:
         """Choose the error for a replica whose binlog file was purged from the node while the replica was reading it.
 
-        If the purged files are in the archive, return a retryable error, so that the replica reconnects and continues
-        from the archive. The original error 1236 would stop the replica permanently. Other errors are returned
-        unchanged.
+        If the purged files are or may be in the archive, return a retryable error, so that the replica reconnects and
+        continues from the archive. The original error 1236 would stop the replica permanently. Other errors are
+        returned unchanged.
         """
-        if error.stop is not errors.DumpStopReason.PURGED_MEANWHILE:
+        if error.stop not in {errors.DumpStopReason.PURGED, errors.DumpStopReason.PURGED_MEANWHILE}:
             return error
-        if self._catalogue.file(self._log.state.files[0].ordinal - 1) is None:
+        is_archived = error.stop is errors.DumpStopReason.PURGED_MEANWHILE and self._has_last_purged_file()
+        if not is_archived and not self._is_catalogue_behind_purge():
             return error
         return _build_retryable_dump_refusal(
             "the binlog file being sent was purged from this node, but the replica can continue from the archive"
@@ -178,13 +181,17 @@ class ArchiveAwareBinlogDumper:
             return True
         # List the archive up to twice, because a listing may be stale or incomplete, and wrongly reporting a binlog
         # file as purged would stop the replica permanently.
-        for _ in range(0 if self._is_catalogue_fresh() else 2):
+        for _ in range(0 if self._is_catalogue_fresh() and not self._is_catalogue_behind_purge() else 2):
+            first = self._log.state.files[0].ordinal
             try:
                 await self._read_archive_with_retries(self._refresh, request)
             except ArchiveStorageError as error:
                 raise _build_retryable_dump_refusal(f"the archive cannot be reached: {error}") from error
+            self._first_file_when_listed = max(first, self._first_file_when_listed)
             if self._starts_in_archive(request):
                 return True
+        if self._is_catalogue_behind_purge():
+            raise _build_retryable_dump_refusal("files were purged from this node while it listed the archive")
         if request.file_name or request.gtid_set is not None:
             with self._translate_archive_errors():
                 self._catalogue.require_all_encryption_keys()
@@ -211,6 +218,17 @@ class ArchiveAwareBinlogDumper:
         if isinstance(request.gtid_set, MariadbGtidPosition):
             return needs_events_before_file(request.gtid_set, state.files[0], state, given_up)
         return not request.gtid_set.contains(gtids_purged_before_first_file(state).subtract(given_up))
+
+    def _has_last_purged_file(self) -> bool:
+        return self._catalogue.file(self._log.state.files[0].ordinal - 1) is not None
+
+    def _is_catalogue_behind_purge(self) -> bool:
+        """Return whether the last purged file may be in the archive without this node's knowledge.
+
+        A follower learns of the leader's uploads only by listing the archive.
+        """
+        files = self._log.state.files
+        return bool(files) and files[0].ordinal > self._first_file_when_listed and not self._has_last_purged_file()
 
     def _is_catalogue_fresh(self) -> bool:
         at = self._catalogue.read_at

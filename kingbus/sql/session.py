@@ -95,6 +95,11 @@ class ServerProperties(SystemVariableValueProvider, Protocol):
         """
         ...
 
+    @property
+    def is_served_from_archive(self) -> bool:
+        """Whether replicas get purged files from an archive."""
+        ...
+
     def binlog_files(self) -> Sequence[tuple[str, int]]:
         """Return the name that clients see and the size in bytes of each binlog file, oldest first."""
         ...

@@ -165,11 +165,11 @@ class ReplicaBinlogStreamer:
     def _purged_file_error(self) -> MySQLError:
         """Build the error for a replica that was disconnected because its binlog file was purged from this node.
 
-        Error 1236 stops replication for good, so a retryable error is used if the file can still be served from the
-        archive.
+        Error 1236 stops replication for good, so a retryable error is used if the file may still be served from the
+        archive. Only the next dump finds that out, since a follower's list of archived files can be old.
         """
         at, request = self._dump.progress, self._dump.request
-        if any(name == at.file for name, _ in self._server.properties.binlog_files()):
+        if self._server.properties.is_served_from_archive:
             return internal_error("the log was purged during the dump; try again later")
         return next_binlog_purged_error(request.file_name, request.position, at.file, at.position)
 

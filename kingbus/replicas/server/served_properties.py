@@ -399,6 +399,10 @@ class ClientVisibleProperties(ClusterServerIdentity):
         source = self._state().source
         return source.variables.get(name) if source is not None else None
 
+    @property
+    def is_served_from_archive(self) -> bool:
+        return self.before is not None
+
     def binlog_files(self) -> Sequence[tuple[str, int]]:
         """Return the name and size of each binlog file for SHOW BINARY LOGS, oldest first, including archived files."""
         before = self.before.files() if self.before is not None else ()

@@ -139,6 +139,8 @@ class MemorySource:
     def variable(self, name: str) -> CellValue:
         return self.known.get(name)
 
+    is_served_from_archive = False
+
     def binlog_files(self) -> Sequence[tuple[str, int]]:
         return self.files
 

@@ -345,6 +345,20 @@ async def test_dump_interrupted_by_a_purge_gets_error_1105_and_succeeds_on_recon
     assert again.finished
 
 
+@pytest.mark.parametrize("is_archived", [True, False])
+async def test_follower_lists_the_archive_before_it_stops_an_overtaken_replica(is_archived: bool) -> None:
+    leader, _ = archived(count=6)
+    follower = ArchivedNode(leader.node, store=leader.store)
+    await follower.archiver.reload_catalogue()
+    if is_archived:
+        await leader.archive_all()
+    replica = PurgingReplica(by_position("binlog.000002"), follower)
+    await follower.attach(replica)
+    assert replica.refusal.code == 1105
+    again = await follower.dump(by_position("binlog.000002"))
+    assert again.finished if is_archived else again.refusal.code == 1236
+
+
 async def test_multi_packet_events_are_served_intact_from_the_archive(monkeypatch: pytest.MonkeyPatch) -> None:
     """Of 16 MiB and more, one of exactly that size among them."""
     small_chunks(monkeypatch, 3 << 20)

@@ -771,14 +771,14 @@ async def test_ok_and_eof_status_flags_reflect_autocommit() -> None:
 
 
 @pytest.mark.parametrize(
-    ("listed", "code", "message"),
+    ("has_archive", "code", "message"),
     [
-        ([], 1236, "could not find next log; the first event '"),
-        ([("binlog.000003", 774)], 1105, "the log was purged during the dump; try again later"),
+        (False, 1236, "could not find next log; the first event '"),
+        (True, 1105, "the log was purged during the dump; try again later"),
     ],
 )
 async def test_dump_stalled_in_a_purged_binlog_is_ended_with_an_error(
-    listed: list[tuple[str, int]], code: int, message: str
+    has_archive: bool, code: int, message: str
 ) -> None:
     """Where a packet can follow with an error: one at which a replica stops for good only if the file is served no
     more. A dump that goes on finds out by itself, and one that reads from elsewhere keeps no room taken.
@@ -794,7 +794,7 @@ async def test_dump_stalled_in_a_purged_binlog_is_ended_with_an_error(
         server.end_dumps_in_purged_files(lambda _: False)
         server.end_dumps_in_purged_files(lambda name: name == "binlog.000003")
         assert len(server.replicas()) == 1
-        server.properties.files = listed
+        server.properties.is_served_from_archive = has_archive
         connection.dump.progress.needs_no_local_log_file = True
         server.end_dumps_in_purged_files(lambda _: False)
         assert len(server.replicas()) == 1
