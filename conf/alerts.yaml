@@ -437,7 +437,7 @@ groups:
   - alert: KingbusRelayLags
     expr: |-
       max by (job, code, severity) (
-        kingbus_problem{code=~"source-lag|pull-slowed"} > 0
+        kingbus_problem{code=~"source-lag|pull-slowed|pull-held"} > 0
         unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
     for: 5m
     labels:
@@ -445,7 +445,8 @@ groups:
     annotations:
       summary: '{{ $labels.job }}: {{ if eq $labels.code "source-lag" }}the relay is more than a minute
         behind the source{{ end }}{{ if eq $labels.code "pull-slowed" }}the relay pulls more slowly, so
-        that no purge overtakes the archive or a replica{{ end }}'
+        that no purge overtakes the archive or a replica{{ end }}{{ if eq $labels.code "pull-held" }}the
+        relay is more than 30 s behind the source, and waits for the archive{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusSourcePurgesSoon
     expr: |-

@@ -102,7 +102,7 @@ class Archiver:
         self._runner = runner
         self._leads = leads
         self._compression = compression
-        self._serving = serving
+        self.is_serving = serving
         self._hangs = hangs or HangWatch(self._store.display_location)
         self._last_success: float | None = None
         self._failures: dict[str, str] = {}
@@ -213,7 +213,7 @@ class Archiver:
         files = self._catalogue.entries()
         return ArchiveStatus(
             store_location=self._store.display_location,
-            serves_replicas=self._serving,
+            serves_replicas=self.is_serving,
             is_uploading_node=self._leads(),
             files=len(files),
             files_behind=len(self.unarchived_closed_files()),

@@ -439,10 +439,19 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "warning",
         PrometheusAlertRule("KingbusRelayLags", "5m"),
         "the relay pulls more slowly, so that no purge overtakes the archive or a replica",
-        "wait while the reader catches up; the relay gives it up if it stalls or is too slow",
+        "wait while the reader catches up; the relay waits at most 30 s for replicas",
         "wait while the reader catches up: `kingbus status --watch`. If other replicas cannot "
         "wait for new transactions, raise reserve-data-size",
         "the source's backlog is larger than reserve-data-size",
+    ),
+    "pull-held": ProblemKind(
+        "degraded",
+        PrometheusAlertRule("KingbusRelayLags", "5m"),
+        "the relay is more than 30 s behind the source, and waits for the archive",
+        "wait while the archive catches up, or raise reserve-data-size",
+        "wait while the archive catches up: `kingbus status --watch`. A failover would now lose what the relay lacks. "
+        "To end the wait, raise reserve-data-size on every member, or speed up the link to the archive",
+        "the archive stores files more slowly than the relay can pull them, and the reserve is full",
     ),
     "source-purges": ProblemKind(
         "warning",

@@ -2,7 +2,7 @@
 | module | contains |
 |---|---|
 | `purger`, `growth` | purging to stay within `reserve-data-size`, and the binlog's growth rate |
-| `backpressure`, `readers`, `gate` | pulling more slowly while a purge would overtake a reader |
+| `backpressure`, `readers`, `allowance`, `gate` | pulling more slowly while a purge would overtake a reader |
 | `replica_tracker` | the exchange of replica positions between nodes |
 | `protocols` | the interfaces that this package needs from other packages |
 | `replica_needs`, `departures` | each replica's last known binlog file, and why it disconnected |

@@ -1,7 +1,7 @@
 """Makes the receivers pull more slowly, rather than let a purge remove what is still being read.
 
-This runs on the leader. `readers` decides who is worth waiting for, and `gate` whether a receiver may pause. See
-decisions/0020-keeping-the-reserve.md.
+This runs on the leader. `readers` decides who is worth waiting for, `allowance` for how long if they are replicas, and
+`gate` whether a receiver may pause. See decisions/0020-keeping-the-reserve.md.
 """
 
 import math
@@ -12,6 +12,7 @@ from typing import Any, Final
 import trio
 
 from kingbus import log
+from kingbus.retention.allowance import ALLOWANCE_SECONDS, ReplicaAllowance
 from kingbus.retention.protocols import PurgeableChannel
 from kingbus.retention.readers import START_SECONDS, TRIAL_SECONDS, Reader, ReaderWatch, SourcePace
 from kingbus.retention.replica_needs import ARCHIVER_PSEUDO_REPLICA_NAME
@@ -58,6 +59,8 @@ class Backpressure:
         """How each channel stood when it began to wait for another channel's reader."""
         self._began_at: float | None = None
         self._reviewed_at = self._observed_at = -math.inf
+        self._waits_only_for_replicas = self._is_any_replica_behind = False
+        self.allowance = ReplicaAllowance()
         self.is_waiting = False
         self.keep_from: int | None = None
         """The log index from which nothing may be purged now, or None."""
@@ -65,6 +68,7 @@ class Backpressure:
     def reset(self) -> None:
         """Forget the readers and open the gates, because this node no longer leads."""
         self._watch, self._began_at = ReaderWatch(self._file_size), None
+        self.allowance = ReplicaAllowance(self.allowance.spent)
         self._reports.clear()
         self._set_gates({each.number: each for each in self._channels()}, [])
 
@@ -109,19 +113,39 @@ class Backpressure:
         channels = {each.number: each for each in self._channels()}
         may_pause = any(each.gate.facts().may_pause for each in channels.values())
         endangered = self._find_endangered(channels, now) if may_pause else []
-        awaited, given_up = [], {}
-        for reader in endangered:
-            pace = channels[reader.channel].gate.pace()
-            if not (reason := self._watch.reason_to_give_up(reader, pace, now)):
+        self.allowance.record(
+            {number: each.gate.pace() for number, each in channels.items()},
+            now,
+            is_waiting=self._waits_only_for_replicas,
+            is_any_behind=self._is_any_replica_behind,
+        )
+        self._set_gates(channels, self._choose_awaited(channels, endangered, now))
+
+    def _choose_awaited(
+        self, channels: Mapping[int, PurgeableChannel], endangered: list[Reader], now: float
+    ) -> list[Reader]:
+        """Return the endangered readers to wait for, and log those that are given up."""
+        awaited: list[Reader] = []
+        given_up: dict[str, str] = {}
+        for reader in sorted(endangered, key=lambda each: not each.is_archiver):
+            channel = channels[reader.channel]
+            reason = self._watch.reason_to_give_up(reader, channel.gate.pace(), now)
+            if not reader.is_archiver:
+                # Unless the archiver is given up, it has each file before that file is purged.
+                if ARCHIVER_PSEUDO_REPLICA_NAME not in given_up and _can_archive_serve(channel, reader):
+                    continue
+                if self.allowance.is_spent:
+                    reason = f"replicas have already delayed the relay by {ALLOWANCE_SECONDS:.0f} s"
+            if not reason:
                 awaited.append(reader)
                 continue
             given_up[reader.name] = reason
-            channels[reader.channel].gate.forget_reader(reader.label)
+            channel.gate.forget_reader(reader.label)
             if self._given_up.get(reader.name) != reason:
                 _log.warning("not waiting for a reader", reader=reader.label, reason=reason)
         if endangered:
             self._given_up = given_up
-        self._set_gates(channels, awaited)
+        return awaited
 
     def _find_endangered(self, channels: Mapping[int, PurgeableChannel], now: float) -> list[Reader]:
         has_semi_sync = any(each.gate.facts().has_semi_sync for each in channels.values())
@@ -144,6 +168,7 @@ class Backpressure:
             if row.first_index < first:
                 endangered.append(reader)
         self._watch.observe(behind, caught_up, now)
+        self._is_any_replica_behind = any(not each.is_archiver for each in behind)
         return endangered
 
     def _list_readers(self, channels: Mapping[int, PurgeableChannel], now: float) -> Iterable[Reader]:
@@ -187,6 +212,7 @@ class Backpressure:
         rows = (channels[each.channel].state.file(each.file) for each in awaited)
         self.keep_from = min(row.first_index for row in rows if row) if postpones else None
         self.is_waiting = bool(awaited)
+        self._waits_only_for_replicas = self.is_waiting and not any(each.is_archiver for each in awaited)
         labels = list(dict.fromkeys(each.label for each in awaited))
         for number, channel in channels.items():
             own = [each for each in awaited if each.channel == number]
@@ -208,3 +234,8 @@ class Backpressure:
         rows = (each.state.file(ordinal) for each in self._channels() if each.number == channel)
         row = next(rows, None)
         return None if row is None else row.end_position
+
+
+def _can_archive_serve(channel: PurgeableChannel, reader: Reader) -> bool:
+    """Return whether a replica can go on from the archive, which serves only closed files."""
+    return channel.is_served_from_archive and reader.file < channel.state.files[-1].ordinal

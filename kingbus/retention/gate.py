@@ -1,7 +1,7 @@
 """The point at which a channel's receiver waits for readers of the log."""
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -9,7 +9,7 @@ import trio
 
 from kingbus.binlog.write_mark import WriteMark
 from kingbus.problems import Problem
-from kingbus.retention.readers import RATE_WINDOW_SECONDS, SourcePace
+from kingbus.retention.readers import ARCHIVER_LABEL, RATE_WINDOW_SECONDS, SourcePace
 
 EXPIRY_MARGIN_SECONDS: Final = 3600.0
 """The receiver stops waiting this long before the source may expire the file that it pulls, or halfway there if the
@@ -20,6 +20,8 @@ DRAIN_BYTES: Final = 16 << 20
 """More than the sockets between a source and the relay hold."""
 REPORT_SECONDS: Final = 10.0
 """How long after a pause the status still names its cause, so that it does not flicker."""
+FAR_BEHIND_SECONDS: Final = 30.0
+"""The lag beyond which a wait for the archive degrades the status."""
 _LABELS_MAX: Final = 3
 
 
@@ -71,7 +73,7 @@ class ReceiverGate:
         self.waits_for, self.is_purge_postponed = waits_for, is_purge_postponed
         if waits_for:
             self._closed_at = trio.current_time()
-        else:
+        elif not is_purge_postponed:
             self._paused_since = None
 
     def admits(self, size: int) -> bool:
@@ -88,9 +90,16 @@ class ReceiverGate:
             self._bytes_to_drain -= size
             return True
         self._last_pause = now, self.waits_for
-        if self._paused_since is None:
-            self._paused_since = now
+        self.note_pause()
         return False
+
+    def note_pause(self) -> None:
+        """Record that a batch waits, at the closed gate or for a postponed purge."""
+        if self._paused_since is None:
+            self._paused_since = trio.current_time()
+
+    def end_pause(self) -> None:
+        self._paused_since = None
 
     def forget_reader(self, label: str) -> None:
         """Stop naming a reader that has been given up."""
@@ -103,6 +112,7 @@ class ReceiverGate:
 
     def end_session(self) -> None:
         self._polled_at, self._bytes_to_drain, self.mark = math.inf, 0, None
+        self.end_pause()
 
     @property
     def wants_marks(self) -> bool:
@@ -117,15 +127,22 @@ class ReceiverGate:
             mark=self.mark,
         )
 
-    def problem(self, address: str) -> Problem | None:
-        """Return the problem that says why the relay pulls slowly from `address`, if it does."""
+    def problems(self, address: str) -> Iterator[Problem]:
+        """Yield the problems that say why the relay pulls slowly from `address`, if it does."""
         paused_at, labels = self._last_pause
         if not labels or trio.current_time() - paused_at > REPORT_SECONDS:
-            return None
+            return
+        if ARCHIVER_LABEL in labels and (self.facts().lag_seconds or 0.0) > FAR_BEHIND_SECONDS:
+            yield Problem(
+                code="pull-held",
+                subject=address,
+                text=f"the relay is more than {FAR_BEHIND_SECONDS:.0f} s behind {address} and waits for the archive, "
+                "so neither the relay nor its replicas have the newest transactions",
+            )
         names = ", ".join(labels[:_LABELS_MAX])
         if len(labels) > _LABELS_MAX:
             names += f" and {len(labels) - _LABELS_MAX} more"
-        return Problem(
+        yield Problem(
             code="pull-slowed",
             subject=address,
             text=f"the relay pulls more slowly from {address} and waits for {names}, because "

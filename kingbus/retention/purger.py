@@ -143,6 +143,7 @@ class BinlogPurger:
             departures=departures,
             unseen_seconds=policy.absent_replica_wait_seconds,
             answered=self._record_member_answer,
+            announce=self._announce_allowance,
         )
         self.backpressure = Backpressure(
             channels=channels,
@@ -244,6 +245,7 @@ class BinlogPurger:
                     leading.start_soon(self._run_automatic_purge_loop)
                     await self._node.leadership.wait_lost(term)
                     leading.cancel_scope.cancel()
+                self._has_asked = False
                 self.backpressure.reset()
 
     async def _monitor_disk_and_replicas(self) -> None:
@@ -311,6 +313,14 @@ class BinlogPurger:
         self._first_needed[member_id] = int(answer["first_needed"])
         self._reserves[member_id] = int(answer.get("reserve_bytes", 0))
         self.backpressure.record_report(member_id, answer.get("readers", ()))
+        if not self._has_asked:
+            # A new leader may have restarted since the last one told it.
+            allowance = self.backpressure.allowance
+            allowance.spent = max(allowance.spent, float(answer.get("allowance_spent", 0)))
+
+    def _announce_allowance(self) -> dict[str, float]:
+        """Return what the leader tells the members, so that its successor does not wait for replicas anew."""
+        return {"allowance_spent": self.backpressure.allowance.spent} if self._has_asked else {}
 
     async def answer_retention_rpc(self, _caller: int, body: bytes) -> bytes:
         """Answer another node's retention call with the oldest Raft log index that fits on this node's disk, this
@@ -319,12 +329,15 @@ class BinlogPurger:
         The caller is the leader, or a node from which a replica has just disconnected.
         """
         asked: Any = json.loads(body)
+        if "allowance_spent" in asked and not self._has_asked:
+            self.backpressure.allowance.spent = float(asked["allowance_spent"])
         usage = self._disk.get_disk_usage()
         answer = {
             "first_needed": usage.oldest_index_that_fits(),
             "reserve_bytes": usage.reserve_bytes,
             "replicas": self.replicas.exchange_replica_table(asked["replicas"]),
             "readers": self.backpressure.report(),
+            "allowance_spent": self.backpressure.allowance.spent,
         }
         return json.dumps(answer).encode()
 

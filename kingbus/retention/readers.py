@@ -1,8 +1,8 @@
 """Decides which readers of the log are worth waiting for. This module does no I/O.
 
 A reader is a dump or the archiver. It is *endangered* while a purge is due that would remove events which it has yet to
-read. The relay waits for such a reader until it stalls, or proves slower than the source writes. Times are seconds of a
-monotonic clock.
+read. The relay waits for no reader that stalls, nor for an archiver that proves slower than the source writes. A
+replica's speed is not judged: `allowance` limits the wait for it. Times are seconds of a monotonic clock.
 """
 
 from collections import deque
@@ -13,19 +13,20 @@ from typing import Final, NamedTuple
 from kingbus.binlog.write_mark import WriteMark
 from kingbus.retention.replica_needs import ARCHIVER_PSEUDO_REPLICA_NAME
 
+ARCHIVER_LABEL: Final = "the archive"
 START_SECONDS: Final = 10.0
 """How long a reader may take to make its first progress, or to attach again."""
 STALL_SECONDS: Final = 20.0
 """How long a reader that has made progress may then make none."""
 TRIAL_SECONDS: Final = 30.0
-"""How long the relay waits for a reader that is slower than the source writes."""
+"""How long the relay waits for an archiver that is slower than the source writes."""
 ARCHIVE_PAUSE_SECONDS: Final = 300.0
-"""The longest pause for the archiver at a relay without a backlog. A replica gets TRIAL_SECONDS."""
+"""The longest pause for the archiver at a relay without a backlog."""
 SETBACKS_MAX: Final = 3
-"""How often a reader may start over in one file, as after a reconnection, and get a new trial."""
+"""How often the archiver may start over in one file, as after a failed upload, and get a new trial."""
 RECENT_SECONDS: Final = 15.0
 RATE_WINDOW_SECONDS: Final = 300.0
-"""A reader is too slow only if it was so both in this time and in the last RECENT_SECONDS. So a burst at the source
+"""The archiver is too slow only if it was so both in this time and in the last RECENT_SECONDS. So a burst at the source
 does not end the wait, whether the burst is past or has just begun.
 """
 MEMORY_SECONDS: Final = 600.0
@@ -42,6 +43,10 @@ class Reader(NamedTuple):
     label: str
     file: int
     position: int
+
+    @property
+    def is_archiver(self) -> bool:
+        return self.name == ARCHIVER_PSEUDO_REPLICA_NAME
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,18 +75,17 @@ class _Sample(NamedTuple):
 
 @dataclass(slots=True)
 class _Wait:
-    """The pauses for one reader, from the first until the reader has caught up."""
+    """The pauses for the archiver, from the first until it has caught up."""
 
     first_pace: SourcePace
     last_at: float
-    pause_seconds_max: float
     unmarked_lag: float | None = None
     """The lag at the time from which the source's rate has been unknown."""
     samples: deque[_Sample] = field(default_factory=deque)
 
     def is_too_slow(self, read: int, pace: SourcePace, now: float) -> bool:
         self.last_at = now
-        if self.first_pace.is_current and pace.paused_seconds >= self.pause_seconds_max:
+        if self.first_pace.is_current and pace.paused_seconds >= ARCHIVE_PAUSE_SECONDS:
             # There was no backlog, so this pause alone keeps new transactions from the replicas.
             return True
         if pace.mark is None:
@@ -167,9 +171,8 @@ class ReaderWatch:
         known = self._behind[reader.channel, reader.name]
         if now >= known.stalls_at:
             return "it makes no progress"
-        if pace.lag_seconds is not None and not known.is_too_slow:
+        if reader.is_archiver and pace.lag_seconds is not None and not known.is_too_slow:
             if known.wait is None or now - known.wait.last_at > MEMORY_SECONDS:
-                is_archiver = reader.name == ARCHIVER_PSEUDO_REPLICA_NAME
-                known.wait = _Wait(pace, now, ARCHIVE_PAUSE_SECONDS if is_archiver else TRIAL_SECONDS)
+                known.wait = _Wait(pace, now)
             known.is_too_slow = known.wait.is_too_slow(known.read, pace, now)
         return "it does not keep up with the source" if known.is_too_slow else ""

@@ -66,8 +66,8 @@ class ReplicaTracker:
     """Tracks the oldest binlog file that each replica needs, by exchanging replica positions with all other relay
     nodes.
 
-    `answered` is called with each node's reply, which also reports its disk space limit. `BinlogPurger` describes the
-    other arguments.
+    `answered` is called with each node's reply, which also reports its disk space limit. `announce` returns further
+    fields for each request. `BinlogPurger` describes the other arguments.
     """
 
     def __init__(
@@ -80,6 +80,7 @@ class ReplicaTracker:
         departures: Callable[[], Iterable[tuple[int, ReplicaDisconnect]]],
         unseen_seconds: float,
         answered: Callable[[int, Mapping[str, Any]], None],
+        announce: Callable[[], Mapping[str, Any]] = dict,
     ) -> None:
         self._transport = transport
         self._others = others
@@ -88,6 +89,7 @@ class ReplicaTracker:
         self._departures = departures
         self._unseen_seconds = unseen_seconds
         self._answered = answered
+        self._announce = announce
         self._needs = ReplicaPositionTable(trio.current_time)
         # This flag says whether replicas have disconnected that the other nodes have not been told about.
         self._has_departures = False
@@ -162,7 +164,9 @@ class ReplicaTracker:
         others = self._others()
         if not others:
             return
-        body = json.dumps({"replicas": encode_retention_needs(self._needs.list_all_replicas())}).encode()
+        body = json.dumps(
+            {"replicas": encode_retention_needs(self._needs.list_all_replicas()), **self._announce()}
+        ).encode()
         with trio.move_on_after(seconds_max):
             async with trio.open_nursery() as nursery:
                 for member_id in others:

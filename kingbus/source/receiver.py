@@ -228,14 +228,14 @@ class BinlogReceiver:
         Raft leader.
         """
         config = self._relay.state.source_config
-        slowed = self._gate.problem(self._sessions.address)
+        slowed = self._gate.problems(self._sessions.address)
         around = ReceiverStatusInputs(
             now=self._clock(),
             source_silence_seconds_max=self._timings.source_silence_seconds,
             channel=self._channel_name,
             choice=self.records.choice(config) if config is not None and config.addresses else None,
             is_semi_sync_configured=config is not None and config.semi_sync,
-            problems=(*self._monitor.problems(), *filter(None, [slowed])),
+            problems=(*self._monitor.problems(), *slowed),
             server_rejection_reasons=tuple(self._monitor.list_server_rejection_reasons()),
         )
         return derive_receiver_status(self._outcome, self._sessions.get_session_snapshot(), around)

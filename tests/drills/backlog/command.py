@@ -8,9 +8,13 @@ A seed draws a backlog of 2 to 10 times the reserve, a transaction of up to twic
 archive and of a replica, a change of leader, and MySQL or MariaDB. The archive must get each of the source's files, and
 the replica its rows. No node may take more than the reserve, except for one large file with `reserve-overflow: exceed`.
 
+In half of the seeds the replica would need minutes, and a fast replica runs beside it. Apart from the time of the
+archive's uploads, the fast one may be held back 30 s for the slow one and 20 s for the work itself. If the archive
+serves, there are no 30 s for the slow replica, which must get its rows too.
+
 Two other forms have one node and no replica, and time a relay that must not wait for its archive: in `stalled` the
 store stops answering, and in `semi-sync` commits wait behind the backlog. With --compare, each seed runs first with
-that commit, whose faults are shown but not counted. Times are printed, not judged: take them on a quiet machine.
+that commit, whose faults are shown but not counted. These times are not judged: take them on a quiet machine.
 """
 
 import argparse
@@ -28,6 +32,8 @@ from tests.support.processes import Program
 
 def _describe(outcome: Outcome) -> str:
     figures = f"caught up in {outcome.seconds:.1f} s within {outcome.disk_bytes / MIB:.1f} MB"
+    if outcome.fast_seconds is not None:
+        figures += f", the fast replica held back {outcome.fast_seconds:.1f} s"
     return "; ".join([figures, *outcome.faults])
 
 

@@ -11,6 +11,10 @@ RESERVE = 24 * MIB
 SEGMENT_BYTES = FILE_BYTES = 2 * MIB
 ROW_BYTES = MIB // 4
 FORMS = ("healthy", "stalled", "semi-sync")
+CRAWL_RATE = 0.4 * MIB
+REPLICA_WAIT_SECONDS = 30
+WORK_SECONDS = 20
+"""What pulling, an election and applying may take on a busy machine."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,12 +30,16 @@ class Plan:
     """`none` with one node; `transfer` or `kill` with three."""
     change_at: float
     """The share of the backlog's files that the relay has when the leader changes."""
+    crawls: bool = False
+    """Whether the slow replica would need minutes. A fast replica then shows how long the relay waits."""
+    archive_serves: bool = False
 
     @classmethod
     def of(cls, seed: int, form: str = "healthy") -> Self:
         """Draw a plan. Any six seeds in a row have each change of leader with both servers."""
         chance = random.Random(f"backlog {seed}")
-        backlog = chance.uniform(2, 10) * RESERVE
+        crawls = form == "healthy" and seed % 4 < 2
+        backlog = chance.uniform(4 if crawls else 2, 10) * RESERVE
         share = chance.choice([0.05, 0.25, chance.uniform(0.3, 1), chance.uniform(1, 2)])
         sizes = [int(share * RESERVE) // ROW_BYTES * ROW_BYTES]
         while sum(sizes) < backlog:
@@ -46,6 +54,8 @@ class Plan:
             leader_change=("kill", "none", "transfer")[seed % 3],
             change_at=chance.uniform(0.2, 0.7),
         )
+        if crawls:
+            return replace(plan, crawls=True, replica_rate=CRAWL_RATE, archive_serves=seed % 8 >= 4)
         if form == "healthy":
             return plan
         # The other forms are timed. An election would blur the time, and a wait must stand out.
@@ -61,10 +71,15 @@ class Plan:
         """The most that a node may ever take. With `exceed`, one large file comes on top."""
         return RESERVE + (1.1 * max(self.transactions) if self.overflow == "exceed" else 0)
 
+    @property
+    def fast_seconds_max(self) -> float:
+        """How long the fast replica may lack rows while nothing is uploaded to the archive."""
+        return WORK_SECONDS + (0 if self.archive_serves else REPLICA_WAIT_SECONDS)
+
     def __str__(self) -> str:
         readers = (
-            f"archive {self.archive_rate / MIB:.0f} MB/s, "
-            f"replica {self.replica_rate / MIB:.0f} MB/s, leader change: {self.leader_change}"
+            f"{'serving ' * self.archive_serves}archive {self.archive_rate / MIB:.0f} MB/s, "
+            f"replica {self.replica_rate / MIB:.1f} MB/s, leader change: {self.leader_change}"
         )
         return (
             f"{self.server}, backlog {sum(self.transactions) / RESERVE:.1f} reserves, largest "

@@ -3,6 +3,7 @@
 import filecmp
 import time
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 from tests.drills.backlog.plans import FILE_BYTES, MIB, RESERVE, ROW_BYTES, SEGMENT_BYTES, Plan
@@ -17,7 +18,9 @@ from tests.support.servers import MySQLServer
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
-WAIT_SECONDS_MAX = 180
+WAIT_SECONDS_MAX = 360
+REQUEST_BYTES_MAX = 32 << 10
+"""More than the requests to the archive take between two looks, if none is an upload."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,6 +32,8 @@ class Outcome:
     """From the start of the receiver until the relay had everything."""
     disk_bytes: int
     """The most that any node took."""
+    fast_seconds: float | None = None
+    """How long the fast replica, if there is one, lacked rows while nothing was uploaded to the archive."""
 
 
 class Round:
@@ -54,7 +59,7 @@ class Round:
                 "archive": {
                     "to": f"s3://{BUCKET}",
                     "endpoint": f"http://127.0.0.1:{self._link.port}",
-                    "serve": False,  # or the archive would hide that the replica was given up
+                    "serve": plan.archive_serves,
                 },
             },
             environment={"KINGBUS_ARCHIVE_ACCESS_KEY": ACCESS_KEY, "KINGBUS_ARCHIVE_SECRET_KEY": SECRET_KEY},
@@ -64,14 +69,26 @@ class Round:
 
     def perform(self) -> Outcome:
         self._begin()
-        replica = self._attach_replica() if self._plan.form == "healthy" else None
+        plan, fast_seconds = self._plan, None
+        self._serving = node = (self._cluster.followers() or self._cluster.nodes)[0]
+        link = Proxy(node.host, node.listen_port, rate=plan.replica_rate)
+        self._world.started.append(link)
+        replica = self._attach_replica("replica", 2, link.host, link.port) if plan.form == "healthy" else None
+        fast = self._attach_replica("fast", 3, node.host, node.listen_port) if plan.crawls else None
         self._cluster.leader().ask("PUT", "/binlog/syncer/stop")
         self._write(self._plan.transactions)
         faults: list[str] = []
-        with DiskWatch(self._cluster) as disks:
+        with DiskWatch(self._cluster) as disks, ThreadPoolExecutor(1) as pool:
+            held = fast and pool.submit(self._measure_hold, fast, self._source.gtid_executed())
             seconds = self._catch_up()
+            if fast and held:
+                fast_seconds, link.rate = held.result(), None
+                faults += self._replica_faults(fast, "fast")
+                if fast_seconds > plan.fast_seconds_max:
+                    faults.append(f"the fast replica was held back more than {plan.fast_seconds_max:.0f} s")
             if replica is not None:
-                faults += [*self._archive_faults(), *self._replica_faults(replica)]
+                faults += self._archive_faults()
+                faults += self._replica_faults(replica, "slow", may_be_cut_off=plan.crawls and not plan.archive_serves)
             self._wait(
                 lambda: all(each.total <= RESERVE for each in disks.look()), "all nodes to be within the reserve"
             )
@@ -81,7 +98,7 @@ class Round:
             for name, size in largest.items()
             if size > self._plan.disk_bytes_max
         ]
-        return Outcome(faults=faults, seconds=seconds, disk_bytes=max(largest.values()))
+        return Outcome(faults=faults, seconds=seconds, disk_bytes=max(largest.values()), fast_seconds=fast_seconds)
 
     def _begin(self) -> None:
         self._store.start()
@@ -98,13 +115,9 @@ class Round:
             self._source, flavor=self._spelling.flavor, semi_sync=self._plan.form == "semi-sync"
         )
 
-    def _attach_replica(self) -> MySQLServer:
-        """Attach a replica through a slow link, to a follower if there is one."""
-        replica = self._world.server(self._spelling.installation, "replica", server_id=2, extra=CHURN_SETTINGS)
-        self._serving = node = (self._cluster.followers() or self._cluster.nodes)[0]
-        link = Proxy(node.host, node.listen_port, rate=self._plan.replica_rate)
-        self._world.started.append(link)
-        replica.change_source(host="127.0.0.1", port=link.port, user=LISTENER_USER, password=LISTENER_PASSWORD)
+    def _attach_replica(self, name: str, server_id: int, host: str, port: int) -> MySQLServer:
+        replica = self._world.server(self._spelling.installation, name, server_id=server_id, extra=CHURN_SETTINGS)
+        replica.change_source(host=host, port=port, user=LISTENER_USER, password=LISTENER_PASSWORD)
         replica.start_replica()
         gtids = self._source.gtid_executed()
         self._wait(lambda: replica.has_executed(gtids), "the replica to attach")
@@ -139,6 +152,21 @@ class Round:
             self._change_leader()
         self._wait_for_file(files[-1])
         return time.monotonic() - began
+
+    def _measure_hold(self, replica: MySQLServer, gtids: str) -> float:
+        """Return the seconds until the replica has `gtids`, less those in which the archive got uploads.
+
+        The relay rightly waits for the archive, whose real speed depends on the machine's load.
+        """
+        held, deadline = 0.0, time.monotonic() + 2 * WAIT_SECONDS_MAX
+        while held <= self._plan.fast_seconds_max and time.monotonic() < deadline:
+            began, uploaded = time.monotonic(), self._link.uploaded
+            if replica.has_executed(gtids):
+                break
+            time.sleep(1)
+            if self._link.uploaded - uploaded < REQUEST_BYTES_MAX:
+                held += time.monotonic() - began
+        return held
 
     def _change_leader(self) -> None:
         leader = self._cluster.leader()
@@ -182,14 +210,15 @@ class Round:
             if not filecmp.cmp(copy, self._source.binlog_path(name), shallow=False):
                 yield f"the archived {name} differs from the source's"
 
-    def _replica_faults(self, replica: MySQLServer) -> Iterator[str]:
+    def _replica_faults(self, replica: MySQLServer, name: str, *, may_be_cut_off: bool = False) -> Iterator[str]:
         gtids = self._source.gtid_executed()
 
         def refusals() -> list[str]:
             return [error for error in replica.replica_errors() if "error 1236" in error]
 
-        self._wait(lambda: refusals() or replica.has_executed(gtids), "the replica to catch up")
+        self._wait(lambda: refusals() or replica.has_executed(gtids), f"the {name} replica to catch up")
         if errors := refusals():
-            yield f"the replica was cut off: {errors[0]:.200}"
+            if not may_be_cut_off:
+                yield f"the {name} replica was cut off: {errors[0]:.200}"
         elif replica.checksums() != self._source.checksums():
-            yield "the replica's rows differ from the source's"
+            yield f"the {name} replica's rows differ from the source's"

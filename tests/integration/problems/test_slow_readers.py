@@ -1,13 +1,15 @@
-"""Drills: a backlog of several times the reserve, and a replica on a slow link."""
+"""Drills: a backlog of several times the reserve, and a replica or an archive on a slow link."""
 
 from contextlib import contextmanager
 
 import pytest
 
-from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER
+from tests.support import installations
+from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster
 from tests.support.problem_drills import Operator, drills
 from tests.support.proxy import Proxy
 from tests.support.reserve import CHURN_SETTINGS, churn, make_churn
+from tests.support.s3_server import ACCESS_KEY, BUCKET, SECRET_KEY, S3Server
 from tests.support.waiting import wait_for
 from tests.support.workload import MIB, WritingThread
 
@@ -44,6 +46,34 @@ def test_relay_waits_for_a_slow_replica_and_says_so(world, modern):
         operator.sees_no_more("pull-slowed")
 
 
+@drills("pull-held")
+def test_status_is_degraded_while_the_archive_holds_the_relay_far_behind(world, modern):
+    installations.rclone()
+    source = world.server(modern, "source", server_id=1, extra=("max_binlog_size=2M", *CHURN_SETTINGS))
+    make_churn(source)
+    churn(source, 120 * MIB)
+    store = S3Server(world.directory)
+    link = Proxy("127.0.0.1", int(store.endpoint.rpartition(":")[2]))
+    link.upload_rate = MIB
+    archive = {"to": f"s3://{BUCKET}", "endpoint": f"http://127.0.0.1:{link.port}"}
+    cluster = KingbusCluster(
+        world.directory / "cluster",
+        count=1,
+        settings={"reserve-data-size": "32MB", "segment-size": "2MB", "archive": archive},
+        environment={"KINGBUS_ARCHIVE_ACCESS_KEY": ACCESS_KEY, "KINGBUS_ARCHIVE_SECRET_KEY": SECRET_KEY},
+    )
+    world.started.extend([store, link, cluster])
+    store.start()
+    cluster.start()
+    cluster.start_receiver(source)
+    operator = Operator(cluster.nodes[0])
+    assert "waits for the archive" in operator.sees("pull-held", severity="degraded").text
+    link.upload_rate = None
+    files = [store.bucket / "files" / name for name in source.binlog_files()[:-1]]
+    wait_for(lambda: all(each.exists() for each in files), what="the archive to have every file", seconds=120)
+    operator.sees_no_more("pull-held")
+
+
 class FastWriter(WritingThread):
     """About 4 MiB a second."""
 
@@ -61,4 +91,4 @@ def test_replica_that_is_slower_than_the_source_is_given_up(world, modern):
     with backlog(world, modern) as (cluster, source, replica, _), FastWriter(source):
         wait_for(replica.replica_errors, what="the replica to be cut off", seconds=120)
         assert "1236" in " ".join(replica.replica_errors())
-        assert "does not keep up with the source" in cluster.nodes[0].log.read_text()
+        assert "replicas have already delayed the relay" in cluster.nodes[0].log.read_text()

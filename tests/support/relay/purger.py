@@ -78,6 +78,7 @@ class GatedChannel:
         self.gate.facts = lambda: self.facts
         self.reading: list[Reader] = []
         self.is_archive_hurried = False
+        self.is_served_from_archive = False
 
     def readers(self) -> list[Reader]:
         return self.reading

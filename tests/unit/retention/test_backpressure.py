@@ -1,5 +1,8 @@
 """A purge that is due waits for readers, and the receiver waits with it."""
 
+import json
+
+import pytest
 import trio
 
 from kingbus.retention.gate import DRAIN_BYTES, PullFacts
@@ -29,13 +32,76 @@ async def test_purge_follows_the_reader_and_the_status_names_it(autojump_clock):
             await trio.sleep(5)
             assert rig.files == rig.all[1:]
             assert not gate.admits(1)
-        assert "waits for the archive" in gate.problem("db1:3306").text
+        assert [each.code for each in gate.problems("db1:3306")] == ["pull-held", "pull-slowed"]
+        rig.default.facts = PullFacts(lag_seconds=20)
+        (slowed,) = gate.problems("db1:3306")
+        assert "waits for the archive" in slowed.text
         rig.default.reading = [archiver(4)]
         await trio.sleep(1)
         assert rig.files == rig.all[3:]
         assert gate.admits(1)
         await look()
-        assert gate.problem("db1:3306") is None
+        assert not list(gate.problems("db1:3306"))
+
+
+def replica(name, position):
+    return Reader(0, name, f"replica {name}", 1, position)
+
+
+async def pull(rig, readers, seconds=100):
+    """Offer a batch every second, and return how many were refused. `readers` takes a growing position."""
+    refused = 0
+    rig.default.reading = readers(4)
+    async with running(rig):
+        for second in range(seconds):
+            rig.default.reading = readers(5 + second)
+            await trio.sleep(1)
+            refused += not rig.default.gate.admits(1)
+    return refused
+
+
+@pytest.mark.parametrize(
+    "readers",
+    [
+        pytest.param(lambda at: [replica("a", at)], id="one"),
+        pytest.param(lambda at: [replica(name, at) for name in "abc"], id="several"),
+        pytest.param(lambda at: [replica(f"port {at // 7}", at)], id="reconnects"),
+    ],
+)
+async def test_replicas_share_one_allowance(readers, autojump_clock):
+    rig = full_rig()
+    assert await pull(rig, readers) in {30, 31}
+    assert rig.files == rig.all[3:]
+
+
+@pytest.mark.parametrize("has_restarted", [False, True])
+async def test_new_leader_waits_only_for_the_rest_of_the_allowance(has_restarted, autojump_clock):
+    rig = full_rig(others=(2,))
+    rig.members.says(2, allowance_spent=20 * has_restarted)
+    if not has_restarted:
+        await rig.purger.answer_retention_rpc(2, json.dumps({"replicas": [], "allowance_spent": 20}).encode())
+    assert await pull(rig, lambda at: [replica("a", at)]) in {10, 11}
+    assert rig.members.told[-1]["allowance_spent"] >= 30
+
+
+async def test_replica_that_the_archive_can_serve_is_not_waited_for(autojump_clock):
+    rig = full_rig()
+    rig.default.is_served_from_archive = True
+    assert await pull(rig, lambda at: [replica("a", at), archiver(4)]) == 0
+
+
+async def test_replica_gets_its_allowance_once_the_archive_has_stalled(autojump_clock):
+    rig = full_rig()
+    rig.default.is_served_from_archive = True
+    assert await pull(rig, lambda at: [replica("a", at), archiver(1)]) in {39, 40, 41}
+
+
+async def test_archive_is_waited_for_although_the_allowance_is_spent(autojump_clock):
+    rig = full_rig()
+    assert await pull(rig, lambda at: [replica("a", at), archiver(2, at)]) == 100
+    rig.purger.backpressure.allowance.spent = 30
+    assert await pull(rig, lambda at: [replica("a", at), archiver(2, 100 + at)]) == 100
+    assert rig.files == rig.all[1:]
 
 
 async def test_reader_of_another_member_is_waited_for_until_it_stalls(autojump_clock):

@@ -69,6 +69,7 @@ async def test_follower_reports_disk_usage_but_does_not_purge(autojump_clock) ->
         "reserve_bytes": rig.disk.reserve,
         "replicas": [],
         "readers": [],
+        "allowance_spent": 0,
     }
 
 

@@ -10,11 +10,11 @@ FILE_BYTES = 1000
 
 
 def at(offset):
-    return Reader(0, "r", "replica r", offset // FILE_BYTES, offset % FILE_BYTES + 4)
+    return Reader(0, "archive", "the archive", offset // FILE_BYTES, offset % FILE_BYTES + 4)
 
 
 def given_up_after(reads, writes, *, lag=3600, has_marks=lambda _: True):
-    """The second in which a reader is given up during one long pause. Rates depend on the time."""
+    """The second in which the archiver is given up during one long pause. Rates depend on the time."""
     watch, read, written = ReaderWatch(lambda *_: FILE_BYTES), 0, 0
     for now in range(1000):
         watch.observe([at(read)], [], now)
@@ -42,12 +42,12 @@ def given_up_after(reads, writes, *, lag=3600, has_marks=lambda _: True):
         pytest.param(lambda t: -900 if t == 90 else 10, lambda _: 1, None, id="starts over"),
     ],
 )
-def test_reader_is_waited_for_while_it_gains_on_the_source(reads, writes, seconds):
+def test_archiver_is_waited_for_while_it_gains_on_the_source(reads, writes, seconds):
     assert given_up_after(reads, writes) == seconds
 
 
-def test_relay_without_a_backlog_makes_no_long_pause_even_for_a_fast_reader():
-    assert given_up_after(lambda _: 80, lambda _: 1, lag=0) == 30
+def test_relay_without_a_backlog_makes_no_long_pause_even_for_a_fast_archiver():
+    assert given_up_after(lambda _: 80, lambda _: 1, lag=0) == 300
 
 
 def test_growing_lag_ends_the_wait_if_the_sources_rate_is_unknown():
@@ -65,10 +65,10 @@ def test_archiver_that_a_purge_moves_on_is_still_stalled_until_it_reads():
     assert not watch.reason_to_give_up(first, SourcePace(), 12)
 
 
-def test_slow_reader_is_waited_for_again_only_after_it_has_caught_up():
+def test_slow_archiver_is_waited_for_again_only_after_it_has_caught_up():
     watch, current = ReaderWatch(lambda *_: FILE_BYTES), SourcePace(lag_seconds=0)
     watch.observe([at(0)], [], 0)
-    assert watch.reason_to_give_up(at(0), SourcePace(lag_seconds=0, paused_seconds=30), 0)
+    assert watch.reason_to_give_up(at(0), SourcePace(lag_seconds=0, paused_seconds=300), 0)
     watch.observe([at(10)], [], 1)
     assert watch.reason_to_give_up(at(10), current, 1)
     watch.observe([], [at(20)], 2)
