@@ -30,28 +30,32 @@ def backlog(world, installation):
         replica.start_replica()
         replica.wait_for_gtids(source.gtid_executed())
         assert node.command("source", "stop").returncode == 0
-        churn(source, 120 * MIB)
+        churn(source, 80 * MIB)
         assert node.command("source", "start").returncode == 0
         yield cluster, source, replica, link
 
 
-@drills("pull-slowed")
 def test_relay_waits_for_a_slow_replica_and_says_so(world, modern):
     with backlog(world, modern) as (cluster, source, replica, link):
         operator = Operator(cluster.nodes[0])
-        assert "waits for replica 127.0.0.1" in operator.sees("pull-slowed").text
+        # Commands could use up the 30 s on a busy machine, so this asks the API.
+        wait_for(
+            lambda: "waits for replica 127.0.0.1" in str(cluster.nodes[0].receiver_status()),
+            what="the status to name the replica",
+            seconds=60,
+        )
         link.rate = None
         replica.wait_for_gtids(source.gtid_executed())
         assert replica.checksums() == source.checksums()
         operator.sees_no_more("pull-slowed")
 
 
-@drills("pull-held")
+@drills("pull-slowed", "pull-held")
 def test_status_is_degraded_while_the_archive_holds_the_relay_far_behind(world, modern):
     installations.rclone()
     source = world.server(modern, "source", server_id=1, extra=("max_binlog_size=2M", *CHURN_SETTINGS))
     make_churn(source)
-    churn(source, 120 * MIB)
+    churn(source, 160 * MIB)
     store = S3Server(world.directory)
     link = Proxy("127.0.0.1", int(store.endpoint.rpartition(":")[2]))
     link.upload_rate = MIB
@@ -67,11 +71,13 @@ def test_status_is_degraded_while_the_archive_holds_the_relay_far_behind(world, 
     cluster.start()
     cluster.start_receiver(source)
     operator = Operator(cluster.nodes[0])
+    assert "waits for the archive" in operator.sees("pull-slowed").text
     assert "waits for the archive" in operator.sees("pull-held", severity="degraded").text
     link.upload_rate = None
     files = [store.bucket / "files" / name for name in source.binlog_files()[:-1]]
-    wait_for(lambda: all(each.exists() for each in files), what="the archive to have every file", seconds=120)
+    wait_for(lambda: all(each.exists() for each in files), what="the archive to have every file", seconds=240)
     operator.sees_no_more("pull-held")
+    operator.sees_no_more("pull-slowed")
 
 
 class FastWriter(WritingThread):
