@@ -234,7 +234,9 @@ def test_a_member_rejoining_with_an_empty_directory_is_refused_until_removed(tmp
         node.kill9()
         node.configure(data_dir=str(tmp_path / "anew"))
         assert "is already a learner" in refused(node, via=via)
-        assert "taken part in the cluster before" in refused(node, via=via, learner=True)
+        node.launch(via=via, learner=True)
+        node.wait_output("taken part in the cluster before")
+        node.kill9()
         cluster.leader().ask("DELETE", "/members", {"name": "n2"})
         assert node.start(via=via, learner=True)["id"] != first["id"]
         cluster.wait_equal()
@@ -291,16 +293,15 @@ def test_founding_voter_that_lost_its_raft_log_refuses_to_start(tmp_path: Path) 
             each.start()
         cluster.leader()
         node.launch()
-        assert node.wait_end() == 1
-        assert "has taken part in the cluster before" in node.output()
+        node.wait_output("has taken part in the cluster before")
         node.kill9()
         node.configure(data_dir=str(node.data_dir))
         node.start()
         cluster.leader()
 
 
-def test_founding_voter_with_a_lost_raft_log_exits_once_its_peers_start(tmp_path: Path) -> None:
-    """When nobody was up to tell it, the log does; then and whenever it is started again."""
+def test_founding_voter_with_a_lost_raft_log_waits_until_it_is_replaced(tmp_path: Path) -> None:
+    """Although nobody was up to tell it when it started."""
     with KingbusCluster(tmp_path, settings=SMALL) as cluster:
         node, other = cluster.followers()
         third = cluster.leader()
@@ -317,19 +318,11 @@ def test_founding_voter_with_a_lost_raft_log_exits_once_its_peers_start(tmp_path
         node.start()
         other.start()
         third.start()
-        assert node.wait_end() == 1, node.output()
-        assert "has taken part in the cluster before" in node.output()
-        node.kill9()
-        assert cluster.leader() in {other, third}
-        for _ in range(2):
-            node.launch()
-            assert node.wait_end() == 1
-            assert "has taken part in the cluster before" in node.output()
-            node.kill9()
-        assert f"kingbus member replace {node.name}" in node.output()
-        cluster.leader().ask("POST", "/members/replace", {"name": node.name})
-        node.start()
+        node.wait_output(f"run this at another member: kingbus member replace {node.name}")
+        assert not (tmp_path / "emptied").exists()
+        other.ask("POST", "/members/replace", {"name": node.name})
         cluster.wait_voter(node.name)
+        cluster.wait_equal()
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])

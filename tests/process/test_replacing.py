@@ -31,9 +31,10 @@ def lose(node: KingbusNode) -> None:
     shutil.rmtree(node.data_dir)
 
 
-def refused(node: KingbusNode, *, via: str = "", token: str = "") -> str:
-    node.launch(via=via, token=token)
-    assert node.wait_end() == 1, node.output()
+def refused(node: KingbusNode) -> str:
+    node.launch()
+    node.wait_output("has taken part in the cluster before")
+    assert not node.data_dir.exists()
     node.kill9()
     return node.output()
 
@@ -108,24 +109,28 @@ def test_node_using_a_shared_config_file_rejoins_after_member_replacement(tmp_pa
 def test_member_can_be_replaced_after_its_new_node_was_started_while_peers_were_down(
     tmp_path: Path, order: str
 ) -> None:
-    """It began a log under the old id. Nobody has to delete that."""
+    """It begins no log under the old id, and joins without a restart."""
     with KingbusCluster(tmp_path, settings=SMALL) as cluster:
         node, *others = cluster.nodes
         wait_closed(cluster)
+        old = node.status()["id"]
         lose(node)
-        new = replace(cluster, node) if order == "replaced-first" else ""
+        if order == "replaced-first":
+            replace(cluster, node)
         for each in others:
             each.kill9()
         node.start()
         if order == "restarted-alone":
-            wait_for(lambda: node.status()["applied_index"] >= 3, what="its first entries")
+            assert not node.data_dir.exists()
             node.stop()
             node.start()
         for each in others:
             each.start()
-        assert node.wait_end() == 1, node.output()
-        node.kill9()
-        comes_back(cluster, node, new or replace(cluster, node))
+        if order != "replaced-first":
+            node.wait_output("run this at another member")
+            others[0].ask("POST", "/members/replace", {"name": node.name})
+        assert cluster.wait_voter(node.name)["Id"] != old
+        cluster.wait_equal()
 
 
 @pytest.mark.thorough

@@ -200,6 +200,16 @@ class KingbusNode:
             opened.seek(self._log_start)
             return opened.read().decode(errors="replace")
 
+    def wait_output(self, text: str) -> str:
+        """Wait until the running process has written `text`; all that it has written."""
+
+        def has_written() -> bool:
+            assert self.is_running, f"{self.name} ended\n{processes.tail(self.log)}"
+            return text in self.output()
+
+        wait_for(has_written, what=f"{text!r} from {self.name}", seconds=_READY_SECONDS, explain=self.output)
+        return self.output()
+
     def wait_end(self, *, seconds: float = 30.0) -> int:
         """Wait until the process ends by itself; its exit status."""
         assert self._process is not None

@@ -7,17 +7,21 @@ import pytest
 import trio
 
 from kingbus.daemon import identity
-from kingbus.daemon.identity import URGENT_VERSIONS_WAIT_SECONDS_MAX, ServerIdentityGenerator
+from kingbus.daemon.identity import UNNUMBERED_LOG_ID, URGENT_VERSIONS_WAIT_SECONDS_MAX, LogId, ServerIdentityGenerator
 from kingbus.pb.command_pb2 import ClusterKey, Command, DrawnIdentity, MemberAttributes
 from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX, MIN_VERSION_FOR_CLUSTER_IDENTITY
 from kingbus.state.relay_state import RelayState
+from kingbus.storage.directory import DataDirectory, NodeIdentity
+from tests.support.memory_node import run_in_thread
 from tests.support.relay_logs import binlog
 from tests.support.relay_node import RelayNode
 
 DRAWN = Command(drawn_identity=DrawnIdentity(number=7))
 
 
-def leader_of(state: RelayState, monkeypatch: pytest.MonkeyPatch, *versions: int) -> ServerIdentityGenerator:
+def leader_of(
+    state: RelayState, monkeypatch: pytest.MonkeyPatch, *versions: int, agreed: int = 0
+) -> ServerIdentityGenerator:
     """Of three members; the first ones have announced these versions."""
 
     async def propose(_node: object, cluster: RelayState, command: Command) -> None:
@@ -28,7 +32,7 @@ def leader_of(state: RelayState, monkeypatch: pytest.MonkeyPatch, *versions: int
         state.members[member] = MemberAttributes(member_id=member, command_version=version)
     members = [SimpleNamespace(id=each) for each in range(3)]
     node: Any = SimpleNamespace(leadership=SimpleNamespace(is_ready=True), cluster=members)
-    return ServerIdentityGenerator(node, SimpleNamespace(state=state, changed=trio.Event()))
+    return ServerIdentityGenerator(node, SimpleNamespace(state=state, changed=trio.Event()), agreed=agreed)
 
 
 async def test_each_new_cluster_generates_its_own_random_identity(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -70,14 +74,19 @@ def test_cluster_server_id_and_uuid_are_never_replaced_once_possibly_in_use() ->
     assert drawn.relay.state.to_record().version == MIN_VERSION_FOR_CLUSTER_IDENTITY
 
 
-async def test_waiting_leader_names_its_log_by_the_number_that_it_will_propose(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The leader of a log that can get no number names none."""
+async def test_the_first_leader_logs_the_id_on_which_the_founders_agreed(monkeypatch: pytest.MonkeyPatch) -> None:
     state = RelayState()
-    draw = leader_of(state, monkeypatch, *[COMMAND_FORMAT_VERSION_MAX] * 3)
-    named = draw.log_id()
-    assert await draw.step()
-    assert named == draw.log_id() == state.drawn_identity != 0
+    assert await leader_of(state, monkeypatch, *[COMMAND_FORMAT_VERSION_MAX] * 3, agreed=42).step()
+    assert state.drawn_identity == 42
 
-    old = RelayState()
-    old.cluster_key = ClusterKey(key_id="k")
-    assert leader_of(old, monkeypatch).log_id() == 0
+
+@pytest.mark.parametrize(("drawn", "expected"), [(7, 7), (0, UNNUMBERED_LOG_ID)])
+async def test_an_older_directory_remembers_its_log_id_without_its_database(tmp_path, drawn, expected) -> None:
+    state = RelayState()
+    state.drawn_identity, state.cluster_key = drawn, ClusterKey(key_id="k")
+    with DataDirectory.open_or_create(tmp_path) as directory:
+        directory.write_identity_file(NodeIdentity(name="a", member_id=1, cluster_id=2))
+        assert LogId(directory, RelayState, run_in_thread).get() == 0
+        await LogId(directory, lambda: state, run_in_thread).store()
+    with DataDirectory.open_existing(tmp_path) as directory:
+        assert LogId(directory, RelayState, run_in_thread).get() == expected

@@ -7,6 +7,7 @@ import pytest
 
 from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.membership.member import Member
+from kingbus.node.admission import Admission, Answers, Wait
 from kingbus.node.bootstrap import (
     BootstrapConfig,
     BootstrapResult,
@@ -15,6 +16,7 @@ from kingbus.node.bootstrap import (
     RestartDecision,
     decide_start_mode,
     emptied_directory_error,
+    fetch_cluster_info_from_members,
     has_member_removed_marker,
     prepare_node_start,
     require_acked_entries_in_log,
@@ -30,7 +32,7 @@ from kingbus.transport.errors import PeerUnreachableError
 from tests.support.memory_node import eventually, loopback_cluster, run_in_thread
 
 LISTED = (("a", ("http://h:1",)), ("b", ("http://h:2",)), ("c", ("http://h:3",)))
-CLUSTER = Cluster.initial(LISTED)
+CLUSTER = replace(Cluster.initial(LISTED), index=3)
 CONFIG = BootstrapConfig(name="a", peer_url="http://h:1", initial_cluster=LISTED)
 SEGMENT_BYTES = 1 << 20
 
@@ -66,15 +68,32 @@ def answers(**by_url):
 
 
 def answer_of(cluster, *, bootstrapped=()):
-    return ClusterInfoReply(cluster=cluster, member_id=1, leader_id=0, bootstrapped=frozenset(bootstrapped))
+    """The answer of a leader."""
+    return ClusterInfoReply(cluster=cluster, member_id=1, leader_id=1, bootstrapped=frozenset(bootstrapped))
 
 
 def identity_of(name, cluster=CLUSTER):
     return NodeIdentity(name=name, member_id=cluster.named(name).id, cluster_id=cluster.cluster_id, created="x")
 
 
+class WaitsError(Exception):
+    """The node is still not admitted after three rounds of questions."""
+
+
 async def prepared(directory, config=CONFIG, *, ask=None, members=None):
-    return await prepare_node_start(config, directory, members=members, runner=run_in_thread, ask=ask or answers())
+    ask = ask or answers()
+
+    async def wait(*arguments):
+        admission = Admission(*arguments, nonce=5)
+        for _ in range(3):
+            found = Answers(members=await fetch_cluster_info_from_members(admission.urls, ask))
+            if not isinstance(outcome := admission.decide(found, waited_seconds=60), Wait):
+                return outcome
+        raise WaitsError(f"{outcome.text}. {outcome.action}")
+
+    return await prepare_node_start(
+        config, directory, members=members, runner=run_in_thread, wait_for_admission=wait, ask=ask
+    )
 
 
 def test_startup_mode_is_chosen_from_the_data_directory_and_initial_cluster_state():
@@ -131,9 +150,11 @@ def test_startup_fails_if_the_data_directory_contradicts_the_configuration(confi
         decide_start_mode(config, **how)
 
 
-async def test_a_new_member_bootstraps_while_all_peers_are_down(directory):
-    """With all peers down a new member gets its identity and the entries that begin the log."""
-    found = await prepared(directory)
+async def test_a_founder_gets_its_identity_and_first_entries_only_once_it_is_admitted(directory):
+    with pytest.raises(WaitsError, match="b does not answer"):
+        await prepared(directory)
+    assert directory.identity is None
+    found = await prepared(directory, ask=answers(h2=answer_of(CLUSTER)))
 
     assert found.path == "start"
     assert found.bootstrap == CLUSTER.members
@@ -144,8 +165,8 @@ async def test_a_new_member_bootstraps_while_all_peers_are_down(directory):
 
 async def test_bootstrap_can_be_repeated_while_the_log_is_empty(directory):
     """After a crash between identity and first record, the same start happens again."""
-    first = await prepared(directory)
-    again = await prepared(directory)
+    first = await prepared(directory, ask=answers(h2=answer_of(CLUSTER)))
+    again = await prepared(directory, ask=answers(h2=answer_of(CLUSTER)))
 
     assert replace(again, identity=first.identity) == first
 
@@ -153,16 +174,16 @@ async def test_bootstrap_can_be_repeated_while_the_log_is_empty(directory):
 @pytest.mark.parametrize(
     ("answer", "error", "complaint"),
     [
-        (answer_of(CLUSTER, bootstrapped={CLUSTER.named("a").id}), BootstrapError, "taken part in the cluster before"),
-        (answer_of(Cluster.initial(LISTED[:2])), BootstrapError, "members: "),
+        (answer_of(CLUSTER, bootstrapped={CLUSTER.named("a").id}), WaitsError, "taken part in the cluster before"),
+        (answer_of(replace(Cluster.initial(LISTED[:2]), index=2)), BootstrapError, "members: "),
         (
             answer_of(CLUSTER.apply(9, MemberChange(kind=ChangeKind.REMOVE, member=CLUSTER.named("a")))),
-            MemberRemovedError,
-            "was removed",
+            WaitsError,
+            "kingbus member replace a --peer-url http://h:1",
         ),
     ],
 )
-async def test_bootstrap_fails_if_peers_report_data_loss_a_different_cluster_or_removal(
+async def test_a_founder_stays_out_if_peers_report_data_loss_a_different_cluster_or_removal(
     directory, answer, error, complaint
 ):
     """Lost data, another cluster, a removal: one peer that says so is enough."""
@@ -179,9 +200,8 @@ async def test_replaced_member_joins_the_existing_cluster_despite_initial_cluste
     cluster = cluster.apply(5, MemberChange(kind=ChangeKind.ADD, member=new))
     lagging = answer_of(CLUSTER, bootstrapped=[old.id])
 
-    with pytest.raises(BootstrapError) as raised:
+    with pytest.raises(WaitsError, match=r"kingbus member replace a$"):
         await prepared(directory, ask=answers(h2=lagging, h3=answer_of(cluster, bootstrapped=[77])))
-    assert raised.value.hint.endswith("kingbus member replace a")
     assert directory.identity is None
 
     found = await prepared(directory, ask=answers(h2=lagging, h3=answer_of(cluster)))
@@ -281,14 +301,13 @@ async def test_join_succeeds_if_other_members_changed_in_the_meantime(directory)
     assert (found.path, found.identity.member_id, found.expected_membership) == ("join", 77, GROWN)
 
 
-async def test_a_join_is_refused_if_no_peer_knows_the_joining_member(directory, autojump_clock):
-    """After waiting for a live peer that knows it, the joiner says what is missing."""
-    with pytest.raises(BootstrapError, match="add it first"):
+async def test_a_joiner_that_no_peer_knows_says_what_it_waits_for(directory):
+    with pytest.raises(WaitsError, match="kingbus member add d"):
         await prepared(directory, JOINING, ask=answers(h1=answer_of(CLUSTER)))
-    with pytest.raises(BootstrapError, match="answers"):
+    with pytest.raises(WaitsError, match="waits for a, b, c"):
         await prepared(directory, JOINING)
     renamed = replace(JOINING, name="e")
-    with pytest.raises(BootstrapError, match="under the name d"):
+    with pytest.raises(WaitsError, match="under the name d"):
         await prepared(directory, renamed, ask=answers(h1=answer_of(GROWN)))
 
 
@@ -297,10 +316,10 @@ async def test_a_member_that_lost_its_log_cannot_join_again(directory):
     voter = replace(ADDED, learner=False, promote=False)
     promoted = GROWN.apply(13, MemberChange(kind=ChangeKind.PROMOTE, member=voter))
     knows = replace(answer_of(promoted), bootstrapped=frozenset({77}))
-    with pytest.raises(BootstrapError, match="taken part in the cluster before"):
+    with pytest.raises(WaitsError, match="taken part in the cluster before"):
         await prepared(directory, JOINING, ask=answers(h1=answer_of(promoted), h2=knows))
     learner = replace(answer_of(GROWN), bootstrapped=frozenset({77}))
-    with pytest.raises(BootstrapError, match="taken part in the cluster before"):
+    with pytest.raises(WaitsError, match="taken part in the cluster before"):
         await prepared(directory, JOINING, ask=answers(h1=learner))
     assert directory.identity is None
 
@@ -308,7 +327,7 @@ async def test_a_member_that_lost_its_log_cannot_join_again(directory):
     assert (await prepared(directory, JOINING, ask=answers(h1=never_seen))).path == "join"
 
 
-async def test_join_retries_a_peer_that_does_not_know_the_new_member_yet(directory, autojump_clock):
+async def test_join_retries_a_peer_that_does_not_know_the_new_member_yet(directory):
     """A follower that does not know of the new member yet is asked again."""
     turns = iter([CLUSTER, CLUSTER, GROWN])
 
@@ -321,13 +340,8 @@ async def test_join_retries_a_peer_that_does_not_know_the_new_member_yet(directo
     async def only_first(url):
         return await (ask(url) if url.endswith("1") else one_peer(url))
 
-    found = await prepare_node_start(config, directory, members=None, runner=run_here, ask=only_first)
+    found = await prepared(directory, config, ask=only_first)
     assert found.identity.member_id == 77
-
-
-async def run_here(function, *arguments):
-    """Where the clock is a mock, a thread would let it jump."""
-    return function(*arguments)
 
 
 async def test_join_is_refused_if_the_listed_peers_belong_to_different_clusters(directory):
@@ -387,7 +401,7 @@ async def test_joining_node_restarted_with_an_empty_log_keeps_its_member_id(dire
     found = await prepared(directory, alone, ask=answers(h2=answer_of(GROWN)))
     assert (found.path, found.identity.member_id, found.expected_membership) == ("join", 77, GROWN)
     took_part = answer_of(GROWN, bootstrapped={77})
-    with pytest.raises(BootstrapError, match="taken part in the cluster before"):
+    with pytest.raises(WaitsError, match="taken part in the cluster before"):
         await prepared(directory, alone, ask=answers(h2=took_part))
 
 
@@ -512,6 +526,6 @@ async def test_a_member_with_a_database_but_an_empty_log_refuses_to_start(direct
 
 
 def test_an_emptied_member_is_told_the_way_on_with_and_without_a_majority():
-    hint = emptied_directory_error("a", "b").hint
+    hint = emptied_directory_error("a").hint
     assert "'A lost majority'" in hint
     assert hint.endswith("kingbus member replace a")
