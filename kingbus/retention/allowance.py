@@ -1,11 +1,15 @@
 """Limits how long all replicas together may hold the relay back. This module does no I/O."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from kingbus.retention.readers import START_SECONDS, SourcePace
 
 ALLOWANCE_SECONDS: Final = 30.0
+SLOWEST_SECONDS: Final = 25.0
+"""The replicas that hold the relay back at this point are given up. The rest of the allowance is for faster ones, which
+the relay might otherwise overtake as it catches up.
+"""
 RENEWAL_SECONDS: Final = 300.0
 
 
@@ -20,29 +24,33 @@ class ReplicaAllowance:
         self.spent = spent
         self._paused_at: float | None = None
         self._recorded_at = 0.0
+        self._slowest: Collection[str] = ()
         self._caught_up: set[int] = set()
         """The channels that have caught up since the last pause."""
 
-    @property
-    def is_spent(self) -> bool:
-        return self.spent >= ALLOWANCE_SECONDS
+    def is_left_for(self, replica: str) -> bool:
+        return self.spent < ALLOWANCE_SECONDS and replica not in self._slowest
 
-    def record(self, paces: Mapping[int, SourcePace], now: float, *, is_waiting: bool, is_any_behind: bool) -> None:
+    def record(
+        self, paces: Mapping[int, SourcePace], now: float, *, awaited: Collection[str], is_any_behind: bool
+    ) -> None:
         """Account for the time since the last call.
 
-        `paces` has each channel by its number. `is_waiting` says whether the relay waited for replicas alone in that
-        time, and `is_any_behind` whether a replica has yet to reach the open file.
+        `paces` has each channel by its number. `awaited` names the replicas for which alone the relay waited in that
+        time, and `is_any_behind` says whether a replica has yet to reach the open file.
         """
         if self._paused_at is None:
             self._paused_at = self._recorded_at = now
         elapsed, self._recorded_at = now - self._recorded_at, now
-        if is_waiting and (paused := max(each.paused_seconds for each in paces.values())):
-            self.spent += min(paused, elapsed)
+        if awaited and (paused := max(each.paused_seconds for each in paces.values())):
+            before, self.spent = self.spent, self.spent + min(paused, elapsed)
+            if before < SLOWEST_SECONDS <= self.spent:
+                self._slowest = awaited
             self._paused_at = now
             self._caught_up.clear()
             return
         self._caught_up.update(number for number, each in paces.items() if each.is_current)
         pulling = {number for number, each in paces.items() if each.lag_seconds is not None}
-        rest = RENEWAL_SECONDS if self.is_spent or is_any_behind else START_SECONDS
+        rest = RENEWAL_SECONDS if self.spent >= SLOWEST_SECONDS or is_any_behind else START_SECONDS
         if self._caught_up and pulling <= self._caught_up and now - self._paused_at >= rest:
-            self.spent = 0.0
+            self.spent, self._slowest = 0.0, ()

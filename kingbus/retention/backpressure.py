@@ -12,7 +12,7 @@ from typing import Any, Final
 import trio
 
 from kingbus import log
-from kingbus.retention.allowance import ALLOWANCE_SECONDS, ReplicaAllowance
+from kingbus.retention.allowance import ReplicaAllowance
 from kingbus.retention.protocols import PurgeableChannel
 from kingbus.retention.readers import START_SECONDS, TRIAL_SECONDS, Reader, ReaderWatch, SourcePace
 from kingbus.retention.replica_needs import ARCHIVER_PSEUDO_REPLICA_NAME
@@ -59,7 +59,9 @@ class Backpressure:
         """How each channel stood when it began to wait for another channel's reader."""
         self._began_at: float | None = None
         self._reviewed_at = self._observed_at = -math.inf
-        self._waits_only_for_replicas = self._is_any_replica_behind = False
+        self._awaited_replicas: set[str] = set()
+        """Empty while the archiver is awaited too, since the relay would then wait anyway."""
+        self._is_any_replica_behind = False
         self.allowance = ReplicaAllowance()
         self.is_waiting = False
         self.keep_from: int | None = None
@@ -116,7 +118,7 @@ class Backpressure:
         self.allowance.record(
             {number: each.gate.pace() for number, each in channels.items()},
             now,
-            is_waiting=self._waits_only_for_replicas,
+            awaited=self._awaited_replicas,
             is_any_behind=self._is_any_replica_behind,
         )
         self._set_gates(channels, self._choose_awaited(channels, endangered, now))
@@ -134,8 +136,8 @@ class Backpressure:
                 # Unless the archiver is given up, it has each file before that file is purged.
                 if ARCHIVER_PSEUDO_REPLICA_NAME not in given_up and _can_archive_serve(channel, reader):
                     continue
-                if self.allowance.is_spent:
-                    reason = f"replicas have already delayed the relay by {ALLOWANCE_SECONDS:.0f} s"
+                if not self.allowance.is_left_for(reader.name):
+                    reason = "replicas have already delayed the relay for too long"
             if not reason:
                 awaited.append(reader)
                 continue
@@ -212,7 +214,8 @@ class Backpressure:
         rows = (channels[each.channel].state.file(each.file) for each in awaited)
         self.keep_from = min(row.first_index for row in rows if row) if postpones else None
         self.is_waiting = bool(awaited)
-        self._waits_only_for_replicas = self.is_waiting and not any(each.is_archiver for each in awaited)
+        names = {each.name for each in awaited}
+        self._awaited_replicas = set() if ARCHIVER_PSEUDO_REPLICA_NAME in names else names
         labels = list(dict.fromkeys(each.label for each in awaited))
         for number, channel in channels.items():
             own = [each for each in awaited if each.channel == number]

@@ -8,8 +8,8 @@ A seed draws a backlog of 2 to 10 times the reserve, a transaction of up to twic
 archive and of a replica, a change of leader, and MySQL or MariaDB. The archive must get each of the source's files, and
 the replica its rows. No node may take more than the reserve, except for one large file with `reserve-overflow: exceed`.
 
-In half of the seeds the replica would need minutes, and a fast replica runs beside it. Apart from the time of the
-archive's uploads, the fast one may be held back 30 s for the slow one and 20 s for the work itself. If the archive
+In half of the seeds the replica would need minutes, and a fast replica runs beside it. Apart from the time in which
+the archive lags, the fast one may be held back 30 s for the slow one and 20 s for the work itself. If the archive
 serves, there are no 30 s for the slow replica, which must get its rows too.
 
 Two other forms have one node and no replica, and time a relay that must not wait for its archive: in `stalled` the

@@ -73,7 +73,7 @@ class Plan:
 
     @property
     def fast_seconds_max(self) -> float:
-        """How long the fast replica may lack rows while nothing is uploaded to the archive."""
+        """How long the fast replica may lack rows while the archive is level with it."""
         return WORK_SECONDS + (0 if self.archive_serves else REPLICA_WAIT_SECONDS)
 
     def __str__(self) -> str:

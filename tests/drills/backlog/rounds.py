@@ -19,8 +19,6 @@ from tests.support.waiting import wait_for
 from tests.support.world import World
 
 WAIT_SECONDS_MAX = 360
-REQUEST_BYTES_MAX = 32 << 10
-"""More than the requests to the archive take between two looks, if none is an upload."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,7 +31,7 @@ class Outcome:
     disk_bytes: int
     """The most that any node took."""
     fast_seconds: float | None = None
-    """How long the fast replica, if there is one, lacked rows while nothing was uploaded to the archive."""
+    """How long the fast replica, if there is one, lacked rows while the archive was level with it."""
 
 
 class Round:
@@ -77,9 +75,10 @@ class Round:
         fast = self._attach_replica("fast", 3, node.host, node.listen_port) if plan.crawls else None
         self._cluster.leader().ask("PUT", "/binlog/syncer/stop")
         self._write(self._plan.transactions)
+        gtids, files = self._source.gtid_executed(), self._source.binlog_files()
         faults: list[str] = []
         with DiskWatch(self._cluster) as disks, ThreadPoolExecutor(1) as pool:
-            held = fast and pool.submit(self._measure_hold, fast, self._source.gtid_executed())
+            held = fast and pool.submit(self._measure_hold, fast, gtids, files)
             seconds = self._catch_up()
             if fast and held:
                 fast_seconds, link.rate = held.result(), None
@@ -153,18 +152,19 @@ class Round:
         self._wait_for_file(files[-1])
         return time.monotonic() - began
 
-    def _measure_hold(self, replica: MySQLServer, gtids: str) -> float:
-        """Return the seconds until the replica has `gtids`, less those in which the archive got uploads.
+    def _measure_hold(self, replica: MySQLServer, gtids: str, files: list[str]) -> float:
+        """Return the seconds until the replica has `gtids`, less those in which the archive lacks a file that it has.
 
         The relay rightly waits for the archive, whose real speed depends on the machine's load.
         """
         held, deadline = 0.0, time.monotonic() + 2 * WAIT_SECONDS_MAX
         while held <= self._plan.fast_seconds_max and time.monotonic() < deadline:
-            began, uploaded = time.monotonic(), self._link.uploaded
+            began = time.monotonic()
             if replica.has_executed(gtids):
                 break
-            time.sleep(1)
-            if self._link.uploaded - uploaded < REQUEST_BYTES_MAX:
+            time.sleep(0.5)
+            reading = replica.replica_status()["Source_Log_File"]
+            if self._archived() >= {name for name in files if name < reading}:
                 held += time.monotonic() - began
         return held
 

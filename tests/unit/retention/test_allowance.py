@@ -22,14 +22,22 @@ def test_allowance_is_renewed_only_after_the_relay_has_caught_up(spent, lags, is
     paces = {number: SourcePace(lag_seconds=lag) for number, lag in enumerate(lags)}
 
     def is_renewed(now):
-        allowance.record(paces, now, is_waiting=False, is_any_behind=is_any_behind)
+        allowance.record(paces, now, awaited=(), is_any_behind=is_any_behind)
         return not allowance.spent
 
     assert next(filter(is_renewed, range(1000)), None) == seconds
 
 
+def test_slowest_replica_leaves_some_time_for_the_others():
+    allowance = ReplicaAllowance()
+    for now in range(31):
+        awaited = {"connector" if now <= 25 else "standby"}
+        allowance.record({0: SourcePace(paused_seconds=now)}, now, awaited=awaited, is_any_behind=True)
+        assert (allowance.is_left_for("connector"), allowance.is_left_for("standby")) == (now < 25, now < 30)
+
+
 def test_wait_costs_nothing_while_the_source_sends_nothing():
     allowance = ReplicaAllowance()
     for now in range(100):
-        allowance.record({0: SourcePace(lag_seconds=0)}, now, is_waiting=True, is_any_behind=True)
+        allowance.record({0: SourcePace(lag_seconds=0)}, now, awaited={"a"}, is_any_behind=True)
     assert not allowance.spent

@@ -70,7 +70,7 @@ async def pull(rig, readers, seconds=100):
 )
 async def test_replicas_share_one_allowance(readers, autojump_clock):
     rig = full_rig()
-    assert await pull(rig, readers) in {30, 31}
+    assert await pull(rig, readers) in {25, 26}
     assert rig.files == rig.all[3:]
 
 
@@ -80,8 +80,8 @@ async def test_new_leader_waits_only_for_the_rest_of_the_allowance(has_restarted
     rig.members.says(2, allowance_spent=20 * has_restarted)
     if not has_restarted:
         await rig.purger.answer_retention_rpc(2, json.dumps({"replicas": [], "allowance_spent": 20}).encode())
-    assert await pull(rig, lambda at: [replica("a", at)]) in {10, 11}
-    assert rig.members.told[-1]["allowance_spent"] >= 30
+    assert await pull(rig, lambda at: [replica("a", at)]) in {5, 6}
+    assert rig.members.told[-1]["allowance_spent"] >= 25
 
 
 async def test_replica_that_the_archive_can_serve_is_not_waited_for(autojump_clock):
@@ -93,7 +93,7 @@ async def test_replica_that_the_archive_can_serve_is_not_waited_for(autojump_clo
 async def test_replica_gets_its_allowance_once_the_archive_has_stalled(autojump_clock):
     rig = full_rig()
     rig.default.is_served_from_archive = True
-    assert await pull(rig, lambda at: [replica("a", at), archiver(1)]) in {39, 40, 41}
+    assert await pull(rig, lambda at: [replica("a", at), archiver(1)]) in {34, 35, 36}
 
 
 async def test_archive_is_waited_for_although_the_allowance_is_spent(autojump_clock):
