@@ -84,6 +84,18 @@ groups:
         $labels.instance $labels.peer }} of {{ $labels.job }} is down{{ end }}'
       description: The others continue while a majority of the voters is up. `kingbus status` says how
         many more failures are tolerated, and the node's log why it ended.
+  - alert: KingbusLogsDiffer
+    expr: |-
+      max by (job, code, severity) (
+        kingbus_problem{code=~"logs-differ"} > 0
+        unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
+    for: 30s
+    labels:
+      severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
+    annotations:
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "logs-differ" }}members have different logs,
+        and those without a majority serve no replica{{ end }}'
+      description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusNoRedundancy
     expr: |-
       max by (job, code, severity) (

@@ -566,6 +566,7 @@ class MemberStatusData(TypedDict):
     stopped_listener: NotRequired[str | None]
     listener_user: NotRequired[str | None]
     has_ended: NotRequired[bool]
+    has_another_log: NotRequired[bool]
     awaits_promotion: NotRequired[bool]
     warnings: list[str]
     problems: NotRequired[list[ProblemData]]

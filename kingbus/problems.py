@@ -35,6 +35,7 @@ CLOCK_SKEW_SECONDS_MAX: Final = 5.0
 """A clock difference of this many seconds, between nodes or between the leader and a source server, causes a warning.
 The limit is generous because the source reports its time only in whole seconds.
 """
+LOGS_DIFFER_PROBLEM_CODE: Final = "logs-differ"
 GENERIC_WARNING_CODE: Final = "member-warns"
 """The catch-all problem code for a cluster member's warning that has no specific code, and so no monitoring alert of
 its own.

@@ -7,6 +7,7 @@
 | `wiring`, `deferred` | how the node's objects are built |
 | `node_process` | its tree of tasks, and the order in which they start and stop |
 | `copy`, `reopening` | copying a peer's files; closing the node to replace its own |
+| `comparison` | finding members whose logs differ |
 | `side_tasks` | what the failure of a task means if commits do not need it |
 | `cluster_view`, `channel_view` | queries about the cluster, and across all channels |
 | `channel`, `channels` | one channel; all channels, and what the failure of one means |

@@ -33,6 +33,7 @@ class NodeProblemCollector:
     reopen_controller: NodeReopenController
     auth_requirement_tracker: ClusterAuthRequirementTracker
     security_problem_sources: Sequence[ProblemSource]
+    log_comparer: ProblemSource
     host_names: ProblemSource
     background_tasks: ProblemSource
     webhook: ProblemSource | None
@@ -46,6 +47,7 @@ class NodeProblemCollector:
         is_protected = self.auth_requirement_tracker.latest_required_credentials()[1].required
         yield from self.opened_node.options.config.problems(is_protected=is_protected)
         yield from self.auth_requirement_tracker.problems()
+        yield from self.log_comparer.problems()
         yield from self.opened_node.store.problems
         if damage := self.opened_node.store.corruption_message:
             yield Problem(code="log-damaged", text=damage)

@@ -152,6 +152,7 @@ class NodeProcess:
             watch_lag = partial(self._reopening.restart_after_peer_file_download, parts.consensus.recipient)
             nursery.start_soon(tasks.run, "copy", watch_lag)
             await self._serve_peers(nursery)
+            nursery.start_soon(tasks.run, "log comparison", parts.consensus.comparer.run)
             nursery.start_soon(run_node)
             nursery.start_soon(self._node.lag.run)
             nursery.start_soon(tasks.run, "authentication", control.authentication.run)

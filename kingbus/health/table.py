@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from kingbus.problems import (
     GENERIC_WARNING_CODE,
+    LOGS_DIFFER_PROBLEM_CODE,
     NO_STANDBY_CONNECTION_PROBLEM_CODE,
     SOURCE_LOCKOUT_RISK_PROBLEM_CODE,
     Problem,
@@ -143,6 +144,14 @@ _MEMBER_PROBLEM_KINDS: Final = {
         _NODE_DOWN_ALERT,
         "a member runs, but hangs or is not reached at its peer-url by the other members",
         "check the member's log, CPU usage and disk; restart the member if it still does not answer",
+    ),
+    LOGS_DIFFER_PROBLEM_CODE: ProblemKind(
+        "degraded",
+        PrometheusAlertRule("KingbusLogsDiffer", "30s"),
+        "members have different logs, and those without a majority serve no replica",
+        "keep every data directory, and follow 'Logs that differ' in the manual",
+        cause="most members were rolled back to older data directories, or have founded the cluster again",
+        breaks_functionality=True,
     ),
     "no-redundancy": ProblemKind(
         "degraded",

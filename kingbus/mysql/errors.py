@@ -181,6 +181,11 @@ def node_catching_up_error() -> MySQLError:
     return MySQLError(1105, "HY000", "This relay node is catching up, try again later")
 
 
+def log_differs_error() -> MySQLError:
+    """Build MySQL error 1105 for a dump from a node whose log differs. The replica retries, maybe at another node."""
+    return MySQLError(1105, "HY000", "The log of this relay node differs from other members', see `kingbus status`")
+
+
 def internal_error(message: str) -> MySQLError:
     """Build error 1105, MySQL's general error, with this message."""
     return MySQLError(1105, "HY000", message)

@@ -2,7 +2,7 @@
 
 Use `raft_driver.RaftDriver`; `machine` says what it needs from other layers.
 
-    inputs      `inbox` (from peers), `proposals`, `reads`
+    inputs      `inbox` (from peers), `sender_gate` (until their logs are compared), `proposals`, `reads`
     the loop    `raft_driver`, with `core` (how the core is set up) and `sent_snapshots`
     no loop     `fast_path` (one small entry while nothing changes)
     to disk     `append_task`, with `writes` (what becomes one) and `compaction` (cut, install)

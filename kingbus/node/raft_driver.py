@@ -58,6 +58,7 @@ from kingbus.node.open_requests import RESENT_ELECTION_MESSAGE_TYPES, PendingEle
 from kingbus.node.peers import UNREPORTED_BACKLOG_ENTRIES_MAX, PeerTracker
 from kingbus.node.proposals import PendingProposals, Proposal, ProposalCallback
 from kingbus.node.reads import ReadIndexRequests
+from kingbus.node.sender_gate import SenderGate
 from kingbus.node.sent_snapshots import UnacknowledgedSnapshots
 from kingbus.node.status import NodeSettings, NodeStatus, PeerStatus, Removed
 from kingbus.node.succession import EarlyElectionSchedule
@@ -165,6 +166,7 @@ class RaftDriver:
         self._counts = CommitStepCounters("general")
         self._inbox = RaftMessageQueue()
         self.gate = BulkCopyMessageFilter(lambda: self._raw.last_index)
+        self.senders = SenderGate(self.receive)
         self._responses: deque[Message] = deque()
         self._unreachable: set[int] = set()
         self._sent_snapshots = UnacknowledgedSnapshots()
@@ -671,6 +673,8 @@ class RaftDriver:
         """Accept Raft messages from another member, and process them on the fast path or queue them for the main loop.
         Messages are dropped if that queue is full.
         """
+        if messages and messages[0].from_ in self.senders.watched and self.senders.keeps(messages):
+            return
         fast_path = None if self.gate.is_engaged else self._fast_path
         if messages[1:] and sum(1 for message in messages if message.entries) > 1:
             # Bypass the fast path, which syncs each Raft entry separately, if several append messages arrive together.

@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -32,6 +33,7 @@ class Hello(_message.Message):
     PEER_URLS_FIELD_NUMBER: _builtins.int
     MEMBERS_INDEX_FIELD_NUMBER: _builtins.int
     LOG_ID_FIELD_NUMBER: _builtins.int
+    ANY_LOG_FIELD_NUMBER: _builtins.int
     protocol: _builtins.int
     cluster_id: _builtins.int
     sender: _builtins.int
@@ -44,6 +46,8 @@ class Hello(_message.Message):
     """of the membership that the sender uses; shows which side is out of date"""
     log_id: _builtins.int
     """tells apart clusters that have the same id; 0: unknown"""
+    any_log: _builtins.bool
+    """only for calls that a member with another log may make"""
     @_builtins.property
     def peer_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """where the sender can be dialled, for a receiver that does not know it yet"""
@@ -61,10 +65,11 @@ class Hello(_message.Message):
         peer_urls: _abc.Iterable[_builtins.str] | None = ...,
         members_index: _builtins.int = ...,
         log_id: _builtins.int = ...,
+        any_log: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "command_version", b"command_version", "lane", b"lane", "log_id", b"log_id", "members_index", b"members_index", "peer_urls", b"peer_urls", "protocol", b"protocol", "receiver", b"receiver", "sender", b"sender", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["any_log", b"any_log", "cluster_id", b"cluster_id", "command_version", b"command_version", "lane", b"lane", "log_id", b"log_id", "members_index", b"members_index", "peer_urls", b"peer_urls", "protocol", b"protocol", "receiver", b"receiver", "sender", b"sender", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -230,3 +235,215 @@ class CallReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___CallReply: _TypeAlias = CallReply  # noqa: Y015
+
+@_typing.final
+class LogSummary(_message.Message):
+    """What members exchange to compare their logs. No version may change how a field is computed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LOG_ID_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
+    LEADER_FIELD_NUMBER: _builtins.int
+    LEADS_FIELD_NUMBER: _builtins.int
+    LAST_INDEX_FIELD_NUMBER: _builtins.int
+    STORED_INDEX_FIELD_NUMBER: _builtins.int
+    COMMITTED_FIELD_NUMBER: _builtins.int
+    COMMITTED_TERM_FIELD_NUMBER: _builtins.int
+    APPLIED_FIELD_NUMBER: _builtins.int
+    CHANNELS_FIELD_NUMBER: _builtins.int
+    HAS_ALL_GTIDS_FIELD_NUMBER: _builtins.int
+    ENTRIES_FIELD_NUMBER: _builtins.int
+    HAS_FOUND_DIFFERENCE_FIELD_NUMBER: _builtins.int
+    log_id: _builtins.int
+    term: _builtins.int
+    leader: _builtins.int
+    leads: _builtins.bool
+    last_index: _builtins.int
+    stored_index: _builtins.int
+    """the last entry on disk"""
+    committed: _builtins.int
+    """the last entry on disk that is known to be committed"""
+    committed_term: _builtins.int
+    """0: unknown"""
+    applied: _builtins.int
+    has_all_gtids: _builtins.bool
+    """no channel with transactions is left out"""
+    has_found_difference: _builtins.bool
+    """the sender has proof that the receiver's log differs"""
+    @_builtins.property
+    def channels(self) -> _containers.RepeatedCompositeFieldContainer[Global___ChannelGtids]:
+        """as of `applied`"""
+
+    @_builtins.property
+    def entries(self) -> _containers.RepeatedCompositeFieldContainer[Global___EntryHash]:
+        """the last that both members have committed, and the last that both store"""
+
+    def __init__(
+        self,
+        *,
+        log_id: _builtins.int = ...,
+        term: _builtins.int = ...,
+        leader: _builtins.int = ...,
+        leads: _builtins.bool = ...,
+        last_index: _builtins.int = ...,
+        stored_index: _builtins.int = ...,
+        committed: _builtins.int = ...,
+        committed_term: _builtins.int = ...,
+        applied: _builtins.int = ...,
+        channels: _abc.Iterable[Global___ChannelGtids] | None = ...,
+        has_all_gtids: _builtins.bool = ...,
+        entries: _abc.Iterable[Global___EntryHash] | None = ...,
+        has_found_difference: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "channels", b"channels", "committed", b"committed", "committed_term", b"committed_term", "entries", b"entries", "has_all_gtids", b"has_all_gtids", "has_found_difference", b"has_found_difference", "last_index", b"last_index", "leader", b"leader", "leads", b"leads", "log_id", b"log_id", "stored_index", b"stored_index", "term", b"term"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogSummary: _TypeAlias = LogSummary  # noqa: Y015
+
+@_typing.final
+class ChannelGtids(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NUMBER_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    EXECUTED_FIELD_NUMBER: _builtins.int
+    STORED_FIELD_NUMBER: _builtins.int
+    number: _builtins.int
+    name: _builtins.str
+    executed: _builtins.bytes
+    stored: _builtins.bytes
+    """executed, and neither purged nor in a gap"""
+    def __init__(
+        self,
+        *,
+        number: _builtins.int = ...,
+        name: _builtins.str = ...,
+        executed: _builtins.bytes = ...,
+        stored: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["executed", b"executed", "name", b"name", "number", b"number", "stored", b"stored"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ChannelGtids: _TypeAlias = ChannelGtids  # noqa: Y015
+
+@_typing.final
+class EntryHash(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    INDEX_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
+    SHA256_FIELD_NUMBER: _builtins.int
+    index: _builtins.int
+    term: _builtins.int
+    sha256: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        index: _builtins.int = ...,
+        term: _builtins.int = ...,
+        sha256: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["index", b"index", "sha256", b"sha256", "term", b"term"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EntryHash: _TypeAlias = EntryHash  # noqa: Y015
+
+@_typing.final
+class LogDifference(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _Kind:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[LogDifference._Kind.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        NONE: LogDifference._Kind.ValueType  # 0
+        ID: LogDifference._Kind.ValueType  # 1
+        ENTRIES: LogDifference._Kind.ValueType  # 2
+        GTIDS: LogDifference._Kind.ValueType  # 3
+        REPORTED: LogDifference._Kind.ValueType  # 4
+        """only the other member has proof"""
+
+    class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
+    NONE: LogDifference.Kind.ValueType  # 0
+    ID: LogDifference.Kind.ValueType  # 1
+    ENTRIES: LogDifference.Kind.ValueType  # 2
+    GTIDS: LogDifference.Kind.ValueType  # 3
+    REPORTED: LogDifference.Kind.ValueType  # 4
+    """only the other member has proof"""
+
+    KIND_FIELD_NUMBER: _builtins.int
+    OTHER_FIELD_NUMBER: _builtins.int
+    kind: Global___LogDifference.Kind.ValueType
+    @_builtins.property
+    def other(self) -> Global___LogSummary: ...
+    def __init__(
+        self,
+        *,
+        kind: Global___LogDifference.Kind.ValueType = ...,
+        other: Global___LogSummary | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["other", b"other"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "other", b"other"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogDifference: _TypeAlias = LogDifference  # noqa: Y015
+
+@_typing.final
+class LogDifferences(_message.Message):
+    """The file `other-logs`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class MembersEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        @_builtins.property
+        def value(self) -> Global___LogDifference: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: Global___LogDifference | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.int
+    @_builtins.property
+    def members(self) -> _containers.MessageMap[_builtins.int, Global___LogDifference]: ...
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.int = ...,
+        members: _abc.Mapping[_builtins.int, Global___LogDifference] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "members", b"members"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogDifferences: _TypeAlias = LogDifferences  # noqa: Y015

@@ -60,6 +60,8 @@ LOST_LOG_MARKER_FILE: Final = "forgot.json"
 
 UNCONFIRMED_EMPTY_LOG_FILE: Final = "unconfirmed"
 """Written by versions up to 0.6.0, whose founders began their log before they knew that they were new."""
+LOG_DIFFERENCES_FILE: Final = "other-logs"
+"""The members whose logs differ from this one. While this file names any, the node serves no replica."""
 LOGIN_BARRIER_INDEX_FILE: Final = "logins-from"
 """The file with the Raft log index that a lagging node must apply before it accepts client logins, so that the node
 does not use outdated user accounts.
@@ -115,6 +117,7 @@ FILES_CREATED_AS_MEMBER: Final = (
     PEER_TLS_REQUIRED_MARKER_FILE,
     CERTIFICATE_AUTHORITY_FILE,
     PASSWORD_DIGESTS_FILE,
+    LOG_DIFFERENCES_FILE,
     REPLICA_POSITIONS_FILE,
     LOGIN_BARRIER_INDEX_FILE,
     NODE_REMOVED_MARKER_FILE,

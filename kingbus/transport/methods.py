@@ -37,7 +37,8 @@ class Method:
 
     Cluster members may always call the method. With `newcomers`, so may newly added members that have never taken part,
     and with `strangers` anybody may. If the reply `is_secret`, each call is logged, as a warning if it came without
-    TLS. With `only_encrypted`, a call without TLS is refused.
+    TLS. With `only_encrypted`, a call without TLS is refused. With `other_logs`, members may call it even if their
+    log differs.
     """
 
     handler: CallHandler
@@ -45,6 +46,7 @@ class Method:
     newcomers: bool = False
     is_secret: bool = False
     only_encrypted: bool = False
+    other_logs: bool = False
 
 
 class Methods:
@@ -60,6 +62,10 @@ class Methods:
     def register(self, name: str, method: Method) -> None:
         """Register the handler and access rules for requests that other nodes send for the method `name`."""
         self._methods[name] = method
+
+    def is_for_other_logs(self, name: str) -> bool:
+        """Return whether members whose logs differ may call this method of each other."""
+        return name in self._methods and self._methods[name].other_logs
 
     async def answer(
         self, call: peer_pb2.Call, sender: int, verdict: Verdict, connection: Connection

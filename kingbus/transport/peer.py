@@ -160,6 +160,8 @@ class PeerFacts:
     """The time at which the peer last opened its connection for votes and responses to this node.
     Responses that the peer sent before that time may have been lost with the previous connection.
     """
+    has_another_log: bool = False
+    """Whether the other node is refused because its log differs from this node's."""
     is_reconnecting: bool = False
     """Whether a connection to the other node ended within the last `RECONNECT_SECONDS`, and this node is trying to
     reopen it.

@@ -54,6 +54,7 @@ def test_survivor_keeps_its_log_beside_an_empty_cluster_and_can_be_recovered(tmp
         wait_for(lambda: "another log" in found(survivor).get("node-cut-off", ""), what="the survivor's finding")
         assert "another log" in found(leader)["member-silent"]
         for node in (survivor, leader):
+            wait_for(lambda node=node: "the log of n1 has" in found(node).get("logs-differ", ""), what="the contents")
             assert "'A cluster founded twice'" in " ".join(node.command("status").stdout.split())
 
         for node in wiped:

@@ -16,6 +16,7 @@ from kingbus.admin.service import forwarding
 from kingbus.admin.status import backlogs, cluster_status, history
 from kingbus.archive import reads
 from kingbus.daemon import authentication, duties, peer_entries
+from kingbus.daemon.comparison import comparer
 from kingbus.daemon.copy import calls
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.membership.cluster import Cluster
@@ -61,6 +62,7 @@ FOR_MEMBERS = {
     duties.LEADER_FITNESS_RPC_METHOD,
     peer_entries.FETCH_ENTRIES_RPC_METHOD,
     repairs.REPAIR_REPORT_RPC_METHOD,
+    comparer.COMPARE_RPC_METHOD,
 }
 Caller = Callable[[str], Awaitable[CallReply]]
 

@@ -657,6 +657,8 @@ class MemberStatusData(Data):
     listener_user: str | None = None
     has_ended: bool = False
     """Whether the member's process has exited, in which case `problem` is the reason that it reported."""
+    has_another_log: bool = False
+    """Whether the member's log differs from that of the node that was asked."""
     awaits_promotion: bool = False
     """Whether the member is a Raft learner that becomes a voter as soon as it has caught up."""
     warnings: list[str]

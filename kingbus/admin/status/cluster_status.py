@@ -301,6 +301,7 @@ class ClusterStatusCollector:
                     stopped_listener=server.address if server and not server.started else None,
                     listener_user=server.users[0].name if server and server.users else None,
                     has_ended=report is None and bool(self._get_member_exit_reason(member.id)),
+                    has_another_log=link is not None and link.has_another_log,
                     awaits_promotion=member.learner and member.promote,
                     warnings=[*([] if report is None else report.warnings), *(each.text for each in clock)],
                     problems=[each.model_copy(update={"subject": member.name}) for each in problems],

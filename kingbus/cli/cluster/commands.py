@@ -19,6 +19,7 @@ from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOu
 from kingbus.cli.common.output import print_stdout, show_json
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.errors import REPLACE_MEMBER_ADVICE, KingbusError
+from kingbus.problems import LOGS_DIFFER_PROBLEM_CODE
 from kingbus.procedures.progress import ProgressBarUpdate
 
 if TYPE_CHECKING:
@@ -40,7 +41,10 @@ That index is at most this many entries in the future, which a busy cluster reac
 class NodesDifferError(KingbusError):
     """`kingbus cluster scrub` has found that the nodes' Raft logs, or the states built from those logs, differ."""
 
-    hint = f"A running node repairs damage by itself, so scrub again. If one still differs, {REPLACE_MEMBER_ADVICE}."
+    hint = (
+        "If `kingbus status` says that the logs differ, follow its advice. Otherwise scrub again, because a running "
+        f"node repairs damage by itself. If one still differs, {REPLACE_MEMBER_ADVICE}."
+    )
 
 
 class ComparisonIncompleteError(KingbusError):
@@ -218,7 +222,12 @@ def _compare_state_hashes(all_nodes: _ParallelNodeRequester) -> tuple[str, list[
     """
     lead = 0
     for _ in range(STATE_COMPARISON_ATTEMPTS):
-        index = max(view["applied_index"] for view in all_nodes.fetch_statuses().values()) + lead
+        views = all_nodes.fetch_statuses()
+        for problem in (each for view in views.values() for each in view.get("problems", ())):
+            if problem["code"] == LOGS_DIFFER_PROBLEM_CODE:
+                # Members that refuse each other never reach the same index.
+                return problem["text"], [problem["text"]]
+        index = max(view["applied_index"] for view in views.values()) + lead
         try:
             found = all_nodes.fetch_state_hashes(index)
         except ComparisonIncompleteError as error:
@@ -228,9 +237,15 @@ def _compare_state_hashes(all_nodes: _ParallelNodeRequester) -> tuple[str, list[
                 min(2 * lead + 1, COMPARISON_ENTRIES_AHEAD_MAX) if isinstance(error, RaftIndexUnavailableError) else 0
             )
             continue
-        hashes = {name: answer["state_hash"] for name, answer in found.items()}
-        wrong = [f"relay state at index {index}: {name} differs" for name in _find_differing_nodes(hashes)]
-        return ("; ".join(wrong) or f"equal at index {index}"), wrong
+        # Versions may compute the hash differently. The entries of their logs are still compared.
+        by_version: dict[str | None, dict[str, str]] = {}
+        for name, answer in found.items():
+            by_version.setdefault(views[name].get("version"), {})[name] = answer["state_hash"]
+        odd = [name for hashes in by_version.values() for name in _find_differing_nodes(hashes)]
+        wrong = [f"relay state at index {index}: {name} differs" for name in odd]
+        is_equal = len({answer["state_hash"] for answer in found.values()}) == 1
+        summary = f"equal at index {index}" if is_equal else "not comparable between the members' versions"
+        return ("; ".join(wrong) or summary), wrong
     raise ComparisonIncompleteError(
         "the nodes' states could not be compared at the same Raft index: try again under less write load"
     )

@@ -6,6 +6,7 @@ import random
 from functools import partial
 
 from kingbus.daemon.cluster_view import ClusterView
+from kingbus.daemon.comparison.comparer import LogComparer
 from kingbus.daemon.copy.donating import DataFileDonorService
 from kingbus.daemon.copy.recipient import Recipient
 from kingbus.daemon.freshness import OutdatedAccountsLoginGate
@@ -86,6 +87,9 @@ class ConsensusComponents:
         self.transport.attach(self.node)
         self.view = ClusterView(self.node, relays)
         self.reopening = reopening
+        self.comparer = LogComparer(
+            opened.directory, node=self.node, transport=self.transport, store=opened.store, relays=relays
+        )
         self.donating = DataFileDonorService(
             opened.directory.path,
             node=self.node,

@@ -80,6 +80,7 @@ class NodeComponents:
             runner=runner,
             on_users_changed=channel_view.apply_user_accounts,
             wait_for_current_accounts=self.consensus.freshness.wait,
+            log_comparer=self.consensus.comparer,
             starts_as_trial_restore=opened.starts_as_trial_restore,
             archive_hooks=_build_channel_extras(self.retention),
         )

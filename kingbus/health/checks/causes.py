@@ -11,12 +11,14 @@ from typing import Final
 
 from kingbus.api_types import SyncerStatusData
 from kingbus.health.checks.finding import CauseLink, Finding
+from kingbus.health.checks.members import CLUSTER_SUBJECT_NAME, members_with_another_log
 from kingbus.health.quorum import RaftQuorumStatus
 from kingbus.health.released_texts import get_receiver_error_code
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.source_effects import COMMITS_WAIT_TEXT
 from kingbus.health.status_rows import build_member_table_rows, build_replica_display_names, receiver_status_by_channel
 from kingbus.health.table import LIST_INSTANCES_COMMAND
+from kingbus.problems import LOGS_DIFFER_PROBLEM_CODE
 
 _NO_FAILOVER_CANDIDATE_TEXT: Final = "no other server could replace a dead source"
 _UNPROMOTABLE_SERVER_CODES: Final = (
@@ -38,7 +40,7 @@ def link_problems_to_causes(report: ClusterHealthReport, findings: Sequence[Find
     """Return a copy of `findings`, in which each problem that results from another problem has its `follows` field set
     to that cause.
     """
-    links = list(_find_effects_of_lost_leader(report, findings))
+    links = [*_find_effects_of_different_logs(report, findings), *_find_effects_of_lost_leader(report, findings)]
     for channel, source in receiver_status_by_channel(report).items():
         suffix = f" of channel {channel}" if channel else ""
         links += _find_effects_of_source_faults(source, suffix, findings)
@@ -56,6 +58,15 @@ def _find_problem_by_subject_and_code(findings: Sequence[Finding], subject: str,
     """
     own = [each for each in findings if each.subject == subject]
     return next((each for code in codes for each in own if each.code == code), None)
+
+
+def _find_effects_of_different_logs(
+    report: ClusterHealthReport, findings: Sequence[Finding]
+) -> Iterator[_CauseAndEffect]:
+    """Yield links from members that do not reach each other to the difference between their logs."""
+    cause = _find_problem_by_subject_and_code(findings, CLUSTER_SUBJECT_NAME, LOGS_DIFFER_PROBLEM_CODE)
+    for name in (report["node"]["name"], *members_with_another_log(report)) if cause else ():
+        yield _find_problem_by_subject_and_code(findings, name, "node-cut-off", "member-silent"), cause, ""
 
 
 def _find_effects_of_lost_leader(report: ClusterHealthReport, findings: Sequence[Finding]) -> Iterator[_CauseAndEffect]:

@@ -10,6 +10,7 @@ from kingbus.health.checks.finding import Finding
 from kingbus.health.report import ClusterHealthReport
 
 HEALTH_CHECK_FUNCTIONS: Final[tuple[Callable[[ClusterHealthReport], Iterable[Finding]], ...]] = (
+    members.check_different_logs,
     members.find_leader_and_quorum_problems,
     members.check_absent_members,
     sources.check_waiting_commits,

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from kingbus.errors import DIFFERENT_LOGS_ADVICE, DIFFERENT_LOGS_TEXT
-from kingbus.health.checks.finding import Finding, build_finding
+from kingbus.health.checks.finding import Finding, build_finding, finding_from_member_problem
 from kingbus.health.checks.warnings import list_self_reported_problems
 from kingbus.health.quorum import RaftQuorumStatus
 from kingbus.health.report import ClusterHealthReport
@@ -16,6 +16,7 @@ from kingbus.health.summary import describe_copy_progress, format_duration_round
 from kingbus.health.table import ADD_VOTERS_ADVICE
 from kingbus.inputs.addresses import Address, MemberUrl
 from kingbus.inputs.units import format_size
+from kingbus.problems import LOGS_DIFFER_PROBLEM_CODE
 from kingbus.texts import format_shell_arguments, quote_shell_word
 
 CLUSTER_SUBJECT_NAME: Final = "cluster"
@@ -38,9 +39,30 @@ def _members_reporting_a_leader(report: ClusterHealthReport) -> list[str]:
     return [name for name, port in report.get("admin_ports", {}).items() if port == "led"]
 
 
-def _members_with_another_log(report: ClusterHealthReport) -> list[str]:
-    rows = build_member_table_rows(report)
-    return [each["name"] for each in rows if DIFFERENT_LOGS_TEXT in (each.get("problem") or "")]
+def members_with_another_log(report: ClusterHealthReport) -> list[str]:
+    """Return the members whose log differs from the asked node's. Version 0.6.0 says so only in its refusal."""
+    return [
+        each["name"]
+        for each in build_member_table_rows(report)
+        if each.get("has_another_log") or DIFFERENT_LOGS_TEXT in (each.get("problem") or "")
+    ]
+
+
+def check_different_logs(report: ClusterHealthReport) -> Iterator[Finding]:
+    """Report which log has what, as one member sees it: if possible, the node that was asked."""
+    found = [pair for pair in list_self_reported_problems(report) if pair[1]["code"] == LOGS_DIFFER_PROBLEM_CODE]
+    found.sort(key=lambda pair: pair[0] != report["node"]["name"])
+    for name, problem in found:
+        if name == found[0][0]:
+            yield finding_from_member_problem(
+                problem, CLUSTER_SUBJECT_NAME, is_mild=False, text=problem["text"], headline="the members' logs differ"
+            )
+
+
+def _explain_another_log(report: ClusterHealthReport) -> dict[str, str]:
+    if found := next(check_different_logs(report), None):
+        return {"cause": found.cause, "action": found.action}
+    return {"cause": DIFFERENT_LOGS_TEXT, "action": DIFFERENT_LOGS_ADVICE}
 
 
 def find_leader_and_quorum_problems(report: ClusterHealthReport) -> Iterator[Finding]:
@@ -48,15 +70,15 @@ def find_leader_and_quorum_problems(report: ClusterHealthReport) -> Iterator[Fin
     quorum, ports = RaftQuorumStatus(report["cluster"]), report.get("admin_ports", {})
     if quorum.has_leader:
         return
-    if not quorum.has_majority and (others := _members_with_another_log(report)):
+    if not quorum.has_majority and (others := members_with_another_log(report)):
         own = report["node"]["name"]
         yield build_finding(
             "node-cut-off",
             own,
             f"this node has another log than {', '.join(others)}",
             headline=f"node {own} has another log than {', '.join(others)}",
-            cause=DIFFERENT_LOGS_TEXT,
-            action=DIFFERENT_LOGS_ADVICE,
+            is_mild=False,
+            **_explain_another_log(report),
         )
         return
     if others := _members_reporting_a_leader(report):
@@ -116,13 +138,9 @@ def check_absent_members(report: ClusterHealthReport) -> Iterator[Finding]:
             "text": f"{name}: does not answer: {reason}" if reason else "",
             "headline": quorum.member_count_text if member["state"] == "down" else no_answer,
         }
-        if DIFFERENT_LOGS_TEXT in reason:
-            problem, code = "it runs, but has another log", "member-silent"
-            texts = {
-                "headline": f"{name} has another log",
-                "cause": DIFFERENT_LOGS_TEXT,
-                "action": DIFFERENT_LOGS_ADVICE,
-            }
+        if name in members_with_another_log(report):
+            problem, code = "it has another log", "member-silent"
+            texts = {"headline": f"{name} has another log", **_explain_another_log(report)}
         elif member["state"] != "down":
             problem, code = "it is connected but does not answer", "member-silent"
         elif port == "hangs":

@@ -9,7 +9,7 @@ from kingbus.api_types import ProblemData
 from kingbus.health.checks.finding import Finding, finding_from_member_problem, iter_member_measurements
 from kingbus.health.released_texts import iter_member_problems
 from kingbus.health.report import ClusterHealthReport
-from kingbus.problems import NO_STANDBY_CONNECTION_PROBLEM_CODE
+from kingbus.problems import LOGS_DIFFER_PROBLEM_CODE, NO_STANDBY_CONNECTION_PROBLEM_CODE
 
 _HEADLINE_BY_PROBLEM_CODE: Final = {
     "disk-full": "the disk is full on {}",
@@ -48,6 +48,9 @@ def convert_self_reported_problems(report: ClusterHealthReport) -> Iterator[Find
         if code == "disk-small" and name in dict(iter_member_measurements(report)):
             # Skip the disk-size warning that the member computed at its start, because
             # `machines.find_disk_space_problems` reports the same problem from current measurements.
+            continue
+        if code == LOGS_DIFFER_PROBLEM_CODE:
+            # Every member reports it, and `members.check_different_logs` shows it once.
             continue
         if code == "no-redundancy":
             # Skip the member's own warning about missing fault tolerance, because

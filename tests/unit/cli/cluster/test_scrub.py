@@ -17,7 +17,10 @@ FILES = (3, 12, 21)
 class Member(AdminClient):
     """A member's admin API. At its n-th sum it has purged what lies before an index."""
 
-    def __init__(self, *, purges: tuple[int, int] = (0, 0), other: int = 0) -> None:
+    def __init__(
+        self, *, purges: tuple[int, int] = (0, 0), other: int = 0, version: str = "1", state: str = "equal"
+    ) -> None:
+        self._version, self._state = version, state
         self.first = 1
         self._at, self._before = purges
         self._other = other
@@ -29,11 +32,11 @@ class Member(AdminClient):
         parameters = {key: value for key, _, value in (p.partition("=") for p in query.split("&") if p)}
         match route:
             case "/status":
-                return {"first_index": self.first, "applied_index": LAST}
+                return {"first_index": self.first, "applied_index": LAST, "version": self._version}
             case "/binlog/files":
                 return [{"name": f"f{at}", "first_index": at} for at in FILES if at >= self.first]
             case "/storage/state":
-                return {"state_hash": "equal"}
+                return {"state_hash": self._state}
         assert route == "/storage/hash"
         return self._sum(int(parameters["from_index"]), int(parameters["through_index"]))
 
@@ -72,6 +75,11 @@ def test_scrub_detects_log_mismatch_after_files_were_purged() -> None:
     found = scrubbed([Member(purges=(2, 12)), Member(other=25), Member()])
 
     assert [each.partition(" differs")[0] for each in found["differ"]] == ["f21: n2"]
+
+
+def test_scrub_compares_state_hashes_only_within_a_version() -> None:
+    assert scrubbed([Member(), Member(), Member(version="2", state="other")])["differ"] == []
+    assert scrubbed([Member(), Member(), Member(state="other")])["differ"] == ["relay state at index 30: n3 differs"]
 
 
 def test_scrub_fails_if_a_member_lacks_data_that_it_has_not_purged() -> None:
