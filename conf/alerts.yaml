@@ -5,6 +5,28 @@
 groups:
 - name: kingbus
   rules:
+  - alert: KingbusNodeNotReady
+    expr: |-
+      (
+      kingbus_ready == 0
+      )
+      or on (job) max by (job, code) (
+        kingbus_problem{code=~"node-waiting|node-cut-off|member-behind|listener-stopped"} > 0)
+      or max by (job, code) (
+        kingbus_problem{code=~"node-waiting|node-cut-off|member-behind|listener-stopped"} > 0)
+      and on (job, code) ALERTS{alertname="KingbusNodeNotReady"}
+    for: 5m
+    labels:
+      severity: warning
+    annotations:
+      summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "node-waiting" }}the node
+        asked for the status has an empty data directory, and waits until it may found or join a cluster{{
+        end }}{{ if eq $labels.code "node-cut-off" }}the node asked for the status cannot reach the other
+        members, which have a leader{{ end }}{{ if eq $labels.code "member-behind" }}a member is more
+        than 64 MB or more than 5 s behind the leader{{ end }}{{ if eq $labels.code "listener-stopped"
+        }}replicas cannot attach to a member{{ end }}{{ else }}{{ $labels.instance }} of {{ $labels.job
+        }} is up, but not ready for replicas{{ end }}'
+      description: '`GET /ready` on the node has the reason.'
   - alert: KingbusStatusUnknown
     expr: |-
       max by (job, code, severity) (
@@ -41,26 +63,6 @@ groups:
       description: 'Too few voters are up, or they do not reach each other. Replicas still get what is
         stored. `kingbus status` on any node names the members that are down. If commits wait for the
         relay, and must go on without it: `kingbus source semi-sync off HOST:PORT --as USER`.'
-  - alert: KingbusNodeNotReady
-    expr: |-
-      (
-      kingbus_ready == 0
-      )
-      or on (job) max by (job, code) (
-        kingbus_problem{code=~"node-cut-off|member-behind|listener-stopped"} > 0)
-      or max by (job, code) (
-        kingbus_problem{code=~"node-cut-off|member-behind|listener-stopped"} > 0)
-      and on (job, code) ALERTS{alertname="KingbusNodeNotReady"}
-    for: 5m
-    labels:
-      severity: warning
-    annotations:
-      summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "node-cut-off" }}the node
-        asked for the status cannot reach the other members, which have a leader{{ end }}{{ if eq $labels.code
-        "member-behind" }}a member is more than 64 MB or more than 5 s behind the leader{{ end }}{{ if
-        eq $labels.code "listener-stopped" }}replicas cannot attach to a member{{ end }}{{ else }}{{ $labels.instance
-        }} of {{ $labels.job }} is up, but not ready for replicas{{ end }}'
-      description: '`GET /ready` on the node has the reason.'
   - alert: KingbusNodeDown
     expr: |-
       (

@@ -31,7 +31,7 @@ from kingbus.errors import KingbusError
 from kingbus.health import first_screen
 from kingbus.health.brief import summarize_relay
 from kingbus.health.checks.examination import find_problems
-from kingbus.health.checks.failed_requests import build_unreachable_node_finding
+from kingbus.health.checks.failed_requests import build_unreachable_node_finding, build_waiting_node_finding
 from kingbus.health.checks.finding import Finding
 from kingbus.health.next_step import NO_ANSWER_TEXT, Plan, choose_next_step
 from kingbus.health.report import (
@@ -58,7 +58,7 @@ from kingbus.texts import quote_shell_word
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from kingbus.admin.api.client import AdminClient
+    from kingbus.admin.api.client import AdminClient, NodeWaitingError
 
 WATCH_INTERVAL_SECONDS = 2.0
 CLEAR_SCREEN_SEQUENCE = "\x1b[H\x1b[2J"
@@ -80,6 +80,8 @@ def status(
     as_json: JsonOutputOption = False,
 ) -> None:
     """Show the state of the cluster, its members, its source and all replicas."""
+    from kingbus.admin.api.client import NodeWaitingError
+
     # Scripts may rely on the labels of the tables, so a pipe always gets them.
     brief = sys.stdout.isatty() and not verbose
     if watch:
@@ -89,6 +91,14 @@ def status(
         return
     try:
         report = fetch_cluster_health_report(admin, token_file)
+    except NodeWaitingError as waiting:
+        if as_json:
+            verdict, findings = judge_waiting_node(waiting)
+            known = _fetch_waiting_node_report(waiting, admin, token_file)
+            show_json(known | verdict_as_json(verdict, findings, choose_next_step(None, findings)))
+        else:
+            _print_waiting_node(waiting)
+        raise typer.Exit(EXIT_CODE_BY_STATUS[DOWN] if check else 0) from None
     except KingbusError as error:
         if not check:
             if as_json and not isinstance(error, UsageError):
@@ -111,6 +121,29 @@ def status(
         _print_status_report(report, findings, options, verbose=verbose, brief=brief)
     if check and verdict.exit_code:
         raise typer.Exit(verdict.exit_code)
+
+
+def judge_waiting_node(waiting: "NodeWaitingError") -> tuple[ClusterHealthVerdict, list[Finding]]:
+    """Return the verdict and the finding. Its commands get no --admin, because they are for another member."""
+    found = build_waiting_node_finding(waiting.name, waiting.reason, waiting.hint)
+    return ClusterHealthVerdict(status=DOWN, reason=found.text), [found]
+
+
+def _print_waiting_node(waiting: "NodeWaitingError") -> None:
+    verdict, _ = judge_waiting_node(waiting)
+    print_stdout(str(verdict), f"  to do: {waiting.hint}", f"  {NO_ANSWER_TEXT}")
+
+
+def _fetch_waiting_node_report(waiting: "NodeWaitingError", admin: str, token_file: "Path | None") -> dict[str, object]:
+    """Return the keys that scripts find at any node without a leader, as far as the waiting node can fill them."""
+    report: dict[str, object] = dict.fromkeys(("node", "server", "archive", "cluster_status"))
+    report |= {"cluster": [], "channels": [], "sites": [], "failed": {}, "named_sources": {}, "admin_ports": {}}
+    report["source"] = {"status": None, "error": str(waiting)}
+    with suppress(KingbusError), create_admin_client(admin, token_file) as api:
+        report["node"] = api.get_status()
+        report["server"] = api.get_binlog_server_status()
+        report["cluster"] = api.get_cluster()
+    return report
 
 
 def _print_node_down_verdict(admin: str, error: KingbusError, *, as_json: bool) -> None:
@@ -158,10 +191,12 @@ def _print_status_or_error(admin: str, token_file: "Path | None", *, verbose: bo
 
     Raises AdminApiError if the credentials or the CA are wrong, because waiting cannot help.
     """
-    from kingbus.admin.api.client import AdminApiError, UntrustedError
+    from kingbus.admin.api.client import AdminApiError, NodeWaitingError, UntrustedError
 
     try:
         report = fetch_cluster_health_report(admin, token_file)
+    except NodeWaitingError as waiting:
+        _print_waiting_node(waiting)
     except AdminApiError as error:
         if error.status in {401, 403} or isinstance(error, UntrustedError):
             raise
@@ -177,12 +212,13 @@ def fetch_cluster_health_report(admin: str, token_file: "Path | None") -> Cluste
     """Fetch the state of the cluster, its sources, its replicas and its archive from one node's admin API, for
     `kingbus status` and `kingbus doctor`.
     """
-    from kingbus.admin.api.client import AdminApiError
+    from kingbus.admin.api.client import AdminApiError, raise_if_waiting
     from kingbus.admin.status.admin_ports import probe_down_members
 
     with create_admin_client(admin, token_file) as api:
+        raise_if_waiting(node := api.get_status())
         report: ClusterHealthReport = {
-            "node": api.get_status(),
+            "node": node,
             "cluster": api.get_cluster(),
             "server": api.get_binlog_server_status(),
             "archive": api.get_archive(),

@@ -6,7 +6,7 @@ from functools import partial
 import trio
 
 from kingbus import __version__, metrics
-from kingbus.admin.http.access import AccessSettings
+from kingbus.admin.http.access import AccessSettings, AsgiApp
 from kingbus.admin.http.app import create_app
 from kingbus.admin.http.server import create_metrics_app, require_tls_except_for_probes, serve_http
 from kingbus.admin.http.tls import HttpPortTlsConfig
@@ -77,32 +77,57 @@ class HttpEndpoints:
             await refresh_metrics()
             return metrics.render_prometheus_text()
 
-        app = create_app(operations, version=__version__, access=self._build_access_rules(), exposition=exposition)
-        prometheus = create_metrics_app(exposition, app)
+        app = create_app(operations, version=__version__, access=self.access_settings(), exposition=exposition)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(
                 tasks.run, "audit", partial(operations.audit.retry_queued_lines_until_stopped, self._stop), self._stop
             )
             nursery.start_soon(tasks.run, "history", partial(operations.history.run, self._stop), self._stop)
-            sockets, limits = self._sockets, PortConnectionLimits.for_current_process()
-            limiter = ConnectionLimiter("admin", limits.admin)
-            await nursery.start(serve_http, app, sockets.admin, self._stop, limiter, self._build_port_tls_settings())
-            limiter = ConnectionLimiter("metrics", limits.metrics)
-            tls = self._build_port_tls_settings(plain=True)
-            # Allow plain HTTP for all paths if the port is on loopback, where nobody can eavesdrop, so that a local
-            # Prometheus needs no certificates.
-            if tls is not None and not bound_address(sockets.metrics).is_loopback:
-                prometheus = require_tls_except_for_probes(prometheus, limiter.what)
-            await nursery.start(serve_http, prometheus, sockets.metrics, self._stop, limiter, tls)
+            await self._start_servers(nursery, app, exposition)
             task_status.started()
         self._stopped.set()
+
+    async def serve_in_the_interim(self, app: AsgiApp, exposition: Callable[[], Awaitable[bytes]]) -> None:
+        """Serve `app` in place of the admin API until cancelled, and then let the accepted requests end."""
+
+        async def serve() -> None:
+            with trio.CancelScope(shield=True):
+                async with trio.open_nursery() as servers:
+                    await self._start_servers(servers, app, exposition, is_interim=True)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(serve)
+            try:
+                await trio.sleep_forever()
+            finally:
+                self._stop.set()
+
+    async def _start_servers(
+        self,
+        nursery: trio.Nursery,
+        app: AsgiApp,
+        exposition: Callable[[], Awaitable[bytes]],
+        *,
+        is_interim: bool = False,
+    ) -> None:
+        serve, prometheus = partial(serve_http, is_interim=is_interim), create_metrics_app(exposition, app)
+        sockets, limits = self._sockets, PortConnectionLimits.for_current_process()
+        limiter = ConnectionLimiter("admin", limits.admin)
+        await nursery.start(serve, app, sockets.admin, self._stop, limiter, self._build_port_tls_settings())
+        limiter = ConnectionLimiter("metrics", limits.metrics)
+        tls = self._build_port_tls_settings(plain=True)
+        # Allow plain HTTP for all paths if the port is on loopback, where nobody can eavesdrop, so that a local
+        # Prometheus needs no certificates.
+        if tls is not None and not bound_address(sockets.metrics).is_loopback:
+            prometheus = require_tls_except_for_probes(prometheus, limiter.what)
+        await nursery.start(serve, prometheus, sockets.metrics, self._stop, limiter, tls)
 
     async def stop(self) -> None:
         """Stop accepting connections, and wait for pending replies."""
         self._stop.set()
         await self._stopped.wait()
 
-    def _build_access_rules(self) -> AccessSettings:
+    def access_settings(self) -> AccessSettings:
         config, credentials, hosts = self._options.config, self._options.credentials, None
         if config.auth.allows_anonymous_access and not config.auth.insecure:
             names = (config.admin_url.address.host, *config.admin_tls.names)

@@ -101,6 +101,13 @@ _MEMBER_PROBLEM_KINDS: Final = {
         f"does not run, start it: `kingbus run --config FILE`. {SEMI_SYNC_OFF_ADVICE}",
         breaks_functionality=True,
     ),
+    "node-waiting": ProblemKind(
+        "down",
+        NODE_NOT_READY_ALERT,
+        "the node asked for the status has an empty data directory, and waits until it may found or join a cluster",
+        "mount the node's data volume, or do what its status and its log say",
+        breaks_functionality=True,
+    ),
     "request-failed": ProblemKind(
         "degraded",
         _STATUS_UNKNOWN_ALERT,

@@ -4,7 +4,7 @@ import importlib
 import json
 import re
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Self
 
@@ -13,7 +13,7 @@ import httpx
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
 from kingbus.admin.api.client_routes import RouteMethods
 from kingbus.admin.api.client_tls import LOGIN_HINT, ClientTls, explained
-from kingbus.admin.api.codes import code_in
+from kingbus.admin.api.codes import NODE_WAITING, code_in
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import INVALID_HOST_MESSAGE
 from kingbus.inputs.reasons import describe_connection_failure
@@ -78,6 +78,21 @@ class NoReplyError(AdminApiError):
         super().__init__(message, hint=hint)
         self.was_sent = was_sent
         self.is_slow = is_slow
+
+
+class NodeWaitingError(AdminApiError):
+    """The node `name` waits on an empty data directory, and has done nothing. `hint` says what ends the wait."""
+
+    def __init__(self, problem: Mapping[str, object], *, code: str = NODE_WAITING) -> None:
+        self.name, self.reason = str(problem.get("subject")), str(problem.get("text"))
+        super().__init__(f"no leader: {self.reason}", status=503, hint=str(problem.get("action")), code=code)
+
+
+def raise_if_waiting(status: Mapping[str, Any]) -> None:
+    """Raise NodeWaitingError if this reply to `GET /status` is that of a waiting node."""
+    for problem in status.get("problems", ()):
+        if problem["code"] == NODE_WAITING:
+            raise NodeWaitingError(problem)
 
 
 class AdminClient(RouteMethods):
@@ -226,6 +241,8 @@ class AdminClient(RouteMethods):
         if "message" not in content:
             raise self._not_kingbus_reply_error(reply.status_code)
         if reply.status_code >= 400:
+            if isinstance(waiting := content.get("waiting"), dict):
+                raise NodeWaitingError(waiting, code=code_in(content))
             hint = content.get("hint") or (self._token_hint if reply.status_code == 401 else "")
             raise AdminApiError(content["message"], status=reply.status_code, hint=hint, code=code_in(content))
         return content.get("data")

@@ -7,7 +7,7 @@ from functools import partial
 import trio
 
 from kingbus import metrics
-from kingbus.admin.http.access import HEALTH_PATHS, AsgiApp, AsgiReceive, AsgiScope, AsgiSend
+from kingbus.admin.http.access import HEALTH_PATHS, AsgiApp, AsgiMessage, AsgiReceive, AsgiScope, AsgiSend
 from kingbus.admin.http.connection import HttpConnection
 from kingbus.admin.http.rules import route_template_for_path
 from kingbus.admin.http.tls import PLAIN_HTTP_REFUSAL_BODY, HttpPortTlsConfig, accept_tls_connection
@@ -32,11 +32,14 @@ async def serve_http(
     limiter: ConnectionLimiter | None = None,
     tls: HttpPortTlsConfig | None = None,
     *,
+    is_interim: bool = False,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve HTTP, or HTTPS with `tls`, on the socket `opened` until `stop` is set.
 
     This function takes ownership of the socket. An error in a request ends only that request.
+    An interim server is followed by another on the same port. So that the change cuts no request, it keeps no
+    connection alive, and still answers those that it has accepted.
     """
     if limiter is None:
         limiter = ConnectionLimiter("http", ConnectionLimits.from_total(HTTP_CONNECTIONS_MAX))
@@ -56,10 +59,10 @@ async def serve_http(
             if handshake.cancelled_caught:
                 return
         connection = HttpConnection(
-            app,
+            _close_after_reply(app) if is_interim else app,
             stream,
             slot,
-            is_stopping=stop.is_set,
+            is_stopping=lambda: stop.is_set() and not is_interim,
             secure=secure,
             revoked=tls.get_revoked_certificates if tls is not None else RevokedClientCertificates,
         )
@@ -84,10 +87,24 @@ async def serve_http(
             await stop.wait()
             accepting.cancel_scope.cancel()
         connections.cancel_scope.deadline = trio.current_time() + HTTP_SHUTDOWN_SECONDS_MAX
+        if is_interim:
+            return
         for handshake in handshakes:
             handshake.cancel()
         for connection in open_now:
             connection.close_if_idle()
+
+
+def _close_after_reply(app: AsgiApp) -> AsgiApp:
+    async def closing(scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:
+        async def send_with_header(message: AsgiMessage) -> None:
+            if message["type"] == "http.response.start":
+                message = {**message, "headers": [*message["headers"], (b"connection", b"close")]}
+            await send(message)
+
+        await app(scope, receive, send_with_header)
+
+    return closing
 
 
 async def _send_too_many_connections(stream: trio.SocketStream) -> None:

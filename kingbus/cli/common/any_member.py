@@ -5,6 +5,7 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
 from kingbus.api_types import ClusterMemberData
 from kingbus.cli.common.cluster_identity import fetch_expected_cluster_identity
 from kingbus.cli.common.connection import create_admin_client
@@ -31,7 +32,7 @@ class ClusterConnection:
         self._admin = admin
         self._token_file = token_file
         self.api: AdminClient = stack.enter_context(create_admin_client(admin, token_file))
-        self._members = self.api.get_cluster()
+        self._members = self._fetch_members(REPLY_SECONDS_MAX)
         self._keep_member_names()
         self._announcer = fetch_expected_cluster_identity(self.api, self._members)
 
@@ -56,8 +57,17 @@ class ClusterConnection:
         outlives membership changes.
         """
         with suppress(KingbusError):
-            self._members = self.api.get_cluster(seconds=MEMBER_REQUEST_SECONDS_MAX)
+            self._members = self._fetch_members(MEMBER_REQUEST_SECONDS_MAX)
         self._keep_member_names()
+
+    def _fetch_members(self, seconds: float) -> list[ClusterMemberData]:
+        """Fetch the member list, but not from a waiting node, which knows no other member's admin URL."""
+        from kingbus.admin.api.client import raise_if_waiting
+
+        members = self.api.get_cluster(seconds=seconds)
+        if not any(each["isLeader"] for each in members):
+            raise_if_waiting(self.api.get_status(seconds=seconds))
+        return members
 
     def _keep_member_names(self) -> None:
         """Look the members up now, because the name servers may fail with the current member."""
@@ -73,11 +83,13 @@ class ClusterConnection:
         The member id in the reply is verified, because a URL such as `http://127.0.0.1:9595` may lead to a node of
         another cluster from this machine.
         """
+        from kingbus.admin.api.client import raise_if_waiting
         from kingbus.cli.common.member_client import is_catching_up
 
         for url in member["adminURLs"][:1]:
             with suppress(KingbusError), self._create_admin_client(url) as api:
                 status = api.get_status(seconds=MEMBER_REQUEST_SECONDS_MAX)
+                raise_if_waiting(status)
                 if status["id"] == member["Id"]:
                     is_behind = is_catching_up(api, seconds=MEMBER_REQUEST_SECONDS_MAX)
                     return api.url, bool(status["leader"]) and not is_behind

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from kingbus.admin.api.client import AdminApiError, AdminClient, NoReplyError, UntrustedError
+from kingbus.admin.api.client import AdminApiError, AdminClient, NodeWaitingError, NoReplyError, UntrustedError
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
 from kingbus.admin.api.codes import CATCHING_UP
 from kingbus.cli.common import logins
@@ -109,13 +109,13 @@ class MemberFailoverAdminClient(AdminClient):
                 self._switch_to_answering_member()
             try:
                 return request()
-            except (NoReplyError, UntrustedError) as error:
+            except (NoReplyError, UntrustedError, NodeWaitingError) as error:
                 self._is_greeted = False
                 tries_left -= 1
                 may_repeat = (
                     # The TLS handshake failed, so the request was never sent and is safe to repeat. This happens if an
-                    # untrusted server has replaced the node since the node was verified.
-                    isinstance(error, UntrustedError)
+                    # untrusted server has replaced the node since the node was verified. A waiting node does nothing.
+                    isinstance(error, UntrustedError | NodeWaitingError)
                     or not error.was_sent
                     # Do not retry on another cluster member after a timeout, because the request would be just as slow
                     # there.
@@ -200,6 +200,9 @@ class MemberFailoverAdminClient(AdminClient):
             drawn=self._identity.drawn or known.drawn, fingerprint=self._identity.fingerprint or known.fingerprint
         )
         fresh = replace(self._login.copy_with_member_urls(members), identity=identity)
+        if not any(each["isLeader"] for each in members):
+            # The node may have restarted on an empty directory since it was verified, so forget no member.
+            fresh = replace(fresh, urls=tuple(dict.fromkeys((*self._login.urls, *fresh.urls))))
         if fresh != self._login:
             logins.update_stored_login(self._login, fresh)
             self._login = fresh

@@ -16,7 +16,13 @@ from kingbus.cli.common.options import (
 )
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json
 from kingbus.cli.source.logins import TargetPasswordFileOption, build_operator_account
-from kingbus.cli.status import connection_options, fetch_cluster_health_report, gather_findings, verdict_as_json
+from kingbus.cli.status import (
+    connection_options,
+    fetch_cluster_health_report,
+    gather_findings,
+    judge_waiting_node,
+    verdict_as_json,
+)
 from kingbus.health.checks.failed_requests import build_unreachable_node_finding
 from kingbus.health.checks.finding import (
     EXIT_CODE_BY_LEVEL,
@@ -82,7 +88,7 @@ def doctor(
     With --as, the command also prints the lines of my.cnf and the grants that each database server lacks, and exits
     with 1 if a server is not ready for relaying, semi-sync, automatic failover or undo. It changes no server.
     """
-    from kingbus.admin.api.client import AdminApiError, UntrustedError
+    from kingbus.admin.api.client import AdminApiError, NodeWaitingError, UntrustedError
 
     secret = _read_replica_password(replica_user, password_file)
     if user is None and target_password_file is not None:
@@ -97,6 +103,8 @@ def doctor(
 
             if report_crashes_of_restarted_servers(report, admin, token_file, account):
                 report = fetch_cluster_health_report(admin, token_file)
+    except NodeWaitingError as waiting:
+        verdict, findings = judge_waiting_node(waiting)
     except AdminApiError as error:
         if error.status or isinstance(error, UntrustedError):
             # Do not report the cluster as down: the node answered, so the cause is more likely a wrong token or --ca.

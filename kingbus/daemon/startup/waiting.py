@@ -15,6 +15,8 @@ from kingbus.daemon.startup.options import NodeOptions
 from kingbus.daemon.startup.readiness import Readiness
 from kingbus.daemon.startup.replacement import invitation_listen_seconds
 from kingbus.daemon.startup.sockets import BoundNodeSockets
+from kingbus.daemon.startup.waiting_api import WaitingNode
+from kingbus.daemon.startup.waiting_ports import serve_while_waiting
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.errors import KingbusError
 from kingbus.net.sockets import open_listening_socket
@@ -63,6 +65,10 @@ class WaitingRoom:
         inquiry.answer_at(visitors.transport)
         was_blank = await self._runner(is_blank, path)
         notice = _Notice()
+        founders, member_id = None, identity.member_id if identity is not None else 0
+        if isinstance(decision, NewClusterDecision):
+            founders, member_id = decision.cluster, decision.member.id
+        node = WaitingNode(name=config.name, member_id=member_id, founders=founders, current_wait=notice.current)
 
         async def answer_peers() -> None:
             assert address is not None
@@ -77,8 +83,7 @@ class WaitingRoom:
         def report(wait: Wait) -> None:
             admission.has_unknown_callers = visitors.was_contacted_by_member
             if trio.current_time() >= noticed_at and notice.update(wait):
-                member_id = decision.member.id if isinstance(decision, NewClusterDecision) else 0
-                nursery.start_soon(self._open_ports, options, member_id, notice)
+                nursery.start_soon(serve_while_waiting, node, options, self._sockets, self._runner, self._readiness)
 
         prepared = None
         async with trio.open_nursery() as nursery:
@@ -97,16 +102,6 @@ class WaitingRoom:
         if prepared is None or (was_blank and not await self._runner(is_blank, path)):
             raise DirectoryFilledError(f"{path} is no longer empty")
         return prepared
-
-    async def _open_ports(self, options: NodeOptions, member_id: int, notice: "_Notice") -> None:
-        self._readiness.announce(
-            options,
-            name=options.config.name,
-            member_id=member_id,
-            role="follower",
-            admin=str(options.config.admin_url),
-            listen=None,
-        )
 
 
 class _Notice:

@@ -16,7 +16,9 @@ from datetime import UTC, datetime
 from cryptography import x509
 
 from kingbus.config.credentials import Credentials
+from kingbus.daemon.startup.options import NodeOptions
 from kingbus.daemon.tls.certificates import CertificateIssuer
+from kingbus.inputs.addresses import Address
 from kingbus.log import get_logger
 from kingbus.security.authority import (
     ADMIN_API_ROLE,
@@ -155,6 +157,30 @@ class AdminApiTlsManager:
                 problem=self._clients.problem,
                 is_outside_validity_period=self._clients.is_outside_validity_period,
             )
+
+
+def build_admin_tls(
+    options: NodeOptions,
+    bound: Address,
+    issuer: CertificateIssuer,
+    runner: BlockingCallRunner,
+    *,
+    cluster_id: int,
+    member_id: int,
+) -> AdminApiTlsManager | None:
+    """Return the TLS of an admin API that listens at `bound`, or None unless admin-url is https."""
+    config = options.config
+    if not config.admin_url.is_https:
+        return None
+    hosts = [config.admin_url.address.host, bound.host, *config.admin_tls.names]
+    return AdminApiTlsManager(
+        options.credentials,
+        hosts=hosts + list(LOOPBACK_HOSTS if bound.is_loopback else ()),
+        cluster_id=cluster_id,
+        member_id=member_id,
+        issuer=issuer,
+        runner=runner,
+    )
 
 
 def to_subject_alt_name(host: str) -> x509.GeneralName:

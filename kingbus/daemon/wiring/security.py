@@ -12,7 +12,7 @@ from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.startup.start import OpenedNode
-from kingbus.daemon.tls.admin_tls import LOOPBACK_HOSTS, AdminApiTlsManager
+from kingbus.daemon.tls.admin_tls import build_admin_tls
 from kingbus.daemon.tls.certificates import (
     AuthorityFileWriter,
     CertificateProvider,
@@ -93,30 +93,15 @@ class SecurityComponents:
             runner=runner,
         )
         self.source_tls = SourceTlsFileReloader(channels.source_tls_options, runner)
-        self.admin_tls = _build_admin_tls(opened, runner, sockets, self.authority)
+        identity, bound = opened.bootstrap_result.identity, bound_address(sockets.admin)
+        self.admin_tls = build_admin_tls(
+            options, bound, self.authority, runner, cluster_id=identity.cluster_id, member_id=identity.member_id
+        )
         uses: list[CertificateProvider] = [self.listener_tls, self.source_tls, consensus.peer_tls]
         if self.admin_tls is not None:
             uses.append(self.admin_tls)
         uses.append(AuthorityFileWriter(path / CERTIFICATE_AUTHORITY_FILE, self.authority, runner))
         self.certificates = NodeCertificateManager(uses, replicas=channels.replica_certificate_expiries)
-
-
-def _build_admin_tls(
-    opened: OpenedNode, runner: BlockingCallRunner, sockets: BoundNodeSockets, authority: ClusterCaAccessor
-) -> AdminApiTlsManager | None:
-    config, identity = opened.options.config, opened.bootstrap_result.identity
-    if not config.admin_url.is_https:
-        return None
-    bound = bound_address(sockets.admin)
-    hosts = [config.admin_url.address.host, bound.host, *config.admin_tls.names]
-    return AdminApiTlsManager(
-        opened.options.credentials,
-        hosts=hosts + list(LOOPBACK_HOSTS if bound.is_loopback else ()),
-        cluster_id=identity.cluster_id,
-        member_id=identity.member_id,
-        issuer=authority,
-        runner=runner,
-    )
 
 
 async def _record_peer_tls_required(directory: DataDirectory, runner: BlockingCallRunner) -> None:

@@ -17,6 +17,11 @@ def build_unreachable_node_finding(admin: str, reason: str) -> Finding:
     return build_finding("node-silent", f"node {admin}", problem, cause=reason, text=reason)
 
 
+def build_waiting_node_finding(name: str, reason: str, action: str) -> Finding:
+    """Build the finding for a node that waits on an empty data directory, and so knows nothing about the cluster."""
+    return build_finding("node-waiting", name, reason, action=action)
+
+
 def find_sources_with_unknown_status(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report each source server whose replication status could not be fetched from the leader. A request that was
     denied for lack of permission is not reported.

@@ -6,7 +6,14 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Final
 
-from kingbus.admin.api.client import AdminApiError, AdminClient, UntrustedError
+from kingbus.admin.api.client import (
+    AdminApiError,
+    AdminClient,
+    NodeWaitingError,
+    NoReplyError,
+    UntrustedError,
+    raise_if_waiting,
+)
 from kingbus.admin.api.client_tls import ClientTls
 from kingbus.archive.errors import ArchiveObjectConflictError
 from kingbus.inputs.addresses import Address
@@ -41,11 +48,18 @@ class SiteNodes:
     def find_silent(self) -> list[str]:
         """Say which nodes do not answer. Raises NotYetError if none does."""
         errors = self._ask_all()
-        texts = [f"node {node.name}: {error}" for node, error in errors.items()]
+        waiting = {node: each for node, each in errors.items() if isinstance(each, NodeWaitingError)}
         if len(errors) < len(self._clients):
-            return texts
+            told = errors | {node: f"{each.reason}. {each.hint}" for node, each in waiting.items()}
+            return [f"node {node.name}: {text}" for node, text in told.items()]
+        texts = [f"node {node.name}: {error}" for node, error in errors.items()]
         hint = NODE_HINT
-        if all(isinstance(each, UntrustedError) for each in errors.values()):
+        if waiting:
+            hints = [each.hint for each in waiting.values()]
+            if any(isinstance(each, NoReplyError) for each in errors.values()):
+                hints.append(f"For the nodes that do not answer: {NODE_HINT}")
+            hint = ". ".join(dict.fromkeys(hints))
+        elif all(isinstance(each, UntrustedError) for each in errors.values()):
             hint = (
                 "the nodes must come from this folder's bundles, and reach each other at port "
                 f"9590. After a rotation of the CA, run: kingbus ca show > {self._ca}"
@@ -83,7 +97,8 @@ class SiteNodes:
         errors = {}
         for node, client in self._clients.items():
             try:
-                if not client.get_status(seconds=ANSWER_SECONDS_MAX)["leader"]:
+                raise_if_waiting(status := client.get_status(seconds=ANSWER_SECONDS_MAX))
+                if not status["leader"]:
                     errors[node] = AdminApiError(f"{node.peer} is in touch with no leader")
             except AdminApiError as error:
                 errors[node] = error

@@ -1,0 +1,113 @@
+"""Serves the admin, metrics and replica ports of a node that waits on an empty data directory."""
+
+from dataclasses import dataclass, replace
+from functools import partial
+
+import trio
+
+from kingbus import log, metrics
+from kingbus.admin.api.codes import NODE_WAITING
+from kingbus.daemon.endpoints import HttpEndpoints
+from kingbus.daemon.startup.options import NodeOptions
+from kingbus.daemon.startup.readiness import Readiness
+from kingbus.daemon.startup.sockets import BoundNodeSockets
+from kingbus.daemon.startup.waiting_api import WAITING_ROLE, WaitingApi, WaitingNode
+from kingbus.daemon.tls.admin_tls import build_admin_tls
+from kingbus.health.table import PROBLEM_KINDS_BY_CODE
+from kingbus.inputs.addresses import Address
+from kingbus.mysql.errors import MySQLError
+from kingbus.mysql.messages import encode_err_packet
+from kingbus.mysql.packet import frame_payload_as_packets
+from kingbus.net.connection_limits import ConnectionLimiter, ConnectionSlot, close_write_side_and_drain
+from kingbus.net.open_files import PortConnectionLimits
+from kingbus.net.sockets import ListenError, bound_address, open_listeners
+from kingbus.security.authority import AuthorityLineage, TrustedAuthorities
+from kingbus.security.revocations import RevokedClientCertificates
+from kingbus.security.secrets import ClusterKeyring
+from kingbus.threads import BlockingCallRunner
+
+_log = log.get_logger("daemon")
+
+CERTIFICATE_REFRESH_SECONDS = 5.0
+_ER_SERVER_SHUTDOWN = 1053
+"""Replicas count this error as one of the network, so they try again, or go on to their next source."""
+
+
+@dataclass(frozen=True, slots=True)
+class _KeyFileIssuer:
+    """A `CertificateIssuer` that knows only `cluster-key-file`."""
+
+    lineage: AuthorityLineage | None
+
+    def authority_lineage(self) -> AuthorityLineage | None:
+        return self.lineage
+
+    def revoked(self) -> RevokedClientCertificates:
+        return RevokedClientCertificates()
+
+    def accepts_certificate_logins(self) -> bool:
+        return False
+
+
+async def serve_while_waiting(
+    node: WaitingNode, options: NodeOptions, sockets: BoundNodeSockets, runner: BlockingCallRunner, readiness: Readiness
+) -> None:
+    """Open the ports, report `ready`, and serve until cancelled.
+
+    `sockets` stay open. HTTP clients that connect after the end wait in their queues for the member's own API.
+    """
+    config, lineage = options.config, None
+    if config.cluster_key_file is not None:
+        key = await runner(ClusterKeyring.load, config.cluster_key_file)
+        lineage = AuthorityLineage(trusted_authorities=TrustedAuthorities(secret=key))
+    cluster_id = node.founders.cluster_id if node.founders is not None else 0
+    bound, issuer = bound_address(sockets.admin), _KeyFileIssuer(lineage)
+    tls = build_admin_tls(options, bound, issuer, runner, cluster_id=cluster_id, member_id=node.member_id)
+    if tls is not None:
+        await tls.refresh()
+
+    async def render_metrics() -> bytes:
+        return metrics.render_prometheus_text()
+
+    with sockets.admin.dup() as admin, sockets.metrics.dup() as prometheus:
+        endpoints = HttpEndpoints(options, replace(sockets, admin=admin, metrics=prometheus), tls)
+        api = WaitingApi(node, endpoints.access_settings(), admin_url=endpoints.admin_url, lineage=lineage)
+        metrics.PROBLEM_COUNT.labels(NODE_WAITING, PROBLEM_KINDS_BY_CODE[NODE_WAITING].severity).set(1)
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(endpoints.serve_in_the_interim, api, render_metrics)
+                listen = await _open_replica_port(config.server.addr if config.server is not None else None, nursery)
+                readiness.announce(
+                    options,
+                    name=node.name,
+                    member_id=node.member_id,
+                    role=WAITING_ROLE,
+                    admin=endpoints.admin_url,
+                    listen=listen,
+                )
+                while tls is not None:
+                    await trio.sleep(CERTIFICATE_REFRESH_SECONDS)
+                    await tls.refresh()
+        finally:
+            metrics.PROBLEM_COUNT.clear()
+
+
+async def _open_replica_port(address: Address | None, nursery: trio.Nursery) -> Address | None:
+    """Turn replicas away at `address`, and return where that happens."""
+    if address is None:
+        return None
+    try:
+        listeners = await open_listeners(address)
+    except ListenError as error:
+        _log.warning("the port for replicas is not available", reason=str(error))
+        return None
+    limiter = ConnectionLimiter("replicas", PortConnectionLimits.for_current_process().replicas)
+    nursery.start_soon(partial(limiter.serve, listeners, _turn_away, refuse=_turn_away, nursery=nursery))
+    return Address(host=address.host, port=listeners[0].socket.getsockname()[1])
+
+
+async def _turn_away(stream: trio.SocketStream, _slot: ConnectionSlot | None = None) -> None:
+    text = "This kingbus node waits on an empty data directory, and serves nothing yet; see `kingbus status`"
+    error = encode_err_packet(MySQLError(_ER_SERVER_SHUTDOWN, "08S01", text), with_sqlstate=False)
+    await stream.send_all(frame_payload_as_packets(error, 0)[0])
+    await close_write_side_and_drain(stream)
