@@ -70,10 +70,10 @@ groups:
       or on (job) max by (job, peer) (kingbus_peer_connected) == 0
       )
       or on (job) max by (job, code) (
-        kingbus_problem{code=~"member-down|member-silent"} > 0
+        kingbus_problem{code=~"member-down|member-empty|member-silent"} > 0
         unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
       or max by (job, code) (
-        kingbus_problem{code=~"member-down|member-silent"} > 0
+        kingbus_problem{code=~"member-down|member-empty|member-silent"} > 0
         unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
       and on (job, code) ALERTS{alertname="KingbusNodeDown"}
     for: 1m
@@ -81,9 +81,10 @@ groups:
       severity: warning
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "member-down" }}a member
-        is not reached by the rest of the cluster{{ end }}{{ if eq $labels.code "member-silent" }}a member
-        runs, but hangs or is not reached at its peer-url by the other members{{ end }}{{ else }}{{ or
-        $labels.instance $labels.peer }} of {{ $labels.job }} is down{{ end }}'
+        is not reached by the rest of the cluster{{ end }}{{ if eq $labels.code "member-empty" }}a member''s
+        node runs on an empty data directory, and takes no part in the cluster{{ end }}{{ if eq $labels.code
+        "member-silent" }}a member runs, but hangs or is not reached at its peer-url by the other members{{
+        end }}{{ else }}{{ or $labels.instance $labels.peer }} of {{ $labels.job }} is down{{ end }}'
       description: The others continue while a majority of the voters is up. `kingbus status` says how
         many more failures are tolerated, and the node's log why it ended.
   - alert: KingbusLogsDiffer

@@ -565,6 +565,7 @@ class MemberStatusData(TypedDict):
     listener: str | None
     stopped_listener: NotRequired[str | None]
     listener_user: NotRequired[str | None]
+    is_empty: NotRequired[bool]
     has_ended: NotRequired[bool]
     has_another_log: NotRequired[bool]
     awaits_promotion: NotRequired[bool]

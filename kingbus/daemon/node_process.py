@@ -232,7 +232,8 @@ class NodeProcess:
         # Connect without a TLS certificate, because the invited node has an empty data directory and lacks the cluster
         # key that verifies certificates.
         view, dial = self._parts.consensus.view, PeerTlsConnector(None).dial
-        await invite_disconnected_members(self._node.member_id, view.cluster, view.connected_member_ids, dial)
+        empty = self._parts.control.operations.cluster_status.empty_members
+        await invite_disconnected_members(self._node.member_id, view.cluster, view.connected_member_ids, dial, empty)
 
     async def _watch_leadership(self) -> None:
         while True:

@@ -93,7 +93,7 @@ def choose_next_step(report: ClusterHealthReport | None, findings: Sequence[Find
 
 
 def _needs_all_other_members(found: Finding) -> bool:
-    if found.code in {"member-down", "member-silent"}:
+    if found.code in {"member-down", "member-silent", "member-empty"}:
         return found.leaves_no_fault_tolerance
     is_behind = found.code == "member-behind" and found.severity != "warning"
     return is_behind or found.code in _LEADERLESS_CODES

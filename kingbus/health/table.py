@@ -146,6 +146,12 @@ _MEMBER_PROBLEM_KINDS: Final = {
         "a member is not reached by the rest of the cluster",
         "start kingbus on the machine of the member that is down",
     ),
+    "member-empty": ProblemKind(
+        "degraded",
+        _NODE_DOWN_ALERT,
+        "a member's node runs on an empty data directory, and takes no part in the cluster",
+        "mount the member's data volume; if its data is lost: `kingbus member replace NAME`",
+    ),
     "member-silent": ProblemKind(
         "degraded",
         _NODE_DOWN_ALERT,

@@ -22,7 +22,7 @@ from kingbus.membership.errors import MembershipError
 from kingbus.membership.member import Member, check_member_name, normalize_url
 from kingbus.net.connection_limits import ConnectionLimiter, ConnectionSlot
 from kingbus.net.open_files import PortConnectionLimits
-from kingbus.node.discovery import PEER_QUERY_SECONDS_MAX
+from kingbus.node.discovery import PEER_QUERY_SECONDS_MAX, ask_if_empty
 from kingbus.pb import peer_pb2
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import Connection, Dial, name_of
@@ -76,23 +76,32 @@ class ClusterJoinInvitation:
 
 
 async def invite_disconnected_members(
-    member_id: int, cluster: Callable[[], Cluster], connected: Callable[[], Collection[int]], dial: Dial
+    member_id: int,
+    cluster: Callable[[], Cluster],
+    connected: Callable[[], Collection[int]],
+    dial: Dial,
+    empty: set[int],
 ) -> None:
     """Periodically send an `invite` RPC to each disconnected member, until cancelled. A node that starts at that
     address with an empty data directory then learns of this cluster, instead of creating a second cluster.
 
-    Every member sends these messages, so that this also works while there is no leader.
+    Every member sends these messages, so that this also works while there is no leader. The ids of the members
+    that answer as empty nodes are kept in `empty`.
     """
     calling: set[int] = set()
 
     async def invite(member: Member, own: Member) -> None:
+        is_empty = False
         for url in member.peer_urls:
             invitation = ClusterJoinInvitation(
                 name=member.name, peer_url=url, sender=own.name, sender_url=own.peer_urls[0]
             )
             body = json.dumps(asdict(invitation)).encode()
             with suppress(TransportError):
-                await call_url(url, INVITE_RPC_METHOD, body, timeout_seconds=PEER_QUERY_SECONDS_MAX, dial=dial)
+                reply = await call_url(url, INVITE_RPC_METHOD, body, timeout_seconds=PEER_QUERY_SECONDS_MAX, dial=dial)
+                if reply.status == 200 and (node := await ask_if_empty(url, dial=dial)) is not None:
+                    is_empty |= node.name == member.name
+        (empty.add if is_empty else empty.discard)(member.id)
         calling.discard(member.id)
 
     async with trio.open_nursery() as nursery:
@@ -101,6 +110,7 @@ async def invite_disconnected_members(
             own = cluster().get(member_id)
             if own is None or len(cluster()) == 1:
                 continue
+            empty.difference_update(connected())
             skipped = {member_id, *calling, *connected()}
             for member in cluster():
                 if member.id not in skipped:

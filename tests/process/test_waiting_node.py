@@ -3,10 +3,12 @@
 import json
 import os
 import secrets
+import shutil
 import signal
 import socket
 import ssl
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -14,9 +16,11 @@ import httpx
 import pymysql
 import pytest
 
+from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.security.authority import TrustedAuthorities
 from kingbus.security.secrets import ClusterKeyring
-from tests.support.cluster import KingbusCluster, use_https
+from tests.support.cluster import KingbusCluster, run_kingbus, use_https
+from tests.support.waiting import wait_for
 
 
 @pytest.fixture
@@ -97,3 +101,32 @@ def test_a_waiting_node_has_the_sites_certificate_and_blames_no_account(
     assert "empty data directory" in answers[-1].json()["message"]
     assert node.stop() == 0
     assert not node.data_dir.exists()
+
+
+def test_a_guard_and_a_stored_login_keep_their_members_while_their_node_waits(
+    cluster: KingbusCluster, tmp_path: Path
+) -> None:
+    cluster.start()
+    own, *others = cluster.nodes
+    wait_for(lambda: all(each["adminURLs"] for each in own.get("/members")), what="all admin URLs")
+    wait_for(lambda: (own.request("GET", "/authority").data or {}).get("identity"), what="the cluster's identity")
+    environment = {"KINGBUS_LOGINS": str(tmp_path / "logins.json")}
+    assert run_kingbus("login", own.admin_url, environment=environment).returncode == 0
+    with ExitStack() as stack:
+        guard = ClusterConnection(stack, own.admin_url, None)
+        for node in cluster:
+            node.kill9()
+        shutil.rmtree(own.data_dir)
+        own.start()
+        guard.refresh_member_list()
+        assert not guard.switch_member()
+        assert "empty data directory" in run_kingbus("status", environment=environment).stdout
+
+        for node in others:
+            node.launch()
+        for node in others:
+            node.wait_ready()
+        wait_for(guard.switch_member, what="another member")
+        assert guard.api.url != own.admin_url
+    wait_for(lambda: all(each.request("GET", "/ready").status == 200 for each in others), what="ready members")
+    assert json.loads(run_kingbus("status", "--json", environment=environment).stdout)["node"]["name"] != own.name

@@ -655,6 +655,8 @@ class MemberStatusData(Data):
     stopped_listener: str | None = None
     """The address of this node's port for replicas if an operator has closed that port, and otherwise null."""
     listener_user: str | None = None
+    is_empty: bool = False
+    """Whether the member's node waits on an empty data directory."""
     has_ended: bool = False
     """Whether the member's process has exited, in which case `problem` is the reason that it reported."""
     has_another_log: bool = False

@@ -111,6 +111,8 @@ class ClusterStatusCollector:
         self._backlogs = backlogs
         self._seen = seen
         self._started = time.time()
+        self.empty_members: set[int] = set()
+        """The members whose nodes wait on an empty data directory. The task that invites them keeps this current."""
         self._ends: dict[int, tuple[float, str]] = {}
         """For each cluster member that has reported that its process is exiting, by member id: the time of the report
         and the reason.
@@ -300,6 +302,7 @@ class ClusterStatusCollector:
                     listener=server.address if server is not None and server.started else None,
                     stopped_listener=server.address if server and not server.started else None,
                     listener_user=server.users[0].name if server and server.users else None,
+                    is_empty=report is None and member.id in self.empty_members,
                     has_ended=report is None and bool(self._get_member_exit_reason(member.id)),
                     has_another_log=link is not None and link.has_another_log,
                     awaits_promotion=member.learner and member.promote,

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from kingbus.errors import DIFFERENT_LOGS_ADVICE, DIFFERENT_LOGS_TEXT
+from kingbus.health.checks.empty_members import advise_on_empty_voters, describe_empty_member
 from kingbus.health.checks.finding import Finding, build_finding, finding_from_member_problem
 from kingbus.health.checks.warnings import list_self_reported_problems
 from kingbus.health.quorum import RaftQuorumStatus
@@ -97,6 +98,9 @@ def find_leader_and_quorum_problems(report: ClusterHealthReport) -> Iterator[Fin
         yield build_finding("no-leader", CLUSTER_SUBJECT_NAME, problem, headline=str(quorum))
         return
     lost = [name for name in quorum.lost if name in quorum.voters]
+    if texts := advise_on_empty_voters(report, lost):
+        yield build_finding("no-majority", CLUSTER_SUBJECT_NAME, problem, is_mild=False, headline=str(quorum), **texts)
+        return
     running = [name for name in lost if ports.get(name) in _RUNNING_NODE_PORT_STATES]
     stopped = [name for name in lost if name not in running]
     gone = [name for name in lost if ports.get(name) == "closed"]
@@ -130,6 +134,9 @@ def check_absent_members(report: ClusterHealthReport) -> Iterator[Finding]:
     no_answer = f"no answer from {', '.join(silent)}"
     for member in rows:
         if member["state"] == "up":
+            continue
+        if member.get("is_empty"):
+            yield describe_empty_member(report, member["name"], quorum)
             continue
         name, reason = member["name"], member.get("problem") or ""
         port = report.get("admin_ports", {}).get(name)

@@ -18,6 +18,7 @@ from tests.support.problem_drills import Operator, drills
 from tests.support.scenes.member_tls import wait_required
 from tests.support.scenes.replicas import assert_equal, attach
 from tests.support.servers import MySQLServer
+from tests.support.waiting import wait_for
 from tests.support.workload import Writer, small_transactions
 from tests.support.world import World
 
@@ -33,6 +34,30 @@ def test_a_configuration_warning_and_a_stopped_node_are_reported_until_fixed(wor
     node.stop()
     operator.was_told(operator.sees("node-silent"), "start kingbus there")
     node.start()
+    operator.is_ok()
+
+
+@drills("node-waiting", "member-empty", "no-majority")
+def test_members_without_their_volumes_are_reported_until_mounted_or_replaced(world: World) -> None:
+    cluster = world.cluster()
+    first, second, third = cluster.nodes
+    wait_required(cluster)
+    for node in (second, third):
+        node.kill9()
+        node.data_dir.rename(node.directory / "volume")
+    for node in (second, third):
+        node.launch()
+    for node in (second, third):
+        node.wait_ready()
+    operator = Operator(first)
+    operator.was_told(Operator(third).sees("node-waiting"), "ount its data volume")
+    operator.was_told(operator.sees("member-empty"), "'A lost majority'")
+    operator.was_told(operator.sees("no-majority"), "mount the data volume of n2")
+
+    (second.directory / "volume").rename(second.data_dir)
+    wait_for(lambda: first.status()["leader"], what="a leader", explain=cluster.logs)
+    operator.follows(operator.sees("member-empty").choice("kingbus member replace n3"))
+    cluster.wait_voter(third.name)
     operator.is_ok()
 
 

@@ -10,7 +10,7 @@ from kingbus.procedures.rejoin.sets import split_mariadb_unreplicated_gtids
 from kingbus.procedures.setup import topology
 from kingbus.procedures.setup.apply import accounts
 from kingbus.procedures.setup.apply.accounts import AccountState
-from kingbus.procedures.setup.apply.nodes import NODE_HINT, NotYetError
+from kingbus.procedures.setup.apply.nodes import NotYetError
 from kingbus.procedures.setup.apply.state import ClusterState, ServerState, SiteState
 from kingbus.procedures.setup.bundle import NODE_CONFIG
 from kingbus.procedures.setup.site import SetupError, Site
@@ -51,7 +51,7 @@ def find_primary(state: SiteState) -> ServerState:
 def require_nodes(cluster: ClusterState) -> None:
     """Require all nodes for a setup. A finished site may be mended while one is down."""
     if cluster.faults and not cluster.is_armed:
-        raise NotYetError("; ".join(cluster.faults), hint=NODE_HINT)
+        raise NotYetError("; ".join(cluster.faults), hint=cluster.fault_hint)
 
 
 def require_own_archive(cluster: ClusterState) -> None:

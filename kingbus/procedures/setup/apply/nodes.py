@@ -1,6 +1,7 @@
 """Connects to a site's nodes with the CA of the site's folder, before any login is stored."""
 
 import socket
+from collections.abc import Collection
 from contextlib import ExitStack
 from http import HTTPStatus
 from pathlib import Path
@@ -41,6 +42,8 @@ class SiteNodes:
             for node in site.nodes
         }
         self.api = self._clients[site.nodes[0]]
+        self.hint = NODE_HINT
+        """What to do about the nodes that `find_silent` has last named."""
 
     def switch_member(self) -> bool:
         return len(self._ask_all()) < len(self._clients)
@@ -48,18 +51,11 @@ class SiteNodes:
     def find_silent(self) -> list[str]:
         """Say which nodes do not answer. Raises NotYetError if none does."""
         errors = self._ask_all()
-        waiting = {node: each for node, each in errors.items() if isinstance(each, NodeWaitingError)}
-        if len(errors) < len(self._clients):
-            told = errors | {node: f"{each.reason}. {each.hint}" for node, each in waiting.items()}
-            return [f"node {node.name}: {text}" for node, text in told.items()]
         texts = [f"node {node.name}: {error}" for node, error in errors.items()]
-        hint = NODE_HINT
-        if waiting:
-            hints = [each.hint for each in waiting.values()]
-            if any(isinstance(each, NoReplyError) for each in errors.values()):
-                hints.append(f"For the nodes that do not answer: {NODE_HINT}")
-            hint = ". ".join(dict.fromkeys(hints))
-        elif all(isinstance(each, UntrustedError) for each in errors.values()):
+        self.hint = hint = _advise(errors.values())
+        if len(errors) < len(self._clients):
+            return texts
+        if all(isinstance(each, UntrustedError) for each in errors.values()):
             hint = (
                 "the nodes must come from this folder's bundles, and reach each other at port "
                 f"9590. After a rotation of the CA, run: kingbus ca show > {self._ca}"
@@ -104,6 +100,14 @@ class SiteNodes:
                 errors[node] = error
         self.api = next((c for node, c in self._clients.items() if node not in errors), self.api)
         return errors
+
+
+def _advise(errors: Collection[AdminApiError]) -> str:
+    """Prefer the advice of waiting nodes, which know why they wait."""
+    hints = [each.hint for each in errors if isinstance(each, NodeWaitingError)]
+    if hints and any(isinstance(each, NoReplyError) for each in errors):
+        hints.append(f"For the nodes that do not answer: {NODE_HINT}")
+    return ". ".join(dict.fromkeys(hints)) or NODE_HINT
 
 
 def is_open(address: Address) -> bool:

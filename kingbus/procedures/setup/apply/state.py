@@ -11,7 +11,7 @@ from kingbus.procedures.adoption.semi_sync_replicas import acknowledges
 from kingbus.procedures.semi_sync import get_source_address
 from kingbus.procedures.setup.apply import accounts
 from kingbus.procedures.setup.apply.accounts import AccountState
-from kingbus.procedures.setup.apply.nodes import SiteNodes, is_open
+from kingbus.procedures.setup.apply.nodes import NODE_HINT, SiteNodes, is_open
 from kingbus.procedures.setup.site import SetupError, Site
 from kingbus.procedures.setup.survey import Server, read_server
 from kingbus.procedures.shared.relay import is_commit_safety_unrecorded, relay_state
@@ -42,6 +42,7 @@ class ClusterState:
     records: Mapping[str, DatabaseInstance] = field(default_factory=dict)
     faults: Sequence[str] = ()
     """The nodes that are down, cut off, or closed to replicas."""
+    fault_hint: str = NODE_HINT
     closed_ports: Sequence[str] = ()
     """The listeners and metrics ports that this machine does not reach."""
     foreign_archive: str = ""
@@ -119,6 +120,7 @@ def _read_cluster(site: Site, nodes: SiteNodes) -> ClusterState:
         names=relay_state(status, listeners, to="").own if has_pulled else frozenset(),
         records={each.address: each for each in records},
         faults=silent or nodes.find_closed_ports(),
+        fault_hint=nodes.hint,
         closed_ports=[str(port) for port in ports if not is_open(port)],
         foreign_archive="" if silent or has_pulled else nodes.find_foreign_archive(),
     )
