@@ -73,7 +73,7 @@ def test_authorization_test_table_lists_every_peer_rpc_method() -> None:
     registered = sum(
         file.read_text().count("transport.register(")
         for file in package.rglob("*.py")
-        if file.stem not in {"dial_back", "invitation"}  # of a node that is no member yet
+        if file.stem not in {"dial_back", "inquiry", "invitation"}  # of a node that is no member yet
     )
     assert registered == len(FOR_MEMBERS)
 
