@@ -585,10 +585,10 @@ groups:
       or kingbus_channel_receiver_status{status="running"}) == 1
       )
       or on (job) max by (job, code) (
-        kingbus_problem{code=~"semi-sync-off|semi-sync-timed-out|semi-sync-shared"} > 0
+        kingbus_problem{code=~"semi-sync-off|founder-unheard|semi-sync-timed-out|semi-sync-shared"} > 0
         unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
       or max by (job, code) (
-        kingbus_problem{code=~"semi-sync-off|semi-sync-timed-out|semi-sync-shared"} > 0
+        kingbus_problem{code=~"semi-sync-off|founder-unheard|semi-sync-timed-out|semi-sync-shared"} > 0
         unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
       and on (job, code) ALERTS{alertname="KingbusSemiSyncOff"}
     for: 5m
@@ -596,11 +596,12 @@ groups:
       severity: warning
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "semi-sync-off" }}semi-sync
-        is configured, but the source does not wait for the relay{{ end }}{{ if eq $labels.code "semi-sync-timed-out"
-        }}the source has fallen back to asynchronous replication{{ end }}{{ if eq $labels.code "semi-sync-shared"
-        }}other replicas acknowledge commits without the relay{{ end }}{{ else }}The source of {{ with
-        $labels.channel }}channel {{ . }} of {{ end }}{{ $labels.job }} no longer uses semi-sync{{ end
-        }}'
+        is configured, but the source does not wait for the relay{{ end }}{{ if eq $labels.code "founder-unheard"
+        }}the relay acknowledges no commit, because a founder that may hold an earlier log has not been
+        heard{{ end }}{{ if eq $labels.code "semi-sync-timed-out" }}the source has fallen back to asynchronous
+        replication{{ end }}{{ if eq $labels.code "semi-sync-shared" }}other replicas acknowledge commits
+        without the relay{{ end }}{{ else }}The source of {{ with $labels.channel }}channel {{ . }} of
+        {{ end }}{{ $labels.job }} no longer uses semi-sync{{ end }}'
       description: Transactions are committed there without being stored here, and would be lost with
         the source. Look at `Rpl_semi_sync_source_status` and the timeout at the source.
   - alert: KingbusTakeoverUnready

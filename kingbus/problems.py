@@ -23,6 +23,7 @@ NO_STANDBY_CONNECTION_PROBLEM_CODE: Final = "takeover-unready"
 """The problem code for a Raft voter that has no standby connections open to the semi-sync source.
 The voter needs those connections to take over quickly when the leader fails.
 """
+FOUNDER_UNHEARD_PROBLEM_CODE: Final = "founder-unheard"
 SOURCE_LOCKOUT_RISK_PROBLEM_CODE: Final = "lockout-risk"
 """The problem code for a semi-sync source at which kingbus's MySQL user may not use the extra connection reserved for
 administrators. kingbus would be locked out once waiting commits fill max_connections.

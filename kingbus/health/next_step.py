@@ -14,6 +14,7 @@ from kingbus.health.checks.finding import Finding, condense_findings_for_display
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.source_effects import semi_sync_off_command
 from kingbus.health.status_rows import receiver_status_by_channel
+from kingbus.problems import FOUNDER_UNHEARD_PROBLEM_CODE, LOGS_DIFFER_PROBLEM_CODE
 from kingbus.texts import add_channel_option_to_commands
 
 NO_RESTART_TEXT: Final = (
@@ -24,6 +25,7 @@ NO_ANSWER_TEXT: Final = (
     "commits go on: `kingbus source semi-sync off HOST:PORT --as USER`"
 )
 _LEADERLESS_CODES: Final = frozenset({"no-majority", "no-leader", "node-cut-off"})
+_ABSENT_MEMBER_CODES: Final = frozenset({"member-down", "member-silent", "member-empty"})
 _MEMBER_RESTART_CODES: Final = frozenset(
     {
         "archive-clear",
@@ -84,6 +86,8 @@ def choose_next_step(report: ClusterHealthReport | None, findings: Sequence[Find
     else:
         for channel, source in receiver_status_by_channel(report).items():
             revised = revise_channel(channel, source, revised)
+        if FOUNDER_UNHEARD_PROBLEM_CODE in codes:
+            revised = _revise_without_founder(revised)
     if any(map(_needs_all_other_members, findings)):
         revised = [hold_back(e) if e.code in _MEMBER_RESTART_CODES else e for e in revised]
     problems = condense_findings_for_display(revised)
@@ -93,10 +97,28 @@ def choose_next_step(report: ClusterHealthReport | None, findings: Sequence[Find
 
 
 def _needs_all_other_members(found: Finding) -> bool:
-    if found.code in {"member-down", "member-silent", "member-empty"}:
+    if found.code in _ABSENT_MEMBER_CODES:
         return found.leaves_no_fault_tolerance
     is_behind = found.code == "member-behind" and found.severity != "warning"
     return is_behind or found.code in _LEADERLESS_CODES
+
+
+def _revise_without_founder(findings: Sequence[Finding]) -> list[Finding]:
+    """Put the unheard founder ahead of its effects, and drop the advice that would end the wait for it."""
+
+    def revise(found: Finding) -> Finding:
+        if found.code in _ABSENT_MEMBER_CODES:
+            return replace(found, advice=found.action)  # Its alternatives replace or remove the member.
+        return hold_back(found) if found.code == "failover-unready" else found
+
+    step = next(each for each in findings if each.code == FOUNDER_UNHEARD_PROBLEM_CODE)
+    if any(each.code == LOGS_DIFFER_PROBLEM_CODE for each in findings):
+        # The founder is back with its log, so the step is to choose a log.
+        return [hold_back(each) if each.action == step.action else revise(each) for each in findings]
+    first = next(at for at, each in enumerate(findings) if each is step or each.code in _ABSENT_MEMBER_CODES)
+    revised = [revise(each) for each in findings if each is not step]
+    revised.insert(first, step)
+    return revised
 
 
 def _describe_exits(report: ClusterHealthReport) -> list[str]:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from kingbus.problems import (
+    FOUNDER_UNHEARD_PROBLEM_CODE,
     GENERIC_WARNING_CODE,
     LOGS_DIFFER_PROBLEM_CODE,
     NO_STANDBY_CONNECTION_PROBLEM_CODE,
@@ -596,6 +597,12 @@ _SOURCE_PROBLEM_KINDS: Final = {
         _SEMI_SYNC_OFF_ALERT,
         "semi-sync is configured, but the source does not wait for the relay",
         _SEMI_SYNC_ON_COMMAND,
+    ),
+    FOUNDER_UNHEARD_PROBLEM_CODE: ProblemKind(
+        "degraded",
+        _SEMI_SYNC_OFF_ALERT,
+        "the relay acknowledges no commit, because a founder that may hold an earlier log has not been heard",
+        "start that founder; if the cluster has run before, restart the other nodes with their data volumes mounted",
     ),
     "semi-sync-timed-out": ProblemKind(
         "degraded",

@@ -576,6 +576,7 @@ class SourceConfig(_message.Message):
     CONNECT_TIMEOUT_FIELD_NUMBER: _builtins.int
     FOLLOW_FIELD_NUMBER: _builtins.int
     TRIAL_FIELD_NUMBER: _builtins.int
+    SEMI_SYNC_AWAITS_FOUNDERS_FIELD_NUMBER: _builtins.int
     channel: _builtins.int
     started: _builtins.bool
     user: _builtins.str
@@ -597,6 +598,10 @@ class SourceConfig(_message.Message):
     """in a replication group: primary, secondary or any; empty: auto"""
     trial: _builtins.str
     """of a restore that is only tried: the uuid shown to the source"""
+    semi_sync_awaits_founders: _builtins.bool
+    """A new field needs the highest number. Older members write unknown fields last, and must get the same state hash.
+    the leader sets semi_sync once every founder has been heard
+    """
     @_builtins.property
     def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """host:port"""
@@ -624,10 +629,11 @@ class SourceConfig(_message.Message):
         connect_timeout: _builtins.int = ...,
         follow: _builtins.str = ...,
         trial: _builtins.str = ...,
+        semi_sync_awaits_founders: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["password", b"password", "tls", b"tls"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "channel", b"channel", "compression", b"compression", "connect_timeout", b"connect_timeout", "flavor", b"flavor", "follow", b"follow", "mode", b"mode", "password", b"password", "semi_sync", b"semi_sync", "server_id", b"server_id", "server_uuid", b"server_uuid", "start_from", b"start_from", "started", b"started", "tls", b"tls", "trial", b"trial", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "channel", b"channel", "compression", b"compression", "connect_timeout", b"connect_timeout", "flavor", b"flavor", "follow", b"follow", "mode", b"mode", "password", b"password", "semi_sync", b"semi_sync", "semi_sync_awaits_founders", b"semi_sync_awaits_founders", "server_id", b"server_id", "server_uuid", b"server_uuid", "start_from", b"start_from", "started", b"started", "tls", b"tls", "trial", b"trial", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -15,6 +15,7 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import SyncerStatusData, UnsafeCommits
 from kingbus.errors import KingbusError
+from kingbus.problems import FOUNDER_UNHEARD_PROBLEM_CODE
 from kingbus.procedures.loop import POLL_INTERVAL_SECONDS_MIN
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.semi_sync import get_source_address, is_relay_source, poll_until_semi_sync_ready
@@ -113,7 +114,8 @@ def disable_semi_sync_replication(
                 channel=channel,
                 seconds=exit_notice.GUARD_WARNING_SECONDS,
             )
-    if status["semi_sync"] and is_relay_source(status, state):
+    is_held = any(each["code"] == FOUNDER_UNHEARD_PROBLEM_CODE for each in status.get("problems", ()))
+    if (status["semi_sync"] or is_held) and is_relay_source(status, state):
         try:
             if "keeps_promotions" not in status and _disable_relay_semi_sync(member, channel):
                 return [*notes, _RELAY_STILL_SEMI_SYNC_NOTE]

@@ -4,4 +4,5 @@
 configure and repair replication from the source. `leader_status`, `source_status` and `source_report` report on it.
 `servers` and `listener` control the ports to which replicas connect. `command_reports` takes what commands have done at
 a server, for the events.
+`held_semi_sync` keeps a cluster that lacks a founder from acknowledging commits.
 """

@@ -3,10 +3,12 @@ The node that received the request adds the GTID sets in `source_status`.
 """
 
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from kingbus.admin.api.schema import time_text
+from kingbus.admin.channels.held_semi_sync import explain_held_semi_sync
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import ForwardedLeaderOperation
 from kingbus.admin.failover.guards import GuardOperations
@@ -36,6 +38,7 @@ class LeaderSourceStatusReporter:
     identity: ClusterServerIdentity
     guards: GuardOperations
     instance_operations: DatabaseServerOperations
+    unheard_founders: Callable[[], list[str]]
 
     @ForwardedLeaderOperation("GET", SOURCE_STATUS_PATH)
     async def status(self, body: object) -> dict[str, Any]:
@@ -49,6 +52,10 @@ class LeaderSourceStatusReporter:
                 replace(each, action=name_reopening_obstacle(each.action, obstacle)) for each in status.problems
             )
             status = replace(status, problems=problems)
+        config = state.source_config
+        if config is not None and config.semi_sync_awaits_founders and (unheard := self.unheard_founders()):
+            address = status.address or config.addresses[0]
+            status = replace(status, problems=explain_held_semi_sync(status.problems, address, unheard))
         with_sets = body != BODY_WITHOUT_GTID_SETS
         found = views.describe_receiver_status(state, status, self.identity, with_sets=with_sets)
         found.keeps_instances = self.receiver.records.can_record_instances

@@ -10,6 +10,7 @@ from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, SourceRefusedError
 from kingbus.admin.channels.command_reports import CommandReports
+from kingbus.admin.channels.held_semi_sync import find_unheard_founders, hold_semi_sync, release_semi_sync
 from kingbus.admin.channels.leader_status import LeaderSourceStatusReporter
 from kingbus.admin.channels.source_change import apply_change_source_sql, merge_source_change
 from kingbus.admin.channels.source_gaps import GtidGapResolver
@@ -143,7 +144,12 @@ class SourceOperations:
             relay=log, instances=self.instances, records=receiver.records, reach=self.reach, outages=self.outages
         )
         self.status = LeaderSourceStatusReporter(
-            relay=log, receiver=receiver, identity=identity, guards=self.guards, instance_operations=self.instances
+            relay=log,
+            receiver=receiver,
+            identity=identity,
+            guards=self.guards,
+            instance_operations=self.instances,
+            unheard_founders=self._unheard_founders,
         )
 
     def receiver_status(self) -> ReceiverStatus:
@@ -190,7 +196,7 @@ class SourceOperations:
         """Save the connection settings of a source server without starting replication. Return a warning if a node's
         disk quota (`reserve-data-size`) is too small for the source's binlog files.
         """
-        return await self._store_source_settings_if_stopped(lambda _stored: request)
+        return await self._store_source_settings_if_stopped(lambda _stored: request, sets_semi_sync=True)
 
     @LeaderRoute(
         "PATCH",
@@ -213,7 +219,9 @@ class SourceOperations:
             if is_switch and request.mysql_password in {None, self.stored.password()}:
                 await self._switch_semi_sync(is_on=bool(request.semi_sync))
                 return ""
-        return await self._store_source_settings_if_stopped(lambda stored: merge_source_change(stored, request))
+        return await self._store_source_settings_if_stopped(
+            lambda stored: merge_source_change(stored, request), sets_semi_sync="semi_sync" in given
+        )
 
     async def _switch_semi_sync(self, *, is_on: bool) -> None:
         """Switch the relay's semi-sync acknowledgements on or off in the stored configuration. The relay then
@@ -226,14 +234,14 @@ class SourceOperations:
                 "block if the relay stopped sending them",
                 hint=semi_sync_off_command(self._receiver.status().address),
             )
-        config.semi_sync = is_on
+        config.semi_sync, config.semi_sync_awaits_founders = is_on, False
         if problem := describe_invalid_source_config(config):
             raise BadRequestError(problem)
         if (config := self._apply_trial_restore_limits(config)) != self._channel_log.state.source_config:
             await self.stored.propose(Command(source_config=config))
 
     async def _store_source_settings_if_stopped(
-        self, requested: Callable[[SourceConfig | None], schema.StartSource]
+        self, requested: Callable[[SourceConfig | None], schema.StartSource], *, sets_semi_sync: bool
     ) -> str:
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
@@ -242,7 +250,7 @@ class SourceOperations:
                     "the source settings cannot be changed while the receiver is started (replicating)",
                     hint="replication is running; stop it first: kingbus source stop",
                 )
-            config, password = self._build_config_from_request(requested(stored))
+            config, password = self._build_changed_config(requested, sets_semi_sync=sets_semi_sync)
             await self._propose_source_config(config, password)
         size = await self._receiver.candidates.query_max_binlog_size(config, password)
         return warn_if_reserve_size_too_small(self._node.cluster, self._relays.state.members, size or 0)
@@ -270,7 +278,9 @@ class SourceOperations:
             stored = self._channel_log.state.source_config
             if stored is not None and stored.started:
                 raise ConflictError("the source settings cannot be changed while the receiver is started (replicating)")
-            config, password = self._build_config_from_request(apply_change_source_sql(stored, request))
+            config, password = self._build_changed_config(
+                lambda before: apply_change_source_sql(before, request), sets_semi_sync=False
+            )
             await self._propose_source_config(config, password)
         return ""
 
@@ -392,11 +402,32 @@ class SourceOperations:
         async with self.stored.lock:
             if not self.has_never_stored_source:
                 return
+            if config.semi_sync and (unheard := self._unheard_founders()):
+                config = hold_semi_sync(config)
+                _log.warning("no commit is acknowledged until every founder has been heard", awaited=",".join(unheard))
             await self._propose_source_config(config, password)
         # If the Raft log already has a list of servers that automatic failover may log in to, add the addresses from
         # the configuration file to that list.
         if self._channel_log.state.choice is not None:
             await self.instances.change_approvals(schema.ChangeApprovals(add=config.addresses[:]))
+
+    async def release_held_semi_sync(self) -> None:
+        """Switch on the semi-sync that `store_initial_source` held back, once every founder has been heard."""
+        if self._may_release_semi_sync():
+            async with self.stored.lock:
+                if self._may_release_semi_sync():
+                    await self.stored.propose(Command(source_config=release_semi_sync(self.stored.config())))
+                    _log.info("semi-sync no longer waits for a founder")
+
+    def _may_release_semi_sync(self) -> bool:
+        stored = self._channel_log.state.source_config
+        if stored is None or not stored.semi_sync_awaits_founders:
+            return False
+        # An older leader keeps the flag when an operator switches semi-sync on.
+        return stored.semi_sync or not self._unheard_founders()
+
+    def _unheard_founders(self) -> list[str]:
+        return find_unheard_founders(self._node.cluster, {self._node.status().member_id, *self._relays.state.members})
 
     @property
     def has_never_stored_source(self) -> bool:
@@ -449,7 +480,7 @@ class SourceOperations:
         config, stored = copy_protobuf_message(config), self._channel_log.state.source_config
         if self.is_trial_restore:
             config.trial = (stored.trial if stored is not None else "") or str(uuid.uuid4())
-            config.semi_sync = False
+            config.semi_sync = config.semi_sync_awaits_founders = False
         return config
 
     async def replace(self, config: SourceConfig, password: str) -> None:
@@ -477,8 +508,8 @@ class SourceOperations:
         stored = self._channel_log.state.source_config
         if stored is None:
             return False
-        other = copy_protobuf_message(stored)
-        mine = self._apply_trial_restore_limits(config)
+        other = release_semi_sync(stored)
+        mine = release_semi_sync(self._apply_trial_restore_limits(config))
         other.flavor = other.flavor or self._channel_log.state.flavor
         mine.flavor = mine.flavor or other.flavor
         for each in (other, mine):
@@ -494,9 +525,21 @@ class SourceOperations:
         stored = self._channel_log.state.source_config
         if stored is None or not stored.started or not self.is_stored(config, password):
             return False
+        if config.semi_sync_awaits_founders != stored.semi_sync_awaits_founders:
+            return False
         # If replication has stopped with an error, return false, so that a repeated start request triggers a new
         # attempt.
         return self._receiver.status().status in {"running", "connecting"}
+
+    def _build_changed_config(
+        self, requested: Callable[[SourceConfig | None], schema.StartSource], *, sets_semi_sync: bool
+    ) -> tuple[SourceConfig, str]:
+        """Return the changed settings and their password. Semi-sync stays held unless the operator sets it."""
+        stored = self._channel_log.state.source_config
+        if stored is None or sets_semi_sync or not stored.semi_sync_awaits_founders:
+            return self._build_config_from_request(requested(stored))
+        config, password = self._build_config_from_request(requested(release_semi_sync(stored)))
+        return hold_semi_sync(config), password
 
     def _build_config_from_request(self, request: schema.StartSource) -> tuple[SourceConfig, str]:
         if not request.model_fields_set:

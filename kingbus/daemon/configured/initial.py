@@ -229,6 +229,7 @@ class SourceConfigInitializer:
             return
         await self._source.record_trial_restore()
         await self._source.store_mariadb_flavor()
+        await self._source.release_held_semi_sync()
         if configured is None:
             return
         await self._keys.wait_for_cluster_key()

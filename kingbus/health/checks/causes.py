@@ -18,7 +18,7 @@ from kingbus.health.report import ClusterHealthReport
 from kingbus.health.source_effects import COMMITS_WAIT_TEXT
 from kingbus.health.status_rows import build_member_table_rows, build_replica_display_names, receiver_status_by_channel
 from kingbus.health.table import LIST_INSTANCES_COMMAND
-from kingbus.problems import LOGS_DIFFER_PROBLEM_CODE
+from kingbus.problems import FOUNDER_UNHEARD_PROBLEM_CODE, LOGS_DIFFER_PROBLEM_CODE
 
 _NO_FAILOVER_CANDIDATE_TEXT: Final = "no other server could replace a dead source"
 _UNPROMOTABLE_SERVER_CODES: Final = (
@@ -108,6 +108,10 @@ def _find_effects_of_source_faults(
         for each in findings:
             if (each.code, each.subject) == ("commits-wait", name) and COMMITS_WAIT_TEXT in each.problem:
                 yield each, cause, each.problem
+    elif unheard := _find_problem_by_subject_and_code(findings, name, FOUNDER_UNHEARD_PROBLEM_CODE):
+        waiting = _find_problem_by_subject_and_code(findings, name, "commits-wait")
+        if waiting is not None and waiting.action == unheard.action:
+            yield waiting, unheard, "commits wait at the source"
 
     unready, readiness = (_find_problem_by_subject_and_code(findings, name, "failover-unready"), source.get("failover"))
     if unready is None or not (readiness and readiness["guards"]):

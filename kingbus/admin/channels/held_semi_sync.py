@@ -1,0 +1,56 @@
+"""Holds back the semi-sync that a configuration file asks for, until every founder has been heard.
+
+A majority of empty nodes may be machines that booted without their volumes, while the silent founder has the real log.
+Commits that they acknowledged would vanish from the relay when the volumes return. This module does no I/O.
+"""
+
+from collections.abc import Container, Iterable, Sequence
+from dataclasses import replace
+
+from kingbus.membership.cluster import Cluster
+from kingbus.membership.member import derive_cluster_id, derive_member_id
+from kingbus.pb.command_pb2 import SourceConfig
+from kingbus.problems import FOUNDER_UNHEARD_PROBLEM_CODE, Problem
+from kingbus.servers.semi_sync import ENABLE_RELAY_ACKS_COMMAND
+from kingbus.state.contents import copy_protobuf_message
+
+
+def find_unheard_founders(cluster: Cluster, heard: Container[int]) -> list[str]:
+    """Return the names of the founders that are still members, and whose ids are not in `heard`."""
+    # The cluster id also shows a founder whose peer URL has changed.
+    has_only_founders = derive_cluster_id(each.id for each in cluster) == cluster.cluster_id
+    founders = (each for each in cluster if has_only_founders or each.id == derive_member_id(each.name, each.peer_urls))
+    return sorted(each.name for each in founders if each.id not in heard)
+
+
+def hold_semi_sync(config: SourceConfig) -> SourceConfig:
+    """Return a copy in which semi-sync, if it is on, awaits the founders."""
+    held = copy_protobuf_message(config)
+    held.semi_sync, held.semi_sync_awaits_founders = False, config.semi_sync
+    return held
+
+
+def release_semi_sync(config: SourceConfig) -> SourceConfig:
+    """Return a copy in which semi-sync, if it awaits the founders, is on."""
+    released = copy_protobuf_message(config)
+    released.semi_sync |= config.semi_sync_awaits_founders
+    released.semi_sync_awaits_founders = False
+    return released
+
+
+def explain_held_semi_sync(problems: Iterable[Problem], address: str, unheard: Sequence[str]) -> tuple[Problem, ...]:
+    """Add the hold to a source's problems, and replace their advice to acknowledge commits."""
+    names = ", ".join(unheard)
+    action = (
+        f"start {names}. If the cluster has run before, first stop the running nodes, and start them again with their "
+        "data volumes mounted"
+    )
+    advice = f"{action}. Only if this cluster is really new, and cannot wait: `{ENABLE_RELAY_ACKS_COMMAND}`"
+    text = f"the relay acknowledges no commit: its cluster was founded without {names}, which may hold an earlier log"
+    return (
+        Problem(code=FOUNDER_UNHEARD_PROBLEM_CODE, subject=address, text=text, action=action, advice=advice),
+        *(
+            replace(each, action=action, advice=advice) if each.action == ENABLE_RELAY_ACKS_COMMAND else each
+            for each in problems
+        ),
+    )
