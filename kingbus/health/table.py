@@ -151,7 +151,7 @@ _MEMBER_PROBLEM_KINDS: Final = {
         "degraded",
         _NODE_DOWN_ALERT,
         "a member's node runs on an empty data directory, and takes no part in the cluster",
-        "mount the member's data volume; if its data is lost: `kingbus member replace NAME`",
+        "mount the member's data volume; if its data is lost, replace the member",
     ),
     "member-silent": ProblemKind(
         "degraded",

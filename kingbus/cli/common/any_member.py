@@ -65,7 +65,7 @@ class ClusterConnection:
         from kingbus.admin.api.client import raise_if_waiting
 
         members = self.api.get_cluster(seconds=seconds)
-        if not any(each["isLeader"] for each in members):
+        if not any(each.get("isLeader") for each in members):
             raise_if_waiting(self.api.get_status(seconds=seconds))
         return members
 

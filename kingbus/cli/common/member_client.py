@@ -200,7 +200,7 @@ class MemberFailoverAdminClient(AdminClient):
             drawn=self._identity.drawn or known.drawn, fingerprint=self._identity.fingerprint or known.fingerprint
         )
         fresh = replace(self._login.copy_with_member_urls(members), identity=identity)
-        if not any(each["isLeader"] for each in members):
+        if not any(each.get("isLeader") for each in members):
             # The node may have restarted on an empty directory since it was verified, so forget no member.
             fresh = replace(fresh, urls=tuple(dict.fromkeys((*self._login.urls, *fresh.urls))))
         if fresh != self._login:
