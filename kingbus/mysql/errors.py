@@ -182,8 +182,8 @@ def node_catching_up_error() -> MySQLError:
 
 
 def log_differs_error() -> MySQLError:
-    """Build MySQL error 1105 for a dump from a node whose log differs. The replica retries, maybe at another node."""
-    return MySQLError(1105, "HY000", "The log of this relay node differs from other members', see `kingbus status`")
+    """Build MySQL error 1053 of a node whose log differs. The replica retries, maybe at another node."""
+    return MySQLError(1053, "08S01", "The log of this relay node differs from other members', see `kingbus status`")
 
 
 def internal_error(message: str) -> MySQLError:

@@ -223,6 +223,6 @@ def test_unresponsive_s3_endpoint_does_not_block_node_shutdown(world: World) -> 
         node = world.node("n1", archive=archive)
         node.start()
         silent.settimeout(30)
-        connection, _ = silent.accept()  # it has asked
-        with connection:
+        # The start has asked, and then the archiver.
+        with silent.accept()[0], silent.accept()[0]:
             assert node.stop(seconds=10) == 0

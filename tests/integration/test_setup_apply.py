@@ -157,9 +157,9 @@ def test_second_attempt_is_refused_until_the_first_one_has_left_the_archive(worl
 
     scene.install("--archive", str(archive))
     scene.start(*scene.nodes)
-    wait_for(lambda: any("another cluster" in e.log.read_text() for e in scene.nodes.values()), what="a leader")
+    wait_for(lambda: all("an earlier cluster" in e.log.read_text() for e in scene.nodes.values()), what="the refusals")
     before = scene.state()
-    assert f"{archive} belongs to another cluster" in scene.apply("--yes", status=1)
+    assert f"{archive} belongs to an earlier cluster" in scene.apply("--yes", status=1)
     assert scene.state() == before
 
     shutil.rmtree(archive)

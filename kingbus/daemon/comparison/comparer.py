@@ -19,7 +19,7 @@ from kingbus.daemon.comparison.advice import Side, describe_difference
 from kingbus.daemon.comparison.judgement import find_difference, is_majority, may_serve, revise
 from kingbus.daemon.comparison.summary import hash_entries_up_to, summarize
 from kingbus.log import get_logger
-from kingbus.mysql.errors import log_differs_error
+from kingbus.mysql.errors import MySQLError, log_differs_error
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.peer_pb2 import LogDifference, LogDifferences, LogSummary
 from kingbus.problems import Problem
@@ -48,6 +48,8 @@ class _Peer:
     connections: int = 0
     was_asked: bool = False
     answered_at: float = -inf
+    knows_this_node: bool = True
+    """False if the member takes no question from this node, which was added after the end of the member's log."""
     leader: int = 0
     final_index: float = inf
     """The end of the longer log when the member connected. Once both have committed it, Raft keeps them equal."""
@@ -97,6 +99,10 @@ class LogComparer:
                     watched.add(member_id)
                     nursery.start_soon(watch, member_id)
                 await self._connected.wait_for_notification()
+
+    def refusal(self) -> MySQLError | None:
+        """Return the error for a client that connects now. Only a failed connection makes a replica move on."""
+        return None if self._serves else log_differs_error()
 
     @contextmanager
     def serving(self) -> Iterator[None]:
@@ -205,12 +211,14 @@ class LogComparer:
     async def _exchange(self, member_id: int) -> tuple[LogSummary, LogSummary] | None:
         """Return this node's summary and the member's, or None if the member is too old or does not know this node."""
         own = self._summarize()
-        question = LogSummary(
-            stored_index=own.stored_index, committed=own.committed, has_found_difference=self._has_proof(member_id)
-        )
+        question = LogSummary(stored_index=own.stored_index, committed=own.committed)
+        if self._has_proof(member_id):
+            question.CopyFrom(own)
+            question.has_found_difference = True
         reply = await self._transport.call(
             member_id, COMPARE_RPC_METHOD, question.SerializeToString(), COMPARE_RPC_SECONDS_MAX
         )
+        self._peers[member_id].knows_this_node = reply.status != 403
         if reply.status in {403, 404}:
             return None
         if reply.status != 200:
@@ -223,6 +231,8 @@ class LogComparer:
         question, own = LogSummary.FromString(body), self._summarize()
         if question.has_found_difference and caller not in self._differences:
             self._peers[caller].due.set()
+            if not self._peers[caller].knows_this_node:
+                self._record(caller, LogDifference(kind=LogDifference.REPORTED, other=question))
         await self._add_hashes(own, question)
         own.has_found_difference = self._has_proof(caller)
         return own.SerializeToString()
@@ -253,6 +263,10 @@ class LogComparer:
             proof = LogDifference.Kind.Name(found.kind).lower()
             _log.error("the logs differ", member=name, proof=proof, hint="kingbus status says which log has what")
             self._node.senders.hold(member_id)
+            for other_id, peer in self._peers.items():
+                if not self._is_still_connected(other_id, since=peer.answered_at):
+                    # That member may have been rolled back too since it answered.
+                    peer.answered_at, peer.was_asked = -inf, False
         self._transport.refuse_other_logs(self._differences)
         for peer in self._peers.values():
             peer.due.set()
@@ -262,7 +276,9 @@ class LogComparer:
         return {self._node.member_id} | {
             member_id
             for member_id, peer in self._peers.items()
-            if peer.answered_at > -inf and not {member_id, peer.leader} & self._differences.keys()
+            if peer.answered_at > -inf
+            and peer.knows_this_node
+            and not {member_id, peer.leader} & self._differences.keys()
         }
 
     async def _decide_on_serving(self) -> None:

@@ -258,9 +258,11 @@ async def _open_node(
 async def _wait_if_blank(options: NodeOptions, room: WaitingRoom, runner: BlockingCallRunner) -> BootstrapResult | None:
     """Return how a node on a blank directory starts, or None if the directory or `kingbus join` has to say that."""
     config = options.config
-    if options.is_standalone or options.join_arguments is not None or config.peer_url.address.is_wildcard:
+    if options.is_standalone or options.join_arguments is not None:
         return None
     while await runner(is_blank, config.data_dir):
+        if config.peer_url.address.is_wildcard:
+            raise _unknown_address_error(config)
         key_file = config.cluster_key_file
         bootstrap = _bootstrap_config(options, (await runner(ClusterKeyring.load, key_file)).key_id if key_file else "")
         decision = decide_start_mode(bootstrap, identity=None, has_log=False)
@@ -276,6 +278,12 @@ async def _wait_if_blank(options: NodeOptions, room: WaitingRoom, runner: Blocki
 def _log_start(options: NodeOptions, prepared: BootstrapResult) -> None:
     for note in prepared.notes:
         _log.info(note)
+    config = options.config
+    if config.initial_cluster_state == "new" and len(config.initial_members) == 1 and len(prepared.cluster) > 1:
+        _log.warning(
+            "without its data volume, this node would found a second cluster: initial-cluster names no other member",
+            hint="List all members in initial-cluster, and set `initial-cluster-state: existing`.",
+        )
     has_neighbours = not (options.is_standalone or options.config.peer_url.address.is_loopback)
     if prepared.path == "start" and len(prepared.bootstrap) == 1 and has_neighbours:
         _log.warning(
@@ -420,12 +428,17 @@ def _resolve_wildcard_peer_url(options: NodeOptions, directory: DataDirectory, d
     known = Cluster.from_record(members) if members is not None else None
     own = known.get(identity.member_id) if known is not None and identity is not None else None
     if own is None and not file.exists():
-        raise StartRefusedError(
-            f"peer-url: {config.peer_url} is a wildcard, and the address that the cluster uses is unknown",
-            hint="Set peer-url to the address at which the other members reach this node.",
-        )
+        raise _unknown_address_error(config)
     text = own.peer_urls[0] if own is not None else file.read_text(encoding="ascii").strip()
     return replace(options, config=config.model_copy(update={"peer_url": MemberUrl.parse(text)}))
+
+
+def _unknown_address_error(config: Config) -> StartRefusedError:
+    return StartRefusedError(
+        f"peer-url: {config.peer_url} is a wildcard, and the address that the cluster uses is unknown",
+        hint="If this node has run before, mount its data volume. Otherwise set peer-url to the address at which the "
+        "other members reach this node.",
+    )
 
 
 def _bootstrap_config(options: NodeOptions, key_id: str) -> BootstrapConfig:

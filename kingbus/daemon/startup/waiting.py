@@ -100,7 +100,7 @@ class WaitingRoom:
             prepared = await inquiry.run(report)
             nursery.cancel_scope.cancel()
         if prepared is None or (was_blank and not await self._runner(is_blank, path)):
-            raise DirectoryFilledError(f"{path} is no longer empty")
+            raise DirectoryFilledError(f"{path} is no longer empty", hint="Start the node again.")
         return prepared
 
 

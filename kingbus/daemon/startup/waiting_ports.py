@@ -16,11 +16,10 @@ from kingbus.daemon.tls.admin_tls import build_admin_tls
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.inputs.addresses import Address
 from kingbus.mysql.errors import MySQLError
-from kingbus.mysql.messages import encode_err_packet
-from kingbus.mysql.packet import frame_payload_as_packets
-from kingbus.net.connection_limits import ConnectionLimiter, ConnectionSlot, close_write_side_and_drain
+from kingbus.net.connection_limits import ConnectionLimiter, ConnectionSlot
 from kingbus.net.open_files import PortConnectionLimits
 from kingbus.net.sockets import ListenError, bound_address, open_listeners
+from kingbus.replicas.server.binlog_server import turn_client_away
 from kingbus.security.authority import AuthorityLineage, TrustedAuthorities
 from kingbus.security.revocations import RevokedClientCertificates
 from kingbus.security.secrets import ClusterKeyring
@@ -108,6 +107,4 @@ async def _open_replica_port(address: Address | None, nursery: trio.Nursery) -> 
 
 async def _turn_away(stream: trio.SocketStream, _slot: ConnectionSlot | None = None) -> None:
     text = "This kingbus node waits on an empty data directory, and serves nothing yet; see `kingbus status`"
-    error = encode_err_packet(MySQLError(_ER_SERVER_SHUTDOWN, "08S01", text), with_sqlstate=False)
-    await stream.send_all(frame_payload_as_packets(error, 0)[0])
-    await close_write_side_and_drain(stream)
+    await turn_client_away(stream, MySQLError(_ER_SERVER_SHUTDOWN, "08S01", text))

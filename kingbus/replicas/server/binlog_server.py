@@ -117,6 +117,7 @@ class BinlogServer:
         server_of: "Callable[[int], BinlogServer | None]" = lambda _number: None,
         has_identity: Callable[[], Awaitable[bool]] | None = None,
         knows_accounts: Callable[[], Awaitable[bool]] | None = None,
+        refusal: Callable[[], MySQLError | None] = lambda: None,
         gone: Callable[[], MySQLError | None] = lambda: None,
         tell_members: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
         source_access: SourceProxyConnector | None = None,
@@ -140,6 +141,7 @@ class BinlogServer:
         accounts are known, so that logins can be checked.
         """
         self.gone = gone
+        self._refusal = refusal
         """A function that returns None while this server can serve its replication channel. Once the server has nothing
         left to serve, the function returns the error with which its replicas are disconnected.
         """
@@ -363,6 +365,9 @@ class BinlogServer:
         """Serve one accepted MySQL client connection until it ends. The caller handles exceptions and closes the
         socket.
         """
+        if (error := self._refusal()) is not None:
+            await turn_client_away(stream, error)
+            return
         stream.socket.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_KEEPALIVE, 1)
         connection = self._register_connection(stream)
         metrics.OPEN_REPLICA_PORT_CONNECTIONS.inc()
@@ -375,11 +380,14 @@ class BinlogServer:
             metrics.OPEN_REPLICA_PORT_CONNECTIONS.dec()
 
     async def _send_too_many_connections(self, stream: trio.SocketStream) -> None:
-        """Refuse a client with "Too many connections", which MySQL sends in place of a greeting."""
-        error = encode_err_packet(too_many_connections_error(), with_sqlstate=False)
-        await stream.send_all(frame_payload_as_packets(error, 0)[0])
-        await close_write_side_and_drain(stream)
+        await turn_client_away(stream, too_many_connections_error())
 
     def _register_connection(self, stream: trio.SocketStream) -> Connection:
         host, port = stream.socket.getpeername()[:2]
         return self.connections.add(str(host).removeprefix("::ffff:"), port)
+
+
+async def turn_client_away(stream: trio.SocketStream, error: MySQLError) -> None:
+    """Send `error` in place of a greeting, as MySQL does."""
+    await stream.send_all(frame_payload_as_packets(encode_err_packet(error, with_sqlstate=False), 0)[0])
+    await close_write_side_and_drain(stream)

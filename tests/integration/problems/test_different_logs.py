@@ -19,7 +19,7 @@ CHECKSUM = "CHECKSUM TABLE store.orders"
 class Site:
     """A stopped site in which only the node `odd` has the last ten orders, and `elections` more terms."""
 
-    def __init__(self, world: World, installation: Installation, *, elections: int = 0) -> None:
+    def __init__(self, world: World, installation: Installation, *, elections: int = 0, replaced: bool = False) -> None:
         self.source, self.cluster = world.relayed(installation)
         self.replica = world.server(installation, "replica", server_id=2)
         self.odd, *self.rolled_back = self.cluster.nodes
@@ -30,6 +30,12 @@ class Site:
         for node in self.rolled_back:
             shutil.copytree(node.data_dir, node.directory / "snapshot")
         self.cluster.start()
+        if replaced:
+            self.odd.kill9()
+            shutil.rmtree(self.odd.data_dir)
+            self.cluster.leader().ask("POST", "/members/replace", {"name": self.odd.name})
+            self.odd.start()
+            self.cluster.wait_voter(self.odd.name)
         self.elect(elections)
         self.order(10)
         self.gtids = self.source.gtid_executed()
@@ -72,8 +78,8 @@ class Site:
 
     def wait_replica_refused(self) -> None:
         text = "The log of this relay node differs"
-        before = self.odd.output().count(text)
-        wait_for(lambda: self.odd.output().count(text) > before, what="a refused dump", explain=self.odd.output)
+        errors = self.replica.replica_errors
+        wait_for(lambda: text in str(errors()), what="a refused connection", explain=errors)
 
     def wait_replica_has(self, checksum: object) -> None:
         wait_for(lambda: self.replica.execute(CHECKSUM) == checksum, what="the orders", seconds=60)
@@ -139,3 +145,13 @@ def test_only_copy_of_commits_survives_restarts_and_is_recovered(
     odd.start()
     site.wait_replica_has(checksum)
     assert "logs-differ" not in found(odd)
+
+
+def test_member_that_the_rolled_back_logs_do_not_know_serves_no_replica(world: World, mariadb: Installation) -> None:
+    site = Site(world, mariadb, replaced=True)
+    site.start_majority()
+    site.order(30)
+    site.odd.start()
+    wait_for(lambda: "logs-differ" in found(site.odd), what="the finding", seconds=60, explain=site.cluster.logs)
+    site.attach_replica()
+    site.wait_replica_refused()
