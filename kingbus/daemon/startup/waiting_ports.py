@@ -61,7 +61,9 @@ async def serve_while_waiting(
         lineage = AuthorityLineage(trusted_authorities=TrustedAuthorities(secret=key))
     cluster_id = node.founders.cluster_id if node.founders is not None else 0
     bound, issuer = bound_address(sockets.admin), _KeyFileIssuer(lineage)
-    tls = build_admin_tls(options, bound, issuer, runner, cluster_id=cluster_id, member_id=node.member_id)
+    tls = build_admin_tls(
+        config, options.credentials, bound, issuer, runner, cluster_id=cluster_id, member_id=node.member_id
+    )
     if tls is not None:
         await tls.refresh()
 

@@ -15,8 +15,8 @@ from datetime import UTC, datetime
 
 from cryptography import x509
 
+from kingbus.config import Config
 from kingbus.config.credentials import Credentials
-from kingbus.daemon.startup.options import NodeOptions
 from kingbus.daemon.tls.certificates import CertificateIssuer
 from kingbus.inputs.addresses import Address
 from kingbus.log import get_logger
@@ -160,7 +160,8 @@ class AdminApiTlsManager:
 
 
 def build_admin_tls(
-    options: NodeOptions,
+    config: Config,
+    credentials: Credentials,
     bound: Address,
     issuer: CertificateIssuer,
     runner: BlockingCallRunner,
@@ -169,12 +170,11 @@ def build_admin_tls(
     member_id: int,
 ) -> AdminApiTlsManager | None:
     """Return the TLS of an admin API that listens at `bound`, or None unless admin-url is https."""
-    config = options.config
     if not config.admin_url.is_https:
         return None
     hosts = [config.admin_url.address.host, bound.host, *config.admin_tls.names]
     return AdminApiTlsManager(
-        options.credentials,
+        credentials,
         hosts=hosts + list(LOOPBACK_HOSTS if bound.is_loopback else ()),
         cluster_id=cluster_id,
         member_id=member_id,

@@ -95,7 +95,13 @@ class SecurityComponents:
         self.source_tls = SourceTlsFileReloader(channels.source_tls_options, runner)
         identity, bound = opened.bootstrap_result.identity, bound_address(sockets.admin)
         self.admin_tls = build_admin_tls(
-            options, bound, self.authority, runner, cluster_id=identity.cluster_id, member_id=identity.member_id
+            options.config,
+            options.credentials,
+            bound,
+            self.authority,
+            runner,
+            cluster_id=identity.cluster_id,
+            member_id=identity.member_id,
         )
         uses: list[CertificateProvider] = [self.listener_tls, self.source_tls, consensus.peer_tls]
         if self.admin_tls is not None:
