@@ -237,13 +237,14 @@ class Admission:
     def _choose_log_id(self, own_id: int, offers: Mapping[int, int], *, hears_all: bool) -> None:
         """Adopt the other founders' log id. If there is none yet, the founder with the lowest member id draws it.
 
-        An id is kept while any founder is silent, because that founder may already have begun its log with it.
+        An id is kept until every founder has named one, because a founder that is silent or undecided may just have
+        begun its log with it. Then the most common id wins.
         """
-        known = {self._log_id, *offers.values()} - {0}
+        known = sorted(filter(None, (self._log_id, *offers.values())))
         if not known and all(own_id < each for each in offers):
             self._log_id = self._nonce
-        elif known and (hears_all or not self._log_id):
-            self._log_id = min(known)
+        elif known and (not self._log_id or (hears_all and all(offers.values()))):
+            self._log_id = max(known, key=known.count)
 
     # --- a cluster exists ---
 

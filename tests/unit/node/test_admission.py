@@ -149,3 +149,18 @@ def test_a_founder_of_an_older_version_is_followed_without_a_log_id():
 def test_a_malformed_answer_is_refused(nonsense):
     with pytest.raises(ValueError, match="not a description of an empty node"):
         EmptyNodeReply.decode(nonsense)
+
+
+def test_a_founder_keeps_the_log_id_with_which_another_may_just_have_begun():
+    for names in permutations("abc"):
+        first, second, third = map(empty, names)
+        nodes = first, second, third
+        for node in nodes:
+            hear(node)
+        hear(first, others=[third])
+        hear(second, others=[third])
+        on_its_way = {url(each.reply.name): each.reply for each in (first, third)}
+        begun = hear(third, others=[second])
+        if not isinstance(begun, Wait):
+            second.decide(Answers(empty=on_its_way), waited_seconds=60)
+            assert second.reply.log_id == begun.identity.log_id
