@@ -198,14 +198,14 @@ class Admission:
     def _decide_to_found(self, founding: NewClusterDecision, answers: Answers, waited: float) -> BootstrapResult | Wait:
         is_ready = self.archive_obstacle is None and waited >= self._listen_seconds
         self._stance = Stance.READY if is_ready else Stance.UNSURE
-        if self.archive_obstacle is not None:
-            return self.archive_obstacle
         if self.has_unknown_callers and len(founding.cluster) == 1:
             return _wait_for_callers(self._config.name, self._url)
         running = {each.member_id: each for each in answers.members.values()}
         others = [each for each in founding.cluster if each != founding.member and each.id not in running]
         empty = {each: answers.empty[url] for each in others for url in each.peer_urls if url in answers.empty}
         missing = {each.name: why for each in others if (why := self._describe_dissent(each, empty.get(each)))}
+        if self.archive_obstacle is not None:
+            return _add_silent_founders(self.archive_obstacle, (each.name for each in others if each not in empty))
         needed = len(founding.cluster)
         # A founder that calls but cannot be asked may hold the log.
         has_objection = (self._is_called and not running) or any(
@@ -323,6 +323,14 @@ def _wait_for_founders(missing: Mapping[str, str]) -> Wait:
         text=f"this node has an empty data directory, and waits for the other founders: {reasons}",
         action=f"Start all nodes of initial-cluster, and let them reach each other's peer-url. {_MOUNT_VOLUME}",
         awaited=names,
+    )
+
+
+def _add_silent_founders(wait: Wait, silent: Iterable[str]) -> Wait:
+    if not (names := tuple(sorted(silent))):
+        return wait
+    return replace(
+        wait, text=f"{wait.text}; it waits for {', '.join(names)}, which may still have a log", awaited=names
     )
 
 

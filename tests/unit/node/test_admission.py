@@ -114,6 +114,7 @@ def test_the_archive_stops_a_founding_but_no_late_founder():
     a, b = empty("a"), empty("b")
     a.archive_obstacle = Wait(kind=WaitKind.ARCHIVE, text="", action="")
     assert [each.kind for each in meet(a, b)] == [WaitKind.ARCHIVE, WaitKind.FOUNDERS]
+    assert hear(a, others=[b]).awaited == ("c",)
     assert hear(a, running("b", leads=True)).identity.log_id == OLD_LOG
 
 
