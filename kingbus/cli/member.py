@@ -186,7 +186,10 @@ def _manual_steps_after_replace(
         found = next((member for member in members if member["name"] == successor), None)
     if new_name is None:
         address = f", but with peer-url {peer_url}" if peer_url else ""
-        yield f"start its node on an empty data directory, with the replaced member's configuration{address}"
+        yield (
+            f"start its node on an empty data directory, with the replaced member's configuration{address}; "
+            "if it already waits there, it joins by itself"
+        )
     elif found is None or not found["isUp"]:
         yield _instruction_to_start_new_member(new_name)
     # Tell the operator to start the listener for replicas if the new member may lack one. A replacement inherits the

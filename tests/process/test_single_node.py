@@ -355,14 +355,11 @@ def test_garbage_collection_is_deferred_until_imports_finish(tmp_path: Path) -> 
 
 def test_signal_during_startup_exits_cleanly(node: KingbusNode) -> None:
     """A node that still looks for the cluster to join stops at once, with 0."""
-    node.configure(
-        initial_cluster=f"n1={node.peer_url},n2=http://127.0.0.1:{free_port()}",
-        initial_cluster_state="existing",
-        log_level="debug",
-    )
-    node.launch()
-    lock = node.data_dir / "LOCK"
-    wait_for(lock.exists, what="the start")
-
-    assert node.stop() == 0
+    with socket.create_server(("127.0.0.1", 0)) as member:
+        others = f"n2=http://127.0.0.1:{member.getsockname()[1]}"
+        node.configure(initial_cluster=f"n1={node.peer_url},{others}", initial_cluster_state="existing")
+        node.launch()
+        member.settimeout(120)
+        with member.accept()[0]:
+            assert node.stop() == 0
     assert re.search(r"^ready ", node.output(), re.MULTILINE) is None
