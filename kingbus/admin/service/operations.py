@@ -35,6 +35,7 @@ from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.members.changes import MemberOperations
 from kingbus.admin.members.join_tokens import JoinTokenOperations
 from kingbus.admin.members.renewal import MemberReplacement
+from kingbus.admin.proxies.table import ProxyTable
 from kingbus.admin.recovery.recoveries import RecoveryOperations, RecoveryUserStore
 from kingbus.admin.service.forwarding import LeaderRequestForwarder
 from kingbus.admin.status.backlogs import BacklogMeter
@@ -141,6 +142,7 @@ class AdminOperationRegistry:
             state_of=partial(_channel_state_by_name, relays),
         )
         self.journal = JournalReader(relays)
+        self.proxies = ProxyTable()
         self.members = MemberOperations(
             name=name,
             node=node,
