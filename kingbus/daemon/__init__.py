@@ -3,7 +3,7 @@
 | module | contains |
 |---|---|
 | `process` | one process, from its options to its exit code |
-| `startup` | what happens before the node runs |
+| `startup`, `waiting_ports` | what happens before the node runs, and what its ports answer meanwhile |
 | `wiring`, `deferred` | how the node's objects are built |
 | `node_process` | its tree of tasks, and the order in which they start and stop |
 | `copy`, `reopening` | copying a peer's files; closing the node to replace its own |

@@ -25,6 +25,7 @@ from kingbus.daemon.startup.sockets import BoundNodeSockets, check_replica_port_
 from kingbus.daemon.startup.start import open_node
 from kingbus.daemon.startup.waiting import WaitingRoom
 from kingbus.daemon.supervisor import is_run_by_service_manager
+from kingbus.daemon.waiting_ports import serve_while_waiting
 from kingbus.errors import KingbusError
 from kingbus.net.idle_reads import IdleReadingClock
 from kingbus.net.open_files import (
@@ -138,7 +139,8 @@ async def _open_and_run_node(
                     gc.unfreeze()
                     gc.collect()
                     await runner(reopening.replace_data_files)
-                opened = await open_node(options, WaitingRoom(lent, runner, readiness), runner, stack)
+                serve = partial(serve_while_waiting, sockets=lent, runner=runner, readiness=readiness)
+                opened = await open_node(options, WaitingRoom(runner, serve), runner, stack)
                 reopening.record_database_damage(opened)
                 node = NodeProcess(opened, lent, runner, reopening)
                 stack.callback(node.close)

@@ -4,6 +4,7 @@ Meanwhile the node writes nothing, and its peer port answers only invitations an
 passes through here unnoticed. A node that has to wait longer logs why, opens its other ports, and reports `ready`.
 """
 
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 import trio
@@ -12,11 +13,8 @@ from kingbus import log
 from kingbus.daemon.identity import draw_log_id
 from kingbus.daemon.startup.blank_directory import is_blank, wait_until_filled
 from kingbus.daemon.startup.options import NodeOptions
-from kingbus.daemon.startup.readiness import Readiness
 from kingbus.daemon.startup.replacement import invitation_listen_seconds
-from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.startup.waiting_api import WaitingNode
-from kingbus.daemon.startup.waiting_ports import serve_while_waiting
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.errors import KingbusError
 from kingbus.net.sockets import open_listening_socket
@@ -40,12 +38,13 @@ class DirectoryFilledError(KingbusError):
 
 
 class WaitingRoom:
-    """The life of a process before it is a member."""
+    """The life of a process before it is a member. `serve` answers at the ports for operators and replicas."""
 
-    def __init__(self, sockets: BoundNodeSockets, runner: BlockingCallRunner, readiness: Readiness) -> None:
-        self._sockets = sockets
+    def __init__(
+        self, runner: BlockingCallRunner, serve: Callable[[WaitingNode, NodeOptions], Awaitable[None]]
+    ) -> None:
         self._runner = runner
-        self._readiness = readiness
+        self._serve = serve
 
     async def wait(
         self,
@@ -83,7 +82,7 @@ class WaitingRoom:
         def report(wait: Wait) -> None:
             admission.has_unknown_callers = visitors.was_contacted_by_member
             if trio.current_time() >= noticed_at and notice.update(wait):
-                nursery.start_soon(serve_while_waiting, node, options, self._sockets, self._runner, self._readiness)
+                nursery.start_soon(self._serve, node, options)
 
         prepared = None
         async with trio.open_nursery() as nursery:
