@@ -35,14 +35,17 @@ def test_cluster_key_from_a_key_file_can_be_rotated_and_the_old_log_stays_readab
         wait_for(lambda: node.command("key", "rotate").returncode == 0, what="the change")
         assert node.get("/cluster/key") == {"key_id": new.key_id, "former_key_id": None, "waits_for": []}
         assert node.stop() == 0
-        assert node.start()["name"] == "n1"
-        assert node.status()["at_rest"]["key_id"] == new.key_id
-        assert node.stop() == 0
 
         new.store(file)
         node.launch()
         assert node.wait_end() == 1
         assert f"is sealed with cluster key {former.key_id}" in node.output()
+
+        # This comes last, because a running node soon packs the old segment with the new key.
+        former.with_new_encryption_key(new).store(file)
+        assert node.start()["name"] == "n1"
+        assert node.status()["at_rest"]["key_id"] == new.key_id
+        assert node.stop() == 0
     finally:
         node.kill9()
 
