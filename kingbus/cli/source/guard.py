@@ -2,6 +2,7 @@
 source dies.
 """
 
+import gc
 import os
 import sys
 import time
@@ -33,6 +34,7 @@ from kingbus.cli.source.logins import (
 from kingbus.inputs.values import parse_comma_separated_list
 from kingbus.texts import add_channel_option_to_commands
 
+_GARBAGE_COLLECTION_THRESHOLD = 700
 _CONNECT_RETRY_SECONDS = 1.0
 _LOGIN_RETRY_SECONDS = 2.0
 
@@ -123,6 +125,9 @@ def guard(
         ),
         after_promotion_hook=promoted,
     )
+    # Short commands hardly collect garbage, but each report of a guard leaves cycles behind.
+    gc.freeze()
+    gc.set_threshold(_GARBAGE_COLLECTION_THRESHOLD)
     with ExitStack() as stack, interruptible():
         Guard(_connect_when_relay_is_up(stack, admin, token_file, report), options, report).run()
 
