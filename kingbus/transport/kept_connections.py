@@ -1,7 +1,7 @@
 """Pools the connections for RPC requests to other cluster nodes, so that later requests can reuse them.
 
-Nodes send each other requests every second, and a TLS handshake costs more than such a request. Only requests that are
-safe to repeat use a pooled connection, because a closed connection may be noticed only after the request was sent. This
+Nodes send each other requests every second, and a TLS handshake costs more than such a request. A closed connection may
+be noticed only after a request was sent, so a request that must not arrive twice first tests its connection. This
 module must not depend on how a connection is opened.
 """
 
@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from kingbus.transport.call import CallReply, ask
+from kingbus.transport.call import DIAL_SECONDS_MAX, CallReply, ask
 from kingbus.transport.connection import LINK_ERRORS, Connection
 from kingbus.transport.errors import PeerUnreachableError
 
@@ -29,6 +29,8 @@ CONNECTIONS_MAX: Final = 16
 """The maximum number of idle pooled connections to one other node. Copying that node's data files uses this many
 connections in parallel.
 """
+_NO_METHOD: Final = ""
+"""Members of every version answer this at once, with 404."""
 
 
 @dataclass(slots=True, eq=False)
@@ -72,11 +74,13 @@ class KeptConnections:
         self.nursery.start_soon(self._close_connection_when_idle, member_id, kept)
         return True
 
-    async def call(self, member_id: int, method: str, body: bytes, timeout_seconds: float) -> CallReply | None:
-        """Send an RPC request to the node `member_id` over a pooled connection, and return the reply. Returns None if
-        the pool has no connection to that node or the connection turns out to be broken.
+    async def call(
+        self, member_id: int, method: str, body: bytes, timeout_seconds: float, *, repeatable: bool = True
+    ) -> CallReply | None:
+        """Send a request over a pooled connection. Return None if the caller should send it over a new one.
 
-        Raises PeerUnreachableError if no reply arrives in time.
+        Unless the request is `repeatable`, an empty call precedes it, in place of a new connection's handshake. None
+        then means that the request was not sent. Raises PeerUnreachableError if no reply arrives.
         """
         if member_id not in self._kept:
             return None
@@ -85,15 +89,26 @@ class KeptConnections:
         kept.is_taken, is_kept = True, False
         kept.scope.cancel()
         keep = self.keep_for(member_id)
+        was_sent, seconds = False, min(timeout_seconds, DIAL_SECONDS_MAX)
         try:
-            with trio.fail_after(timeout_seconds):
-                reply = await ask(kept.connection, method, body, timeout_seconds)
+            if not repeatable:
+                with trio.fail_after(seconds):
+                    await ask(kept.connection, _NO_METHOD, b"", seconds)
+            was_sent, seconds = True, timeout_seconds
+            with trio.fail_after(seconds):
+                reply = await ask(kept.connection, method, body, seconds)
             is_kept = keep(kept.connection)
         except trio.TooSlowError:
-            problem = f"member {member_id:x}: no answer within {timeout_seconds:g} s"
+            # The member's other connections are probably as dead, and each would cost a request the same wait.
+            for other in self._kept.pop(member_id, ()):
+                other.scope.cancel()
+            problem = f"member {member_id:x}: no answer within {seconds:g} s"
+            raise PeerUnreachableError(problem, was_sent=was_sent) from None
+        except LINK_ERRORS as error:
+            if repeatable or not was_sent:
+                return None
+            problem = f"member {member_id:x}: {str(error) or type(error).__name__}"
             raise PeerUnreachableError(problem, was_sent=True) from None
-        except LINK_ERRORS:
-            return None
         finally:
             if not is_kept:
                 await kept.connection.aclose()

@@ -190,7 +190,7 @@ class LeaderRequestForwarder:
         request = json.dumps(fields).encode()
         try:
             reply = await self._transport.call(
-                leader_id, FORWARD_RPC_METHOD, request, timeout=FORWARDED_CALL_SECONDS_MAX
+                leader_id, FORWARD_RPC_METHOD, request, timeout=FORWARDED_CALL_SECONDS_MAX, pooled=True
             )
         except PeerUnreachableError as error:
             if error.was_sent:

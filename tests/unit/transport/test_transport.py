@@ -528,6 +528,41 @@ async def test_repeated_calls_share_a_connection():
         assert len(a.transport._kept) == 3
 
 
+async def test_a_pooled_change_is_not_sent_again_when_its_reply_is_lost():
+    async with members("a", "b") as (cluster, a, b):
+        idb, performed, connections = cluster.named("b").id, [], []
+
+        async def change(_caller, body):
+            performed.append(body)
+            if body == b"lost":
+                await connections[-1].aclose()
+            return b""
+
+        b.transport.register("change", change)
+        b.transport._greeted = lambda hello, connection: hello.lane == "call" and connections.append(connection)
+        for body in (b"1", b"2"):
+            await a.transport.call(idb, "change", body, pooled=True)
+        with pytest.raises(PeerUnreachableError) as raised:
+            await a.transport.call(idb, "change", b"lost", pooled=True)
+        assert (raised.value.was_sent, performed, len(connections)) == (True, [b"1", b"2", b"lost"], 1)
+
+
+async def test_a_pooled_change_is_not_entrusted_to_a_silent_connection():
+    """The caller learns that it was not sent, and so may give it to the next leader."""
+    async with members("a", "b") as (cluster, a, b):
+        idb = cluster.named("b").id
+        b.transport.register("echo", echo)
+        await a.transport.call(idb, "echo", pooled=True)
+
+        async def stay_silent(_caller, _body):
+            await trio.sleep_forever()
+
+        b.transport.register("", stay_silent)
+        with pytest.raises(PeerUnreachableError) as raised:
+            await a.transport.call(idb, "echo", timeout=0.2, pooled=True)
+        assert (raised.value.was_sent, len(a.transport._kept)) == (False, 0)
+
+
 async def test_concurrent_calls_reuse_a_limited_number_of_connections():
     """The reads of a copy would otherwise pay for a handshake and TCP's slow start each time."""
     async with members("a", "b") as (cluster, a, b):
