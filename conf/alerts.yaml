@@ -532,6 +532,18 @@ groups:
       summary: '{{ $labels.job }}: {{ if eq $labels.code "cool-down" }}a guard has promoted a server,
         and no further automatic failover happens until `--cool-down` has passed{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
+  - alert: KingbusProxyOutdated
+    expr: |-
+      max by (job, code, severity) (
+        kingbus_problem{code=~"proxy-outdated"} > 0
+        unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
+    for: 2m
+    labels:
+      severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
+    annotations:
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "proxy-outdated" }}the file of a proxy lacks
+        the primary, a candidate or a node{{ end }}'
+      description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusInstanceLost
     expr: |-
       max by (job, code, severity) (

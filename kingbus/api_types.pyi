@@ -273,6 +273,7 @@ class ClusterStatusData(TypedDict):
     members: list[MemberStatusData]
     replicas: list[ClusterReplicaData]
     away: list[SeenReplicaData]
+    proxies: NotRequired[list[ProxyData]]
     removed_members: NotRequired[int]
     awaited_by: NotRequired[dict[str, str]]
 
@@ -457,6 +458,7 @@ class InstanceData(TypedDict):
     held: str
     awaits_opening: NotRequired[bool]
     priority: NotRequired[int]
+    unknown_to_proxies: NotRequired[int]
     is_approved: NotRequired[bool]
     awaits_rejoin: bool
     lost_at: int
@@ -732,6 +734,16 @@ class PromotionData(TypedDict):
     had_semi_sync: bool
     fenced: list[FencedServerData]
     schedule: ScheduleData | None
+
+class ProxyData(TypedDict):
+    address: str
+    name: str
+    channel: str
+    servers: list[str]
+    nodes: list[str]
+    missing_primary: str
+    missing_candidates: list[str]
+    missing_nodes: list[str]
 
 class PurgeBinlogs(TypedDict):
     channel: NotRequired[str]

@@ -207,3 +207,8 @@ def describe_json_error(error: Exception) -> str:
     if isinstance(error, TypeError | AttributeError | IndexError):
         return "a value has another type than expected in the JSON"
     return escape_and_truncate(str(error))
+
+
+def format_proxy_advice(what: str, *, kind: str = "server") -> str:
+    """Say how the proxies get a further server or node, in words that fit the haproxy.cfg of every release."""
+    return f"add {what} to each proxy's haproxy.cfg, in every place where that lists the {kind}s, and reload HAProxy"

@@ -2,5 +2,5 @@
 
 `api` holds the request and reply models and the client, `http` the server and status page, and `service` the forwarding
 to the Raft leader and the SQL interface. The operations are grouped by topic in `members`, `keys`, `users`, `channels`,
-`files`, `recovery`, `failover`, `status` and `journal`, with shared helpers in `common`.
+`files`, `recovery`, `failover`, `proxies`, `status` and `journal`, with shared helpers in `common`.
 """

@@ -22,6 +22,7 @@ from kingbus.cli.source.logins import (
     show_notes,
 )
 from kingbus.cli.source.roles import NonSourceServerArgument, working
+from kingbus.texts import format_proxy_advice
 
 if TYPE_CHECKING:
     from kingbus.procedures.rejoin.runner import RejoinOptions
@@ -68,6 +69,7 @@ def add(
         work.run(is_dry=dry_run)
         if not no_promote:
             work.notes += promotion_warnings_of_server(member, channel, options.account, options.address)
+            work.notes.append(_proxy_note(options.address))
     show_notes(work.notes, channel)
 
 
@@ -142,7 +144,13 @@ def seed(
             print_stderr(f"kingbus: {options.address} may have no data now; run the command again")
             raise
         copy.check_new_replica_data()
+        if not no_promote:
+            copy.notes.append(_proxy_note(options.address))
     show_notes(work.notes + copy.notes, channel)
+
+
+def _proxy_note(address: str) -> str:
+    return f"if you use proxies, and they do not list this server yet: {format_proxy_advice(address)}"
 
 
 def _print_and_flush(line: str) -> None:

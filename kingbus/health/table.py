@@ -16,7 +16,7 @@ from kingbus.problems import (
     Problem,
     Severity,
 )
-from kingbus.texts import format_instance_seed_command
+from kingbus.texts import format_instance_seed_command, format_proxy_advice
 
 
 class PrometheusAlertRule(NamedTuple):
@@ -534,6 +534,13 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "the source dies meanwhile: `kingbus source failover --to HOST:PORT --promote USER`",
         "automatic failover pauses, because whatever brought the last source down might bring "
         "down one server after another",
+    ),
+    "proxy-outdated": ProblemKind(
+        "warning",
+        PrometheusAlertRule("KingbusProxyOutdated", "2m"),
+        "the file of a proxy lacks the primary, a candidate or a node",
+        format_proxy_advice("what is missing", kind="servers or node"),
+        cause="the file is older than the server or node, or spells its address differently",
     ),
     "instance-down": ProblemKind(
         "warning", _INSTANCE_LOST_ALERT, "a recorded database server does not answer", "start the database server"

@@ -303,6 +303,8 @@ class InstanceData(Data):
     """The failover priority. Among the servers that are ready, automatic failover promotes the one with the highest
     priority.
     """
+    unknown_to_proxies: int = 0
+    """How many proxies do not list this server. A guard prefers a candidate with fewer."""
     is_approved: bool = True
     """Whether an administrator has approved this address, which allows guards to log in there."""
     awaits_rejoin: bool
@@ -672,6 +674,23 @@ class MemberStatusData(Data):
     measures: MeasuresData | None = None
 
 
+class ProxyData(Data):
+    """A proxy that has asked a node for the primary lately. Proxies do not log in, so anybody can pose as one."""
+
+    address: str
+    name: str
+    """What the proxy calls itself; may be empty."""
+    channel: str
+    servers: list[str]
+    nodes: list[str]
+    """The nodes' addresses in its file. A file of kingbus 0.6.0 or earlier does not tell them."""
+    missing_primary: str
+    """The primary's address if the file lacks it, or else empty."""
+    missing_candidates: list[str]
+    missing_nodes: list[str]
+    """The names of the voters that it does not ask."""
+
+
 class ClusterStatusData(Data):
     """The status of all cluster nodes and of their MySQL replicas.
 
@@ -681,6 +700,7 @@ class ClusterStatusData(Data):
     members: list[MemberStatusData]
     replicas: list[ClusterReplicaData]
     away: list[SeenReplicaData]
+    proxies: list[ProxyData] = []
     removed_members: int = 0
     """The number of nodes that have ever been removed from the cluster."""
     awaited_by: dict[str, str] = {}

@@ -110,6 +110,7 @@ class SourceOperations:
         keys: ClusterKeyDistributor,
         ask_member: Callable[[int, str, float], Awaitable[SourceProbeResult]],
         begins_trial: bool = False,
+        count_proxies_lacking: Callable[[str], int] = lambda _address: 0,
     ) -> None:
         """Assemble the admin operations for the source server of one replication channel.
 
@@ -127,7 +128,13 @@ class SourceOperations:
         self._gaps = GtidGapResolver(relay=log, receiver=receiver, propose=self.stored.propose)
         self.reach = SourceReachabilityMonitor(node=node, relay=log, receiver=receiver, ask_member=ask_member)
         self.suspects = PossibleRowLossOperations(relay=log, receiver=receiver, stored=self.stored)
-        self.watch = DatabaseServerMonitor(relay=log, receiver=receiver, identity=identity, suspects=self.suspects)
+        self.watch = DatabaseServerMonitor(
+            relay=log,
+            receiver=receiver,
+            identity=identity,
+            suspects=self.suspects,
+            count_proxies_lacking=count_proxies_lacking,
+        )
         self.command_reports = CommandReports(log)
         self.promotions = PromotionOperations(
             node=node,

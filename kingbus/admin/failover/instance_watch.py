@@ -7,7 +7,7 @@ replication account, to compare transactions and to notice a dead server when no
 import contextlib
 import math
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -138,7 +138,9 @@ class DatabaseServerMonitor:
         receiver: BinlogReceiver,
         identity: RelayIdentityProvider,
         suspects: PossibleRowLossOperations,
+        count_proxies_lacking: Callable[[str], int] = lambda _address: 0,
     ) -> None:
+        self.count_proxies_lacking = count_proxies_lacking
         self._suspects = suspects
         self._source_observed: tuple[object, float] = None, -math.inf
         """The relay's connection to the source during which the leader last read the source's start time and flush
@@ -221,9 +223,10 @@ class DatabaseServerMonitor:
             return replace(decision or _assume_old_source_unreachable(entry), address=entry.address)
         if facts is None and decision is not None and decision.verdict == "unreachable":
             return replace(decision, address=entry.address)
-        return assess_promotion_fitness(
+        found = assess_promotion_fitness(
             self._fill_in_last_seen_uuid(entry), facts, decision, ours=self._relay_and_source_names(), waived=waived
         )
+        return replace(found, unknown_to_proxies=self.count_proxies_lacking(entry.address))
 
     def _is_old_source_still_down(self, entry: DatabaseInstance, found: PromotionAssessment | None) -> bool:
         """Return whether the source that a failover replaced is still down. Such a server is reported as a problem at

@@ -87,6 +87,7 @@ class DatabaseServerOperations:
                 channel,
                 is_approved=each.address in approved,
                 is_replicating=self.watch.is_replicating(each.address),
+                unknown_to_proxies=self.watch.count_proxies_lacking(each.address),
             )
             for each in entries
         ]
@@ -312,7 +313,9 @@ class DatabaseServerOperations:
         found = self.watch.assess_promotability(
             entry, compared, waived={PromotionObstacleKind.NOT_PERMITTED, PromotionObstacleKind.RESTORED}
         )
-        return replace(compared, priority=entry.priority) if found.code == PromotionObstacleKind.UNSEEN else found
+        if found.code == PromotionObstacleKind.UNSEEN:
+            return replace(compared, priority=entry.priority, unknown_to_proxies=found.unknown_to_proxies)
+        return found
 
     @LeaderRoute(
         "DELETE", CANDIDATES_PATH, role=AdminApiRole.OPERATE, summary="Stop asking a candidate or a former source"
@@ -389,6 +392,7 @@ def _build_instance_reply(
     *,
     is_approved: bool,
     is_replicating: bool | None,
+    unknown_to_proxies: int,
 ) -> replies.InstanceData:
     reason, hint = found.reason, found.hint
     if entry.role == ROLE_SOURCE:
@@ -421,6 +425,7 @@ def _build_instance_reply(
         seconds_behind=found.seconds_behind,
         missing_transactions=found.missing,
         is_replicating=is_replicating,
+        unknown_to_proxies=unknown_to_proxies,
     )
 
 

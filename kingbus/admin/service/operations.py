@@ -35,6 +35,7 @@ from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.members.changes import MemberOperations
 from kingbus.admin.members.join_tokens import JoinTokenOperations
 from kingbus.admin.members.renewal import MemberReplacement
+from kingbus.admin.proxies.census import ProxyCensus
 from kingbus.admin.proxies.table import ProxyTable
 from kingbus.admin.recovery.recoveries import RecoveryOperations, RecoveryUserStore
 from kingbus.admin.service.forwarding import LeaderRequestForwarder
@@ -143,6 +144,7 @@ class AdminOperationRegistry:
         )
         self.journal = JournalReader(relays)
         self.proxies = ProxyTable()
+        self.proxy_census = ProxyCensus(self.proxies)
         self.members = MemberOperations(
             name=name,
             node=node,
@@ -192,6 +194,7 @@ class AdminOperationRegistry:
             channels=channels,
             health=health,
             seen=purger.seen,
+            proxies=self.proxy_census,
         )
         self.history = ThroughputHistory(node=node, transport=transport, channels=channels)
         self.sources = SourceStatus(

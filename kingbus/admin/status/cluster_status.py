@@ -17,6 +17,8 @@ from kingbus.admin.api import replies, schema
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import Route
+from kingbus.admin.proxies.census import ProxyCensus, describe_proxies
+from kingbus.admin.proxies.table import ProxyReport
 from kingbus.admin.status.backlogs import BacklogMeter
 from kingbus.admin.status.node_health import NodeHealthCallbacks
 from kingbus.admin.status.refused_replicas import refused_login_problems
@@ -29,6 +31,7 @@ from kingbus.replicas.attempts import ReplicaAttachAttempt, merge_latest_attempt
 from kingbus.servers.semi_sync import would_block_commits_for_seconds
 from kingbus.state.filtered_replicas import get_table_filter_user
 from kingbus.state.identity import derive_server_identity
+from kingbus.state.instances import list_instances
 from kingbus.state.relay_state import RelayState
 from kingbus.texts import escape_and_truncate
 from kingbus.transport.transport import Transport
@@ -81,6 +84,7 @@ class MemberAnswer(replies.Data):
     measures: replies.MeasuresData | None = None
     attempts: Sequence[ReplicaAttachAttempt] = ()
     copying: replies.CopyData | None = None
+    proxies: ProxyReport = ProxyReport()
 
 
 class ClusterStatusCollector:
@@ -102,7 +106,9 @@ class ClusterStatusCollector:
         health: NodeHealthCallbacks,
         backlogs: BacklogMeter,
         seen: Callable[[], Sequence["ReplicaPurgeForecast"]],
+        proxies: ProxyCensus,
     ) -> None:
+        self._proxies = proxies
         self._version = version
         self._node = node
         self._transport = transport
@@ -155,6 +161,7 @@ class ClusterStatusCollector:
             measures=self._health.measures(),
             copying=self._health.get_data_copy_progress(),
             attempts=merge_latest_attempts(self._health.get_replica_login_attempts()),
+            proxies=self._proxies.table.report(),
         )
         replicas = await trio.to_thread.run_sync(_describe_attached_replicas, attached)
         return report.model_copy(update={"replicas": replicas})
@@ -198,7 +205,16 @@ class ClusterStatusCollector:
             for name, channel in self._channels().items()
             if (address := _source_waiting_for_semi_sync_acks(channel.relay.state))
         }
+        status.proxies = await self._describe_proxies({name: each.proxies for name, each in named.items()})
         return status
+
+    async def _describe_proxies(self, reports: Mapping[str, ProxyReport]) -> list[replies.ProxyData]:
+        self._proxies.remember(list(reports.values()))
+        if not any(each.sightings for each in reports.values()):
+            return []
+        states = {name: each.relay.state for name, each in self._channels().items()}
+        instances = {name: list_instances(e.choice, e.source_config) if e.choice else [] for name, e in states.items()}
+        return await trio.to_thread.run_sync(describe_proxies, reports, self._node.cluster, instances)
 
     async def _fill_in_member_backlogs(
         self, members: Sequence[replies.MemberStatusData], answers: Mapping[int, "MemberAnswer | str"], asked_at: float

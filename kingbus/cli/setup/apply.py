@@ -1,7 +1,9 @@
 """`kingbus setup apply`: shows the plan for a site, asks once, and says what remains."""
 
+import re
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -20,6 +22,7 @@ from kingbus.cli.source.logins import AdminUserOption, TargetPasswordFileOption,
 from kingbus.cli.source.roles import working
 from kingbus.errors import KingbusError
 from kingbus.inputs.values import parse_choice
+from kingbus.texts import format_proxy_advice
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -89,7 +92,7 @@ def apply(
         finally:
             show_notes(dict.fromkeys(setup.notes), "")
     _say("", result, *_list_remaining(site, folder, is_complete=until is None))
-    for reminder in plan.reminders:
+    for reminder in (*_list_proxy_gaps(site, folder, plan), *plan.reminders):
         _say(f"  * {reminder}")
 
 
@@ -130,6 +133,17 @@ def _store_login(api: "AdminClient", authorities: str, token: str) -> None:
     ).copy_with_member_urls(api.get_cluster())
     file = logins.write_logins_file(logins.load_stored_logins().copy_with_login_added(login))
     _say(f"logged in to {api.url}; stored in {file}")
+
+
+def _list_proxy_gaps(site: "Site", folder: Path, plan: "Plan") -> Iterator[str]:
+    """Name the servers that were added after `setup prepare`, unless the operator has put them into its file."""
+    from kingbus.procedures.setup.site import PROXY_FILE
+
+    file, listed = folder / PROXY_FILE, set(map(str, site.servers))
+    with suppress(OSError):
+        listed.update(re.findall(r"(?m)^[ \t]*server[ \t]+(\S+)", file.read_text("utf-8", errors="replace")))
+    for server in sorted({plan.primary, *plan.candidates} - listed):
+        yield f"{file} lacks {server}, so applications would not reach it as primary: {format_proxy_advice(server)}."
 
 
 def _list_remaining(site: "Site", folder: Path, *, is_complete: bool) -> Iterator[str]:

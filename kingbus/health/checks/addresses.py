@@ -23,6 +23,7 @@ def best_candidate(source: SyncerStatusData) -> str:
             row["address"] != chosen,
             _USABLE_VERDICTS.index(row.get("verdict", "unchecked")),
             row.get("missing_transactions", 0),
+            row.get("unknown_to_proxies", 0),
             -row.get("priority", 0),
             # A newer server cannot be the source of older ones.
             parse_server_version(row.get("version") or "").series,

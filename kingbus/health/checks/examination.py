@@ -5,7 +5,17 @@
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from kingbus.health.checks import archives, causes, failed_requests, machines, members, replicas, sources, warnings
+from kingbus.health.checks import (
+    archives,
+    causes,
+    failed_requests,
+    machines,
+    members,
+    proxies,
+    replicas,
+    sources,
+    warnings,
+)
 from kingbus.health.checks.finding import Finding
 from kingbus.health.report import ClusterHealthReport
 
@@ -31,6 +41,7 @@ HEALTH_CHECK_FUNCTIONS: Final[tuple[Callable[[ClusterHealthReport], Iterable[Fin
     replicas.check_lagging_replicas,
     sources.find_problems_of_running_sources,
     sources.check_source_clocks,
+    proxies.check_proxy_files,
     machines.find_disk_space_problems,
     machines.check_retention_time,
     machines.find_slow_disk_problems,

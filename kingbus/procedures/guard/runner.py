@@ -463,7 +463,9 @@ class Guard:
         # Also judge the database servers that --candidate does not name. They are never promoted, but their MySQL
         # versions affect which candidate is best.
         found += [replace(each, may_promote=False) if named else each for each in entries.values()]
-        return [self._watchers[each.address].sight.judge_as_candidate(each) for each in found]
+        judged = [self._watchers[each.address].sight.judge_as_candidate(each) for each in found]
+        unknown = {row["address"]: row.get("unknown_to_proxies", 0) for row in view.get("instances", ())}
+        return [replace(each, unknown_to_proxies=unknown.get(each.address, 0)) for each in judged]
 
     def _exchange_state_with_leader(self, *, is_leaving: bool = False) -> GuardViewData:
         body: GuardReport = {"name": self._options.name, "is_leaving": is_leaving}

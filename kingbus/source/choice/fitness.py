@@ -104,6 +104,8 @@ class PromotionAssessment:
     """
     seconds_behind: int | None = None
     priority: int = PROMOTION_PRIORITY_DEFAULT
+    unknown_to_proxies: int = 0
+    """How many proxies do not list the server."""
 
     @property
     def is_promotable(self) -> bool:
@@ -192,23 +194,28 @@ def rank_for_failover(judgements: Iterable[PromotionAssessment]) -> list[Promoti
     Among replicas that have caught up, the highest configured priority wins. Priority never outweighs lag, because
     writes wait until the new source has caught up. At equal priority a newer server version comes later, because
     replication to an older version is unsupported; such a server always gets a warning.
+
+    Before all that comes a replica that more proxies list, but only if its lag is known to be short. Anybody can pose
+    as a proxy, and must not be able to make a failover wait.
     """
     found = list(judgements)
     versions = {each.address: each.version for each in found}
     lowest_ready = min((each.priority for each in found if each.verdict == "ready"), default=0)
+    most_unknown = max((each.unknown_to_proxies for each in found if _has_short_lag(each)), default=0)
 
     def rank(each: PromotionAssessment) -> tuple[int, ...]:
         if not each.is_promotable:
             return (PROMOTION_VERDICTS.index(each.verdict),)
         group, older = (PROMOTION_VERDICTS.index("ready"), len(_list_older_version_servers(each.version, versions)))
+        unknown = each.unknown_to_proxies if _has_short_lag(each) else most_unknown
         if each.verdict == "ready":
-            return group, -each.priority, older
+            return group, unknown, -each.priority, older
         # An unknown lag ranks after every short one, and before a long one.
         seconds = each.seconds_behind
         if seconds is None:
             seconds = READY_BACKLOG_SECONDS_MAX + 1
-        lag = max(seconds, CAUGHT_UP_LAG_SECONDS_MAX), -each.priority, seconds, each.missing
-        return group, -lowest_ready, older, *lag
+        lag = max(seconds, CAUGHT_UP_LAG_SECONDS_MAX), each.unknown_to_proxies, -each.priority, seconds, each.missing
+        return group, unknown, -lowest_ready, older, *lag
 
     def add_version_warning(each: PromotionAssessment) -> PromotionAssessment:
         warning = newer_version_warning(versions, each.address, each.version)
@@ -217,6 +224,12 @@ def rank_for_failover(judgements: Iterable[PromotionAssessment]) -> list[Promoti
         return replace(each, reason="; ".join(filter(None, (warning, each.reason))))
 
     return [add_version_warning(each) for each in sorted(found, key=rank)]
+
+
+def _has_short_lag(found: PromotionAssessment) -> bool:
+    if found.verdict == "behind" and found.seconds_behind is not None:
+        return found.seconds_behind <= READY_BACKLOG_SECONDS_MAX
+    return found.verdict == "ready"
 
 
 def newer_version_warning(versions: Mapping[str, str], address: str, version: str) -> str:

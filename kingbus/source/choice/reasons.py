@@ -74,6 +74,8 @@ def _explain_why_not_promoted(
     )
     if is_lagging:
         return f"it {_describe_replication_lag(other)}"
+    if other.unknown_to_proxies > winner.unknown_to_proxies:
+        return f"fewer proxies list it than {winner.address}"
     pair = {each.address: versions[each.address] for each in (other, winner)}
     is_newer = bool(newer_version_warning(pair, other.address, other.version))
     if other.priority < winner.priority:
