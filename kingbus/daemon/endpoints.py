@@ -6,8 +6,11 @@ from functools import partial
 import trio
 
 from kingbus import __version__, metrics
+from kingbus.admin.channels.primary_watch import PrimaryWatch
 from kingbus.admin.http.access import AccessSettings, AsgiApp
 from kingbus.admin.http.app import create_app
+from kingbus.admin.http.pacing import HandshakePacer
+from kingbus.admin.http.proxy_questions import ProxyQuestions
 from kingbus.admin.http.server import create_metrics_app, require_tls_except_for_probes, serve_http
 from kingbus.admin.http.tls import HttpPortTlsConfig
 from kingbus.admin.service.operations import AdminOperationRegistry
@@ -53,12 +56,15 @@ class HttpEndpoints:
             return str(config.admin_url)
         return f"{config.admin_url.scheme}://{bound}"
 
-    def _build_port_tls_settings(self, *, plain: bool = False) -> HttpPortTlsConfig | None:
+    def _build_port_tls_settings(self, *, is_metrics: bool = False) -> HttpPortTlsConfig | None:
         tls = self._tls
         if tls is None:
             return None
         return HttpPortTlsConfig(
-            get_ssl_context=lambda: tls.context, get_revoked_certificates=tls.revoked, allows_plain_http=plain
+            get_ssl_context=lambda: tls.context,
+            get_revoked_certificates=tls.revoked,
+            allows_plain_http=is_metrics,
+            pacer=HandshakePacer() if is_metrics else None,
         )
 
     async def run(
@@ -78,12 +84,15 @@ class HttpEndpoints:
             return metrics.render_prometheus_text()
 
         app = create_app(operations, version=__version__, access=self.access_settings(), exposition=exposition)
+        watch, places = PrimaryWatch(operations.primaries), PortConnectionLimits.for_current_process().waiting_questions
+        prometheus = ProxyQuestions(create_metrics_app(exposition, app), operations, watch, waiting_max=places)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(
                 tasks.run, "audit", partial(operations.audit.retry_queued_lines_until_stopped, self._stop), self._stop
             )
             nursery.start_soon(tasks.run, "history", partial(operations.history.run, self._stop), self._stop)
-            await self._start_servers(nursery, app, exposition)
+            nursery.start_soon(tasks.run, "primary-watch", partial(watch.run, self._stop), self._stop)
+            await self._start_servers(nursery, app, prometheus)
             task_status.started()
         self._stopped.set()
 
@@ -93,7 +102,7 @@ class HttpEndpoints:
         async def serve() -> None:
             with trio.CancelScope(shield=True):
                 async with trio.open_nursery() as servers:
-                    await self._start_servers(servers, app, exposition, is_interim=True)
+                    await self._start_servers(servers, app, create_metrics_app(exposition, app), is_interim=True)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(serve)
@@ -106,16 +115,16 @@ class HttpEndpoints:
         self,
         nursery: trio.Nursery,
         app: AsgiApp,
-        exposition: Callable[[], Awaitable[bytes]],
+        prometheus: AsgiApp,
         *,
         is_interim: bool = False,
     ) -> None:
-        serve, prometheus = partial(serve_http, is_interim=is_interim), create_metrics_app(exposition, app)
+        serve = partial(serve_http, is_interim=is_interim)
         sockets, limits = self._sockets, PortConnectionLimits.for_current_process()
         limiter = ConnectionLimiter("admin", limits.admin)
         await nursery.start(serve, app, sockets.admin, self._stop, limiter, self._build_port_tls_settings())
         limiter = ConnectionLimiter("metrics", limits.metrics)
-        tls = self._build_port_tls_settings(plain=True)
+        tls = self._build_port_tls_settings(is_metrics=True)
         # Allow plain HTTP for all paths if the port is on loopback, where nobody can eavesdrop, so that a local
         # Prometheus needs no certificates.
         if tls is not None and not bound_address(sockets.metrics).is_loopback:

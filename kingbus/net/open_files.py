@@ -30,7 +30,7 @@ Each connection needs about 100 KiB of memory.
 # possible cluster (64 members) needs.
 PEER_CONNECTIONS_MAX = 1024
 ADMIN_CONNECTIONS_MAX = 1024
-METRICS_CONNECTIONS_MAX = 256
+METRICS_CONNECTIONS_MAX = 4096
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,6 +47,14 @@ class PortConnectionLimits:
     admin: ConnectionLimits
     metrics: ConnectionLimits
 
+    @property
+    def waiting_questions(self) -> int:
+        """How many of the metrics port's connections waiting proxies may keep. A proxy has up to two.
+
+        This is less than one address may use, so that monitoring has room even if it shares the proxies' address.
+        """
+        return self.metrics.total * 7 // 10
+
     @classmethod
     def from_open_files_limit(cls, open_files: int) -> Self:
         """Compute the connection limits of the replica, peer, admin API and metrics ports by dividing up `open_files`,
@@ -56,12 +64,13 @@ class PortConnectionLimits:
         # Divide by two, because each connected replica needs two open files: its socket, and the log segment file from
         # which its events are read.
         replicas = max(4, free * 3 // 4 // 2)
+        peers, admin = min(PEER_CONNECTIONS_MAX, free // 10), min(ADMIN_CONNECTIONS_MAX, free // 10)
         return cls(
             replicas=ConnectionLimits.from_total(min(REPLICA_CONNECTIONS_MAX, replicas)),
             all_channels_replica_limits=ConnectionLimits.from_total(replicas),
-            peers=ConnectionLimits.from_total(max(4, min(PEER_CONNECTIONS_MAX, free // 10))),
-            admin=_http_connection_limits(max(4, min(ADMIN_CONNECTIONS_MAX, free // 10))),
-            metrics=_http_connection_limits(max(2, min(METRICS_CONNECTIONS_MAX, free // 20))),
+            peers=ConnectionLimits.from_total(max(4, peers)),
+            admin=_http_connection_limits(max(4, admin)),
+            metrics=_http_connection_limits(max(2, min(METRICS_CONNECTIONS_MAX, free // 4 - peers - admin))),
         )
 
     @classmethod

@@ -146,6 +146,8 @@ class RelayStateMachine:
         """The readable binlog of each replication channel, by channel number."""
         self.default.pacing.are_commits_waiting = self._is_any_channel_semi_sync
         self._changed = BroadcastNotification()
+        self.source_changed = BroadcastNotification()
+        """Notified when any channel's record of its source has changed."""
         self._state_store = database
         self._log = log
         # The names and numbers of the replication channels as last seen in the cluster state, kept to notice when a
@@ -302,6 +304,7 @@ class RelayStateMachine:
         if not batch.entries:
             return
         before = [(channel, channel.state.visible) for channel in self.channels.values()]
+        choices = [(channel, channel.state.choice) for channel in self.channels.values()]
         run, is_configured = PendingDatabaseChanges(), False
         for entry in batch.entries:
             assert entry.index == self._applied + 1, (entry.index, self._applied)
@@ -331,6 +334,8 @@ class RelayStateMachine:
         for channel, visible in before:
             if channel.state.visible != visible:
                 channel.wake_waiting_readers()
+        if any(channel.state.choice is not choice for channel, choice in choices):
+            self.source_changed.notify_all_waiters()
         if is_configured:
             self.notify_config_watchers()
 

@@ -3,32 +3,19 @@
 """
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
-
-import trio
+from typing import Any
 
 from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies
-from kingbus.admin.api.codes import NOT_PRIMARY
-from kingbus.admin.api.errors import ForwardedError, UnavailableError, no_leader, status_of
+from kingbus.admin.api.errors import ForwardedError, status_of
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.leader_status import BODY_WITHOUT_GTID_SETS, SOURCE_STATUS_PATH
+from kingbus.admin.channels.primary_reads import PrimaryReads
 from kingbus.admin.common.audit import who_paused_guards
 from kingbus.admin.common.operation import WRITE_ROUTE_ERROR_STATUSES, ChannelName, Route
 from kingbus.admin.failover.instances import CANDIDATES_PATH, INSTANCES_PATH, add_unchecked_replica_rows
-from kingbus.admin.failover.promotions import PRIMARY_CHECK_PATH, WRITABILITY_UNKNOWN_TEXT
-from kingbus.inputs.addresses import SOURCE_PORT, Address
 from kingbus.source.choice.candidates import PASSWORD_WITHHELD_CODE
-from kingbus.state.promotion import get_unfinished_promotion
-
-PRIMARY_CHECK_SECONDS_MAX: Final = 3.0
-"""The timeout for a load balancer's check whether a server is the primary. Without it, a frozen leader would block the
-check for as long as any other request.
-"""
-PROMOTION_WAIT_SECONDS_MAX: Final = 0.8
-"""How long a check about a candidate waits for its promotion. conf/haproxy.cfg allows 1.2 s."""
-_PROMOTION_POLL_SECONDS: Final = 0.01
 
 
 class SourceStatus:
@@ -46,7 +33,9 @@ class SourceStatus:
         channel: Callable[[str], Channel],
         forward: Forward,
         replica_addresses: Callable[[str], Awaitable[list[str]]],
+        primaries: PrimaryReads,
     ) -> None:
+        self._primaries = primaries
         self._channel = channel
         self._forward = forward
         self._replica_addresses = replica_addresses
@@ -93,42 +82,8 @@ class SourceStatus:
         error_statuses=(404, 503),
     )
     async def primary(self, address: str, channel: ChannelName = "") -> str:
-        """Answer a load balancer's check: succeed only if the database server at `address` is the current source and
-        accepts writes.
-
-        Otherwise raise UnavailableError. The message names no other server, because this route needs no credentials.
-        """
-        promotions = self._channel(channel).source.promotions
-        found: dict[str, str] = {"address": "", "closed": ""}
-        with trio.move_on_after(PRIMARY_CHECK_SECONDS_MAX) as limit:
-            await self._wait_for_promotion(address, channel)
-            found["address"] = await promotions.read_current_source_address()
-            # Contact the leader only if the load balancer asks about the current source. Most checks are about replicas
-            # and can be answered locally, which saves the leader a connection handshake for each.
-            if _is_same_address(address, found["address"]):
-                body = {"channel": channel} if channel else {}
-                found = await self._forward("GET", PRIMARY_CHECK_PATH, body, wait=False)
-        if limit.cancelled_caught:
-            raise no_leader()
-        # Do not reword the next two messages: conf/haproxy.cfg uses them to recognize a node that can answer the health
-        # check.
-        if not found["address"]:
-            raise UnavailableError("no source is stored")
-        if not _is_same_address(address, found["address"]):
-            raise UnavailableError("this server is not the source", code=NOT_PRIMARY)
-        if found["closed"]:
-            code = "" if found["closed"] == WRITABILITY_UNKNOWN_TEXT else NOT_PRIMARY
-            raise UnavailableError(f"the source {found['closed']}", code=code)
+        await self._primaries.check(address, channel)
         return ""
-
-    async def _wait_for_promotion(self, address: str, channel: str) -> None:
-        """Wait briefly while this server is being promoted, so that a proxy follows at once."""
-        relay = self._channel(channel).relay
-        with trio.move_on_after(PROMOTION_WAIT_SECONDS_MAX):
-            while record := get_unfinished_promotion(relay.state.choice):
-                if not _is_same_address(address, record.candidate):
-                    return
-                await trio.sleep(_PROMOTION_POLL_SECONDS)
 
     @Route(
         "GET",
@@ -199,10 +154,3 @@ class SourceStatus:
             rest = {name: value for name, value in body.items() if name != "accept_loss"}
             found = await self._forward("GET", CANDIDATES_PATH, rest)
         return found
-
-
-def _is_same_address(asked: str, chosen: str) -> bool:
-    try:
-        return str(Address.parse_user_input(asked, port=SOURCE_PORT)).lower() == chosen.lower()
-    except ValueError:
-        return False

@@ -42,6 +42,8 @@ REPLY_SEND_SECONDS_MAX = 60.0
 CONNECTION_CLOSE_SECONDS_MAX = 2.0
 """The timeout for gracefully closing an HTTP connection, including its TLS shutdown."""
 SOCKET_IO_CHUNK_BYTES = 64 << 10
+GIVE_WAY_SCOPE_KEY = "kingbus.give_way"
+"""A function that lets a full port close this request's connection, until the request reads its body or replies."""
 
 
 class _ClientGoneError(Exception):
@@ -281,6 +283,7 @@ class HttpConnection:
             "client": self._client,
             "server": self._server,
             "extensions": {},
+            GIVE_WAY_SCOPE_KEY: self._slot.mark_idle,
             TLS_DETAILS_SCOPE_KEY: self._secured,
             CERTIFICATE_FAULT_SCOPE_KEY: self._client_certificate_error,
         }

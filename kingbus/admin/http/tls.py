@@ -14,6 +14,7 @@ from typing import Final
 import trio
 
 from kingbus import metrics
+from kingbus.admin.http.pacing import HandshakePacer
 from kingbus.log import get_logger
 from kingbus.net.connection_limits import REPEATED_WARNING_INTERVAL_SECONDS, close_write_side_and_drain
 from kingbus.security import requirement
@@ -46,6 +47,7 @@ class HttpPortTlsConfig:
     get_ssl_context: Callable[[], ssl.SSLContext]
     get_revoked_certificates: Callable[[], RevokedClientCertificates] = RevokedClientCertificates
     allows_plain_http: bool = False
+    pacer: HandshakePacer | None = None
     log_muted_until_by_reason: dict[str, float] = field(default_factory=dict)
     """For each reason why a TLS handshake failed, the time until which that reason is not logged again."""
 
@@ -102,6 +104,8 @@ async def accept_tls_connection(stream: trio.SocketStream, tls: HttpPortTlsConfi
         if not first:
             raise trio.BrokenResourceError("the client has disconnected")
         if first[0] == _TLS_HANDSHAKE_RECORD_TYPE:
+            if tls.pacer is not None:
+                await tls.pacer.wait_for_turn(stream)
             secure = SecureStream(_LingeringSocketStream(stream), tls.get_ssl_context(), server_side=True)
             try:
                 await _handshake_or_send_alert(secure)

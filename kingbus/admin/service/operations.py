@@ -12,6 +12,7 @@ from kingbus.admin.channels.changes import ChannelOperations
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.command_reports import CommandReports
 from kingbus.admin.channels.leader_status import LeaderSourceStatusReporter
+from kingbus.admin.channels.primary_reads import PrimaryReads
 from kingbus.admin.channels.servers import ListenerConfigStore, ReplicaPortOperations
 from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.channels.source_report import UnreceivedGtidReporter
@@ -197,8 +198,17 @@ class AdminOperationRegistry:
             proxies=self.proxy_census,
         )
         self.history = ThroughputHistory(node=node, transport=transport, channels=channels)
+        self.primaries = PrimaryReads(
+            channel=channel,
+            forward=forward,
+            leader_id=lambda: node.status().leader_id,
+            changed=relays.source_changed.next_notification_event,
+        )
         self.sources = SourceStatus(
-            channel=channel, forward=forward, replica_addresses=self.cluster_status.replica_addresses
+            channel=channel,
+            forward=forward,
+            replica_addresses=self.cluster_status.replica_addresses,
+            primaries=self.primaries,
         )
         self.reach = SourceProbeRpc(transport, lambda name: channel(name).source.reach)
         self.archive = ArchiveOperations(

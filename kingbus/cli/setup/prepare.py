@@ -18,11 +18,13 @@ from kingbus.inputs.values import quote_unless_password
 from kingbus.texts import quote_shell_word, quote_shell_words
 
 if TYPE_CHECKING:
+    from kingbus.inputs.addresses import Address
     from kingbus.procedures.setup.contents import Archive
     from kingbus.procedures.setup.prepare import Prepared
     from kingbus.servers.server import OperatorAccount
 
 _DEFAULT_FOLDER = Path("site")
+_PROXY_CHECK_PORT = 2727
 
 
 def prepare(
@@ -58,6 +60,14 @@ def prepare(
     ] = "",
     archive_region: Annotated[str, typer.Option(metavar="NAME", help="The bucket's region.")] = "",
     archive_ca: Annotated[Path | None, typer.Option(help="PEM file with the CA of the S3 store's certificate.")] = None,
+    proxy_bind: Annotated[
+        str,
+        typer.Option(
+            metavar="HOST:PORT",
+            help="Where HAProxy listens for applications. The servers take whoever connects there for a client on "
+            "HAProxy's machine.",
+        ),
+    ] = "127.0.0.1:3306",
     target_password_file: TargetPasswordFileOption = None,
 ) -> None:
     """Check the servers without changing them, and write a private folder with a bundle for each node, haproxy.cfg, and
@@ -78,6 +88,7 @@ def prepare(
         size = None if reserve is None else parse_size(reserve, bare_unit=1 << 30)
     except ValueError as error:
         raise UsageError(f"--reserve: {error}") from None
+    bind = _parse_proxy_bind(proxy_bind)
     check_folder(to)
     account = ask_for_account(user, target_password_file)
     ca = account.login_policy.ca_file
@@ -87,6 +98,7 @@ def prepare(
         nodes=hosts,
         archive=store,
         reserve=size,
+        proxy_bind=bind,
         target_ca=read_ca_certificates(ca, "--target-tls-ca") if ca else "",
     )
     print_stdout(*_format_report(prepare_site(request, account), to, account))
@@ -116,6 +128,20 @@ def _parse_nodes(text: str) -> list[str]:
     if len(hosts) == 2:
         raise UsageError("--nodes: name three machines; with two, the loss of either stops both")
     return hosts
+
+
+def _parse_proxy_bind(text: str) -> "Address":
+    from kingbus.inputs.addresses import SOURCE_PORT, Address
+
+    try:
+        address = Address.parse_user_input(text, port=SOURCE_PORT, listens=True)
+    except ValueError as error:
+        raise UsageError(f"--proxy-bind: {error}") from None
+    if not address.port or not re.fullmatch(r"[\w.:-]+", address.host, re.ASCII):
+        raise UsageError(f"--proxy-bind: HAProxy cannot listen at {quote_unless_password(text)}")
+    if address.port == _PROXY_CHECK_PORT:
+        raise UsageError(f"--proxy-bind: HAProxy needs port {address.port} for its own checks; choose another")
+    return address
 
 
 def _parse_archive(to: str | None, endpoint: str, region: str, ca: Path | None) -> "Archive | None":

@@ -32,6 +32,7 @@ class Request:
     nodes: Sequence[str] = ()
     archive: Archive | None = None
     reserve: int | None = None
+    proxy_bind: Address = templates.DEFAULT_PROXY_BIND
     target_ca: str = ""
     """The authorities of the servers' certificates, as PEM."""
 
@@ -110,7 +111,7 @@ def _build_files(
     ca = TrustedAuthorities(secret=key).accepted_authorities_pem()
     yield CA_FILE, ca.encode()
     yield KEY_FILE, f"{key.key.hex()}\n".encode()
-    yield PROXY_FILE, templates.proxy_config(site, ca).encode()
+    yield PROXY_FILE, templates.proxy_config(site, ca, request.proxy_bind).encode()
     if request.target_ca:
         yield TARGET_CA_FILE, request.target_ca.encode()
     for node in site.nodes:

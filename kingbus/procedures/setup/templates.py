@@ -5,7 +5,10 @@ from contextlib import suppress
 from importlib import metadata
 from pathlib import Path
 
+from kingbus.inputs.addresses import Address
 from kingbus.procedures.setup.site import SetupError, Site
+
+DEFAULT_PROXY_BIND = Address(host="127.0.0.1", port=3306)
 
 
 def read_template(name: str) -> str:
@@ -22,14 +25,18 @@ def read_template(name: str) -> str:
     raise SetupError(f"this installation lacks {installed}", hint="install kingbus again with pip")
 
 
-def proxy_config(site: Site, ca: str) -> str:
+def proxy_config(site: Site, ca: str, bind: Address = DEFAULT_PROXY_BIND) -> str:
     """Return a configuration for HAProxy that needs no edit and no other file."""
     text = read_template("haproxy.cfg")
     text = _replace(
         text,
         r"# For HAProxy 2\.4 or later\..*",
-        "# For HAProxy 2.4 or later, on a machine whose port 3306 is free. It holds no secret.",
+        f"# For HAProxy 2.4 or later, on a machine whose port {bind.port} is free. It holds no secret.",
     )
+    text = _replace(text, r"  bind \S*:3306", f"  bind {bind}")
+    for name, addresses in (("SERVERS", site.servers), ("NODES", [node.metrics for node in site.nodes])):
+        setting = f"  setenv KINGBUS_{name}"
+        text = _replace(text, f"{setting} .*", f"{setting} {','.join(map(str, addresses))}")
     text = _replace(text, r"  server db\d\..*", *(f"  server {e} {e}" for e in site.servers))
     text = _replace(
         text, r"  server dns-db\d\.example\.com:3306 .*", *(f"  server dns-{e} {e} track {e}" for e in site.servers)
@@ -41,7 +48,7 @@ def proxy_config(site: Site, ca: str) -> str:
         '  default-server ssl verify required ca-file "${.FILE}"',
     )
     nodes = [f"n{number} {node.metrics}" for number, node in enumerate(site.nodes, 1)]
-    text = _replace(text, r"  server n\d .*", *(f"  server {each} backup" for each in nodes))
+    text = _replace(text, r"  server n\d .*", *(f"  server {each}" for each in nodes))
     text = _replace(text, r"  server dns-n\d .*", *(f"  server dns-{each}" for each in nodes))
     return (
         f"{text}\n# After `kingbus ca rotate` or `kingbus key rotate`, put the output of "

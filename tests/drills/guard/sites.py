@@ -364,7 +364,7 @@ class Site:
         return (REPOSITORY / "conf/haproxy.cfg").read_text()
 
     def _start_proxy(self, *options: str) -> None:
-        text = self._proxy_file()
+        text = self._proxy_file().replace("bind 127.0.0.1:3306", "bind :3306")  # The applications are on other hosts.
         for node in self.cluster:
             text = text.replace(f"{node.name}.example.com:2728", f"{node.host}:{node.metrics_port}")
         for name in SERVERS:

@@ -53,6 +53,7 @@ def equip(site: Site, machine: Machine) -> None:
 def prepare(site: Site) -> None:
     """Run `setup prepare`, and take the steps that it prints, except for the source's restart."""
     command = Section(_PAGE, "Prepare").block("sh").strip()
+    command += f" --proxy-bind {site.proxy.host}:3306"  # The drill's writers run outside that machine.
     if not site.shares_machines:
         command += f" --nodes {','.join(node.name for node in site.nodes)}"
     told = site.operator.run(f"{DBA_LOGIN}\n{command}")

@@ -22,6 +22,7 @@ from kingbus.admin.status.history import HISTORY_RPC_METHOD as HISTORY_METHOD
 from kingbus.admin.status.node_health import NodeHealthCallbacks
 from kingbus.archive.errors import ArchiveEncryptionKeyError
 from kingbus.binlog.gtid import GtidSet
+from kingbus.broadcast import BroadcastNotification
 from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.membership.member import Member, derive_member_id
 from kingbus.metrics import ReceiverMetrics
@@ -130,6 +131,7 @@ class FakeNode:
         self.handover = FakeHandover(self)
         self.channels = {0: self}
         self.lag = FakeLag()
+        self.source_changed = BroadcastNotification()
         shared.nodes[self.id] = self
 
     @property
@@ -181,6 +183,8 @@ class FakeNode:
         command, _ = codec.decode_command(data)
         self.shared.changes += command.WhichOneof("kind") != "audit"
         self.shared.state.apply(self.shared.index, command)
+        for node in self.shared.nodes.values():
+            node.source_changed.notify_all_waiters()
         return Applied(self.shared.index)
 
     async def read_index(self) -> int:

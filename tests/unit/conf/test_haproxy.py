@@ -1,6 +1,6 @@
 """HAProxy with conf/haproxy.cfg, before nodes and a DNS server whose answers the test chooses."""
 
-import json
+import signal
 import socket
 import struct
 import threading
@@ -9,9 +9,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from socketserver import BaseRequestHandler, StreamRequestHandler, TCPServer, ThreadingTCPServer, UDPServer
+from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
+from kingbus.admin.http.proxy_questions import build_answer_headers
 from tests.support import installations, processes
 from tests.support.waiting import wait_for
 
@@ -71,9 +73,9 @@ class Site:
         self.states = ["leaderless"] * 3
         self.primary = ""
         self.asked: Counter[int] = Counter()
-        self.denials = 0
-        """How many of the next checks about the primary are answered with "no"."""
-        self.reuses = 0
+        self.question: dict[str, str] = {}
+        self.delayed: dict[str, str] = {}
+        """The headers of an old answer, which a node in the state `late` sends."""
         site = self
 
         class Server(StreamRequestHandler):
@@ -86,11 +88,8 @@ class Site:
         class Node(StreamRequestHandler):
             def handle(self) -> None:
                 with suppress(OSError):
-                    node, is_used = site.nodes.index(_address(self.request)), False
                     while request := self.request.recv(4096).decode():
-                        site.reuses += is_used
-                        is_used = "HTTP/1.1" in request and "close" not in request
-                        self.wfile.write(site.answer(node, request))
+                        self.wfile.write(site.answer(site.nodes.index(_address(self.request)), request))
 
         self._server_handler = Server
         self.servers = [self.add_server("127.0.0.1", 0) for _ in range(3)]
@@ -107,7 +106,8 @@ class Site:
         """
         text = (installations.REPOSITORY / "conf/haproxy.cfg").read_text()
         text = text.replace("2727", str(processes.free_port())).replace(" 24d\n", f" {hold}\n")
-        text = text.replace("bind :3306", f"bind 127.0.0.1:{self.port}")
+        text = text.replace("bind 127.0.0.1:3306", f"bind 127.0.0.1:{self.port}")
+        text = text.replace("timeout check 32s", "timeout check 2s").replace("stop-after 30s", "stop-after 1s")
         dns = [f"nameserver test {self.dns.address}", "timeout resolve 50ms", "timeout retry 50ms"]
         dns += [f"hold {failure} 1ms" for failure in DNS_FAILURES]
         text = text.replace("parse-resolv-conf", "\n  ".join(dns))
@@ -119,7 +119,7 @@ class Site:
         # With no attempts, the system's resolver reads /etc/hosts but asks no DNS server.
         environment = {"RES_OPTIONS": "attempts:0"}
         command = [*installations.haproxy(), "-db", "-f", str(file)]
-        process = processes.start(command, log=log, environment=environment)
+        self.process = process = processes.start(command, log=log, environment=environment)
         self._stack.callback(processes.kill, process)
         wait_for(lambda: self.asked, what="a first check", explain=lambda: processes.tail(log))
 
@@ -130,25 +130,22 @@ class Site:
 
     def answer(self, node: int, request: str) -> bytes:
         self.asked[node] += 1
-        state, status, header, message = self.states[node], 503, "", "this server is not the source"
+        state, url = self.states[node], urlsplit(request.split()[1])
+        servers = url.path.removeprefix("/primary/")
+        self.question = query = dict(parse_qsl(url.query, keep_blank_values=True), servers=servers)
         if state == "frozen":
             return b""
         if state == "leaderless":
-            message = "no leader"
-        elif f"/{self.primary} " in request and self.denials:
-            self.denials -= 1
-        elif f"/{self.primary} " in request:
-            status, message = (503, "uncertain") if state == "unsure" else (200, "success")
-        elif state != "0.3.0" and "none" not in request:
-            header, message = "kingbus-code: not-primary\r\n", "any reason"
-        body = json.dumps({"message": message})
-        head = f"HTTP/1.1 {status} \r\n{header}content-length: {len(body)}"
-        return f"{head}\r\n\r\n{body}".encode()
+            return b"HTTP/1.1 503 \r\ncontent-length: 0\r\n\r\n"
+        primary = query["known"] if state == "unsure" else self.primary if self.primary in servers else "none"
+        headers = build_answer_headers(known=query["known"], turn=int(query["turn"]), primary=primary)
+        head = "".join(f"{name}: {value}\r\n" for name, value in (self.delayed if state == "late" else headers).items())
+        return f"HTTP/1.1 200 \r\n{head}content-length: 0\r\n\r\n".encode()
 
     def keep(self, *states: str) -> None:
         """Keep the nodes in these states for more checks than it takes to drop a server."""
         self.states, before = list(states), self.asked[0]
-        wait_for(lambda: self.asked[0] > before + 20, what="further checks")
+        wait_for(lambda: self.asked[0] > before + 12, what="further checks")
 
     def connect(self) -> socket.socket:
         return socket.create_connection(("127.0.0.1", self.port), timeout=60)
@@ -189,30 +186,44 @@ def site(tmp_path: Path) -> Iterator[Site]:
 def test_haproxy_keeps_the_current_primary_until_a_node_reports_a_new_primary(site: Site) -> None:
     site.start_haproxy()
     assert not site.reached(), "at its start HAProxy takes the replicas for up"
-    for state, server in (("knows", site.servers[1]), ("0.3.0", site.servers[2])):
-        site.primary, site.states = server, ["leaderless", "frozen", state]
+    site.keep("leaderless", "unsure", "unsure")
+    assert not site.reached()
+    for doubt, server in (("unsure", site.servers[1]), ("leaderless", site.servers[2])):
+        site.primary, site.states = server, ["leaderless", "frozen", "knows"]
         assert wait_for(site.reached, what="a primary") == server
         with site.connect() as session:
             assert _received(session) == server
-            site.keep("leaderless", "frozen", "unsure" if state == "knows" else "leaderless")
+            site.keep("leaderless", "frozen", doubt)
             session.sendall(b"x")
             assert _received(session) == "x" and site.reached() == server
-            site.primary, site.states[2] = "nobody", state
+            site.primary, site.states[2] = "nobody", "knows"
             assert not _received(session)
     site.keep("leaderless", "frozen", "frozen")
     assert not site.reached(), "a dropped server stays out"
 
 
-def test_haproxy_reuses_connections_and_keeps_sessions_after_a_brief_no(site: Site) -> None:
+def test_haproxy_ignores_a_delayed_answer_even_if_the_primary_has_changed_back(site: Site) -> None:
+    first, second, _ = site.servers
+    site.start_haproxy()
+    for server in (first, second, first):
+        site.name_primary("127.0.0.1", server)
+    with site.connect() as session:
+        assert _received(session) == first
+        site.delayed = build_answer_headers(known=first, turn=1, primary=second)
+        site.keep("late", "leaderless", "leaderless")
+        session.sendall(b"x")
+        assert _received(session) == "x" and site.reached() == first
+    lists = {"servers": ",".join(site.servers), "nodes": ",".join(site.nodes)}
+    assert site.question == {"known": first, "turn": "3", "name": socket.gethostname(), **lists}
+
+
+def test_haproxy_ends_the_sessions_that_it_no_longer_checks_after_a_reload(site: Site) -> None:
     site.start_haproxy()
     site.name_primary("127.0.0.1", site.servers[0])
-    wait_for(lambda: site.reuses > 20, what="checks over open connections")
     with site.connect() as session:
         assert _received(session) == site.servers[0]
-        site.denials = 4
-        wait_for(lambda: not site.denials, what="four checks")
-        session.sendall(b"x")
-        assert _received(session) == "x" and site.reached() == site.servers[0]
+        site.process.send_signal(signal.SIGUSR1)
+        assert not _received(session)
 
 
 def test_haproxy_starts_with_unknown_names_and_uses_them_once_they_resolve(site: Site) -> None:

@@ -106,8 +106,11 @@ def test_reader_refuses_all_but_a_whole_bundle():
 
 
 @pytest.mark.process
-def test_haproxy_accepts_its_configuration_without_another_file(tmp_path):
-    text = templates.proxy_config(SITE, CA)
+@pytest.mark.parametrize("bind", ["127.0.0.1:3306", "0.0.0.0:3307", "[::1]:3306"])
+def test_haproxy_accepts_its_configuration_without_another_file(tmp_path, bind):
+    assert "\n  bind 127.0.0.1:3306\n" in templates.proxy_config(SITE, CA)
+    text = templates.proxy_config(SITE, CA, Address.parse(bind))
+    assert f"\n  bind {bind}\n" in text
     assert "example.com" not in text and "ssl verify required" in text
     assert text.count("\n  server ") == 2 * (len(SITE.servers) + len(SITE.nodes))
     (tmp_path / "haproxy.cfg").write_text(text)

@@ -1,0 +1,155 @@
+"""Keeps the proxies' questions waiting until the primary changes.
+
+One task for each channel reads the leader's verdict, so a waiting question costs nothing.
+"""
+
+import math
+import random
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+import trio
+
+from kingbus.admin.api.errors import NotFoundError, no_leader
+from kingbus.admin.channels.primary_reads import PrimaryReads, Verdict
+from kingbus.admin.failover.promotions import WRITABILITY_UNKNOWN_TEXT
+from kingbus.beat import next_aligned_wakeup_time
+
+NOBODY: Final = "none"
+DENIAL_SECONDS: Final = 0.8
+"""How long a primary without a successor must be ruled out before the proxies hear of it, and end its sessions."""
+CROWD: Final = 200
+CROWD_DENIAL_SECONDS: Final = 5.0
+"""The same, while more than `CROWD` questions wait. So many need seconds to return, and would miss the successor."""
+CALM_READ_SECONDS: Final = 1.0
+"""The pause between reads, which notice what the log does not record, such as a source that has become read-only."""
+UNSETTLED_READ_SECONDS: Final = 0.2
+_QUICK_READ_SECONDS: Final = 0.04
+_QUICK_READS_AFTER_CHANGE: Final = 10
+_RENEWAL_SECONDS_MAX: Final = 5.0
+_ANSWERS_AT_ONCE: Final = 16
+_ANSWER_PAUSE_SECONDS: Final = 0.005
+
+
+def choose_primary(verdict: Verdict | None, servers: Mapping[str, str], known: str) -> str:
+    """Return the server that a proxy should use, or `NOBODY`. In doubt that is `known`, which it uses now.
+
+    `servers` maps canonical addresses to the proxy's names for them.
+    """
+    if verdict is None or not verdict.address:
+        return known
+    source = servers.get(verdict.address, NOBODY)
+    if verdict.closed == WRITABILITY_UNKNOWN_TEXT and source == known:
+        return known
+    return NOBODY if verdict.closed else source
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class Question:
+    """A proxy's question. Its task waits in `wait`, which is cancelled when `answer` should be sent."""
+
+    servers: Mapping[str, str]
+    known: str
+    wait: trio.CancelScope
+    answer: str | None = None
+    """None if this node cannot tell."""
+    denied_at: float = math.inf
+
+
+@dataclass(slots=True)
+class _ChannelWatch:
+    questions: set[Question] = field(default_factory=set)
+    verdict: Verdict | None = None
+    pause: trio.CancelScope = field(default_factory=trio.CancelScope)
+
+
+class PrimaryWatch:
+    """The waiting questions of one node. A change is answered only from a read that began after the question."""
+
+    def __init__(self, reads: PrimaryReads) -> None:
+        self._reads = reads
+        self._watches: dict[str, _ChannelWatch] = {}
+        self._nursery: trio.Nursery | None = None
+
+    async def run(self, stop: trio.Event) -> None:
+        """Answer questions until `stop` is set, and then send the waiting ones away."""
+        try:
+            async with trio.open_nursery() as self._nursery:
+                await stop.wait()
+                self._nursery.cancel_scope.cancel()
+        finally:
+            watches, self._watches, self._nursery = self._watches, {}, None
+            for watch in watches.values():
+                for question in watch.questions:
+                    question.answer = None
+                    question.wait.cancel()
+
+    @contextmanager
+    def waiting(self, channel: str, question: Question) -> Iterator[None]:
+        """Run the block until the question is answered or expires. Raises UnavailableError while the node stops."""
+        if self._nursery is None:
+            raise no_leader()
+        if (watch := self._watches.get(channel)) is None:
+            watch = self._watches[channel] = _ChannelWatch()
+            self._nursery.start_soon(self._watch, channel, watch)
+        if choose_primary(watch.verdict, question.servers, question.known) != question.known:
+            watch.pause.cancel()
+        watch.questions.add(question)
+        try:
+            with question.wait:
+                yield
+        finally:
+            watch.questions.remove(question)
+
+    async def _watch(self, channel: str, watch: _ChannelWatch) -> None:
+        quick_reads = 0
+        with suppress(NotFoundError):  # The channel was removed.
+            while watch.questions:
+                asked, changed, began_at = set(watch.questions), self._reads.changed(), trio.current_time()
+                watch.pause = trio.CancelScope()
+                watch.verdict = verdict = await self._reads.verdict(channel)
+                await _answer(asked, verdict)
+                if verdict is None or (verdict.address and verdict.closed):
+                    seconds = _QUICK_READ_SECONDS if quick_reads else UNSETTLED_READ_SECONDS
+                elif any(choose_primary(verdict, e.servers, e.known) != e.known for e in watch.questions - asked):
+                    seconds = _QUICK_READ_SECONDS
+                else:
+                    seconds = CALM_READ_SECONDS
+                quick_reads = max(0, quick_reads - 1)
+                watch.pause.deadline = next_aligned_wakeup_time(seconds)
+                with watch.pause:
+                    await changed.wait()
+                    while self._reads.candidate(channel):
+                        await self._reads.changed().wait()
+                    quick_reads = _QUICK_READS_AFTER_CHANGE
+                await trio.sleep_until(began_at + _QUICK_READ_SECONDS)
+        del self._watches[channel]
+
+
+async def _answer(questions: set[Question], verdict: Verdict | None) -> None:
+    """End the questions for which the verdict is news, a few at a time so that Raft keeps its turn."""
+    now, answered = trio.current_time(), 0
+    patience = CROWD_DENIAL_SECONDS if len(questions) > CROWD else DENIAL_SECONDS
+    for question in questions:
+        if question.wait.cancel_called:
+            continue
+        if verdict is None:
+            question.answer = None
+            continue
+        question.answer = question.known
+        primary = choose_primary(verdict, question.servers, question.known)
+        if primary == question.known:
+            if question.denied_at <= now:
+                # Another node may have passed the denial on, and died since. Have the proxy say again what it knows.
+                soon = now + random.uniform(0, _RENEWAL_SECONDS_MAX)  # noqa: S311 - no secret
+                question.wait.deadline, question.denied_at = min(question.wait.deadline, soon), math.inf
+            continue
+        question.denied_at = min(question.denied_at, now)
+        if primary != NOBODY or now >= question.denied_at + patience:
+            question.answer = primary
+            question.wait.cancel()
+            answered += 1
+            if answered % _ANSWERS_AT_ONCE == 0:
+                await trio.sleep(_ANSWER_PAUSE_SECONDS)

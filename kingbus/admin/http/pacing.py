@@ -1,0 +1,72 @@
+"""Limits the rate of the work that proxies cause, so that commits, Raft and the guards keep the event loop."""
+
+import math
+import select
+import socket
+from typing import Final
+
+import trio
+
+HANDSHAKE_GAP_SECONDS: Final = 0.008
+"""A thousand waiting proxies need 80 handshakes a second."""
+_HELLO_BYTES_MAX: Final = 4096
+_HTTP_ALPN_ENTRY: Final = b"\x08http/1.1"
+_CLOSED_BY_PEER: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
+
+
+class Turnstile:
+    """Lets one task pass every `gap` seconds. The callers limit their number and their wait.
+
+    The newest goes first. In the order of arrival, an overload would make every answer too late, and every client
+    would ask again.
+    """
+
+    def __init__(self, gap: float) -> None:
+        self._gap = gap
+        self._opens_at = -math.inf
+        self._is_taken = False
+        self._waiting: dict[trio.Event, None] = {}
+
+    async def wait_for_turn(self) -> None:
+        called = trio.Event()
+        try:
+            if self._is_taken:
+                self._waiting[called] = None
+                await called.wait()
+            self._is_taken = True
+            if trio.current_time() < self._opens_at:
+                await trio.sleep_until(self._opens_at)
+            self._opens_at = trio.current_time() + self._gap
+        finally:
+            if called in self._waiting:
+                del self._waiting[called]
+            elif self._waiting:
+                self._waiting.popitem()[0].set()
+            else:
+                self._is_taken = False
+
+    def give_back(self) -> None:
+        """Let the next task pass at once, because the one that has just passed has nothing to do."""
+        self._opens_at = -math.inf
+
+
+class HandshakePacer:
+    """Spaces out the TLS handshakes of a port.
+
+    Prometheus, curl and HTTP libraries announce HTTP in their first message (ALPN), and HAProxy's checks do not. Each
+    kind has its own queue, so that monitoring does not wait behind proxies.
+    """
+
+    def __init__(self) -> None:
+        self._proxies, self._others = Turnstile(HANDSHAKE_GAP_SECONDS), Turnstile(HANDSHAKE_GAP_SECONDS)
+
+    async def wait_for_turn(self, stream: trio.SocketStream) -> None:
+        """Wait until the handshake may begin. Raises trio.BrokenResourceError if the client has given up by then."""
+        hello = await stream.socket.recv(_HELLO_BYTES_MAX, socket.MSG_PEEK)
+        turnstile = self._others if _HTTP_ALPN_ENTRY in hello else self._proxies
+        await turnstile.wait_for_turn()
+        closed = select.poll()
+        closed.register(stream.socket.fileno(), _CLOSED_BY_PEER)
+        if closed.poll(0):
+            turnstile.give_back()
+            raise trio.BrokenResourceError("the client has disconnected")

@@ -1,0 +1,136 @@
+"""Answers `GET /primary/…` on the metrics port, without the cost of FastAPI.
+
+A check asks about one server. A question with `known` lists all of a proxy's servers, and waits for a change.
+"""
+
+import json
+import random
+import re
+from collections.abc import Mapping
+from typing import Final
+from urllib.parse import parse_qsl
+
+import trio
+
+from kingbus import metrics
+from kingbus.admin.api.errors import NotFoundError, UnavailableError, body_of, no_leader, status_of
+from kingbus.admin.channels.primary_reads import PRIMARY_CHECK_SECONDS_MAX, canonical_address
+from kingbus.admin.channels.primary_watch import CROWD_DENIAL_SECONDS, NOBODY, PrimaryWatch, Question
+from kingbus.admin.http.access import AsgiApp, AsgiReceive, AsgiScope, AsgiSend
+from kingbus.admin.http.connection import GIVE_WAY_SCOPE_KEY
+from kingbus.admin.http.pacing import Turnstile
+from kingbus.admin.service.operations import AdminOperationRegistry
+
+WAIT_SECONDS: Final = 22.0, 28.0
+"""The range of the time for which a question waits if nothing changes. conf/haproxy.cfg allows 32 s."""
+SURPLUS_WAIT_SECONDS: Final = CROWD_DENIAL_SECONDS + 2
+REQUEST_GAP_SECONDS: Final = 0.002
+SERVERS_MAX: Final = 256
+_PATH: Final = re.compile(r"/primary/([^/]+)")
+_SERVER: Final = re.compile(r"[-\w.:\[\]]{0,262}", re.ASCII)
+_TURN: Final = re.compile(r"[0-9]{1,18}")
+_NODE_CHECK_SERVER: Final = "none:1"
+"""The released haproxy.cfg files ask about this server to find the nodes that can answer."""
+
+
+def build_answer_headers(*, known: str, turn: int, primary: str) -> dict[str, str]:
+    """Name the primary, and the states of the proxy in which this answer is valid.
+
+    `turn` counts the proxy's changes, so that a delayed answer cannot undo a later one. All nodes report a change, and
+    the repetitions are valid too, unless they name nobody: HAProxy asks again sooner after a void answer, and a
+    successor is probably near.
+    """
+    next_turn = turn + (primary != known)
+    valid = f"/{turn}:{known}/" + ("" if primary == NOBODY else f"{next_turn}:{primary}/")
+    return {"kingbus-primary": primary, "kingbus-turn": str(next_turn), "kingbus-valid": valid}
+
+
+class ProxyQuestions:
+    """An ASGI application that passes all other requests on to `others`.
+
+    Up to `waiting_max` questions keep their connections. Further ones, and checks, give way when the port is full.
+    """
+
+    def __init__(
+        self, others: AsgiApp, operations: AdminOperationRegistry, watch: PrimaryWatch, *, waiting_max: int
+    ) -> None:
+        self._others = others
+        self._operations = operations
+        self._watch = watch
+        self._free_places = waiting_max
+        self._turnstile = Turnstile(REQUEST_GAP_SECONDS)
+
+    async def __call__(self, scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:
+        if scope["method"] != "GET" or not (path := _PATH.fullmatch(scope["path"])):
+            await self._others(scope, receive, send)
+            return
+        query = dict(parse_qsl(scope["query_string"].decode("latin-1"), keep_blank_values=True))
+        channel, client, servers = query.get("channel", ""), scope["client"][0], path[1].split(",")
+        status, body = 200, {"message": "success", "data": ""}
+        headers: dict[str, str] = {}
+        try:
+            self._operations.channel(channel)
+            await self._wait_for_turn(scope)
+            if "known" not in query:
+                if path[1] != _NODE_CHECK_SERVER:
+                    self._operations.proxies.note_check(address=client, channel=channel, server=path[1])
+                await self._operations.primaries.check(path[1], channel, is_routine=True)
+            elif _is_well_formed(servers, query):
+                name, nodes = query.get("name", ""), [each for each in query.get("nodes", "").split(",") if each]
+                self._operations.proxies.note(address=client, name=name, channel=channel, servers=servers, nodes=nodes)
+                primary = await self._wait_for_change(scope, receive, channel, servers, query["known"])
+                headers = build_answer_headers(known=query["known"], turn=int(query.get("turn", 0)), primary=primary)
+            else:
+                status = 400
+                body = {"message": f"name up to {SERVERS_MAX} servers and `known` as HOST:PORT, and `turn` as a number"}
+        except NotFoundError:
+            await self._others(scope, receive, send)  # The admin API explains what is wrong with the channel's name.
+            return
+        except UnavailableError as error:
+            status, body = status_of(error), body_of(error)
+            headers = {"kingbus-code": body["code"]} if "code" in body else {}
+        await _reply(send, status, headers, body)
+
+    async def _wait_for_turn(self, scope: AsgiScope) -> None:
+        scope[GIVE_WAY_SCOPE_KEY]()
+        with trio.move_on_after(PRIMARY_CHECK_SECONDS_MAX) as limit:
+            await self._turnstile.wait_for_turn()
+        if limit.cancelled_caught:
+            raise UnavailableError("too many proxies are asking this node")
+
+    async def _wait_for_change(
+        self, scope: AsgiScope, receive: AsgiReceive, channel: str, servers: list[str], known: str
+    ) -> str:
+        has_place = self._free_places > 0
+        seconds = random.uniform(*WAIT_SECONDS) if has_place else SURPLUS_WAIT_SECONDS  # noqa: S311 - no secret
+        wait = trio.CancelScope(deadline=trio.current_time() + seconds)
+        question = Question(servers={canonical_address(each): each for each in servers}, known=known, wait=wait)
+        self._free_places -= has_place
+        try:
+            with self._watch.waiting(channel, question):
+                while (await receive())["type"] != "http.disconnect":
+                    if not has_place:
+                        scope[GIVE_WAY_SCOPE_KEY]()
+        finally:
+            self._free_places += has_place
+        if question.answer is None:
+            raise no_leader()
+        return question.answer
+
+
+def _is_well_formed(servers: list[str], query: Mapping[str, str]) -> bool:
+    """Check the text that an answer repeats in its headers."""
+    return (
+        len(servers) <= SERVERS_MAX
+        and all(_SERVER.fullmatch(each) for each in (*servers, query["known"]))
+        and bool(_TURN.fullmatch(query.get("turn", "0")))
+    )
+
+
+async def _reply(send: AsgiSend, status: int, headers: Mapping[str, str], body: Mapping[str, str]) -> None:
+    metrics.ADMIN_REQUESTS.labels("GET", str(status)).inc()
+    content = json.dumps(body, separators=(",", ":")).encode()
+    usual = {"content-type": "application/json", "content-length": str(len(content)), "cache-control": "no-store"}
+    encoded = [(name.encode(), value.encode()) for name, value in {**headers, **usual}.items()]
+    await send({"type": "http.response.start", "status": status, "headers": encoded})
+    await send({"type": "http.response.body", "body": content})
