@@ -29,8 +29,6 @@ SERVERS_MAX: Final = 256
 _PATH: Final = re.compile(r"/primary/([^/]+)")
 _SERVER: Final = re.compile(r"[-\w.:\[\]]{0,262}", re.ASCII)
 _TURN: Final = re.compile(r"[0-9]{1,18}")
-_NODE_CHECK_SERVER: Final = "none:1"
-"""The released haproxy.cfg files ask about this server to find the nodes that can answer."""
 
 
 def build_answer_headers(*, known: str, turn: int, primary: str) -> dict[str, str]:
@@ -72,8 +70,7 @@ class ProxyQuestions:
             self._operations.channel(channel)
             await self._wait_for_turn(scope)
             if "known" not in query:
-                if path[1] != _NODE_CHECK_SERVER:
-                    self._operations.proxies.note_check(address=client, channel=channel, server=path[1])
+                self._operations.proxies.note_check(address=client, channel=channel, server=path[1])
                 await self._operations.primaries.check(path[1], channel, is_routine=True)
             elif _is_well_formed(servers, query):
                 name, nodes = query.get("name", ""), [each for each in query.get("nodes", "").split(",") if each]
