@@ -1,4 +1,4 @@
-"""Compares kingbus, with semi-sync and a guard, to Group Replication.
+"""Compares the site that `kingbus setup` builds to Group Replication.
 
 Each side has three durable MySQL servers, keeps every confirmed commit on a majority, and replaces
 a dead primary by itself. `scripts/bench peers --help` describes the method.
@@ -12,20 +12,20 @@ import shutil
 import signal
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
 from scripts.benchmark import idle, oltp, orders
-from scripts.benchmark.large_row import semi_sync_status
+from scripts.benchmark.guarded_site import GuardedSite, server_pids
 from scripts.benchmark.peer_table import KINGBUS, PeerTable
-from scripts.benchmark.readers import login_of
 from scripts.benchmark.runs import in_turn, say, settle
 from scripts.benchmark.watching import exact_cpu_seconds
-from tests.support import processes
-from tests.support.cluster import KingbusCluster, run_kingbus
+from tests.support.processes import THIS_TREE
 from tests.support.scenes import groups
-from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer, modern
+from tests.support.scenes.setups import create_shop
+from tests.support.servers import MySQLServer, modern
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -39,22 +39,16 @@ _COMMITS_BEFORE_FAULT = 100
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Side:
-    """Three MySQL servers, and on the side of kingbus also the nodes and the guard."""
+    """Three MySQL servers, and on the side of kingbus also the rest of their site."""
 
     name: str
     primary: MySQLServer
     replicas: list[MySQLServer]
-    cluster: KingbusCluster | None = None
-    guard_pid: int = 0
+    site: GuardedSite | None = None
 
     def pids(self) -> dict[str, list[int]]:
         """Return the process ids by the kind of process."""
-        pids = {"primary": [self.primary.pid], "two replicas": [each.pid for each in self.replicas]}
-        if self.cluster is not None:
-            pids["leader node"] = [self.cluster.leader().pid]
-            pids["two follower nodes"] = [node.pid for node in self.cluster.followers()]
-            pids["guard"] = [self.guard_pid]
-        return pids
+        return self.site.pids() if self.site else server_pids(self.primary, self.replicas)
 
     def wait_for_replicas(self) -> None:
         """Wait until the replicas have applied everything. The servers wait, so nothing polls."""
@@ -84,12 +78,17 @@ def measure(
 
 @contextlib.contextmanager
 def _started_sides(directory: Path) -> Iterator[list[_Side]]:
-    say("peers: starting a group of three, and three servers with three nodes and a guard")
+    say("peers: starting a group of three, and a site with `kingbus setup`")
     with ExitStack() as stack:
         world = World(directory=directory, started=[])
         stack.callback(world.end)
-        sides = [_start_group(world), _start_kingbus(world, stack)]
+        site = GuardedSite(KINGBUS, THIS_TREE, "mysql", directory / KINGBUS)
+        stack.callback(site.end)
+        with ThreadPoolExecutor() as pool:
+            jobs = [pool.submit(_start_group, world), pool.submit(_start_kingbus, site)]
+        sides = [job.result() for job in jobs]
         for side in sides:
+            oltp.prepare(side.primary)
             side.wait_for_replicas()
         settle()
         yield sides
@@ -97,49 +96,16 @@ def _started_sides(directory: Path) -> Iterator[list[_Side]]:
 
 
 def _start_group(world: World) -> _Side:
-    settings = (*oltp.DURABLE, "loose-group_replication_communication_stack=XCOM")
+    settings = (*oltp.DURABLE, "performance_schema=ON", "loose-group_replication_communication_stack=XCOM")
     primary, *replicas = groups.group(world, modern(), 3, settings=settings, is_lean=False)
-    _create_tables(primary)
+    create_shop(primary)
     return _Side(name=GROUP, primary=primary, replicas=replicas)
 
 
-def _start_kingbus(world: World, stack: ExitStack) -> _Side:
-    extra = (*oltp.DURABLE, "plugin_load_add=semisync_source.so")
-    primary, *replicas = servers = [
-        world.server(modern(), f"db{number}", server_id=number, extra=extra, is_lean=False) for number in (1, 2, 3)
-    ]
-    _create_tables(primary)
-    cluster = world.cluster()
-    cluster.start_receiver(primary)
-    cluster.start_listeners()
-    for replica, node in zip(replicas, cluster.followers(), strict=True):
-        replica.execute("SET PERSIST super_read_only = ON")
-        port, user, password = login_of(node)
-        replica.change_source(host=node.host, port=port, user=user, password=password)
-        replica.start_replica()
-    cluster.wait_for_gtids(primary.gtid_executed(), primary)
-
-    environment = {"KINGBUS_ADMIN": cluster.leader().admin_url, "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD}
-    done = run_kingbus("source", "semi-sync", "on", "--as", ADMIN_USER, environment=environment)
-    assert done.returncode == 0, done.stderr
-    words = ["source", "guard", "--as", ADMIN_USER]
-    for server in servers:
-        words += ["--candidate", f"{server.host}:{server.port}"]
-    log = world.directory / "guard.log"
-    guard = processes.start_kingbus(words, log=log, environment=environment)
-    stack.callback(processes.kill, guard)
-    wait_for(
-        lambda: cluster.leader().receiver_status()["failover"]["candidate"],
-        what="the guard to have a candidate",
-        seconds=90,
-        explain=lambda: processes.tail(log),
-    )
-    return _Side(name=KINGBUS, primary=primary, replicas=replicas, cluster=cluster, guard_pid=guard.pid)
-
-
-def _create_tables(primary: MySQLServer) -> None:
-    oltp.prepare(primary)
-    orders.prepare(primary)
+def _start_kingbus(site: GuardedSite) -> _Side:
+    site.start()
+    site.run_proxies(1)
+    return _Side(name=KINGBUS, primary=site.primary, replicas=site.servers[1:], site=site)
 
 
 def _measure_rates(table: PeerTable, sides: list[_Side], *, rounds: int, seconds: int) -> None:
@@ -158,19 +124,19 @@ def _measure_rates(table: PeerTable, sides: list[_Side], *, rounds: int, seconds
 def _run_sysbench(table: PeerTable, side: _Side, *, threads: int, seconds: int) -> None:
     """Record one run. CPU time counts until the replicas have applied all of its commits."""
     pids = side.pids()
-    waits = semi_sync_status(side.primary, "yes_tx") if side.cluster else 0
-    before = _cpu_seconds(pids)
-    commits, rate = oltp.run(side.primary, threads=threads, seconds=seconds)
-    ended = time.perf_counter()
+    waits = side.site.semi_sync_counter("yes_tx") if side.site else 0
+    with side.site.checking_acknowledgements() if side.site else contextlib.nullcontext():
+        before = _cpu_seconds(pids)
+        commits, rate = oltp.run(side.primary, threads=threads, seconds=seconds)
+        ended = time.perf_counter()
     side.wait_for_replicas()
     behind = time.perf_counter() - ended
     used = {kind: after - before[kind] for kind, after in _cpu_seconds(pids).items()}
     assert side.pids() == pids, "the nodes elected another leader during the run"
-    if side.cluster:
-        waits = semi_sync_status(side.primary, "yes_tx") - waits
+    if side.site:
+        waits = side.site.semi_sync_counter("yes_tx") - waits
         # A group commit may count once, and has at most one transaction of each thread.
         assert waits * threads >= commits, f"only {waits} acknowledgements for {commits} commits"
-        assert not semi_sync_status(side.primary, "no_tx"), "a commit was not acknowledged"
     else:
         assert groups.online(side.primary) == 3, "the group lost a member during the run"
 

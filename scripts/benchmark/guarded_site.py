@@ -1,37 +1,36 @@
-"""A site that can lose its primary again and again, for measurements of failovers."""
+"""The site that `kingbus setup` builds, which can lose its primary again and again."""
 
 import itertools
-import re
-from contextlib import ExitStack
+import ssl
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import Any
 
+import httpx
 import pymysql
 
+from kingbus.procedures.setup.site import CA_FILE, PROXY_FILE, Node, Site
 from scripts.benchmark import oltp, orders
-from scripts.benchmark.readers import login_of
-from tests.support import installations, processes
-from tests.support.cluster import KingbusCluster
+from scripts.benchmark.haproxies import HAProxies
+from tests.support import processes
 from tests.support.promotions import reconnect
-from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer, mariadb, modern
+from tests.support.scenes.setups import Service, SetupScene, address_of
+from tests.support.servers import ADMIN_USER, MySQLServer, mariadb, modern
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
 FLAVORS = ("mysql", "mariadb")
-_SETTINGS = {
-    "mysql": (*oltp.DURABLE, "plugin_load_add=semisync_source.so", "read_only=ON"),
-    "mariadb": ("plugin_load_add=ha_blackhole", "read_only=ON"),
-}
+LEADER, FOLLOWERS = NODE_KINDS = ("leader node", "two follower nodes")
+_SETTINGS = {"mysql": oltp.DURABLE, "mariadb": ("plugin_load_add=ha_blackhole",)}
 _WAIT_SECONDS = 45
 _FILL_BYTES = 2_000_000
 _FILL = "INSERT INTO shop.filler VALUES " + ", ".join(["(@row)"] * (_FILL_BYTES // 8000))
 
 
-def address(server: MySQLServer) -> str:
-    return f"{server.host}:{server.port}"
-
-
 class GuardedSite:
-    """Three durable servers, and the nodes, guard, commands and haproxy.cfg of one version.
+    """Three durable servers, and the nodes, guards and haproxy.cfg that one version's `setup` gives them.
 
     The servers take turns as the primary. After each failover call `note_promotion` and `repair`.
     """
@@ -39,17 +38,16 @@ class GuardedSite:
     def __init__(self, name: str, program: processes.Program, flavor: str, directory: Path) -> None:
         self.name = name
         self.servers: list[MySQLServer] = []
-        """The primary, the preferred candidate, and the other replica."""
+        """The primary, the guards' candidate, and the other replica."""
         self.row_ids = itertools.count(1)
         self.commits: list[orders.Commit] = []
-        self.proxy_port = processes.free_port()
+        self.proxies: HAProxies
         self._program = program
         self._flavor = flavor
         self._directory = directory
-        self._log = directory / "commands.log"
-        self._cluster = KingbusCluster(directory, program=program)
-        self._guard: processes.Process
-        self._proxy: processes.Process | None = None
+        self._scene: SetupScene
+        self._description: Site
+        self._api: httpx.Client
         self._started = ExitStack()
 
     @property
@@ -61,91 +59,116 @@ class GuardedSite:
         return self.servers[1]
 
     def start(self) -> None:
-        """Start everything but HAProxy, and wait until the guard could fail over."""
+        """Start everything but HAProxy, and wait until the guards could fail over."""
+        # Otherwise a new worktree would compile modules in each process, and during its first pause.
+        subprocess.run([self._program.python, "-m", "compileall", "-q", self._program.tree / "kingbus"], check=True)
+        self._directory.mkdir(parents=True, exist_ok=True)
         world = World(directory=self._directory, started=[])
         self._started.callback(world.end)
-        kind = mariadb() if self._flavor == "mariadb" else modern()
-        extra = _SETTINGS[self._flavor]
-        self.servers = [
-            world.server(kind, f"db{number}", server_id=number, extra=extra, is_lean=False) for number in (1, 2, 3)
-        ]
-        self.primary.execute("SET GLOBAL read_only = OFF")
-        orders.prepare(self.primary)
-        cluster = self._started.enter_context(self._cluster)
-        cluster.start_receiver(self.primary, flavor=self._flavor)
-        cluster.start_listeners()
-        for replica, node in zip(self.servers[1:], cluster.followers(), strict=True):
-            if self._flavor == "mysql":
-                replica.execute("SET PERSIST super_read_only = ON")
-            port, user, password = login_of(node)
-            replica.change_source(host=node.host, port=port, user=user, password=password)
-            replica.start_replica()
-        self.run("source", "semi-sync", "on", "--as", ADMIN_USER)
-        self._start_guard()
+        self._scene = scene = SetupScene(
+            world,
+            mariadb() if self._flavor == "mariadb" else modern(),
+            program=self._program,
+            settings=_SETTINGS[self._flavor],
+            is_lean=False,
+            output=self._started.enter_context((self._directory / "commands.log").open("a", buffering=1)),
+        )
+        self.servers = list(scene.servers)
+        scene.install()
+        for guard in scene.guards.values():
+            guard.command += " --cool-down 1s"
+        scene.start(*scene.nodes)
+        scene.apply("--yes")
+
+        self._description = site = Site.load(scene.folder)
+        cnf_files = {each.port: scene.folder / site.cnf_file(each, after=True) for each in site.servers}
+        for server in self.servers:
+            server.set_extra([*scene.extra, *cnf_files[server.port].read_text().splitlines()])
+        api = httpx.Client(
+            verify=ssl.create_default_context(cafile=scene.folder / CA_FILE),
+            headers={"Authorization": f"Bearer {site.admin.token.reveal()}"},
+            timeout=_WAIT_SECONDS,
+            trust_env=False,
+        )
+        self._api = self._started.enter_context(api)
+        self.proxies = HAProxies(scene.folder / PROXY_FILE, self._directory)
+        self._started.callback(self.proxies.resize, 0)
         self.wait_until_ready()
 
-    def start_proxy(self) -> None:
-        """Start HAProxy, unless it runs. Only the addresses of the version's sample are changed."""
-        if self._proxy is not None:
-            return
-        text = (self._program.tree / "conf/haproxy.cfg").read_text()
-        text = re.sub(r"\b2727\b", str(processes.free_port()), text)
-        text = re.sub(r"bind \S*:3306", f"bind 127.0.0.1:{self.proxy_port}", text)
-        for server, node in zip(self.servers, self._cluster, strict=True):
-            text = text.replace(f"db{server.server_id}.example.com:3306", address(server))
-            text = text.replace(f"{node.name}.example.com:2728", f"{node.host}:{node.metrics_port}")
-        assert not re.search(r"(?m)^[^#\n]*example\.com", text), "haproxy.cfg has an unknown host"
-        file = self._directory / "haproxy.cfg"
-        file.write_text(text)
-        command = [*installations.haproxy(), "-db", "-f", str(file)]
-        self._proxy = processes.start(command, log=self._log)
-        self._started.callback(processes.kill, self._proxy)
+    def run_proxies(self, count: int) -> None:
+        """Have `count` HAProxies running. Raises DeadlineError unless all come to reach the primary."""
+        self.proxies.resize(count)
+        wait_for(
+            lambda: self.proxies.count_reaching(self.primary) == count, what="HAProxy to reach the primary", every=0.3
+        )
 
     def end(self) -> None:
         self._started.close()
 
     def logs(self) -> str:
-        return f"{self._cluster.logs(lines=10)}\n{processes.tail(self._log)}"
+        files = [*self._directory.glob("*.log"), *self._directory.glob("*/*.log")]
+        return "\n".join(processes.tail(each, lines=10) for each in sorted(files))
 
     def pids(self) -> dict[str, list[int]]:
         """Return the process ids by the kind of process."""
+        nodes, leader = self._scene.nodes, self._leader().host
         return {
-            "three servers": [each.pid for each in self.servers],
-            "leader node": [self._cluster.leader().pid],
-            "two follower nodes": [each.pid for each in self._cluster.followers()],
-            "guard": [self._guard.pid],
-            **({"HAProxy": [self._proxy.pid]} if self._proxy else {}),
+            **server_pids(self.primary, self.servers[1:]),
+            LEADER: [_pid(nodes[leader])],
+            FOLLOWERS: [_pid(node) for host, node in nodes.items() if host != leader],
+            "three guards": [_pid(each) for each in self._scene.guards.values()],
+            **({"HAProxy": self.proxies.pids} if self.proxies.pids else {}),
         }
+
+    def term(self) -> int:
+        """Return the Raft term, which each election raises."""
+        return int(self._get(self._leader(), "/status")["term"])
+
+    @contextmanager
+    def checking_acknowledgements(self) -> Iterator[None]:
+        """Check that the primary waits for the nodes in the commits of this block."""
+        waited, not_waited = self.semi_sync_counter("yes_tx"), self.semi_sync_counter("no_tx")
+        yield
+        assert self.semi_sync_counter("yes_tx") > waited, "no commit was acknowledged"
+        assert self.semi_sync_counter("no_tx") == not_waited, "a commit was not acknowledged"
+
+    def semi_sync_counter(self, name: str) -> int:
+        """Read a counter of the primary, whether its plugin says `source` or `master`."""
+        return int(self.primary.execute("SHOW GLOBAL STATUS LIKE %s", f"Rpl_semi_sync_%_{name}")[0][1])
 
     def run(self, *words: str) -> None:
         """Run a command that must succeed."""
-        status = self._launch(*words).wait(4 * _WAIT_SECONDS)
-        assert status == 0, f"kingbus {' '.join(words)} ended with {status}"
+        self._scene.run(*words)
 
     def wait_until_ready(self) -> None:
-        """Wait until both replicas replicate, and the guard would promote `candidate`."""
+        """Wait until both replicas replicate and the guards would promote one, which becomes `candidate`."""
         wait_for(
             lambda: all(map(_replicates, self.servers[1:])),
             what="both replicas to replicate",
             seconds=_WAIT_SECONDS,
             tolerate=(pymysql.err.OperationalError,),  # a rejoin ends all sessions
         )
-        self._wait_for_guard()
+        if self._wait_for_choice(self.servers[1:]) is not self.candidate:
+            self.servers[1:] = reversed(self.servers[1:])
 
-    def _wait_for_guard(self) -> None:
-        leader = self._cluster.leader()
-        wait_for(
-            lambda: leader.receiver_status()["failover"]["candidate"] == address(self.candidate),
-            what=f"the guard to choose {address(self.candidate)}",
+    def _wait_for_choice(self, replicas: list[MySQLServer]) -> MySQLServer:
+        def readiness() -> Any:
+            return self._get(leader, "/binlog/syncer/status")["failover"]
+
+        leader, by_address = self._leader(), {address_of(each): each for each in replicas}
+        chosen = wait_for(
+            lambda: by_address.get(readiness()["candidate"]),
+            what=f"the guards to choose {' or '.join(by_address)}",
             seconds=_WAIT_SECONDS,
             every=0.1,
-            explain=lambda: leader.receiver_status()["failover"],
+            tolerate=(httpx.HTTPError,),
+            explain=readiness,
         )
+        assert chosen is not None
+        return chosen
 
     def fill_binlog(self, size: int) -> None:
-        """Give the candidate a current file of `size` bytes, unless it still has one."""
-        if self.candidate.binlog_position()[1] >= size:
-            return
+        """Give each server a current file of `size` bytes."""
         for server in self.servers:
             server.execute("FLUSH LOCAL BINARY LOGS")
         self.primary.execute("CREATE TABLE IF NOT EXISTS shop.filler (body BLOB) ENGINE=BLACKHOLE")
@@ -160,39 +183,39 @@ class GuardedSite:
         self.servers.sort(key=lambda each: (each.port != port, each is old))
         orders.check_confirmed(self.primary, self.commits)
         orders.check_replicas(self.primary, [self.candidate])
-        # What the guard does after the pause must not fall into another site's pause.
-        self._wait_for_guard()
+        # What the guards do after the pause must not fall into another site's pause.
+        self._wait_for_choice([self.candidate])
 
     def repair(self) -> None:
-        """Make the former primary a replica, and check its data.
-
-        A new guard prefers the replica that has not restarted, and so has kept its binlog file.
-        """
+        """Make the former primary a replica, and check its data."""
         old = self.servers[-1]
-        processes.stop(self._guard)
-        self._start_guard()
         if old.is_running:
-            self.run("source", "rejoin", address(old), "--as", ADMIN_USER)
+            self.run("source", "rejoin", address_of(old), "--as", ADMIN_USER)
         else:
             old.start()
         self.wait_until_ready()
         reconnect(old)
         orders.check_replicas(self.primary, [old])
 
-    def _start_guard(self) -> None:
-        options = "--as", ADMIN_USER, "--cool-down", "1s", "--save-to", str(self._directory)
-        candidates = [f"--candidate={address(each)}" for each in self.servers]
-        self._guard = self._launch("source", "guard", *options, *candidates)
+    def _leader(self) -> Node:
+        return wait_for(
+            lambda: [each for each in self._description.nodes if self._get(each, "/status")["role"] == "leader"],
+            what="a leader",
+            tolerate=(httpx.HTTPError,),
+        )[0]
 
-    def _launch(self, *words: str) -> processes.Process:
-        environment = {
-            "KINGBUS_ADMIN": self._cluster.leader().admin_url,
-            "KINGBUS_LOGINS": str(self._directory / "no-logins.json"),
-            "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD,
-        }
-        process = processes.start_kingbus(words, log=self._log, environment=environment, program=self._program)
-        self._started.callback(processes.kill, process)
-        return process
+    def _get(self, node: Node, path: str) -> Any:
+        return self._api.get(node.admin_url + path).raise_for_status().json()["data"]
+
+
+def server_pids(primary: MySQLServer, replicas: list[MySQLServer]) -> dict[str, list[int]]:
+    return {"primary": [primary.pid], "two replicas": [each.pid for each in replicas]}
+
+
+def _pid(service: Service) -> int:
+    assert service.process is not None
+    assert service.process.poll() is None, f"a node or guard has ended\n{processes.tail(service.log)}"
+    return service.process.pid
 
 
 def _replicates(server: MySQLServer) -> bool:

@@ -40,18 +40,22 @@ def measure(products: Sequence[Product], turns: int, directory: Path, *, seconds
     return measured
 
 
-def measure_sites(table: PeerTable, title: str, sites: Mapping[str, Mapping[str, list[int]]], *, seconds: int) -> None:
-    """Add the CPU use of whole sites over the same `seconds`. Each has process ids by kind."""
+def measure_sites(
+    table: PeerTable, title: str, sites: Mapping[str, Mapping[str, list[int]]], *, seconds: int, turn: int | None = None
+) -> dict[str, dict[str, float]]:
+    """Add and return the % of a core that whole sites use over the same `seconds`. Each has process ids by kind."""
     time.sleep(_CALM_SECONDS)
     pids = [pid for kinds in sites.values() for each in kinds.values() for pid in each]
     began, before = time.perf_counter(), {pid: exact_cpu_seconds(pid) for pid in pids}
     time.sleep(seconds)
     used = {pid: exact_cpu_seconds(pid) - before[pid] for pid in pids}
     elapsed = time.perf_counter() - began
+    shares = {}
     for name, kinds in sites.items():
-        by_kind = {kind: sum(used[pid] for pid in each) for kind, each in kinds.items()}
-        for kind, cpu in {"all": sum(by_kind.values()), **by_kind}.items():
-            table.add(name, f"{title}: % of a core, {kind}", 100 * cpu / elapsed)
+        shares[name] = {kind: 100 * sum(used[pid] for pid in each) / elapsed for kind, each in kinds.items()}
+        for kind, share in {"all": sum(shares[name].values()), **shares[name]}.items():
+            table.add(name, f"{title}: % of a core, {kind}", share, turn=turn)
+    return shares
 
 
 def _turn(source: MySQLServer, directory: Path, product: Product, series: Series, seconds: float) -> None:

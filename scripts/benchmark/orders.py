@@ -1,4 +1,4 @@
-"""An application that inserts orders during a failover, and the checks of its data."""
+"""An application that inserts orders, and the checks of its data."""
 
 import contextlib
 import time
@@ -8,10 +8,11 @@ from typing import Any, NamedTuple
 import pymysql
 from pymysql.constants import ER
 
+from tests.support.promotions import APPLICATION
 from tests.support.servers import MySQLServer
 from tests.support.workload import WritingThread
 
-_LOGIN = {"user": "shop", "password": "shop-secret"}
+_INSERT = "INSERT INTO shop.orders (id) VALUES (%s)"
 _INTERVAL_SECONDS = 0.02
 _WAIT_SECONDS = 300
 
@@ -39,7 +40,7 @@ class Writer(WritingThread):
         while not self._stop.wait(_INTERVAL_SECONDS):
             with (
                 contextlib.suppress(pymysql.err.Error, OSError),
-                self.server.connect(**_LOGIN, port=port, read_timeout=_WAIT_SECONDS) as connection,
+                self.server.connect(**APPLICATION, port=port, read_timeout=_WAIT_SECONDS) as connection,
             ):
                 self._insert(connection.cursor())
 
@@ -49,7 +50,7 @@ class Writer(WritingThread):
         while not self._stop.is_set():
             row_id = next(self._ids)
             try:
-                cursor.execute("INSERT INTO shop.orders VALUES (%s)", row_id)
+                cursor.execute(_INSERT, row_id)
             except pymysql.err.OperationalError as error:
                 # Stay at a read-only server, because logins cost CPU time. Only a proxy can lead a new connection
                 # elsewhere.
@@ -60,12 +61,14 @@ class Writer(WritingThread):
             self._stop.wait(_INTERVAL_SECONDS)
 
 
-def prepare(primary: MySQLServer) -> None:
-    """Create the application's table and account."""
-    primary.execute("CREATE DATABASE shop")
-    primary.execute("CREATE TABLE shop.orders (id INT PRIMARY KEY)")
-    primary.execute("CREATE USER %s IDENTIFIED BY %s", *_LOGIN.values())
-    primary.execute("GRANT SELECT, INSERT ON shop.* TO %s", _LOGIN["user"])
+def commit_rate(primary: MySQLServer, ids: Iterator[int], *, seconds: float) -> float:
+    """Insert with one client as fast as it can, and return the commits a second."""
+    with primary.connect(**APPLICATION, read_timeout=_WAIT_SECONDS) as connection, connection.cursor() as cursor:
+        began, count = time.monotonic(), 0
+        while (elapsed := time.monotonic() - began) < seconds:
+            cursor.execute(_INSERT, (next(ids),))
+            count += 1
+    return count / elapsed
 
 
 def check_confirmed(primary: MySQLServer, commits: Iterable[Commit]) -> None:

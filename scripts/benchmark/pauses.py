@@ -1,4 +1,4 @@
-"""Measures the pauses of failovers, and the idle site, for versions of kingbus side by side.
+"""Measures the pauses of failovers, the idle site and the cost of proxies, for versions of kingbus side by side.
 
 docs/benchmark.md describes the method.
 """
@@ -6,7 +6,6 @@ docs/benchmark.md describes the method.
 import os
 import random
 import signal
-import subprocess
 import tempfile
 import time
 import traceback
@@ -15,12 +14,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from scripts.benchmark import idle
-from scripts.benchmark.guarded_site import GuardedSite, address
+from scripts.benchmark import idle, proxy_costs
+from scripts.benchmark.guarded_site import GuardedSite
 from scripts.benchmark.orders import Commit, Writer
 from scripts.benchmark.peer_table import PeerTable
 from scripts.benchmark.runs import in_turn, say, settle
 from tests.support.processes import Program
+from tests.support.scenes.setups import address_of
 from tests.support.servers import ADMIN_USER, MySQLServer
 from tests.support.waiting import wait_for
 
@@ -43,26 +43,30 @@ class Comparison:
         self._directory = directory
         self._sites: dict[str, GuardedSite] = {}
         self._step = ""
-        for program in programs.values():
-            # Otherwise a new worktree would compile modules during its first pause.
-            package = program.tree / "kingbus"
-            subprocess.run([program.python, "-m", "compileall", "-q", package], check=True)
 
     def close(self) -> None:
         for site in self._sites.values():
             site.end()
 
     def measure_idle(self, seconds: int) -> None:
-        """Measure the CPU time of new sites, first without HAProxy and then with it."""
+        """Measure the CPU time of the sites, first without HAProxy and then with it."""
         self._begin(IDLE)
+        self._at_each(lambda site: site.run_proxies(0))
         self._add_idle("idle", seconds)
-        self._at_each(GuardedSite.start_proxy)
+        self._at_each(lambda site: site.run_proxies(1))
         self._add_idle("idle with HAProxy", seconds)
+
+    def measure_proxies(self, number: int, *, most: int, idle_seconds: int, seconds: int) -> None:
+        """Measure one round with no HAProxy, with one, and with `most`."""
+        self._begin(f"proxies, round {number + 1}")
+        sites = list(self._sites.values())
+        with self._noting_failure(*sites):
+            proxy_costs.measure_round(self._table, sites, number, most=most, idle_seconds=idle_seconds, seconds=seconds)
 
     def measure_round(self, scene: str, number: int, *, binlog_bytes: int) -> None:
         """Fail over each site once, and repair it."""
         self._begin(f"{scene}, round {number + 1}")
-        self._at_each(GuardedSite.start_proxy)
+        self._at_each(lambda site: site.run_proxies(1))
         if scene == LARGE:
             self._at_each(lambda site: site.fill_binlog(binlog_bytes))
         settle()
@@ -96,21 +100,23 @@ class Comparison:
                     job.result()
 
     @contextmanager
-    def _noting_failure(self, site: GuardedSite) -> Iterator[None]:
-        """Report an error and end the site, so that the next round starts a new one."""
+    def _noting_failure(self, *sites: GuardedSite) -> Iterator[None]:
+        """Report an error and end the sites, so that the next round starts new ones."""
         try:
             yield
         except Exception as error:  # noqa: BLE001
-            self.failures.append(f"{self._step}: {site.name}: {error}")
-            say(f"peers: FAILED: {self.failures[-1]}\n{traceback.format_exc()}{site.logs()}")
-            self._sites.pop(site.name).end()
+            self.failures.append(f"{self._step}: {' or '.join(site.name for site in sites)}: {error}")
+            say(f"peers: FAILED: {self.failures[-1]}\n{traceback.format_exc()}")
+            for site in sites:
+                say(site.logs())
+                self._sites.pop(site.name).end()
 
 
 def _fail_over(site: GuardedSite, scene: str, delay: float) -> dict[str, float]:
     """Replace the primary under writes, check the data, and return the figures by their rows."""
-    old, candidate = site.primary, site.candidate
+    old = site.primary
     direct = [Writer(server, site.row_ids) for server in site.servers]
-    proxied = Writer(old, site.row_ids, proxy_port=site.proxy_port)
+    proxied = Writer(old, site.row_ids, proxy_port=site.proxies.ports[0])
     with ExitStack() as stack:
         for writer in (*direct, proxied):
             stack.enter_context(writer)
@@ -120,15 +126,16 @@ def _fail_over(site: GuardedSite, scene: str, delay: float) -> dict[str, float]:
         )
         site.wait_until_ready()
         time.sleep(delay)
-        size, read = candidate.binlog_position()[1], _bytes_read(candidate)
+        sizes = {each: each.binlog_position()[1] for each in site.servers[1:]}
+        read = {each: _bytes_read(each) for each in sizes}
         began = time.monotonic()
         if scene == SWITCHOVER:
-            site.run("source", "failover", "--to", address(candidate), "--promote", ADMIN_USER)
+            site.run("source", "failover", "--to", address_of(site.candidate), "--promote", ADMIN_USER)
         else:
             stack.callback(old.kill9)  # a frozen server would hold its writer for ever
             os.kill(old.pid, signal.SIGSTOP if scene == FREEZE else signal.SIGKILL)
         wait_for(lambda: any(each.commits for each in direct[1:]), what="a new primary")
-        read = _bytes_read(candidate) - read
+        read = {each: _bytes_read(each) - before for each, before in read.items()}
         wait_for(lambda: proxied.commits[-1].port != old.port, what="HAProxy to follow")
 
     commits = [commit for writer in (*direct, proxied) for commit in writer.commits]
@@ -143,8 +150,8 @@ def _fail_over(site: GuardedSite, scene: str, delay: float) -> dict[str, float]:
         "s through HAProxy": _first_elsewhere(proxied.commits, old) - began,
     }
     if scene == LARGE:
-        assert site.primary is candidate, "the guard promoted the other replica"
-        figures |= {"the candidate's file, MB": size / 1e6, "the candidate read, MB": read / 1e6}
+        figures["the candidate's file, MB"] = sizes[site.primary] / 1e6
+        figures["the candidate read, MB"] = read[site.primary] / 1e6
     return figures
 
 

@@ -149,14 +149,14 @@ def start_kingbus(
 
 
 def run_kingbus(
-    words: Sequence[str], *, environment: Mapping[str, str], seconds: float
+    words: Sequence[str], *, environment: Mapping[str, str], seconds: float, program: Program = THIS_TREE
 ) -> "subprocess.CompletedProcess[str]":
-    """Run the `kingbus` command of this repository to its end."""
-    variables = {**THIS_TREE.environment(), **environment}
-    if _fork_server is None:
+    """Run the `kingbus` command of this repository, or of another tree, to its end."""
+    variables = {**program.environment(), **environment}
+    if _fork_server is None or program != THIS_TREE:
         return subprocess.run(
-            [sys.executable, "-m", "kingbus", *words],
-            cwd=REPOSITORY,
+            [*program.prefix, program.python, "-m", "kingbus", *words],
+            cwd=program.tree,
             env=variables,
             capture_output=True,
             text=True,

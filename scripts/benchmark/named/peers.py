@@ -4,12 +4,17 @@
     scripts/bench peers --only sysbench --rounds 5   only the commit rates beside the group
     scripts/bench peers --only group                 those rates, `idle` and `failover` beside it
     scripts/bench peers --only failovers --compare HEAD~1 --flavor mariadb --scene kill
+    scripts/bench peers --only proxies --compare HEAD~1 --flavor mariadb
     GO_KINGBUS=/opt/kingbus scripts/bench peers --only relays
 
+Except beside other relays, kingbus has the site that `kingbus setup` builds: three servers, three
+nodes and three guards, with TLS, accounts, semi-sync and its haproxy.cfg. The commit of --compare
+builds its site with its own commands, so it must have `setup`.
+
 Beside Group Replication, each side has three MySQL servers that sync at each commit. The group has
-its default settings. kingbus has three nodes, semi-sync and a guard, and a replica at each
-follower. sysbench's oltp_write_only runs with 1 and 16 threads. CPU time counts until the replicas
-have applied the run. Then each primary is killed, and with new servers frozen, once each.
+its default settings, and one HAProxy watches the site of kingbus. sysbench's oltp_write_only runs
+directly at each primary with 1 and 16 threads. CPU time counts until the replicas have applied the
+run. Then each primary is killed, and with new servers frozen, once each.
 
 Beside other relays, the source is MySQL 5.7 and syncs nothing, and nobody uses TLS. The peers are
 an intermediate primary, `mysqlbinlog --raw`, and the Go kingbus if $GO_KINGBUS names its binary. In
@@ -20,6 +25,10 @@ The part `failovers` needs no group. It measures kingbus alone, or beside the co
 the idle site's CPU time, and the pause, direct and through HAProxy, after kill -9, after a freeze,
 in a switchover, and after kill -9 with a large binlog file. After a failed round, such as one that
 loses a confirmed row, the run goes on with a new site, and exits 1 at its end.
+
+The part `proxies` runs no HAProxy, one, and then --proxies of them; the commit of --compare gets
+only none and one. Each time it measures the idle site's CPU time, one client's commits at the
+primary, and how many proxies reach the primary. Together with `failovers`, it shares their sites.
 
 The sides alternate. A figure is the median of the rounds, followed by their range, and a ratio is
 taken within each round. The run fails if a replica's table checksums differ from its source's, or
@@ -51,8 +60,11 @@ _PARTS = {
     "sysbench": {"sysbench"},
     "failover": {"failover"},
     "failovers": {"failovers"},
+    "proxies": {"proxies"},
     "relays": {"relays"},
 }
+_VERSION_PARTS = {"failovers", "proxies"}
+"""The parts that can compare two versions of kingbus."""
 
 
 def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
@@ -66,8 +78,8 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     has_relays = "relays" in parts
     go_kingbus = _find_go_kingbus(parser) if has_relays else None
     environment.fetch("modern", *([MYSQL_57] if has_relays else []))
-    flavors = (given.flavor or FLAVORS) if "failovers" in parts else ()
-    if flavors:
+    flavors = (given.flavor or FLAVORS) if parts & _VERSION_PARTS else ()
+    if flavors or has_group:
         environment.fetch("haproxy", *(["mariadb"] if "mariadb" in flavors else []))
 
     began, load = time.monotonic(), os.getloadavg()[0]
@@ -82,7 +94,7 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
                 parser.error(f"--compare: {error}")
             others[other.name] = other.program
         for flavor in flavors:
-            failures += _measure_failovers(given, flavor, others, Path(directory))
+            failures += _measure_versions(given, parts, flavor, others, Path(directory))
         if has_group:
             table = PeerTable(beside_group.SIDES, ratio_to=[beside_group.GROUP])
             beside_group.measure(
@@ -115,16 +127,23 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     return 1 if failures else 0
 
 
-def _measure_failovers(given: argparse.Namespace, flavor: str, others: dict[str, Program], parent: Path) -> list[str]:
+def _measure_versions(
+    given: argparse.Namespace, parts: set[str], flavor: str, others: dict[str, Program], parent: Path
+) -> list[str]:
     """Print one flavor's table, even if the run is interrupted. Return what has failed."""
     programs = {KINGBUS: THIS_TREE, **others}
     table = PeerTable(list(programs), ratio_to=list(others))
-    scenes = [each for each in pauses.SCENES if not given.scene or each in given.scene]
+    scenes = [each for each in pauses.SCENES if "failovers" in parts and each in (given.scene or pauses.SCENES)]
     with (
         tempfile.TemporaryDirectory(dir=parent) as directory,
         closing(pauses.Comparison(table, programs, flavor, Path(directory))) as comparison,
     ):
         try:
+            if "proxies" in parts:
+                for number in range(given.rounds):
+                    comparison.measure_proxies(
+                        number, most=given.proxies, idle_seconds=given.idle_seconds, seconds=given.seconds
+                    )
             for scene in scenes:
                 if scene == pauses.IDLE:
                     comparison.measure_idle(given.idle_seconds)
@@ -132,7 +151,7 @@ def _measure_failovers(given: argparse.Namespace, flavor: str, others: dict[str,
                 for number in range(given.rounds):
                     comparison.measure_round(scene, number, binlog_bytes=given.binlog_mb * 10**6)
         finally:
-            print(f"\nFailovers on {flavor}\n{table.text()}", flush=True)
+            print(f"\nThe site on {flavor}\n{table.text()}", flush=True)
     return comparison.failures
 
 
@@ -143,14 +162,19 @@ def _parse(parser: argparse.ArgumentParser, words: Sequence[str]) -> argparse.Na
     parser.add_argument("--backlog", type=int, default=100_000, help="transactions to pull (%(default)s)")
     parser.add_argument("--directory", type=Path, default=tempfile.gettempdir(), help="for data (%(default)s)")
     parser.add_argument("--idle-seconds", type=int, default=15, help="how long idle sites are watched (%(default)s)")
-    part = parser.add_argument_group("the part `failovers`")
+    part = parser.add_argument_group("the parts `failovers` and `proxies`")
     part.add_argument("--compare", metavar="COMMIT", help="measure this commit too")
     part.add_argument("--flavor", action="append", choices=FLAVORS, help="by default both")
     part.add_argument("--scene", action="append", choices=pauses.SCENES, help="may be repeated")
     part.add_argument("--binlog-mb", type=int, default=480, help="the file in the scene `large` (%(default)s)")
+    part.add_argument("--proxies", type=int, default=20, help="the most HAProxies in `proxies` (%(default)s)")
     given = parser.parse_args(words)
-    if (given.compare or given.flavor or given.scene) and "failovers" not in (given.only or _PARTS):
-        parser.error("--compare, --flavor and --scene need --only failovers")
+    if (given.compare or given.flavor) and _VERSION_PARTS.isdisjoint(given.only or _PARTS):
+        parser.error("--compare and --flavor need --only failovers or --only proxies")
+    if given.scene and "failovers" not in (given.only or _PARTS):
+        parser.error("--scene needs --only failovers")
+    if not 2 <= given.proxies <= 200:
+        parser.error("--proxies must be 2 to 200")
     if not 1 <= given.binlog_mb <= 1000:
         parser.error("--binlog-mb must be 1 to 1000, because a server begins a new file at 1 GiB")
     given.directory = parent = given.directory.resolve()

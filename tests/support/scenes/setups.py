@@ -8,8 +8,10 @@ import secrets
 import shlex
 import signal
 import sys
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TextIO
 
 from kingbus.procedures.setup.bundle import NODE_CONFIG
 from tests.support import processes, workload
@@ -24,6 +26,13 @@ def address_of(server: MySQLServer) -> str:
     return f"{server.host}:{server.port}"
 
 
+def create_shop(primary: MySQLServer) -> None:
+    """Create the application's tables and account."""
+    workload.make_tables(primary)
+    primary.execute("CREATE USER %s IDENTIFIED BY %s", *APPLICATION.values())
+    primary.execute("GRANT SELECT, INSERT ON shop.* TO %s", APPLICATION["user"])
+
+
 @dataclass
 class Service:
     """A node or a guard, which runs a `command` that `setup install --root` has printed."""
@@ -31,12 +40,15 @@ class Service:
     command: str
     log: Path
     process: processes.Process | None = None
+    program: processes.Program = processes.THIS_TREE
 
     def start(self, *more: str) -> None:
         words = shlex.split(self.command)
         first = next(i for i, word in enumerate(words) if word in {"run", "source"})
         variables = dict(word.split("=", 1) for word in words[:first] if "=" in word)
-        self.process = processes.start_kingbus([*words[first:], *more], log=self.log, environment=variables)
+        self.process = processes.start_kingbus(
+            [*words[first:], *more], log=self.log, environment=variables, program=self.program
+        )
 
     def kill(self) -> None:
         if self.process is not None:
@@ -47,7 +59,23 @@ class Service:
 
 
 class SetupScene:
-    def __init__(self, world: World, installation: Installation, *, last: Installation | None = None) -> None:
+    def __init__(
+        self,
+        world: World,
+        installation: Installation,
+        *,
+        last: Installation | None = None,
+        program: processes.Program = processes.THIS_TREE,
+        settings: Sequence[str] = (),
+        is_lean: bool = True,
+        output: TextIO | None = None,
+    ) -> None:
+        """Start the servers, with `settings` as further lines of [mysqld].
+
+        What the commands of `program` print is copied to `output`, by default to standard output.
+        """
+        self._program = program
+        self._output = output
         self._world = world
         self._numbers = itertools.count(1)
         self.folder = world.directory / "site"
@@ -56,15 +84,13 @@ class SetupScene:
         self.nodes: dict[str, Service] = {}
         self.guards: dict[str, Service] = {}
         self.is_mariadb = installation.name == MARIADB
-        self.extra = () if self.is_mariadb else ("performance_schema=ON",)
+        self.extra = tuple(settings) if self.is_mariadb else ("performance_schema=ON", *settings)
         self.servers = [
-            world.server(each, f"db{n}", server_id=n, extra=self.extra)
+            world.server(each, f"db{n}", server_id=n, extra=self.extra, is_lean=is_lean)
             for n, each in enumerate((installation, installation, last or installation), 1)
         ]
         self.primary, *self.replicas = self.servers
-        workload.make_tables(self.primary)
-        self.primary.execute("CREATE USER %s IDENTIFIED BY %s", *APPLICATION.values())
-        self.primary.execute("GRANT SELECT, INSERT ON shop.* TO %s", APPLICATION["user"])
+        create_shop(self.primary)
         for replica in self.replicas:
             replica.change_source(host=self.primary.host, port=self.primary.port)
             replica.start_replica()
@@ -75,9 +101,9 @@ class SetupScene:
 
     def run(self, *words: str, status: int = 0, password: str = ADMIN_PASSWORD) -> str:
         """Run a command that must end with `status`, and return its output."""
-        done = processes.run_kingbus(words, environment=self._environment(password), seconds=240)
+        done = processes.run_kingbus(words, environment=self._environment(password), seconds=240, program=self._program)
         assert done.returncode == status, done.stdout + done.stderr
-        sys.stdout.write(done.stdout + done.stderr)
+        (self._output or sys.stdout).write(done.stdout + done.stderr)
         return done.stdout + done.stderr
 
     def install(self, *more: str) -> None:
@@ -93,8 +119,8 @@ class SetupScene:
                 for key, value in self._world.defaults.items():
                     config.write(f"{key.replace('_', '-')}: {value}\n")
             node, guard = said.splitlines()[1:3]
-            self.nodes[host] = Service(node, root / "node.log")
-            self.guards[host] = Service(guard, root / "guard.log")
+            self.nodes[host] = Service(node, root / "node.log", program=self._program)
+            self.guards[host] = Service(guard, root / "guard.log", program=self._program)
             self._world.started.extend((self.nodes[host], self.guards[host]))
 
     def start(self, *hosts: str) -> None:
