@@ -103,13 +103,15 @@ class LeadershipTransferManager:
         `written` is the last Raft index on the leader's own disk.
         """
         driver, raw = self._driver, self._raw
-        if len(driver.cluster.voters) < 2:
+        voters, appended = driver.cluster.voters, raw.last_index
+        if len(voters) < 2:
             return
-        for member_id in driver.cluster.voters:
+        for member_id in voters:
+            delay = self._delays[member_id]
             if member_id == driver.member_id:
-                self._delays[member_id].update_delay_on_tick(appended=raw.last_index, written=written)
-            elif progress := raw.progress(member_id):
-                self._delays[member_id].update_delay_on_tick(appended=raw.last_index, written=progress.match)
+                delay.update_delay_on_tick(appended=appended, written=written)
+            elif not delay.is_idle(appended) and (progress := raw.progress(member_id)):
+                delay.update_delay_on_tick(appended=appended, written=progress.match)
         troubles = self.duties.suspected_problems() if self.duties is not None else set()
         if self._leader_disk_write_seconds() >= SLOW_DISK_WRITE_THRESHOLD_SECONDS:
             troubles.update(

@@ -33,13 +33,17 @@ class VoterWriteDelayTracker:
         """
         self._samples = deque([0] * WRITE_DELAY_SAMPLE_COUNT, maxlen=WRITE_DELAY_SAMPLE_COUNT)
 
+    def is_idle(self, appended: int) -> bool:
+        """Return whether there is no write to time, given the leader's last log index."""
+        return not self.waiting and appended == self.index
+
     def update_delay_on_tick(self, *, appended: int, written: int) -> None:
         """Update the voter's disk write delay on each Raft tick. `appended` is the leader's last log index, and
         `written` is the last index that the voter has on disk.
         """
+        if self.is_idle(appended):
+            return
         if not self.waiting:
-            if appended == self.index:
-                return
             self.index = appended
         if written < self.index:
             self.waiting += 1

@@ -250,19 +250,19 @@ class BinlogReceiver:
         """Return the state of the replication connection to the source, such as how long it has been silent and how
         many connection attempts have failed.
         """
-        session, is_running = self._sessions.get_session_snapshot(), self._outcome.is_running
-        dump = session.dump_progress
-        quiet = dump.seconds_since_idle_heartbeat if dump is not None and is_running else None
+        # Take no snapshot of the session, because the leader asks at every Raft tick.
+        session, is_running = self._sessions, self._outcome.is_running
+        quiet = session.seconds_since_idle_heartbeat if is_running else None
         # Do not count silence while a source that has answered is still searching its binlog files for the start
         # position.
-        is_searching = not self._has_run and (dump is not None or self.inquiry.comparing > 0)
+        is_searching = not self._has_run and (session.has_dump or self.inquiry.comparing > 0)
         return ReplicationConnectionState(
             is_running=is_running,
             has_recent_idle_heartbeat=quiet is not None and quiet < 2 * SOURCE_HEARTBEAT_PERIOD_SECONDS,
             source_silence_seconds=0.0 if is_searching else session.source_silence_seconds,
             failures=self._failures,
             unanswered_attempts=self._unanswered,
-            read_only=session.read_only,
+            read_only=session.is_source_read_only,
             is_server_rejected=self._outcome.decision_code
             not in {None, SourceDecisionCode.UNREACHABLE, SourceDecisionCode.SOURCE},
             has_fatal_error=self._outcome.status == "error" and not self._unanswered,

@@ -273,6 +273,20 @@ class ReplicationSessionRunner:
         return 0.0 if since is None else trio.current_time() - since
 
     @property
+    def has_dump(self) -> bool:
+        return self._pump is not None
+
+    @property
+    def seconds_since_idle_heartbeat(self) -> float | None:
+        """The seconds since the source said that it has nothing more to send, or None."""
+        since = None if self._pump is None else self._pump.quiet_at
+        return None if since is None else trio.current_time() - since
+
+    @property
+    def is_source_read_only(self) -> bool:
+        return self._server is not None and self._server.read_only
+
+    @property
     def has_reached_binlog_end(self) -> bool:
         """Whether the dump has reached the end of the source's binary log, as shown by a heartbeat or a request for an
         acknowledgement.
@@ -306,7 +320,7 @@ class ReplicationSessionRunner:
             hung_commits=self.hangs.last,
             recent_source_polls=() if server is None else server.polls,
             login_lockout_problem=None if server is None else server.lockout,
-            read_only=server is not None and server.read_only,
+            read_only=self.is_source_read_only,
             source_silence_seconds=self.source_silence_seconds,
             dump_progress=None if self._pump is None else _snapshot_dump_progress(self._pump),
         )

@@ -284,16 +284,15 @@ class SourceReachabilityMonitor:
         link, term, now = (self._receiver.get_session_state(), self._node.leadership.term, trio.current_time())
         if link.is_running or term != self._without_dump[0]:
             self._without_dump = term, now
-        if self._is_starting_dump():
+        is_silent = link.unanswered_attempts > 0 or link.source_silence_seconds >= LEADER_LINK_SILENCE_SECONDS
+        if (link.is_running and not is_silent) or self._is_starting_dump():
             return False
         if not (link.is_running or link.unanswered_attempts) and self._has_lost_commits():
             # The source has lost transactions, so no other node would replicate from it either. Keep this leader,
             # because a Raft election would only delay the failover.
             return False
         is_late = self.is_semi_sync_configured and now > self._without_dump[1] + BINLOG_DUMP_START_SECONDS_MAX
-        return bool(term) and (
-            is_late or link.unanswered_attempts > 0 or link.source_silence_seconds >= LEADER_LINK_SILENCE_SECONDS
-        )
+        return bool(term) and (is_late or is_silent)
 
     async def measure_source_access(self, seconds: float) -> SourceAccessLevel:
         """Measure how well this node can reach the MySQL source within `seconds`, so that the best-connected node can
