@@ -548,29 +548,25 @@ async def _open_tcp_socket(target: Address, seconds: float) -> socket.socket:
 async def _run_cancellable_in_thread(opened: socket.socket | CompressedSocket, call: Callable[[], _T]) -> _T:
     """Run a blocking socket call in a thread. A cancellation shuts the socket down and waits for the thread."""
 
-    async def wake_when_cancelled() -> None:
-        try:
-            await trio.sleep_forever()
-        finally:
-            if not is_done:
-                with contextlib.suppress(OSError):
-                    opened.shutdown(socket.SHUT_RDWR)
+    def shut_down(_raise_cancel: object = None) -> trio.lowlevel.Abort:
+        with contextlib.suppress(OSError):
+            opened.shutdown(socket.SHUT_RDWR)
+        return trio.lowlevel.Abort.FAILED
 
-    is_done = False
-    outcome: list[_T] = []
-    failure: list[Exception] = []
+    def deliver(result: Any) -> None:
+        with contextlib.suppress(trio.RunFinishedError):
+            token.run_sync_soon(trio.lowlevel.reschedule, task, result)
 
-    def run() -> None:
-        try:
-            outcome.append(call())
-        except Exception as error:  # noqa: BLE001 - raised again below, outside of the nursery
-            failure.append(error)
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(wake_when_cancelled)
-        await trio.to_thread.run_sync(run, limiter=_source_thread_limiter)
-        is_done = True
-        nursery.cancel_scope.cancel()
-    if failure:
-        raise failure[0]
-    return outcome[0]
+    # `trio.to_thread` would need a second task to notice the cancellation, which costs more than a ping itself.
+    task, token = trio.lowlevel.current_task(), trio.lowlevel.current_trio_token()
+    try:
+        async with _source_thread_limiter:
+            await trio.lowlevel.checkpoint_if_cancelled()
+            trio.lowlevel.start_thread_soon(partial(task.context.copy().run, call), deliver)
+            try:
+                return cast("_T", await trio.lowlevel.wait_task_rescheduled(shut_down))
+            finally:
+                await trio.lowlevel.checkpoint_if_cancelled()
+    except trio.Cancelled:
+        shut_down()
+        raise
