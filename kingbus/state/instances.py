@@ -7,6 +7,7 @@ server UUID instead, because they must outlive the server's address and its remo
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
+from functools import lru_cache
 from typing import Any, Final, Self
 
 from kingbus.errors import KingbusError
@@ -81,10 +82,17 @@ def list_instances(choice: SourceChoice, config: SourceConfig | None) -> list[Da
     Older kingbus versions stored no such list. So the current source, the configured source addresses and the sources
     lost in a failover are added to the result, and each of them is stored when it is first edited.
     """
+    return list(_derive_instances(choice.SerializeToString(), tuple(config.addresses) if config else ()))
+
+
+@lru_cache(maxsize=64)
+def _derive_instances(stored: bytes, configured: tuple[str, ...]) -> list[DatabaseInstance]:
+    """Build the list from an encoded `SourceChoice`, which rarely changes but is read many times a second."""
+    choice = SourceChoice.FromString(stored)
     found = {each.address: _instance_from_entry(each) for each in choice.instances}
     former = {old.address: old for old in reversed(choice.retired)}
     lost = [old.address for old in choice.retired if old.awaits_rejoin]
-    for address in (choice.address, *(config.addresses if config else ()), *lost):
+    for address in (choice.address, *configured, *lost):
         if address and address not in found:
             found[address] = DatabaseInstance(
                 address=address,
