@@ -111,6 +111,8 @@ class _SummaryProgress:
     """The last Raft log index that the database's summary of `newest_span`, the still growing group of entries, covers.
     The next write replaces that summary. 0 if it has not been stored yet.
     """
+    is_catching_up: bool = False
+    """Whether the last step left storing `newest_span` to the next step."""
 
 
 class EntryGroupSummaryBuilder:
@@ -186,8 +188,10 @@ class EntryGroupSummaryBuilder:
                 self._progress[number] = _progress_from_last_summary(state, last)
             progress, visible = self._progress[number], state.visible.index
             _skip_purged_entries(progress)
-            if _is_small_backlog(visible - progress.index, _count_unsummarized_bytes(progress), rows_min):
+            is_small = _is_small_backlog(visible - progress.index, _count_unsummarized_bytes(progress), rows_min)
+            if is_small and not progress.is_catching_up:
                 return 0
+            progress.is_catching_up = False
             files = _list_unsummarized_files(progress)[: STEP_ROWS + 1]
             crc = {file.ordinal: file.start.checksum_algorithm for file in files}
             drafts = await channel.in_thread(
@@ -210,7 +214,8 @@ class EntryGroupSummaryBuilder:
         # Estimate the bytes that remain to be summarized. Assume none if this step did not reach its size limit: any
         # remaining bytes may belong to the newest Raft log entry, which cannot be summarized yet.
         left = _count_unsummarized_bytes(progress) - size if size >= SUMMARY_BYTES_PER_STEP // parts else 0
-        is_caught_up = _is_small_backlog(visible - newest.last, left, rows_min)
+        # Storing a group means encoding all of it again, so small steps go on until less than one of them is left.
+        is_caught_up = _is_small_backlog(visible - newest.last, left, rows_min // parts)
         due = drafts if is_caught_up or newest.disk_layout is None else drafts[:-1]
         notes = await channel.in_thread(partial(self._encode_summaries_for_database, due)) if due else []
         # Check that no purge, snapshot or channel removal has deleted the summarized Raft log entries meanwhile. There
@@ -223,6 +228,7 @@ class EntryGroupSummaryBuilder:
             progress.stored_span_last_index = newest.last if due[-1] is newest else 0
         progress.index, progress.file_and_position = (newest.last, (newest.row.file, newest.row.end_position))
         progress.newest_span = newest if newest.disk_layout is not None else None
+        progress.is_catching_up = len(due) < len(drafts)
         if progress.newest_span is None:
             progress.stored_span_last_index = 0
         return size

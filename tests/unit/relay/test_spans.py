@@ -459,3 +459,15 @@ async def test_background_task_builds_the_index_for_an_existing_log(autojump_clo
     assert len(node.database.layouts) <= len(node.database.notes) < 70
     end = await find_recovery_stop_position(node.relay, after=one(UUID_A, "", 300))
     assert end.executed == gtids("a:1-300")
+
+
+async def test_small_steps_store_a_growing_group_once_they_have_caught_up(monkeypatch) -> None:
+    monkeypatch.setattr(runs, "SPAN_BYTES", 1 << 20)
+    monkeypatch.setattr(runs, "SMALL_BYTES", 256 << 10)
+    monkeypatch.setattr(noting, "STEP_ROWS", 256)
+    node = RelayNode()
+    hold_as_committed(node, shop(300))
+    noter, stored = noter_of(node), []
+    while await noter.step(parts=noting.BUSY_STEP_SIZE_DIVISOR):
+        stored.append(len(node.database.layouts))
+    assert stored == [0, 0, 0, 1]
