@@ -61,6 +61,9 @@ class BinlogReadThrottler:
         """The total bytes of binlog events that this node has applied since it started, from which the log's growth
         rate is computed. `ChannelBinlogReader` increases this counter.
         """
+        self.awaited_bytes = math.inf
+        """The value of `applied_bytes` at which `ChannelBinlogReader` must set `has_grown`."""
+        self.has_grown = trio.Event()
         self.are_commits_waiting: Callable[[], bool] = lambda: False
         self._lock = trio.StrictFIFOLock()
         self._next_at = -math.inf
@@ -74,6 +77,14 @@ class BinlogReadThrottler:
             self._growth = (self.applied_bytes - applied) / (now - then)
             self._measured = now, self.applied_bytes
         return self._growth
+
+    async def wait_for_growth(self, size: int) -> None:
+        """Wait until `size` more bytes of binlog events are applied, in any channel. Only one task may wait."""
+        self.awaited_bytes, self.has_grown = self.applied_bytes + size, trio.Event()
+        try:
+            await self.has_grown.wait()
+        finally:
+            self.awaited_bytes = math.inf
 
     async def pause_after_background_step(self, began: float, size: int) -> None:
         """If new binlog events are arriving, pause a background task to leave the processor to them. The task's last

@@ -37,7 +37,7 @@ class Backpressure:
 
     `first_to_keep` returns the first log index that fits while a given share of the log stays free. `cut_position`
     returns the position up to which a channel's open file is due to be cut, or 0. `needs` lists where replicas were
-    last seen.
+    last seen. `began_waiting` is called when the relay begins to wait for a reader.
     """
 
     def __init__(
@@ -47,11 +47,13 @@ class Backpressure:
         needs: Callable[[], Iterable[OldestBinlogNeededByReplica]],
         first_to_keep: Callable[[float], int],
         cut_position: Callable[[PurgeableChannel], int],
+        began_waiting: Callable[[], None] = lambda: None,
     ) -> None:
         self._channels = channels
         self._needs = needs
         self._first_to_keep = first_to_keep
         self._cut_position = cut_position
+        self._began_waiting = began_waiting
         self._watch = ReaderWatch(self._file_size)
         self._reports: dict[int, tuple[float, list[Reader]]] = {}
         self._given_up: dict[str, str] = {}
@@ -203,6 +205,7 @@ class Backpressure:
             return
         if not self.is_waiting:
             self._first_paces.clear()
+            self._began_waiting()
         with_readers = {each.channel for each in awaited}
         pausing = {
             number

@@ -64,6 +64,10 @@ PURGE_DECISION_PAUSE_SECONDS: Final = 0.1
 """The minimum pause between the leader's checks of whether binlog files must be purged. It is much shorter than the
 time that a Raft log segment file takes to fill under load.
 """
+UNCHECKED_GROWTH_DIVISOR: Final = 8
+"""The leader checks early once new events amount to the room that was left, or a segment, divided by this number. The
+margin covers what an entry takes in the log beyond its events.
+"""
 OPEN_BINLOG_DISK_SHARE_DIVISOR: Final = 4
 """The binlog file that a replication channel is currently receiving is never partly purged if it takes more than a
 quarter (one over this number) of the log's disk space. The setting `reserve-overflow` handles such a file instead.
@@ -150,7 +154,9 @@ class BinlogPurger:
             needs=self.replicas.list_retention_needs,
             first_to_keep=self._find_first_retainable_index,
             cut_position=self._find_due_cut_position,
+            began_waiting=self._decide_soon,
         )
+        self._rest = trio.CancelScope()
         self._growth = LogGrowthEstimator()
         self._channels = channels
         self._node = node
@@ -285,12 +291,26 @@ class BinlogPurger:
                 await self._compact_file_names_into_ranges()
             except KingbusError as error:
                 _log.info("purge postponed", reason=error.explain())
-            was_waiting = self.backpressure.is_waiting
-            due = next_aligned_wakeup_time(DISK_USAGE_POLL_SECONDS)
-            await trio.sleep(PURGE_DECISION_PAUSE_SECONDS)
-            if not was_waiting:
-                with trio.move_on_at(due):
-                    await self._wait_for_new_events(seen)
+            earliest = trio.current_time() + PURGE_DECISION_PAUSE_SECONDS
+            if not self.backpressure.is_waiting:
+                with trio.move_on_at(next_aligned_wakeup_time(DISK_USAGE_POLL_SECONDS)) as self._rest:
+                    if size := self._count_harmless_growth():
+                        await self._relay.pacing.wait_for_growth(size)
+                    else:
+                        await self._wait_for_new_events(seen)
+            if trio.current_time() < earliest:
+                await trio.sleep_until(earliest)
+
+    def _decide_soon(self) -> None:
+        self._rest.cancel()
+
+    def _count_harmless_growth(self) -> int:
+        """Return how many bytes of new events cannot make a purge for space due."""
+        oldest = min((each.state.files[0].first_index for each in self._channels() if each.state.files), default=0)
+        if not oldest or any(self._first_needed.get(each, 0) > oldest for each in self._others()):
+            return 0
+        usage = self._get_usage_with_smallest_reserve()
+        return min(usage.bytes_until_purge(oldest), usage.segment_bytes) // UNCHECKED_GROWTH_DIVISOR
 
     async def _compact_file_names_into_ranges(self) -> None:
         """Make each replication channel that has had many binlog files store their names as number ranges, to save
@@ -310,7 +330,9 @@ class BinlogPurger:
                 )
 
     def _record_member_answer(self, member_id: int, answer: Mapping[str, Any]) -> None:
-        self._first_needed[member_id] = int(answer["first_needed"])
+        if (first_needed := int(answer["first_needed"])) != self._first_needed.get(member_id):
+            self._first_needed[member_id] = first_needed
+            self._decide_soon()
         self._reserves[member_id] = int(answer.get("reserve_bytes", 0))
         self.backpressure.record_report(member_id, answer.get("readers", ()))
         if not self._has_asked:

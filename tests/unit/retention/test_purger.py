@@ -1,6 +1,7 @@
 """The purger over a real relay in memory: who is asked, what is proposed, who is waited for."""
 
 import json
+from dataclasses import replace
 
 import pytest
 import trio
@@ -359,3 +360,26 @@ async def test_follower_notifies_other_members_once_when_a_replica_disconnects(a
         assert [each[:2] for each in told["replicas"]] == [["brief", rig.index_of(2)]]
         await look()
         assert len(rig.members.told) == 1
+
+
+async def test_a_burst_that_fills_the_reserve_is_purged_before_the_next_regular_check(autojump_clock) -> None:
+    rig = Rig()
+    rig.reserve_for(len(rig.node.held.log.entries) + 4)
+    async with running(rig):
+        await look(20.2)
+        assert rig.files == rig.all
+        rig.node.held.hold(binlog(5, range(17, 21)), size=1)
+        await look(0.1)
+        assert rig.all[0] not in rig.files
+
+
+async def test_commits_far_below_the_reserve_cause_no_extra_checks(autojump_clock, monkeypatch) -> None:
+    rig, checks = Rig(), []
+    usage = rig.disk.get_disk_usage
+    monkeypatch.setattr(rig.disk, "get_disk_usage", lambda: replace(usage(), segment_bytes=1 << 20))
+    monkeypatch.setattr(rig.purger.backpressure, "review", lambda: checks.append(None))
+    async with running(rig):
+        for number in range(5, 30):
+            rig.node.held.hold(binlog(number, range(number + 12, number + 13)), size=1)
+            await look(0.1)
+    assert len(checks) == 3
