@@ -97,8 +97,10 @@ class PrimaryReads:
         channel: Callable[[str], Channel],
         forward: Forward,
         leader_id: Callable[[], int],
+        is_leading: Callable[[], bool],
         changed: Callable[[], trio.Event],
     ) -> None:
+        self.is_leading = is_leading
         self.changed = changed
         self._channel = channel
         self._forward = forward

@@ -25,6 +25,8 @@ CROWD_DENIAL_SECONDS: Final = 5.0
 """The same, while more than `CROWD` questions wait. So many need seconds to return, and would miss the successor."""
 CALM_READ_SECONDS: Final = 1.0
 """The pause between reads, which notice what the log does not record, such as a source that has become read-only."""
+FOLLOWER_READ_SECONDS: Final = 4.0
+"""The same at a follower, whose reads cost more, and matter only to a proxy that does not reach the leader."""
 UNSETTLED_READ_SECONDS: Final = 0.2
 _QUICK_READ_SECONDS: Final = 0.04
 _QUICK_READS_AFTER_CHANGE: Final = 10
@@ -111,16 +113,17 @@ class PrimaryWatch:
                 watch.pause = trio.CancelScope()
                 watch.verdict = verdict = await self._reads.verdict(channel)
                 await _answer(asked, verdict)
-                if verdict is None or (verdict.address and verdict.closed):
+                if verdict is None or (verdict.address and verdict.closed) or self._reads.candidate(channel):
                     seconds = _QUICK_READ_SECONDS if quick_reads else UNSETTLED_READ_SECONDS
-                elif any(choose_primary(verdict, e.servers, e.known) != e.known for e in watch.questions - asked):
+                elif any(choose_primary(verdict, e.servers, e.known) != e.known for e in watch.questions):
                     seconds = _QUICK_READ_SECONDS
                 else:
-                    seconds = CALM_READ_SECONDS
+                    seconds = CALM_READ_SECONDS if self._reads.is_leading() else FOLLOWER_READ_SECONDS
                 quick_reads = max(0, quick_reads - 1)
                 watch.pause.deadline = next_aligned_wakeup_time(seconds)
                 with watch.pause:
                     await changed.wait()
+                    watch.pause.deadline = min(watch.pause.deadline, trio.current_time() + UNSETTLED_READ_SECONDS)
                     while self._reads.candidate(channel):
                         await self._reads.changed().wait()
                     quick_reads = _QUICK_READS_AFTER_CHANGE

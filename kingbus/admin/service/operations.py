@@ -202,6 +202,7 @@ class AdminOperationRegistry:
             channel=channel,
             forward=forward,
             leader_id=lambda: node.status().leader_id,
+            is_leading=lambda: node.leadership.is_ready,
             changed=relays.source_changed.next_notification_event,
         )
         self.sources = SourceStatus(

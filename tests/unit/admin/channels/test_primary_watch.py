@@ -19,7 +19,13 @@ class Node:
         self.verdict = {"address": FIRST, "closed": ""}
         self.reads = 0
         channel = SimpleNamespace(relay=SimpleNamespace(state=RelayState()))
-        reads = PrimaryReads(channel=lambda _: channel, forward=self._forward, leader_id=lambda: 1, changed=trio.Event)
+        reads = PrimaryReads(
+            channel=lambda _: channel,
+            forward=self._forward,
+            leader_id=lambda: 1,
+            is_leading=lambda: True,
+            changed=trio.Event,
+        )
         self.watch = PrimaryWatch(reads)
 
     async def _forward(self, *_, **__):

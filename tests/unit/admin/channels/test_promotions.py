@@ -1,13 +1,19 @@
 """The leader's side of a promotion, and which server applications are sent to."""
 
+from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import httpx
 import pytest
 import trio
+import trio.testing
 
+from kingbus.admin.channels.primary_watch import PrimaryWatch
 from kingbus.admin.failover.readiness import FIRST_REPORT_SECONDS_MAX
+from kingbus.admin.http.proxy_questions import ProxyQuestions
 from kingbus.admin.http.server import create_metrics_app
+from kingbus.net.connection_limits import ConnectionLimiter
+from kingbus.net.open_files import PortConnectionLimits
 from kingbus.pb.command_pb2 import MemberAttributes, Promotion
 from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
 from kingbus.source.monitor.monitor import ReplicationConnectionState
@@ -15,6 +21,7 @@ from kingbus.state.command import MIN_VERSION_FOR_PROMOTIONS
 from tests.support.admin.api_client import Browser
 from tests.support.admin.failover import CANDIDATES, FIRST, SECOND, THIRD, A
 from tests.support.admin.fakes import Pair
+from tests.support.admin.http_server import serving
 from tests.support.admin.tokens import TOKENS
 
 PROMOTION, FAILOVER = "/binlog/syncer/promotion", "/binlog/syncer/failover"
@@ -295,6 +302,28 @@ async def test_primary_health_check_needs_no_token_and_works_on_the_metrics_port
             for method in ("GET", "HEAD", "OPTIONS"):
                 replies = [await client.request(method, f"/primary/{at}") for at in (FIRST, SECOND)]
                 assert [reply.status_code for reply in replies] == [200, 503], method
+
+
+async def test_more_waiting_proxies_than_the_port_holds_leave_room_for_checks(pair, nursery):
+    operations, limits = pair.n2.operations, PortConnectionLimits.from_open_files_limit(1024)
+    watch, others = PrimaryWatch(operations.primaries), create_metrics_app(None, Browser(pair.n2)._app)
+    nursery.start_soon(watch.run, trio.Event())
+    app = ProxyQuestions(others, operations, watch, waiting_max=limits.waiting_questions)
+    async with serving(ConnectionLimiter("metrics", limits.metrics), app) as address, AsyncExitStack() as stack:
+        for _ in range(2 * limits.metrics.total):
+            proxy = await stack.enter_async_context(await trio.open_tcp_stream(address.host, address.port))
+            await proxy.send_all(f"GET /primary/{FIRST}?known={FIRST} HTTP/1.0\r\n\r\n".encode())
+            await trio.testing.wait_all_tasks_blocked(0.005)
+        async with httpx.AsyncClient(base_url=f"http://{address}", timeout=60, trust_env=False) as client:
+            assert (await client.get("/health")).status_code == 200
+            assert (await client.get(f"/primary/{FIRST}")).status_code == 200
+            denial = await client.get("/primary/none:1")
+            assert denial.headers["kingbus-code"] == "not-primary" and "not the source" in denial.text
+            assert (await client.get(f"/primary/{FIRST}?known=a%0d%0ab")).status_code == 400
+            assert (await client.get(f"/primary/{FIRST}?known=&channel=other")).status_code == 404
+            assert (await client.get(f"/primary/{SECOND},{FIRST}?known=")).headers["kingbus-primary"] == FIRST
+    assert PortConnectionLimits.from_open_files_limit(20_000).waiting_questions >= 2 * 1000
+    assert PortConnectionLimits.from_open_files_limit(25_000).waiting_questions >= 2 * 1400
 
 
 async def test_promotion_is_refused_while_a_member_runs_an_older_version(pair):
