@@ -9,6 +9,8 @@ import trio
 
 HANDSHAKE_GAP_SECONDS: Final = 0.008
 """A thousand waiting proxies need 80 handshakes a second."""
+TLS_HANDSHAKE_RECORD_TYPE: Final = 0x16
+_ACCEPTS_AT_ONCE: Final = 32
 _HELLO_BYTES_MAX: Final = 4096
 _HTTP_ALPN_ENTRY: Final = b"\x08http/1.1"
 _CLOSED_BY_PEER: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
@@ -50,6 +52,55 @@ class Turnstile:
         self._opens_at = -math.inf
 
 
+class DrainingListener(trio.abc.Listener[trio.SocketStream]):
+    """Accepts many connections in one turn of the event loop, and drops abandoned handshakes at once.
+
+    With one a turn, a busy node would fall behind the kernel's queue, and find only proxies that have given up and
+    are asking again. The listener takes ownership of the socket.
+    """
+
+    def __init__(self, opened: socket.socket) -> None:
+        opened.settimeout(0)
+        self._socket = opened
+        self._accepts_left = 0
+
+    async def accept(self) -> trio.SocketStream:
+        while True:
+            if not self._accepts_left:
+                await trio.lowlevel.wait_readable(self._socket)
+                self._accepts_left = _ACCEPTS_AT_ONCE
+            self._accepts_left -= 1
+            try:
+                accepted, _ = self._socket.accept()
+            except (BlockingIOError, ConnectionError):
+                self._accepts_left = 0
+                continue
+            if not _is_abandoned(accepted):
+                return trio.SocketStream(trio.socket.from_stdlib_socket(accepted))
+            accepted.close()
+
+    async def aclose(self) -> None:
+        self._socket.close()
+        await trio.lowlevel.checkpoint()
+
+
+def _is_abandoned(accepted: socket.socket) -> bool:
+    """Return whether the client has left. One that speaks plain HTTP may close its side, and still read the reply."""
+    if not _is_closed_by_peer(accepted.fileno()):
+        return False
+    try:
+        first = accepted.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+    except OSError:
+        return True
+    return not first or first[0] == TLS_HANDSHAKE_RECORD_TYPE
+
+
+def _is_closed_by_peer(descriptor: int) -> bool:
+    closed = select.poll()
+    closed.register(descriptor, _CLOSED_BY_PEER)
+    return bool(closed.poll(0))
+
+
 class HandshakePacer:
     """Spaces out the TLS handshakes of a port.
 
@@ -65,8 +116,6 @@ class HandshakePacer:
         hello = await stream.socket.recv(_HELLO_BYTES_MAX, socket.MSG_PEEK)
         turnstile = self._others if _HTTP_ALPN_ENTRY in hello else self._proxies
         await turnstile.wait_for_turn()
-        closed = select.poll()
-        closed.register(stream.socket.fileno(), _CLOSED_BY_PEER)
-        if closed.poll(0):
+        if _is_closed_by_peer(stream.socket.fileno()):
             turnstile.give_back()
             raise trio.BrokenResourceError("the client has disconnected")

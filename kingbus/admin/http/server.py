@@ -9,6 +9,7 @@ import trio
 from kingbus import metrics
 from kingbus.admin.http.access import HEALTH_PATHS, AsgiApp, AsgiMessage, AsgiReceive, AsgiScope, AsgiSend
 from kingbus.admin.http.connection import HttpConnection
+from kingbus.admin.http.pacing import DrainingListener
 from kingbus.admin.http.rules import route_template_for_path
 from kingbus.admin.http.tls import PLAIN_HTTP_REFUSAL_BODY, HttpPortTlsConfig, accept_tls_connection
 from kingbus.net.connection_limits import (
@@ -43,7 +44,8 @@ async def serve_http(
     """
     if limiter is None:
         limiter = ConnectionLimiter("http", ConnectionLimits.from_total(HTTP_CONNECTIONS_MAX))
-    listener = trio.SocketListener(trio.socket.from_stdlib_socket(opened))
+    is_paced = tls is not None and tls.pacer is not None
+    listener = DrainingListener(opened) if is_paced else trio.SocketListener(trio.socket.from_stdlib_socket(opened))
     open_now: set[HttpConnection] = set()
     handshakes: set[trio.CancelScope] = set()
 

@@ -14,7 +14,7 @@ from typing import Final
 import trio
 
 from kingbus import metrics
-from kingbus.admin.http.pacing import HandshakePacer
+from kingbus.admin.http.pacing import TLS_HANDSHAKE_RECORD_TYPE, HandshakePacer
 from kingbus.log import get_logger
 from kingbus.net.connection_limits import REPEATED_WARNING_INTERVAL_SECONDS, close_write_side_and_drain
 from kingbus.security import requirement
@@ -26,7 +26,6 @@ _log = get_logger("http")
 HANDSHAKE_SECONDS_MAX: Final = 10.0
 TLS_ALERT_SEND_SECONDS_MAX: Final = 1.0
 PLAIN_HTTP_REFUSAL_BODY: Final = b'{"message": "this port uses HTTPS: write https:// instead of http://"}'
-_TLS_HANDSHAKE_RECORD_TYPE: Final = 0x16
 _OPENSSL_REASON_TEXTS: Final = {
     "UNSUPPORTED_PROTOCOL": "the client offers only TLS 1.1 or older",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the client has no certificate, but needs one",
@@ -103,7 +102,7 @@ async def accept_tls_connection(stream: trio.SocketStream, tls: HttpPortTlsConfi
         first = await stream.socket.recv(1, socket.MSG_PEEK)
         if not first:
             raise trio.BrokenResourceError("the client has disconnected")
-        if first[0] == _TLS_HANDSHAKE_RECORD_TYPE:
+        if first[0] == TLS_HANDSHAKE_RECORD_TYPE:
             if tls.pacer is not None:
                 await tls.pacer.wait_for_turn(stream)
             secure = SecureStream(_LingeringSocketStream(stream), tls.get_ssl_context(), server_side=True)
