@@ -141,7 +141,11 @@ def _list_proxy_gaps(site: "Site", folder: Path, plan: "Plan") -> Iterator[str]:
 
     file, listed = folder / PROXY_FILE, set(map(str, site.servers))
     with suppress(OSError):
-        listed.update(re.findall(r"(?m)^[ \t]*server[ \t]+(\S+)", file.read_text("utf-8", errors="replace")))
+        text = file.read_text("utf-8", errors="replace")
+        added = set(re.findall(r"(?m)^[ \t]*server[ \t]+(\S+)", text))
+        for asked_for in re.findall(r"(?m)^[ \t]*setenv[ \t]+KINGBUS_SERVERS[ \t]+(\S+)", text):
+            added &= set(asked_for.strip("\"'").split(","))
+        listed |= added
     for server in sorted({plan.primary, *plan.candidates} - listed):
         yield f"{file} lacks {server}, so applications would not reach it as primary: {format_proxy_advice(server)}."
 

@@ -196,7 +196,7 @@ def rank_for_failover(judgements: Iterable[PromotionAssessment]) -> list[Promoti
     replication to an older version is unsupported; such a server always gets a warning.
 
     Before all that comes a replica that more proxies list, but only if its lag is known to be short. Anybody can pose
-    as a proxy, and must not be able to make a failover wait.
+    as a proxy, and must not be able to make a failover wait for a long backlog.
     """
     found = list(judgements)
     versions = {each.address: each.version for each in found}
