@@ -8,6 +8,9 @@ the event loop. While the loop and both tasks are idle, small entries bypass the
 Ticks are scheduled at absolute times, so a busy event loop loses none. After a long stall only some are replayed, or a
 suspended node would conclude that the leader is gone. This module must not depend on what the entries mean, or on why
 membership or leadership changes.
+
+At an idle follower, a tick before the election timeout only counts. The loop sleeps through a few such idle ticks,
+which are made up for before the next input, so Raft sees ticks and messages in their true order.
 """
 
 import random as random_module
@@ -209,7 +212,10 @@ class RaftDriver:
         self._change_index = 0
         self._next_tick = 0.0
         self._ticks = 0
-        self._exported: tuple[object, ...] = ()
+        self._idle_ticks_left = 0
+        self._rest = trio.CancelScope()
+        self._state_at_tick: tuple[object, ...] = ()
+        self._state_changed = BroadcastNotification()
         self._late_logged = float("-inf")
         self._scope: trio.CancelScope | None = None
         self._removed: Removed | None = None
@@ -314,6 +320,8 @@ class RaftDriver:
             await self._wait_for_input_or_tick()
 
     def _run_iteration(self) -> None:
+        if self._idle_ticks_left:
+            self._run_idle_ticks()
         # Process incoming Raft messages before advancing the clock. After a stall, a heartbeat from the leader may
         # already be queued, and ticking first could start a needless election.
         self._process_incoming_messages()
@@ -321,6 +329,8 @@ class RaftDriver:
         self._start_early_election_if_due()
         self._work = trio.Event()
         self._process_ready()
+        if self._idle_ticks_left and not self._is_idle_follower():
+            self._idle_ticks_left = 0
 
     async def _wait_for_input_or_tick(self) -> None:
         """Wait until the Raft loop has new input or the next tick is due. During this wait, other tasks may commit
@@ -330,7 +340,8 @@ class RaftDriver:
         try:
             self._enable_commit_fast_path()
             self._is_resting = True
-            with trio.move_on_at(min(self._next_tick, self._succession.next_election_time)):
+            tick_at = self._next_tick + self._idle_ticks_left * self.settings.heartbeat_seconds
+            with trio.move_on_at(min(tick_at, self._succession.next_election_time)) as self._rest:
                 await self._work.wait()
         finally:
             self._is_resting = False
@@ -470,6 +481,30 @@ class RaftDriver:
         if self._succession.consume_due_election(leader_id=raw.leader_id, term=raw.term, now=now):
             raw.campaign()
 
+    def _is_idle_follower(self) -> bool:
+        """Return whether this follower had applied its whole log by the last tick, and has nothing else to do."""
+        raw = self._raw
+        return (
+            raw.role is Role.FOLLOWER
+            and raw.leader_id != 0
+            and raw.last_index == self._applied
+            and self._append.is_idle
+            and not (self.intake.waiting or self.gate.is_engaged)
+            and self._watched_state() == self._state_at_tick
+        )
+
+    def _run_idle_ticks(self) -> None:
+        """Make up for the ticks that the loop has slept through."""
+        now, interval = trio.current_time(), self.settings.heartbeat_seconds
+        if now >= self._next_tick + (self._idle_ticks_left + 1) * interval:
+            # The process has stalled, so these ticks fall under the limit for replayed ones.
+            self._idle_ticks_left = 0
+        while self._idle_ticks_left and now >= self._next_tick:
+            self._idle_ticks_left -= 1
+            self._next_tick += interval
+            self._ticks += 1
+            self._raw.tick()
+
     def _run_due_ticks(self) -> None:
         now = trio.current_time()
         if now < self._next_tick:
@@ -484,7 +519,9 @@ class RaftDriver:
         ):
             self._late_logged = now
             _log.warning("heartbeats are late: the loop is overloaded", ticks_missed=due - 1)
-        for _ in range(min(due, max(1, self.settings.election_timeout_ticks // MISSED_TICK_REPLAY_DIVISOR))):
+        timeout_ticks = self.settings.election_timeout_ticks
+        replayed_max = max(1, timeout_ticks // MISSED_TICK_REPLAY_DIVISOR)
+        for _ in range(min(due, replayed_max)):
             self._raw.tick()
             self.peers.sample_commit_index()
         self._ticks += 1
@@ -502,8 +539,15 @@ class RaftDriver:
             self._raw.campaign()
         if self._fast_path is not None:
             self._fast_path.tick()
-        self._export_metrics()
-        if self.leadership.is_ready and self._ticks % self.settings.election_timeout_ticks == 0:
+        self._counts.export_and_reset_counts()
+        self._idle_ticks_left = 0
+        if (state := self._watched_state()) != self._state_at_tick:
+            self._state_at_tick = state
+            self._state_changed.notify_all_waiters()
+            self._export_metrics()
+        elif self._raw.role is Role.FOLLOWER:
+            self._idle_ticks_left = max(0, min(replayed_max, timeout_ticks - self._raw.election_elapsed) - 1)
+        if self.leadership.is_ready and self._ticks % timeout_ticks == 0:
             self.membership.promote_caught_up_learner()
 
     def _mark_snapshots_lost_on_reconnect(self) -> None:
@@ -673,6 +717,13 @@ class RaftDriver:
         """Accept Raft messages from another member, and process them on the fast path or queue them for the main loop.
         Messages are dropped if that queue is full.
         """
+        if self._idle_ticks_left:
+            self._run_idle_ticks()
+            for message in messages:
+                if message.entries:
+                    # The fast path does not wake the loop, but leaves work for the next tick.
+                    self._idle_ticks_left = 0
+                    self._rest.cancel()
         if messages and messages[0].from_ in self.senders.watched and self.senders.keeps(messages):
             return
         fast_path = None if self.gate.is_engaged else self._fast_path
@@ -807,6 +858,13 @@ class RaftDriver:
         """Wait until this node's Raft role, term, known leader or applied index changes."""
         await self._progressed.wait_for_notification()
 
+    def next_change(self) -> trio.Event:
+        """Return an event that a tick sets once the role, the leader, or the committed or applied index has changed.
+
+        The start and end of a snapshot's installation count too. Get the event before looking at the state.
+        """
+        return self._state_changed.next_notification_event()
+
     def recheck_disk_space(self) -> None:
         """Ask the task that writes the Raft log to check again whether the disk has enough free space."""
         self._append.recheck_disk_space()
@@ -926,13 +984,13 @@ class RaftDriver:
             case _:
                 return "candidate"
 
+    def _watched_state(self) -> tuple[object, ...]:
+        raw = self._raw
+        indexes = raw.committed, self.gate.committed, self.lag.told, self._applied
+        return raw.term, raw.role, raw.leader_id, indexes, raw.uncommitted_size, self._compaction.is_installing
+
     def _export_metrics(self) -> None:
         raw = self._raw
-        self._counts.export_and_reset_counts()
-        now = raw.term, raw.role, raw.leader_id, raw.committed, self._applied, raw.uncommitted_size
-        if now == self._exported:
-            return
-        self._exported = now
         metrics.RAFT_TERM.set(raw.term)
         metrics.RAFT_IS_LEADER.set(raw.role is Role.LEADER)
         metrics.RAFT_HAS_LEADER.set(bool(raw.leader_id))

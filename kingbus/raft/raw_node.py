@@ -378,6 +378,11 @@ class RawNode:
         return self._raft.term
 
     @property
+    def election_elapsed(self) -> int:
+        """The ticks since the election timer was last reset, as by a message from the leader."""
+        return self._raft.election_elapsed
+
+    @property
     def leader_id(self) -> int:
         """The id of the Raft leader as far as this node knows, or 0 if no leader is known."""
         return self._raft.leader_id

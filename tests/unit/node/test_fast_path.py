@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from kingbus.beat import next_aligned_wakeup_time
 from kingbus.node.fast_path import FAST_PATH_ENTRY_BYTES_MAX, FAST_PATH_QUEUED_APPENDS_MAX, NO_REPLICAS_ACK_FLAG
 from kingbus.raft.types import Entry, Message, MessageType
 from kingbus.storage.errors import DiskFullError, FatalStorageError
@@ -437,3 +438,64 @@ async def test_writer_thread_notifies_the_event_loop_when_a_slow_write_finishes(
     with trio.fail_after(10):
         await heard.wait()
     assert writer.finish() is None
+
+
+async def idle_follower(nursery, beats=10, *, sleeps=True):
+    bench = await follower(nursery, Writer())
+    if not sleeps:
+        bench.node._is_idle_follower = lambda: False
+    await trio.sleep_until(next_aligned_wakeup_time(0.1) + 0.03)
+    await hear_heartbeats(bench, beats)
+    return bench
+
+
+async def hear_heartbeats(bench, count):
+    for _ in range(count):
+        await trio.sleep(0.1)
+        bench.hear(MessageType.HEARTBEAT, commit=1)
+
+
+async def test_idle_follower_sleeps_through_most_ticks_but_counts_all(nursery, autojump_clock):
+    bench, rounds = await idle_follower(nursery), []
+
+    async def count_rounds():
+        while True:
+            rounds.append(await bench.node.wait_for_next_iteration())
+
+    nursery.start_soon(count_rounds)
+    ticks = bench.node._ticks
+    await hear_heartbeats(bench, 100)
+    assert bench.node._ticks == ticks + 100
+    assert len(rounds) <= 40
+    assert set(bench.transport.kinds()) == {MessageType.HEARTBEAT_RESP}
+
+
+@pytest.mark.parametrize("beats", range(10, 15))
+async def test_sleeping_through_ticks_does_not_move_an_election(nursery, autojump_clock, beats):
+    waits = []
+    for sleeps in (False, True):
+        bench = await idle_follower(nursery, beats, sleeps=sleeps)
+        bench.node._raw._raft.randomized_election_timeout, began = 10, trio.current_time()
+        await bench.transport.wait_for(MessageType.PRE_VOTE)
+        waits.append(trio.current_time() - began)
+    assert waits[0] == pytest.approx(waits[1])
+
+
+@pytest.mark.parametrize("beats", range(10, 15))
+async def test_idle_follower_replays_few_ticks_after_a_stall(nursery, autojump_clock, beats):
+    bench = await idle_follower(nursery, beats)
+    autojump_clock.jump(60)
+    await wait_all_tasks_blocked()
+    assert bench.node._raw.election_elapsed == 5
+
+
+@pytest.mark.parametrize("beats", range(10, 15))
+async def test_the_next_tick_reports_an_entry_at_an_idle_follower(nursery, autojump_clock, beats):
+    bench = await idle_follower(nursery)
+    changed = bench.node.next_change()
+    await hear_heartbeats(bench, beats)
+    assert not changed.is_set()
+    bench.append(FIRST, commit=2)
+    assert acknowledged(bench) == [2]
+    await trio.sleep(0.1)
+    assert changed.is_set()
