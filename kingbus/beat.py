@@ -8,7 +8,7 @@ import math
 
 import trio
 
-__all__ = ["next_aligned_wakeup_time"]
+__all__ = ["next_aligned_wakeup_time", "sleep_until_changed"]
 
 _SHORTEST_SLEEP_PERIOD_FRACTION = 1e-3
 """If the next scheduled wake-up of a polling task is less than this fraction of its period away, the task sleeps until
@@ -21,3 +21,14 @@ def next_aligned_wakeup_time(seconds: float) -> float:
     together, which saves CPU.
     """
     return (math.floor(trio.current_time() / seconds + _SHORTEST_SLEEP_PERIOD_FRACTION) + 1) * seconds
+
+
+async def sleep_until_changed(changed: trio.Event | None, seconds: float) -> None:
+    """Sleep until the next multiple of `seconds`, and then until `changed` is set, if it is given.
+
+    A loop that pauses so polls while things change, and does not wake up otherwise. It must get the event before it
+    looks at those things.
+    """
+    await trio.sleep_until(next_aligned_wakeup_time(seconds))
+    if changed is not None and not changed.is_set():
+        await changed.wait()

@@ -17,7 +17,7 @@ from kingbus.accounts.token_verifiers import make_token_verifier
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.api.member_requests import packed, unpacked
 from kingbus.admin.status.open_members import AdminApiAuthState, mixed_auth_warning, probe_auth_requirement
-from kingbus.beat import next_aligned_wakeup_time
+from kingbus.beat import sleep_until_changed
 from kingbus.config.credentials import Credentials
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.errors import KingbusError
@@ -51,6 +51,7 @@ class ClusterAuthRequirementTracker:
 
     `is_open` is true if this member's own configuration requires no credentials. `foreseen` lists the members to ask
     while the local log is still empty. `has_joined` is true if this member joined a cluster that already existed.
+    `next_change` returns an event that is set when the Raft state changes; without one, the state is polled.
     """
 
     def __init__(
@@ -63,6 +64,7 @@ class ClusterAuthRequirementTracker:
         foreseen: Cluster | None,
         call: Callable[[int, str], Awaitable[CallReply]],
         is_far_behind: Callable[[], bool] = lambda: False,
+        next_change: Callable[[], trio.Event | None] = lambda: None,
     ) -> None:
         self._view = view
         self._id = member_id
@@ -71,6 +73,7 @@ class ClusterAuthRequirementTracker:
         self._foreseen = foreseen
         self._call = call
         self._is_far_behind = is_far_behind
+        self._next_change = next_change
         self._heard = (0, Authentication())
         """The newest answer from another member: the Raft index that the member had applied, and the admin API
         credentials required at that index.
@@ -159,12 +162,14 @@ class ClusterAuthRequirementTracker:
         """
         next_probe, was_required = trio.current_time(), False
         while True:
+            changed = self._next_change()
             # Skip the slow HTTP probe of older-version members in the first polling round, because admin API requests
             # are blocked until that round ends.
             probes = self._has_asked and self._is_rolling_upgrade_in_progress and trio.current_time() >= next_probe
             is_open = not self._configured.required
             is_behind = self._view.is_behind() or self._is_far_behind()
-            if probes or (is_open and (not self._has_answer or is_behind)):
+            asks = is_open and (not self._has_answer or is_behind)
+            if probes or asks:
                 async with trio.open_nursery() as nursery:
                     for member in self._other_members():
                         nursery.start_soon(partial(self._ask_peer_for_auth_settings, member, probes=probes))
@@ -176,7 +181,8 @@ class ClusterAuthRequirementTracker:
                 was_required = not was_required
                 needed = "a token or an account" if was_required else "no credentials any more"
                 _log.info(f"admin API requests need {needed}, as the cluster has decided")
-            await trio.sleep_until(next_aligned_wakeup_time(AUTH_REQUIREMENT_POLL_SECONDS))
+            polls = asks or self._is_rolling_upgrade_in_progress or self._is_auth_requirement_undecided
+            await sleep_until_changed(None if polls else changed, AUTH_REQUIREMENT_POLL_SECONDS)
 
     async def _ask_peer_for_auth_settings(self, member: Member, *, probes: bool) -> None:
         try:

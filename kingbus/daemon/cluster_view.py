@@ -32,6 +32,14 @@ class ClusterView:
         """Return a trio event that is set the next time the replicated configuration or the Raft leadership changes."""
         return self._relays.changed
 
+    def next_raft_change(self) -> trio.Event:
+        """Return an event that is set soon after any entry is applied; see `RaftDriver.next_change`."""
+        return self._node.next_change()
+
+    def channel_states(self) -> list[RelayState]:
+        """Return the replicated state of each channel, even if its tasks have not started yet."""
+        return [each.state for each in self._relays.channels.values()]
+
     def cluster(self) -> Cluster:
         """Return the cluster's current membership."""
         return self._node.cluster

@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from kingbus.beat import next_aligned_wakeup_time
+from kingbus.beat import sleep_until_changed
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.node.lag import CATCHING_UP_THRESHOLD_ENTRIES
 from kingbus.node.raft_driver import RaftDriver
@@ -120,7 +120,8 @@ class OutdatedAccountsLoginGate:
         """
         self._started = trio.current_time()
         while True:
-            if self.is_far_behind_leader():
+            changed = self._node.next_change()
+            if is_behind := self.is_far_behind_leader():
                 needed = self._needed
                 if self._noted <= self._node.status().last_index < needed:
                     with suppress(DiskFullError):
@@ -129,4 +130,4 @@ class OutdatedAccountsLoginGate:
             elif self._noted:
                 await self._runner(lambda: self._path.unlink(missing_ok=True))
                 self._noted = 0
-            await trio.sleep_until(next_aligned_wakeup_time(RAFT_LAG_POLL_SECONDS))
+            await sleep_until_changed(None if is_behind else changed, RAFT_LAG_POLL_SECONDS)

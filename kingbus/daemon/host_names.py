@@ -7,11 +7,8 @@ the leader while no name server answers.
 from collections.abc import Iterator
 from typing import Final
 
-import trio
-
-from kingbus.beat import next_aligned_wakeup_time
+from kingbus.beat import sleep_until_changed
 from kingbus.config.model import Config
-from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.membership.member import STANDALONE_DOMAIN
 from kingbus.net import resolver
@@ -23,18 +20,18 @@ _LIST_EVERY_SECONDS: Final = 0.5
 class HostNames:
     """Tells the resolver which names are in the configuration and in the cluster's state."""
 
-    def __init__(self, config: Config, view: ClusterView, channels: AllChannelsView) -> None:
+    def __init__(self, config: Config, view: ClusterView) -> None:
         self._config = config
         self._view = view
-        self._channels = channels
 
     async def run(self) -> None:
         kept: set[str] | None = None
         while True:
+            changed = self._view.next_raft_change()
             if (places := {*self._needed_places(), *self._other_places()}) != kept:
                 resolver.keep("node", places)
                 kept = places
-            await trio.sleep_until(next_aligned_wakeup_time(_LIST_EVERY_SECONDS))
+            await sleep_until_changed(changed, _LIST_EVERY_SECONDS)
 
     def problems(self) -> Iterator[Problem]:
         for text in resolver.troubles(self._needed_places()):
@@ -44,8 +41,7 @@ class HostNames:
         """Yield the URLs of the members, and the addresses of the database servers."""
         for member in self._view.cluster():
             yield from (url for url in member.peer_urls if STANDALONE_DOMAIN not in url)
-        for channel in self._channels.list_channels():
-            state = channel.relay.state
+        for state in self._view.channel_states():
             if state.source_config is not None:
                 yield from state.source_config.addresses
             if state.choice is not None:

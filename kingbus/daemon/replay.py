@@ -7,9 +7,7 @@ only for its own work that can make progress, so it never waits for ever.
 
 from typing import Final
 
-import trio
-
-from kingbus.beat import next_aligned_wakeup_time
+from kingbus.beat import sleep_until_changed
 from kingbus.daemon.disk import NodeDiskUsageTracker
 from kingbus.daemon.packer import PackingTask
 from kingbus.node.lag import CATCHING_UP_THRESHOLD_ENTRIES
@@ -66,12 +64,13 @@ class CatchUpThrottle:
         """
         node, packer = self._node, self._packer
         while True:
+            changed = node.next_change()
             if not self._is_catching_up_with_leader() and packer.is_catching_up:
                 await self._disk.measure_index_database_size()
                 has_all = node.lag.now().has_caught_up and not node.intake.waiting
                 if has_all and not packer.will_packing_free_space():
                     self._set_catching_up(is_on=False)
-            await trio.sleep_until(next_aligned_wakeup_time(CATCH_UP_POLL_SECONDS))
+            await sleep_until_changed(None if packer.is_catching_up else changed, CATCH_UP_POLL_SECONDS)
 
     def _is_catching_up_with_leader(self) -> bool:
         node = self._node

@@ -110,8 +110,9 @@ async def invite_disconnected_members(
             own = cluster().get(member_id)
             if own is None or len(cluster()) == 1:
                 continue
-            empty.difference_update(connected())
-            skipped = {member_id, *calling, *connected()}
+            present = connected()
+            empty.difference_update(present)
+            skipped = {member_id, *calling, *present}
             for member in cluster():
                 if member.id not in skipped:
                     calling.add(member.id)

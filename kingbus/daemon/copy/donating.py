@@ -16,6 +16,7 @@ import trio
 
 from kingbus import log
 from kingbus.beat import next_aligned_wakeup_time
+from kingbus.broadcast import BroadcastNotification
 from kingbus.daemon.copy import calls
 from kingbus.daemon.copy.choice import DonorStatus
 from kingbus.node.machine import ThreadRunner
@@ -83,6 +84,7 @@ class DataFileDonorService:
         self._runner = runner
         self._gifts: dict[int, _ActiveFileOffer] = {}
         self._offering = trio.Lock()
+        self._offered = BroadcastNotification()
         self._seen_applied = 0
         self._busy_until = float("-inf")
         transport.register(calls.DONOR_STATUS_RPC_METHOD, self._handle_donor_status)
@@ -100,7 +102,10 @@ class DataFileDonorService:
                 for member_id, gift in list(self._gifts.items()):
                     if await self._should_release_offered_files(member_id, gift) and self._gifts.get(member_id) is gift:
                         await self._close_offer(member_id)
+                is_idle = not self._gifts
                 await self._reserve_space_for_offered_files()
+                if is_idle and not self._gifts:
+                    await self._offered.wait_for_notification()
         finally:
             with trio.CancelScope(shield=True):
                 async with self._offering:
@@ -159,6 +164,7 @@ class DataFileDonorService:
             with _refuse_call_on_storage_error():
                 donor = await self._runner(FileCopyDonor, self._data_dir, self._store, self._database)
             self._gifts[caller] = _ActiveFileOffer(token=token, file_reader=donor, last_request_at=trio.current_time())
+            self._offered.notify_all_waiters()
         self._seen_applied = self._node.applied
         _log.info("offering files", member=f"{caller:x}", index=donor.offer.applied)
         return donor.offer.encode()

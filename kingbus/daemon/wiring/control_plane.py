@@ -70,7 +70,7 @@ class ControlPlane:
         self.reloading = PasswordReloader(
             config, take=partial(_apply_reloaded_credentials, security.cluster_key_distributor, channels), runner=runner
         )
-        self.host_names = HostNames(config, consensus.view, channels)
+        self.host_names = HostNames(config, consensus.view)
         problems = NodeProblemCollector(
             opened_node=opened,
             cluster_view=consensus.view,
@@ -174,6 +174,7 @@ def _build_authentication(opened: OpenedNode, consensus: ConsensusComponents) ->
         foreseen=prepared.expected_membership,
         call=consensus.transport.call,
         is_far_behind=consensus.freshness.is_far_behind_leader,
+        next_change=consensus.view.next_raft_change,
     )
 
 

@@ -112,6 +112,7 @@ async def test_logins_are_refused_while_the_member_is_far_behind_even_after_a_re
     bench = await follower(nursery)
     logins = logins_at(bench)
     assert await logins.wait(), "without a leader's word, it serves what it has"
+    await trio.sleep(5)  # The task that writes the file now waits for a change.
     bench.append(LOG[0], commit=LAST)
     await wait_all_tasks_blocked()
     assert not await logins.wait()
