@@ -139,7 +139,8 @@ async def _answer(questions: set[Question], verdict: Verdict | None) -> None:
         if question.wait.cancel_called:
             continue
         if verdict is None:
-            question.answer = None
+            # Doubt is no denial, so the patience begins again.
+            question.answer, question.denied_at = None, max(question.denied_at, now)
             continue
         question.answer = question.known
         primary = choose_primary(verdict, question.servers, question.known)

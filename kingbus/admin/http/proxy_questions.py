@@ -26,6 +26,7 @@ WAIT_SECONDS: Final = 22.0, 28.0
 SURPLUS_WAIT_SECONDS: Final = CROWD_DENIAL_SECONDS + 2
 REQUEST_GAP_SECONDS: Final = 0.002
 SERVERS_MAX: Final = 256
+_SERVERS_PER_TURN: Final = 16
 _PATH: Final = re.compile(r"/primary/([^/]+)")
 _SERVER: Final = re.compile(r"[-\w.:\[\]]{0,262}", re.ASCII)
 _TURN: Final = re.compile(r"[0-9]{1,18}")
@@ -68,7 +69,7 @@ class ProxyQuestions:
         headers: dict[str, str] = {}
         try:
             self._operations.channel(channel)
-            await self._wait_for_turn(scope)
+            await self._wait_for_turns(scope, 1 + len(servers) // _SERVERS_PER_TURN)
             if "known" not in query:
                 self._operations.proxies.note_check(address=client, channel=channel, server=path[1])
                 await self._operations.primaries.check(path[1], channel, is_routine=True)
@@ -88,10 +89,11 @@ class ProxyQuestions:
             headers = {"kingbus-code": body["code"]} if "code" in body else {}
         await _reply(send, status, headers, body)
 
-    async def _wait_for_turn(self, scope: AsgiScope) -> None:
+    async def _wait_for_turns(self, scope: AsgiScope, count: int) -> None:
         scope[GIVE_WAY_SCOPE_KEY]()
         with trio.move_on_after(PRIMARY_CHECK_SECONDS_MAX) as limit:
-            await self._turnstile.wait_for_turn()
+            for _ in range(count):
+                await self._turnstile.wait_for_turn()
         if limit.cancelled_caught:
             raise UnavailableError("too many proxies are asking this node")
 

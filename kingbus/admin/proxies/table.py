@@ -138,7 +138,8 @@ class ProxyTable:
         entries[proxy], entry.last = entry, now
         if self._count > PROXIES_MAX:
             # The machine with the most entries loses the one that has been silent longest.
-            self._drop(next(iter(max(self._by_address.values(), key=len))))
+            most = max(self._by_address.values(), key=len)
+            self._drop(next(iter(most)))
             self._whole_at = now + ASK_SECONDS_MAX
         return entry
 

@@ -38,7 +38,7 @@ def _describe(proxies: Sequence[ProxyData]) -> Finding:
     if faults:
         steps.append(format_proxy_advice(", ".join(filter(None, (primary, *candidates)))))
     if nodes:
-        faults.append(f"lacks or cannot reach the node{'s' * (len(nodes) > 1)} {', '.join(nodes)}")
+        faults.append(f"lacks or cannot reach the node{'s' if len(nodes) > 1 else ''} {', '.join(nodes)}")
         steps.append(format_proxy_advice(f"the metrics-addr of {', '.join(nodes)}", kind="node"))
         steps.append("if it is there already, let the proxy reach that address")
     names = ", ".join(
