@@ -289,8 +289,9 @@ class Admission:
         name, owner = self._config.name, cluster.at(self._url)
         was_removed = self._founding is not None and self._founding.member.id in cluster.removed
         arguments = format_shell_arguments(name, peer_url=self._url)
-        verb = "replace" if is_known or was_removed or name in cluster.removed_names else "add"
-        action = f"Run this at a member, and the node joins by itself: kingbus member {verb} {arguments}"
+        was_member = is_known or was_removed or name in cluster.removed_names
+        command = "kingbus member replace" if was_member else "kingbus member add"
+        action = f"Run this at a member, and the node joins by itself: {command} {arguments}"
         text = f"this node waits to be added: the running cluster has no member {name} at {self._url}"
         if owner is not None:
             text += f", and has registered that peer URL under the name {owner.name}"

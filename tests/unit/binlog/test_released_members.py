@@ -42,7 +42,7 @@ RELEASED = {
 }
 """The numbers of the fields that version knows."""
 
-CARRIED = {"User.sha2_digest", "User.sha2_digest_of"}
+CARRIED = {"User.sha2_digest", "User.sha2_digest_of", "SourceConfig.semi_sync_awaits_founders"}
 """Stored and handed on unread by older members, who do without them."""
 ONLY_STORED = {"ReceiverSession.differing"}
 """In no command."""

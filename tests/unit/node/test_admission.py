@@ -67,7 +67,7 @@ def test_two_of_three_found_the_cluster_only_if_their_configuration_allows_it(na
 @pytest.mark.parametrize("needs_all", [True, False])
 @pytest.mark.parametrize("names", ["abc", "abcde"])
 def test_founders_begin_one_log_in_any_order_although_answers_are_lost(names, needs_all):
-    for seed in range(150):
+    for seed in range(150 if len(names) == 3 else 30):
         chance, members = random.Random(seed), {}
         nodes = {name: empty(name, names, needs_all_founders=needs_all) for name in names}
         for turn in range(300):

@@ -151,6 +151,7 @@ def test_every_source_setting_is_listed_as_preserved_by_change_source() -> None:
         *("connect_timeout", "follow", "server_uuid", "start_from", "tls", "user"),
         *("channel", "started"),  # that of the operations; a started one is refused
         "trial",  # added to every configuration that a trial stores
+        "semi_sync_awaits_founders",  # kept until an operator sets semi-sync
     }
 
 
