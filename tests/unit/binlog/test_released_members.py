@@ -10,7 +10,7 @@ import pytest
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
-from kingbus.pb.command_pb2 import Command, MemberAttributes, ServerConfig, User, UserChanges
+from kingbus.pb.command_pb2 import Command, MemberAttributes, ServerConfig, SourceConfig, User, UserChanges
 from kingbus.state.command import version_needed
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids, packets_of
 from tests.support.state.applied_commands import Applied
@@ -123,6 +123,7 @@ def test_replicated_state_omits_new_fields_while_an_old_member_is_in_the_cluster
         file.transaction(number)
         assert applied.batch(cutter, file, packets_of(file.events)).is_accepted
         assert applied.apply(Command(user_changes=UserChanges(users=[user]))).is_accepted
+    assert applied.apply(Command(source_config=SourceConfig(semi_sync_awaits_founders=True))).is_accepted
     record = applied.state.to_record()
     assert set(said(record)) == CARRIED | {"RelayState.list_changes"}
     assert record.version <= RELEASED_VERSION
