@@ -9,6 +9,9 @@ import trio
 
 HANDSHAKE_GAP_SECONDS: Final = 0.008
 """A thousand waiting proxies need 80 handshakes a second."""
+HANDSHAKE_BACKOFF_SECONDS_MAX: Final = 0.1
+_USUAL_LATENESS_SECONDS: Final = 0.004
+_BACKOFF_FACTOR: Final = 4
 TLS_HANDSHAKE_RECORD_TYPE: Final = 0x16
 _ACCEPTS_AT_ONCE: Final = 32
 _HELLO_BYTES_MAX: Final = 4096
@@ -20,17 +23,18 @@ class Turnstile:
     """Lets one task pass every `gap` seconds. The callers limit their number and their wait.
 
     The newest goes first. In the order of arrival, an overload would make every answer too late, and every client
-    would ask again.
+    would ask again. While the event loop is late, the gap grows by up to `backoff_max` seconds.
     """
 
-    def __init__(self, gap: float) -> None:
+    def __init__(self, gap: float, *, backoff_max: float = 0.0) -> None:
+        self._backoff_max = backoff_max
         self._gap = gap
         self._opens_at = -math.inf
         self._is_taken = False
         self._waiting: dict[trio.Event, None] = {}
 
     async def wait_for_turn(self) -> None:
-        called = trio.Event()
+        called, arrived_at = trio.Event(), trio.current_time()
         try:
             if self._is_taken:
                 self._waiting[called] = None
@@ -38,7 +42,9 @@ class Turnstile:
             self._is_taken = True
             if trio.current_time() < self._opens_at:
                 await trio.sleep_until(self._opens_at)
-            self._opens_at = trio.current_time() + self._gap
+            now = trio.current_time()
+            late = now - max(self._opens_at, arrived_at) - _USUAL_LATENESS_SECONDS
+            self._opens_at = now + self._gap + min(self._backoff_max, _BACKOFF_FACTOR * max(0.0, late))
         finally:
             if called in self._waiting:
                 del self._waiting[called]
@@ -49,7 +55,7 @@ class Turnstile:
 
     def give_back(self) -> None:
         """Let the next task pass at once, because the one that has just passed has nothing to do."""
-        self._opens_at = -math.inf
+        self._opens_at = trio.current_time()
 
 
 class DrainingListener(trio.abc.Listener[trio.SocketStream]):
@@ -109,7 +115,8 @@ class HandshakePacer:
     """
 
     def __init__(self) -> None:
-        self._proxies, self._others = Turnstile(HANDSHAKE_GAP_SECONDS), Turnstile(HANDSHAKE_GAP_SECONDS)
+        self._proxies = Turnstile(HANDSHAKE_GAP_SECONDS, backoff_max=HANDSHAKE_BACKOFF_SECONDS_MAX)
+        self._others = Turnstile(HANDSHAKE_GAP_SECONDS)
 
     async def wait_for_turn(self, stream: trio.SocketStream) -> None:
         """Wait until the handshake may begin. Raises trio.BrokenResourceError if the client has given up by then."""
