@@ -102,6 +102,8 @@ class Admission:
         """Set by the caller while the archive stands in the way of a founding."""
         self.has_unknown_callers = False
         """Set by the caller if members connect to this node. Those of 0.2.0 send no invitation."""
+        self.other_name = ""
+        """Set by the caller if members invite another name at this node's address."""
 
     @property
     def urls(self) -> list[str]:
@@ -287,15 +289,17 @@ class Admission:
 
     def _wait_until_listed(self, cluster: Cluster, *, is_known: bool) -> Wait:
         name, owner = self._config.name, cluster.at(self._url)
+        if other := (owner.name if owner is not None else self.other_name):
+            raise BootstrapError(
+                f"cannot join: the cluster has registered the peer URL {self._url} under the name {other}, but "
+                f"this node is named {name}"
+            )
         was_removed = self._founding is not None and self._founding.member.id in cluster.removed
         arguments = format_shell_arguments(name, peer_url=self._url)
         was_member = is_known or was_removed or name in cluster.removed_names
         command = "kingbus member replace" if was_member else "kingbus member add"
         action = f"Run this at a member, and the node joins by itself: {command} {arguments}"
         text = f"this node waits to be added: the running cluster has no member {name} at {self._url}"
-        if owner is not None:
-            text += f", and has registered that peer URL under the name {owner.name}"
-            action = "Correct this node's name or peer-url, and restart it"
         return Wait(kind=WaitKind.UNLISTED, text=text, action=action)
 
 

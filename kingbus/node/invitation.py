@@ -138,7 +138,8 @@ class InvitationListener:
         self.transport.register(INVITE_RPC_METHOD, self._answer_invitation, strangers=True)
         self.invitation: ClusterJoinInvitation | None = None
         self._has_members_hello = False
-        self._is_for_another = False
+        self.other_name = ""
+        """The name in an invitation to this address that was meant for another member."""
         self._without_hello: set[str] = set()
 
     @property
@@ -151,12 +152,12 @@ class InvitationListener:
         count, because it may come from a slow client that is no member.
         """
         has_dialled = self._has_members_hello or len(self._without_hello) > 1
-        return has_dialled and not self._is_for_another
+        return has_dialled and not self.other_name
 
     async def _answer_invitation(self, _caller: int, body: bytes) -> bytes:
         invitation = ClusterJoinInvitation.decode(body)
         if invitation.name != self._name:
-            self._is_for_another = True
+            self.other_name = invitation.name
         elif invitation.sender != self._name:
             self.invitation = invitation
             self._invited(invitation.sender, invitation.sender_url)

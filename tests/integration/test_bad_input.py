@@ -163,8 +163,9 @@ def test_node_with_a_name_or_peer_url_unknown_to_the_cluster_cannot_join(world: 
     joiner = world.node("n4", initial_cluster_state="existing")
     known = ",".join(f"{node.name}={node.peer_url}" for node in cluster)
     joiner.configure(initial_cluster=f"{known},n4={joiner.peer_url}")
-    output = refused(joiner)
-    assert "n4" in output
+    joiner.launch()
+    joiner.wait_output("has no member n4")
+    assert joiner.stop() == 0
 
     leader.ask("POST", "/members", {"name": "n4", "peer_url": joiner.peer_url, "learner": True})
     again = leader.request("POST", "/members", {"name": "n4", "peer_url": joiner.peer_url})

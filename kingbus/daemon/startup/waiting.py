@@ -81,6 +81,7 @@ class WaitingRoom:
 
         def report(wait: Wait) -> None:
             admission.has_unknown_callers = visitors.was_contacted_by_member
+            admission.other_name = visitors.other_name
             if trio.current_time() >= noticed_at and notice.update(wait):
                 nursery.start_soon(self._serve, node, options)
 

@@ -307,7 +307,7 @@ async def test_a_joiner_that_no_peer_knows_says_what_it_waits_for(directory):
     with pytest.raises(WaitsError, match="waits for a, b, c"):
         await prepared(directory, JOINING)
     renamed = replace(JOINING, name="e")
-    with pytest.raises(WaitsError, match="under the name d"):
+    with pytest.raises(BootstrapError, match="under the name d"):
         await prepared(directory, renamed, ask=answers(h1=answer_of(GROWN)))
 
 
