@@ -214,6 +214,10 @@ def count_calls(world: World, *, rounds_max: int) -> dict[str, Count]:
             spans = _commit_round(source, cluster, third, readers)
             recordings = _switch(counted, world.directory, "calls")
             sent += len(spans)
+            if (leader := cluster.leader()) is not counted[0]:
+                # On a busy machine the recorder slows the leader so much that it hands over, which mixes the roles.
+                leader.request("POST", "/leader/transfer", {"name": counted[0].name})
+                continue
             for both in zip(*(_split(pickle.loads(r), spans) for r in recordings), strict=True):
                 if not any(map(_has_timer, both)):
                     for role, calls in zip(BUDGETS, both, strict=True):
