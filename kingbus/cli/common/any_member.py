@@ -62,11 +62,16 @@ class ClusterConnection:
 
     def _fetch_members(self, seconds: float) -> list[ClusterMemberData]:
         """Fetch the member list, but not from a waiting node, which knows no other member's admin URL."""
-        from kingbus.admin.api.client import raise_if_waiting
+        from kingbus.admin.api.client import AdminApiError, raise_if_waiting
 
         members = self.api.get_cluster(seconds=seconds)
         if not any(each.get("isLeader") for each in members):
-            raise_if_waiting(self.api.get_status(seconds=seconds))
+            try:
+                raise_if_waiting(self.api.get_status(seconds=seconds))
+            except AdminApiError as error:
+                # If the member has just died, its complete list leads to another one.
+                if error.status or not all(each["adminURLs"] for each in members):
+                    raise
         return members
 
     def _keep_member_names(self) -> None:
