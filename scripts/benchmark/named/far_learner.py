@@ -76,7 +76,8 @@ def _phase(source: MySQLServer, reader: RawReader, given: argparse.Namespace) ->
 
 def _wait_until_it_has(far: KingbusNode, held: str) -> None:
     wait_for(
-        lambda: far.status()["executed_gtid_set"] == held,
+        # A new member answers 503 until it has heard whether the cluster requires credentials.
+        lambda: (reply := far.request("GET", "/status")).status != 503 and reply.data["executed_gtid_set"] == held,
         what="the far learner to have everything",
         seconds=_CATCH_UP_SECONDS_MAX,
         tolerate=(OSError, ConnectionError),
