@@ -15,7 +15,7 @@ from kingbus.daemon.startup.waiting_api import WAITING_ROLE, WaitingApi, Waiting
 from kingbus.daemon.tls.admin_tls import build_admin_tls
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.inputs.addresses import Address
-from kingbus.mysql.errors import MySQLError
+from kingbus.mysql.errors import node_waiting_error
 from kingbus.net.connection_limits import ConnectionLimiter, ConnectionSlot
 from kingbus.net.open_files import PortConnectionLimits
 from kingbus.net.sockets import ListenError, bound_address, open_listeners
@@ -28,8 +28,6 @@ from kingbus.threads import BlockingCallRunner
 _log = log.get_logger("daemon")
 
 CERTIFICATE_REFRESH_SECONDS = 5.0
-_ER_SERVER_SHUTDOWN = 1053
-"""Replicas count this error as one of the network, so they try again, or go on to their next source."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,5 +106,4 @@ async def _open_replica_port(address: Address | None, nursery: trio.Nursery) -> 
 
 
 async def _turn_away(stream: trio.SocketStream, _slot: ConnectionSlot | None = None) -> None:
-    text = "This kingbus node waits on an empty data directory, and serves nothing yet; see `kingbus status`"
-    await turn_client_away(stream, MySQLError(_ER_SERVER_SHUTDOWN, "08S01", text))
+    await turn_client_away(stream, node_waiting_error())

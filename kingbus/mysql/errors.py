@@ -186,6 +186,15 @@ def log_differs_error() -> MySQLError:
     return MySQLError(1053, "08S01", "The log of this relay node differs from other members', see `kingbus status`")
 
 
+def node_waiting_error() -> MySQLError:
+    """Build MySQL error 1053 of a node that waits on an empty data directory.
+
+    Replicas count this error as one of the network, so they try again, or go on to their next source.
+    """
+    text = "This kingbus node waits on an empty data directory, and serves nothing yet; see `kingbus status`"
+    return MySQLError(1053, "08S01", text)
+
+
 def internal_error(message: str) -> MySQLError:
     """Build error 1105, MySQL's general error, with this message."""
     return MySQLError(1105, "HY000", message)
