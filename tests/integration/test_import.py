@@ -212,7 +212,7 @@ def test_a_repeated_import_resumes_and_adds_only_new_files(world: World, mariadb
     files, names = source.binlog_dir, source.binlog_files()
     imported(files, to, "--last-file", names[1])
     max((to / "catalogue").iterdir()).unlink()  # interrupted before the entry
-    assert "does not continue" in refused(files, to, "--first-file", names[2])
+    assert "is not the binlog file that follows" in refused(files, to, "--first-file", names[2])
     assert imported(files, to, "--first-file", names[1])["files_added"] == len(names) - 1
     workload.giant_row(source, size=17 << 20)
     assert imported(files, to)["files_added"] == 1
