@@ -356,6 +356,9 @@ class FailoverReadinessData(TypedDict):
     guards: list[str]
     candidate: str | None
     obstacle: str
+    obstacle_kind: NotRequired[str]
+    obstacle_seconds: NotRequired[int]
+    obstacle_paused_text: NotRequired[str]
     guards_unknown: NotRequired[str]
     maintenance_until: NotRequired[str | None]
     maintenance_by: NotRequired[str]
@@ -411,6 +414,9 @@ class GuardReport(TypedDict):
     source: NotRequired[str]
     candidate: NotRequired[str]
     obstacle: NotRequired[str]
+    obstacle_kind: NotRequired[str]
+    obstacle_seconds: NotRequired[int]
+    obstacle_cause: NotRequired[str]
     is_leaving: NotRequired[bool]
     facts: NotRequired[dict[str, dict[str, Any] | None]]
 
@@ -419,6 +425,7 @@ class GuardViewData(TypedDict):
     reach: str
     reached_by: list[str]
     obstacle: str
+    obstacle_kind: NotRequired[str]
     promotion: PromotionData | None
     seconds_since_failover: int | None
     awaiting_rejoin: list[str]
@@ -473,6 +480,7 @@ class InstanceData(TypedDict):
     code: NotRequired[str]
     reason: NotRequired[str]
     hint: NotRequired[str]
+    hint_erases: NotRequired[bool | None]
     version: NotRequired[str | None]
     seconds_behind: NotRequired[int | None]
     missing_transactions: NotRequired[int]
@@ -722,6 +730,11 @@ class ProblemData(TypedDict):
     text: str
     action: str
     step: NotRequired[str]
+    effect: NotRequired[str]
+    advice_erases: NotRequired[bool]
+    step_if_unsafe: NotRequired[str]
+    awaits_guard: NotRequired[bool]
+    shown_text: NotRequired[str]
 
 class PromotionData(TypedDict):
     id: int

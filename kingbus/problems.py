@@ -5,6 +5,7 @@ This module is at the top level because every package reports problems.
 """
 
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Final, Literal, TypeAlias
 
 DISK_RESERVE_FULL_TEXT: Final = "reserve full"
@@ -45,6 +46,17 @@ its own.
 Severity: TypeAlias = Literal["warning", "degraded", "down"]
 
 
+class Effect(StrEnum):
+    """What an action's commands do, at worst. Advice is held back by this, and never by its words."""
+
+    NONE = "none"
+    WAITS = "waits"
+    """The action asks nothing of the operator."""
+    CHANGES_ROLE = "changes-role"
+    """It changes which server takes writes, confirms commits, or counts as having the right rows."""
+    ERASES = "erases"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Problem:
     """A fault or warning that a node reports to the operator, such as a full disk. `health.table` maps each `code` to a
@@ -73,6 +85,16 @@ class Problem:
     """
     is_only_warning: bool = False
     """Whether the problem does no harm yet, and so counts only as a warning."""
+    effect: Effect | None = None
+    """The effect of `action`, if it is not the one that `health.table` has for the code."""
+    advice_erases: bool = False
+    """Whether `advice` offers to erase a server, at least as an alternative."""
+    action_if_unsafe: str = ""
+    """What replaces `action` and `advice` unless commits are safe, because those offer a promotion."""
+    awaits_guard: bool = False
+    """Whether a guard would make the read-only source writable, if a restart is the cause."""
+    shown_text: str = ""
+    """What people see in place of `text`, if that has a command which only the next step may show."""
 
     def __str__(self) -> str:
         return self.text

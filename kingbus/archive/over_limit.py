@@ -5,7 +5,7 @@ cause. Does no I/O.
 from typing import Final
 
 from kingbus.archive.keep_policy import RetentionLimitExceededReport
-from kingbus.problems import Problem
+from kingbus.problems import Effect, Problem
 from kingbus.texts import format_count_with_noun, quote_shell_word
 
 _RAISE_LIMIT_ADVICE: Final = (
@@ -24,6 +24,7 @@ def build_over_limit_problem(excess: RetentionLimitExceededReport) -> Problem:
         f"over its limit, because {cause}",
         action=action,
         advice=f"{advice or action}. {_RAISE_LIMIT_ADVICE}",
+        effect=Effect.WAITS if excess.reason == "reader" else Effect.NONE,
     )
 
 

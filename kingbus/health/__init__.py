@@ -4,7 +4,8 @@
 |---|---|
 | `table` | what each code of a problem means |
 | `report` | the replies that are judged |
-| `released_texts` | the codes of what released versions report only as text |
+| `subjects` | what a finding is about |
+| `released_texts` | the codes, kinds and effects of what released versions report only as text |
 | `checks` | the list of problems, from a report |
 | `verdict`, `quorum` | OK, DEGRADED or DOWN, from that list |
 | `member_warnings` | problems that a node raises about the members |

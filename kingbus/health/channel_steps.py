@@ -4,32 +4,25 @@ While it is open which server will take writes, one step settles that, and other
 erases its data is held back. The first rule that matches wins.
 """
 
-import re
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
 from kingbus.api_types import FailoverReadinessData, SyncerStatusData
 from kingbus.health.checks.finding import Finding
-from kingbus.health.status_rows import drop_pause_command
-from kingbus.health.table import END_MAINTENANCE_COMMAND
+from kingbus.health.released_texts import read_obstacle, read_obstacle_kind
+from kingbus.health.subjects import SubjectKind
+from kingbus.problems import Effect
+from kingbus.state.failover_obstacles import END_MAINTENANCE_COMMAND, FailoverObstacleKind
 from kingbus.state.promotion import (
-    AWAIT_REOPENING_TEXT,
     PROMOTION_BEGUN,
     PROMOTION_SOURCE_SWITCHED,
-    SAFETY_UNKNOWN_TEXT,
-    parse_failover_cool_down_seconds,
 )
 from kingbus.texts import add_channel_option_to_commands
 
-WAIT: Final = "wait"
-"""The first word of a step that asks nothing of the operator."""
-
 _ROLE_CODES: Final = frozenset({"cool-down", "demoted", "failover-unready", "not-promoted", "source-unreachable"})
-_RISKY_COMMAND: Final = re.compile(
-    r"kingbus (instance seed|source (failover|reseeded|rejoin|semi-sync [^`]*\boff|maintenance))"
-)
-_IF_SOURCE_DIES: Final = re.compile(r"[;.] [Ii]f the source dies meanwhile.*")
+_RISKY_EFFECTS: Final = frozenset({Effect.CHANGES_ROLE, Effect.ERASES})
+_DATABASE_SERVERS: Final = frozenset({SubjectKind.SOURCE, SubjectKind.SERVER, SubjectKind.REPLICA})
 _NO_GUARDS: Final[FailoverReadinessData] = {"is_guarded": False, "guards": [], "candidate": None, "obstacle": ""}
 _IF_STUCK: Final = "If this lasts for minutes, read the guard's output"
 _END_PAUSE: Final = "Only when that work is done, repeat the maintenance command with off, not on"
@@ -37,7 +30,7 @@ _SEE_MANUAL: Final = "If it will not return, see 'The source is dead' in the man
 
 
 def hold_back(found: Finding) -> Finding:
-    return replace(found, action="", advice="")
+    return found.with_action("", Effect.NONE)
 
 
 def revise_channel(channel: str, source: SyncerStatusData, findings: Sequence[Finding]) -> list[Finding]:
@@ -48,15 +41,12 @@ def revise_channel(channel: str, source: SyncerStatusData, findings: Sequence[Fi
     if step is not None:
         revised.remove(step)
         revised.insert(next(at for at, each in enumerate(findings) if rules.owns(each)), step)
-    return [
-        replace(
-            each,
-            text=drop_pause_command(each.text),
-            problem=drop_pause_command(each.problem),
-            headline=drop_pause_command(each.headline),
-        )
-        for each in revised
-    ]
+    return [_as_shown(each) if each.shown_text else each for each in revised]
+
+
+def _as_shown(found: Finding) -> Finding:
+    text, channel = found.shown_text, found.subject.channel
+    return replace(found, text=text, problem=text, headline=f"channel {channel}: {text}" if channel else text)
 
 
 class _Rules:
@@ -68,14 +58,14 @@ class _Rules:
         self._address = source.get("current_addr") or source["mysql_addr"]
         self._failover = failover = source.get("failover") or _NO_GUARDS
         self._by_code = {each.code: each for each in reversed(findings) if self.owns(each)}
+        obstacle, self._obstacle_kind = read_obstacle(failover), read_obstacle_kind(source)
         # An older leader shows the pause only in the obstacle.
-        self._is_paused = bool(failover.get("maintenance_until") or END_MAINTENANCE_COMMAND in failover["obstacle"])
+        self._is_paused = bool(failover.get("maintenance_until") or (obstacle and obstacle.is_paused))
         self._may_have_guards = bool(failover["guards"] or failover.get("guards_unknown"))
         self._guards_act = self._may_have_guards and not self._is_paused
 
     def owns(self, found: Finding) -> bool:
-        name, _, channel = found.subject.partition(" of channel ")
-        return channel == self._channel and name.startswith(("source ", "server ", "replica "))
+        return found.subject.channel == self._channel and found.subject.kind in _DATABASE_SERVERS
 
     def first_step(self) -> Finding | None:
         """Return the step that settles which server takes writes; None if that is not in doubt."""
@@ -99,23 +89,21 @@ class _Rules:
             if step and step.code == "demoted" and self._failover.get("has_source_restarted"):
                 return hold_back(found)  # The guard switches it on before it allows writes.
         if step is not None:
-            if (found.code, found.text) == (step.code, step.text):
+            if found == self._by_code[step.code]:
                 return step
             if found.code == "commits-wait" and found.follows:
                 return replace(found, advice=step.advice)
-            is_risky = found.code in _ROLE_CODES or _RISKY_COMMAND.search(found.action)
+            is_risky = found.code in _ROLE_CODES or found.effect in _RISKY_EFFECTS
             if is_risky and found.code != "second-writer":
                 return hold_back(found)
-            if "kingbus instance seed" in found.advice and found.code != "second-writer":
-                return replace(found, advice=found.action)  # Its alternative erases a server.
+            if found.advice_erases and found.code != "second-writer":
+                return replace(found, advice=found.action, advice_erases=False)
         if found.code == "source-setting" and "commits-wait" in self._by_code:
             return hold_back(found)  # Its remedy is a restart of the source.
-        end_pause = add_channel_option_to_commands(END_MAINTENANCE_COMMAND, self._channel)
-        if found.action.startswith(end_pause):
+        if found.code == "failover-unready" and self._obstacle_kind is FailoverObstacleKind.PAUSED:
             return self._wait_for_work(found, _END_PAUSE)
-        if _IF_SOURCE_DIES.search(found.action) and not self._source.get("commits_are_safe"):
-            action, advice = (_IF_SOURCE_DIES.sub("", e) for e in (found.action, found.advice))
-            return replace(found, action=action, advice=advice)
+        if found.if_unsafe and not self._source.get("commits_are_safe"):
+            return found.with_action(found.if_unsafe.action, found.effect, found.if_unsafe.advice)
         return found
 
     def _cause_of_stall(self) -> Finding:
@@ -141,48 +129,48 @@ class _Rules:
             return self._by_code["source-suspect"]
         if self._guards_act:
             who = "a guard" if promotion["by_guard"] else "the operator's command, or else a guard,"
-            return self._step(found, f"{WAIT}: {who} is ending the promotion of {candidate}. {_IF_STUCK}")
+            return self._step(found, f"wait: {who} is ending the promotion of {candidate}. {_IF_STUCK}", Effect.WAITS)
         if state == PROMOTION_BEGUN and is_down:
             return self._step(found, "kingbus source call-off --as USER")
         return found
 
     def _regain_source(self, found: Finding) -> Finding:
-        source, obstacle = self._source, self._failover["obstacle"]
+        source, obstacle = self._source, self._obstacle_kind
         if self._is_paused:
             return self._wait_for_work(found, f"Start {self._address} again before the pause ends. {_SEE_MANUAL}")
         if not source.get("error"):
             return found
         if self._guards_act and (candidate := self._failover["candidate"]):
-            return self._step(found, f"{WAIT}: a guard promotes {candidate} unless the source returns. {_IF_STUCK}")
+            return self._step(
+                found, f"wait: a guard promotes {candidate} unless the source returns. {_IF_STUCK}", Effect.WAITS
+            )
         if why := self._failover.get("guards_unknown"):
-            return self._step(found, f"{WAIT} a few seconds: {why}")
+            return self._step(found, f"wait a few seconds: {why}", Effect.WAITS)
         back = f"bring the source {self._address} back"
         is_protected = source.get("semi_sync") or self._failover["is_guarded"]
-        if is_protected and (source.get("known_loss") or SAFETY_UNKNOWN_TEXT in obstacle):
+        if is_protected and (source.get("known_loss") or obstacle is FailoverObstacleKind.SAFETY_UNKNOWN):
             return self._step(found, f"{back}: it may have confirmed commits that the relay lacks. {_SEE_MANUAL}")
-        if self._guards_act and parse_failover_cool_down_seconds(obstacle) is None:
+        if self._guards_act and obstacle is not FailoverObstacleKind.COOL_DOWN:
             return self._step(found, f"{back}: no guard can replace it yet. {_SEE_MANUAL}")
         return found
 
     def _reopen_source(self, found: Finding) -> Finding | None:
-        if AWAIT_REOPENING_TEXT not in found.action or not self._may_have_guards:
+        if not found.awaits_guard or not self._may_have_guards:
             return None
         has_restarted = self._failover.get("has_source_restarted")
         if self._is_paused and has_restarted:
-            return self._step(found, END_MAINTENANCE_COMMAND)
+            return self._step(found, END_MAINTENANCE_COMMAND, Effect.CHANGES_ROLE)
         if self._is_paused:
             # An operator may have made the source read-only in order to shut it down.
             return self._wait_for_work(found, _END_PAUSE)
         if has_restarted:
-            return self._step(found, f"{WAIT}: a guard makes the source writable. {_IF_STUCK}")
+            return self._step(found, f"wait: a guard makes the source writable. {_IF_STUCK}", Effect.WAITS)
         return None
 
     def _wait_for_work(self, found: Finding, then: str) -> Finding:
         who = self._failover.get("maintenance_by") or "an operator"
         end = f" until {until}" if (until := self._failover.get("maintenance_until")) else ""
-        return self._step(found, f"{WAIT}: {who} has paused the guards{end} for planned work. {then}")
+        return self._step(found, f"wait: {who} has paused the guards{end} for planned work. {then}", Effect.WAITS)
 
-    def _step(self, found: Finding, action: str) -> Finding:
-        action = add_channel_option_to_commands(action, self._channel)
-        advice = f"`{action}`" if action.startswith("kingbus ") else action
-        return replace(found, action=action, advice=advice)
+    def _step(self, found: Finding, action: str, effect: Effect = Effect.NONE) -> Finding:
+        return found.with_action(add_channel_option_to_commands(action, self._channel), effect)

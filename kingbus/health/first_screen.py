@@ -8,6 +8,7 @@ from typing import Any, Final
 from kingbus.health.checks.finding import Finding
 from kingbus.health.next_step import Plan
 from kingbus.health.site import PRIMARY_ROLE_LABEL, SEVERITIES, ChannelServersSummary, worst_severity
+from kingbus.health.subjects import Subject, SubjectKind
 from kingbus.health.summary import format_duration_rounded_down
 from kingbus.health.verdict import OK, ClusterHealthVerdict
 from kingbus.inputs.units import parse_time
@@ -133,7 +134,7 @@ def _describe_automatic_failover(site: ChannelServersSummary, above: Sequence[Fi
     """
     text = site["successor"]["text"]
     primaries = {
-        f"source {row['address']}{_channel_name_suffix(site)}"
+        Subject(SubjectKind.SOURCE, row["address"], site["channel"])
         for row in site["instances"]
         if row["role"] == PRIMARY_ROLE_LABEL
     }
@@ -177,6 +178,6 @@ def format_unfit_server_reasons(sites: Sequence[ChannelServersSummary], findings
     for site in sites:
         for row in site["instances"]:
             address, reason = row["address"], row["reason"]
-            is_explained = f"server {address}{_channel_name_suffix(site)}" in subjects
+            is_explained = Subject(SubjectKind.SERVER, address, site["channel"]) in subjects
             if row["fitness"] == "unfit" and not (is_explained or row["state"] in {"down", "lost"}):
                 yield reason if address in reason else f"{address}: {reason}"

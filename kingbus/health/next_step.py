@@ -9,12 +9,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kingbus.health.channel_steps import WAIT, hold_back, revise_channel
+from kingbus.health.channel_steps import hold_back, revise_channel
 from kingbus.health.checks.finding import Finding, condense_findings_for_display
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.source_effects import semi_sync_off_command
 from kingbus.health.status_rows import receiver_status_by_channel
-from kingbus.problems import FOUNDER_UNHEARD_PROBLEM_CODE, LOGS_DIFFER_PROBLEM_CODE
+from kingbus.health.subjects import SubjectKind
+from kingbus.problems import FOUNDER_UNHEARD_PROBLEM_CODE, LOGS_DIFFER_PROBLEM_CODE, Effect
 from kingbus.texts import add_channel_option_to_commands
 
 NO_RESTART_TEXT: Final = (
@@ -59,11 +60,13 @@ class Plan:
         first = self.problems[0]
         return {
             "code": first.code,
-            "subject": first.subject,
+            "subject": str(first.subject),
             "action": first.action,
-            "is_waiting": first.action.startswith(WAIT),
+            "is_waiting": first.effect is Effect.WAITS,
             "cautions": list(self.cautions),
-            "held_back": [{"code": each.code, "subject": each.subject} for each in self.problems if not each.action],
+            "held_back": [
+                {"code": each.code, "subject": str(each.subject)} for each in self.problems if not each.action
+            ],
         }
 
 
@@ -136,12 +139,12 @@ def _describe_exits(report: ClusterHealthReport) -> list[str]:
 def _revise_without_leader(findings: Sequence[Finding], exits: Sequence[str]) -> list[Finding]:
     """Put the relay's return first, then the emergency exit, and only then any last resort."""
     cause = next(each for each in findings if each.code in _LEADERLESS_CODES)
-    first, _, last_resort = cause.advice.partition(". ")
+    first, last_resort = cause.advice_parts or (cause.advice, "")
     advice = ". ".join(filter(None, (first, *exits, last_resort)))
 
     def revise(found: Finding) -> Finding:
         if found.code == "commits-wait" and found.follows:
             return replace(found, advice=advice)
-        return hold_back(found) if found.subject.startswith(("source ", "server ")) else found
+        return hold_back(found) if found.subject.kind in {SubjectKind.SOURCE, SubjectKind.SERVER} else found
 
     return [replace(cause, advice=advice), *(revise(e) for e in findings if e is not cause)]

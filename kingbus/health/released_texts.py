@@ -1,5 +1,4 @@
-"""Maps the English error and warning messages of older kingbus releases, which send no problem codes, to codes such as
-`disk-full`. This module does no I/O.
+"""Derives codes, kinds and effects from the English of older releases, which send none. This module does no I/O.
 
 The messages of those releases can no longer change, so matching them is safe. All other modules must use only the
 codes, so that rewording a warning cannot change the reported cluster health.
@@ -9,10 +8,15 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from kingbus.api_types import MemberStatusData, NodeStatusData, ProblemData, SyncerStatusData
+from kingbus.api_types import InstanceData, MemberStatusData, NodeStatusData, ProblemData, SyncerStatusData
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.inputs.units import format_size
-from kingbus.problems import GENERIC_WARNING_CODE
+from kingbus.problems import GENERIC_WARNING_CODE, Effect
+from kingbus.state.failover_obstacles import (
+    PAUSE_OBSTACLE,
+    FailoverObstacle,
+    FailoverObstacleKind,
+)
 
 _CODE_BY_WARNING_PATTERN: Final = {
     r"^the disk is full": "disk-full",
@@ -52,6 +56,26 @@ _DIVERGENCE_KIND_BY_PATTERN: Final = {
     r"has empty transactions in place of some": "emptied",
     r"has other transactions than the relay received": "replaced",
 }
+_OBSTACLE_KIND_BY_PATTERN: Final[dict[str, str]] = {
+    r"^no guard runs": FailoverObstacleKind.NO_GUARD,
+    r"^maintenance is on": FailoverObstacleKind.PAUSED,
+    r"^no administrator has approved the source's": FailoverObstacleKind.UNAPPROVED,
+    r"kingbus source semi-sync on --as USER": FailoverObstacleKind.SEMI_SYNC_OFF,
+    r"^a restarted source would not be made writable": FailoverObstacleKind.NOT_REOPENED,
+    r"^it is unknown whether confirmed commits are safe": FailoverObstacleKind.SAFETY_UNKNOWN,
+    r"^confirmed commits are not safe": FailoverObstacleKind.COMMITS_UNSAFE,
+    r"^the candidates are being checked": FailoverObstacleKind.CANDIDATES_UNCHECKED,
+}
+_OBSTACLE_KINDS: Final = {each.value: each for each in FailoverObstacleKind}
+_COOL_DOWN_PATTERN: Final = re.compile(r"the guard pauses for ([0-9]{1,10}) s after a failover \(--cool-down\)")
+_PAUSE_COMMAND_PATTERN: Final = re.compile(r" \(`?kingbus source maintenance [^)]*\)")
+_SEED_COMMAND: Final = "kingbus instance seed"
+_EFFECT_BY_ACTION_PATTERN: Final[dict[str, str]] = {
+    _SEED_COMMAND: Effect.ERASES,
+    r"kingbus source (failover|reseeded|rejoin|semi-sync [^`]*\boff|maintenance)": Effect.CHANGES_ROLE,
+    r"^wait": Effect.WAITS,
+}
+_IF_SOURCE_DIES_PATTERN: Final = re.compile(r"[;.] [Ii]f the source dies meanwhile")
 _BYTE_COUNT_PATTERN: Final = re.compile(r"\((\d+)\)")
 
 
@@ -131,3 +155,77 @@ def get_receiver_error_code(source: SyncerStatusData) -> str:
     return _match_code_for_text(
         _CODE_BY_SOURCE_ERROR_PATTERN, error, "source-unreachable" if is_connecting else "source-error"
     )
+
+
+def read_obstacle(
+    message: Mapping[str, Any], *, otherwise: FailoverObstacleKind = FailoverObstacleKind.OTHER
+) -> FailoverObstacle | None:
+    """Return the obstacle in a guard's report, in the answer to that, or in the `failover` of a source's status.
+
+    An older release's text that is not recognized gets the kind `otherwise`.
+    """
+    if not (text := message.get("obstacle")):
+        return None
+    if name := message.get("obstacle_kind"):
+        kind = _OBSTACLE_KINDS.get(name, FailoverObstacleKind.OTHER)
+        usual = PAUSE_OBSTACLE.paused_text if kind is FailoverObstacleKind.PAUSED else ""
+        return FailoverObstacle(
+            kind,
+            text,
+            seconds=message.get("obstacle_seconds", 0),
+            cause=message.get("obstacle_cause", ""),
+            paused_text=message.get("obstacle_paused_text", usual),
+        )
+    if text == message.get("guards_unknown"):
+        return FailoverObstacle(FailoverObstacleKind.GUARDS_UNKNOWN, text)
+    if found := _COOL_DOWN_PATTERN.fullmatch(text):
+        return FailoverObstacle(FailoverObstacleKind.COOL_DOWN, text, seconds=int(found[1]))
+    kind = FailoverObstacleKind(_match_code_for_text(_OBSTACLE_KIND_BY_PATTERN, text, otherwise))
+    cause = text.partition(": ")[2] if kind is FailoverObstacleKind.NOT_REOPENED else ""
+    return FailoverObstacle(kind, text, cause=cause, paused_text=_drop_pause_command(text))
+
+
+def read_obstacle_kind(source: SyncerStatusData) -> FailoverObstacleKind | None:
+    """Return the kind of what keeps the guards from replacing `source`, or None if nothing does."""
+    failover: Mapping[str, Any] = source.get("failover") or {}
+    if "obstacle_kind" not in failover:
+        # An older leader words an unfit candidate in many ways, but always gives the same advice.
+        steps = {each.get("step") for each in source.get("problems") or () if each["code"] == "failover-unready"}
+        if "kingbus instance list" in steps:
+            return FailoverObstacleKind.NO_CANDIDATE
+        if "kingbus source maintenance off" in steps:
+            return FailoverObstacleKind.PAUSED
+    obstacle = read_obstacle(failover)
+    return obstacle.kind if obstacle else None
+
+
+def _drop_pause_command(text: str) -> str:
+    """Return `text` without the command that ends the guards' pause, or "" if it lacks that command."""
+    shorter, count = _PAUSE_COMMAND_PATTERN.subn("", text)
+    return shorter if count else ""
+
+
+def complete_problem(problem: ProblemData) -> ProblemData:
+    """Add the fields that a member before 0.7.0 does not send. Without an action, the effect stays empty."""
+    if problem.get("effect"):
+        return problem
+    step = problem.get("step", "")
+    promotion = _IF_SOURCE_DIES_PATTERN.search(step)
+    return problem | {
+        "effect": step and _match_code_for_text(_EFFECT_BY_ACTION_PATTERN, step, Effect.NONE),
+        "advice_erases": _SEED_COMMAND in problem["action"],
+        "step_if_unsafe": step[: promotion.start()] if promotion else "",
+        "awaits_guard": "wait for a guard to make it writable" in step,
+        "shown_text": _drop_pause_command(problem["text"]),
+    }
+
+
+def does_hint_erase(row: InstanceData) -> bool:
+    """Tell whether the leader's hint for a recorded server offers to rebuild it."""
+    told = row.get("hint_erases")
+    return _SEED_COMMAND in row["hint"] if told is None else told
+
+
+def has_another_log(member: Mapping[str, Any]) -> bool:
+    """Tell whether a member's log differs from the asked node's. Version 0.6.0 says so only in its refusal."""
+    return bool(member.get("has_another_log")) or "the logs differ, because nodes" in (member.get("problem") or "")

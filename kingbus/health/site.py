@@ -14,6 +14,7 @@ from kingbus.health.released_texts import get_receiver_error_code
 from kingbus.health.report import ClusterHealthReport, list_connected_replicas
 from kingbus.health.source_effects import blocks_commits_for_long, describe_waiting_commits
 from kingbus.health.status_rows import describe_failover_readiness, receiver_status_by_channel
+from kingbus.health.subjects import Subject, SubjectKind
 from kingbus.health.summary import format_duration_rounded_down
 from kingbus.inputs.units import parse_time
 from kingbus.state.identity import derive_server_identity
@@ -419,7 +420,7 @@ def _list_server_severities(findings: Sequence[Finding], instance: InstanceData,
     Problems listed under the current source are not included, because many of them are really faults of the relay or
     the guards.
     """
-    subject = f"server {instance['address']}" + (f" of channel {channel}" if channel else "")
+    subject = Subject(SubjectKind.SERVER, instance["address"], channel)
     return [each.severity for each in findings if each.subject == subject]
 
 

@@ -1,14 +1,16 @@
 """Builds the rows of the member, source and replica tables that `kingbus status` prints. This module does no I/O."""
 
-import re
 from collections.abc import Collection, Iterator
 from typing import Any, Final, TypeGuard, get_args
 
 from kingbus.api_types import ClusterReplicaData, FailoverReadinessData, SyncerStatusData
 from kingbus.health import replica_states
+from kingbus.health.released_texts import read_obstacle
 from kingbus.health.report import ClusterHealthReport, SourceStatus, list_connected_replicas
+from kingbus.health.subjects import Subject, SubjectKind
 from kingbus.health.summary import ReplicaDisplayNames, format_duration_rounded_down, soonest_purge_sort_key
 from kingbus.inputs.units import parse_time
+from kingbus.state.failover_obstacles import FailoverObstacleKind
 
 MEMBER_COLUMNS: Final = {
     "name": "NAME",
@@ -70,6 +72,10 @@ def receiver_status_by_channel(report: ClusterHealthReport) -> dict[str, SyncerS
     """
     sources = {"": report["source"], **report["named_sources"]}
     return {channel: each for channel, each in sources.items() if _is_source_configured(each)}
+
+
+def source_subject(source: SyncerStatusData, channel: str) -> Subject:
+    return Subject(SubjectKind.SOURCE, source.get("current_addr") or source["mysql_addr"], channel)
 
 
 def _is_source_configured(source: SourceStatus) -> TypeGuard[SyncerStatusData]:
@@ -139,15 +145,10 @@ def describe_failover_readiness(failover: FailoverReadinessData) -> str:
     """
     if failover["candidate"]:
         return f"ready, to {failover['candidate']}"
-    if (why := failover.get("guards_unknown")) and why == failover["obstacle"]:
-        return f"not known: {why}"
-    obstacle = drop_pause_command(failover["obstacle"])
-    return f"{'would not work' if failover['is_guarded'] else 'off'}: {obstacle}"
-
-
-def drop_pause_command(text: str) -> str:
-    """Remove the command that ends the guards' pause, which only the next step may show."""
-    return re.sub(r" \(`?kingbus source maintenance [^)]*\)", "", text)
+    obstacle = read_obstacle(failover)
+    if obstacle and obstacle.kind is FailoverObstacleKind.GUARDS_UNKNOWN:
+        return f"not known: {obstacle.text}"
+    return f"{'would not work' if failover['is_guarded'] else 'off'}: {obstacle.shown if obstacle else ''}"
 
 
 def _describe_tls_state(source: SyncerStatusData) -> str | None:

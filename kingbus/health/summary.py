@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from typing import Final, Self, TypedDict
 
 from kingbus.api_types import ClusterReplicaData, ClusterStatusData, SeenReplicaData
+from kingbus.health.subjects import Subject, SubjectKind
 from kingbus.inputs.units import format_size
 
 NEEDED_FILE_PURGE_WARNING_SECONDS: Final = 3600
@@ -70,16 +71,17 @@ class ReplicaDisplayNames:
         """Return a replica's display name for messages: its host, plus its UUID if several replicas share that host,
         plus any channel name.
         """
-        return self.format_replica_name(replica["host"], _replica_uuid_or_server_id(replica), replica.get("channel"))
+        return self.subject_of(replica).full_name
 
-    def format_replica_name(self, host: str, identity: str, channel: object) -> str:
-        """Return a replica's display name for messages. `identity`, the replica's UUID or server id, is shown only if
-        `host` is empty or shared by several replicas.
-        """
+    def subject_of(self, replica: ReplicaNameFields) -> Subject:
+        return self.build_subject(replica["host"], _replica_uuid_or_server_id(replica), replica.get("channel"))
+
+    def build_subject(self, host: str, identity: str, channel: object) -> Subject:
+        """Name a replica. `identity`, its UUID or server id, is shown only if `host` is empty or shared."""
         name = host or identity
         if host and self._on_host[host] > 1:
             name += f" ({identity})"
-        return f"{name} of channel {channel}" if channel else name
+        return Subject(SubjectKind.REPLICA, name, str(channel or ""))
 
 
 def _replica_uuid_or_server_id(replica: ReplicaNameFields) -> str:

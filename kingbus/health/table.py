@@ -13,6 +13,7 @@ from kingbus.problems import (
     LOGS_DIFFER_PROBLEM_CODE,
     NO_STANDBY_CONNECTION_PROBLEM_CODE,
     SOURCE_LOCKOUT_RISK_PROBLEM_CODE,
+    Effect,
     Problem,
     Severity,
 )
@@ -26,6 +27,17 @@ class PrometheusAlertRule(NamedTuple):
 
     name: str
     after: str
+
+
+class Wording(NamedTuple):
+    """A remedy in short, for `kingbus status`, and at length, for `kingbus doctor`."""
+
+    action: str
+    advice: str
+
+
+def with_promotion_by_hand(action: str) -> str:
+    return f"{action}; if the source dies meanwhile, promote by hand"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +67,12 @@ class ProblemKind:
     """A sentence for the documentation that says when this problem is only a warning instead of having its usual
     severity. Empty if it never is.
     """
+    effect: Effect = Effect.NONE
+    """The effect of this code's actions. A check whose own action has another effect says so."""
+    advice_erases: bool = False
+    """Whether the advice offers to erase a server, at least as an alternative."""
+    if_unsafe: Wording | None = None
+    """What replaces `action` and `advice` unless commits are safe, because those offer a promotion."""
 
 
 _NO_LEADER_ALERT: Final = PrometheusAlertRule("KingbusNoLeader", "30s")
@@ -84,9 +102,15 @@ _UPGRADE_CHECK_COMMAND: Final = "kingbus cluster upgrade-check"
 SEMI_SYNC_OFF_ADVICE: Final = (
     "If commits wait for the relay, and must go on without it: `kingbus source semi-sync off HOST:PORT --as USER`"
 )
-AWAIT_FAILOVER_COOL_DOWN_ADVICE: Final = "wait for the cool-down; if the source dies meanwhile, promote by hand"
+AWAIT_COOL_DOWN_ACTION: Final = "wait for the cool-down"
+_AWAIT_COOL_DOWN_ADVICE: Final = (
+    "wait until the cool-down after the last failover ends, or restart the guards with a shorter --cool-down"
+)
+AWAIT_ELECTION_ADVICE: Final = "wait for the election: `kingbus status --watch`"
+FAILED_ELECTION_ADVICE: Final = (
+    "If it fails, solve the members' other problems; their logs show which members they cannot reach"
+)
 LIST_INSTANCES_COMMAND: Final = "kingbus instance list"
-END_MAINTENANCE_COMMAND: Final = "kingbus source maintenance off"
 ADD_VOTERS_ADVICE: Final = (
     "add members until three vote. For each: `kingbus token create`, then on its machine, with an "
     "empty data-dir: `kingbus join --config FILE --via {via} --token TOKEN`"
@@ -128,10 +152,10 @@ _MEMBER_PROBLEM_KINDS: Final = {
         _NO_LEADER_ALERT,
         "there is no leader of the cluster, so the relay stores no new transactions",
         "wait for the election of a leader; if it fails, solve the members' other problems",
-        "wait for the election: `kingbus status --watch`. If it fails, solve the members' other "
-        "problems; their logs show which members they cannot reach",
+        f"{AWAIT_ELECTION_ADVICE}. {FAILED_ELECTION_ADVICE}",
         "an election is in progress, a voter's disk stalls, or the members cannot reach each other's peer-url",
         breaks_functionality=True,
+        effect=Effect.WAITS,
     ),
     "node-cut-off": ProblemKind(
         "down",
@@ -183,6 +207,7 @@ _MEMBER_PROBLEM_KINDS: Final = {
         "wait until it has caught up, and restart no other member meanwhile",
         cause="the member is catching up after a pause, or its disk or network is too slow",
         only_warning_if="commits would not have to wait for the lagging member even after one more failure",
+        effect=Effect.WAITS,
     ),
     "listener-stopped": ProblemKind(
         "degraded",
@@ -361,13 +386,15 @@ _MACHINE_PROBLEM_KINDS: Final = {
 }
 
 
-def _make_divergence_problem_kind(meaning: str, severity: Severity = "degraded") -> ProblemKind:
+def _make_divergence_problem_kind(
+    meaning: str, severity: Severity = "degraded", effect: Effect = Effect.CHANGES_ROLE
+) -> ProblemKind:
     """Build the problem description for a case in which a database server's transactions differ from the relay's.
 
     Every remedy may lose data, so the action recommends none, and refers to the choices that `kingbus status` lists.
     """
     action = "choose among the commands that kingbus status shows for this server"
-    return ProblemKind(severity, _SERVERS_DIVERGE_ALERT, meaning, action, breaks_functionality=True)
+    return ProblemKind(severity, _SERVERS_DIVERGE_ALERT, meaning, action, breaks_functionality=True, effect=effect)
 
 
 _SOURCE_PROBLEM_KINDS: Final = {
@@ -457,6 +484,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "wait while the relay catches up with the source; otherwise check the network and the members' disks",
         "watch BEHIND: `kingbus status --watch`",
         "the relay is catching up after a pause, or the network or a member's disk is slower than the source",
+        effect=Effect.WAITS,
     ),
     "pull-slowed": ProblemKind(
         "warning",
@@ -466,6 +494,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "wait while the reader catches up: `kingbus status --watch`. If other replicas cannot "
         "wait for new transactions, raise reserve-data-size",
         "the source's backlog is larger than reserve-data-size",
+        effect=Effect.WAITS,
     ),
     "pull-held": ProblemKind(
         "degraded",
@@ -475,6 +504,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "wait while the archive catches up: `kingbus status --watch`. A failover would now lose what the relay lacks. "
         "To end the wait, raise reserve-data-size on every member, or speed up the link to the archive",
         "the archive stores files more slowly than the relay can pull them, and the reserve is full",
+        effect=Effect.WAITS,
     ),
     "source-purges": ProblemKind(
         "warning",
@@ -505,12 +535,14 @@ _SOURCE_PROBLEM_KINDS: Final = {
         _SOURCE_ROLE_ALERT,
         "the new source is still read-only after a failover",
         "make the new source writable",
+        effect=Effect.CHANGES_ROLE,
     ),
     "promotion-open": ProblemKind(
         "degraded",
         _SOURCE_ROLE_ALERT,
         "the promotion of a replica to source has begun, and is neither finished nor called off",
         "repeat kingbus source failover --promote, or run kingbus source call-off",
+        effect=Effect.CHANGES_ROLE,
     ),
     "not-rejoined": ProblemKind(
         "degraded",
@@ -518,6 +550,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "a former source is now a replica, but applies nothing because source-side semi-sync is still on there",
         "kingbus source rejoin HOST:PORT --as USER",
         breaks_functionality=True,
+        effect=Effect.CHANGES_ROLE,
     ),
     "failover-unready": ProblemKind(
         "warning",
@@ -529,11 +562,13 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "warning",
         PrometheusAlertRule("KingbusFailoverCoolDown", "0s"),
         "a guard has promoted a server, and no further automatic failover happens until `--cool-down` has passed",
-        AWAIT_FAILOVER_COOL_DOWN_ADVICE,
-        "wait until the cool-down after the last failover ends, or restart the guards with a shorter --cool-down. If "
-        "the source dies meanwhile: `kingbus source failover --to HOST:PORT --promote USER`",
+        with_promotion_by_hand(AWAIT_COOL_DOWN_ACTION),
+        f"{_AWAIT_COOL_DOWN_ADVICE}. If the source dies meanwhile: "
+        "`kingbus source failover --to HOST:PORT --promote USER`",
         "automatic failover pauses, because whatever brought the last source down might bring "
         "down one server after another",
+        effect=Effect.WAITS,
+        if_unsafe=Wording(AWAIT_COOL_DOWN_ACTION, _AWAIT_COOL_DOWN_ADVICE),
     ),
     "proxy-outdated": ProblemKind(
         "warning",
@@ -550,6 +585,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
         _INSTANCE_LOST_ALERT,
         "a different or wiped MySQL server answers at the address of a recorded database server",
         "kingbus instance seed HOST:PORT --as USER",
+        effect=Effect.ERASES,
     ),
     "instance-unfit": ProblemKind(
         "warning",
@@ -574,6 +610,8 @@ _SOURCE_PROBLEM_KINDS: Final = {
         _SERVERS_DIVERGE_ALERT,
         "a former source has transactions that the relay never received, and that a guard will not roll back",
         "kingbus source rejoin HOST:PORT --as USER",
+        effect=Effect.CHANGES_ROLE,
+        advice_erases=True,
     ),
     "incident": ProblemKind(
         "degraded",
@@ -584,6 +622,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
         f"source (`{format_instance_seed_command()} --from SOURCE`) "
         "and make a new backup. Then: `kingbus source clear-incident`",
         breaks_functionality=True,
+        advice_erases=True,
     ),
     "demoted": ProblemKind(
         "degraded",
@@ -592,6 +631,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "make the source writable again, or fail over to the server that was promoted",
         breaks_functionality=True,
         only_warning_if="the source replicates from another server, and semi-sync is not configured",
+        effect=Effect.CHANGES_ROLE,
     ),
     "not-replicating": ProblemKind(
         "warning",
@@ -617,6 +657,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "the source has fallen back to asynchronous replication",
         "wait until the relay has caught up with the source; if the relay still does not "
         "acknowledge commits, switch its semi-sync on",
+        effect=Effect.WAITS,
     ),
     "semi-sync-shared": ProblemKind(
         "degraded",
@@ -647,7 +688,8 @@ _SOURCE_PROBLEM_KINDS: Final = {
     ),
     "second-writer": _make_divergence_problem_kind("another server takes writes that the relay will not get", "down"),
     "stranded": _make_divergence_problem_kind(
-        "a former source has transactions that never reached the relay before the failover"
+        "a former source has transactions that never reached the relay before the failover",
+        effect=Effect.ERASES,
     ),
     "ahead": _make_divergence_problem_kind(
         "another database server receives transactions that the relay's read-only source does not"
@@ -656,16 +698,19 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "a database server has lost or replaced transactions that the relay has already stored"
     ),
     "gap": _make_divergence_problem_kind(
-        "the server that should become the source has purged transactions that the relay lacks"
+        "the server that should become the source has purged transactions that the relay lacks",
+        effect=Effect.NONE,
     ),
     "errant": _make_divergence_problem_kind(
-        "the server that should become the source has errant transactions, which the old source never had"
+        "the server that should become the source has errant transactions, which the old source never had",
+        effect=Effect.ERASES,
     ),
     "stray": _make_divergence_problem_kind(
         "a server that was promoted to source lacks transactions that the relay has stored"
     ),
     "abandoned": _make_divergence_problem_kind(
-        "a database server has a transaction whose loss an operator has already accepted"
+        "a database server has a transaction whose loss an operator has already accepted",
+        effect=Effect.ERASES,
     ),
     "unproven": _make_divergence_problem_kind(
         "a database server has a transaction, but refuses to send it to the relay for comparison"
@@ -699,6 +744,8 @@ _REPLICA_PROBLEM_KINDS: Final = {
         f"rebuild the replica: {format_instance_seed_command()}",
         cause="the relay has purged the binlog files that the replica still needs",
         breaks_functionality=True,
+        effect=Effect.ERASES,
+        advice_erases=True,
     ),
     "replica-does-not-fit": ProblemKind(
         "degraded",

@@ -9,7 +9,7 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceChoice
-from kingbus.problems import Problem
+from kingbus.problems import Effect, Problem
 from kingbus.servers.semi_sync import (
     SAFE_TIMEOUT_SECONDS_MIN,
     SemiSyncState,
@@ -353,6 +353,7 @@ def _iter_raft_recorded_problems(choice: SourceChoice | None) -> Iterator[Proble
             text=f"{whose} promotion of {promotion.candidate} has not ended: {stage}",
             action=action,
             advice=f"unless a running command or a guard is still working on the promotion: `{action}`{other}",
+            effect=Effect.NONE if promotion.state == PROMOTION_CALLING_OFF else Effect.CHANGES_ROLE,
         )
 
 

@@ -10,15 +10,10 @@ A new source that dies after the switch, or cannot be made writable, is replaced
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:  # `kingbus status` uses this module, and protobuf is slow to import.
     from kingbus.pb.command_pb2 import Promotion, SourceChoice
-
-SAFETY_UNKNOWN_TEXT: Final = "it is unknown whether confirmed commits are safe"
-NOT_REOPENED_TEXT: Final = "a restarted source would not be made writable"
-AWAIT_REOPENING_TEXT: Final = "wait for a guard to make it writable"
 
 PROMOTION_BEGUN: Final = "begun"
 PROMOTION_SOURCE_SWITCHED: Final = "switched"
@@ -48,23 +43,6 @@ def get_last_failover_time(choice: SourceChoice) -> int:
     """Return the Unix time at which the last automatic failover completed, or 0 if there has been none."""
     last = choice.promotion
     return last.time if last.by_guard and last.state == PROMOTION_DONE else last.failed_over_at
-
-
-def format_cool_down_message(seconds: float) -> str:
-    """Format the message with which the guard (`kingbus source guard`) reports that it is pausing after a failover.
-
-    Do not change the wording: `parse_failover_cool_down_seconds` matches it, and guards of version 0.3.0 send the same
-    text.
-    """
-    return f"the guard pauses for {seconds:.0f} s after a failover (--cool-down)"
-
-
-def parse_failover_cool_down_seconds(obstacle: str) -> int | None:
-    """Return N if `obstacle` is the message "the guard pauses for N s after a failover (--cool-down)", which
-    `kingbus source guard` reports while it waits between failovers. Returns None for any other text.
-    """
-    found = re.search(r"[0-9]{1,10}", obstacle)
-    return int(found[0]) if found and obstacle == format_cool_down_message(int(found[0])) else None
 
 
 def is_phase_transition_allowed(state: str, wanted: str) -> bool:

@@ -7,6 +7,7 @@ The mark outlives a restart, a new address and `kingbus instance remove`. The fu
 """
 
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Final, Literal, TypeAlias
 
 from kingbus.errors import KingbusError
@@ -40,6 +41,27 @@ ShutdownKind: TypeAlias = Literal["orderly", "last-orderly", "crash", "unproven"
 """How a database server was shut down since kingbus last saw the server. `last-orderly` means that the latest shutdown
 was clean but earlier shutdowns are unknown, and `unproven` that no sign of a clean shutdown was found.
 """
+
+
+class SuspicionKind(Enum):
+    """Why a server is suspect, as far as the advice depends on it."""
+
+    ROWS_DIFFER = auto()
+    APPLIER_FAILED = auto()
+    TRANSACTIONS_LEFT_OUT = auto()
+    POSSIBLE_CRASH = auto()
+    OTHER = auto()
+
+
+def classify_suspicion(reason: str) -> SuspicionKind:
+    """Return the kind of a mark. The Raft log stores only its reason, so these words are a format, and must stay."""
+    if reason.startswith(ROW_MISMATCH_REASON_PREFIX):
+        return SuspicionKind.ROWS_DIFFER
+    if reason.startswith(APPLIER_REASON_PREFIX):
+        return SuspicionKind.APPLIER_FAILED
+    if reason == POSSIBLE_CRASH_WARNING:
+        return SuspicionKind.POSSIBLE_CRASH
+    return SuspicionKind.TRANSACTIONS_LEFT_OUT if reason == SKIPPED_TRANSACTIONS_REASON else SuspicionKind.OTHER
 
 
 class TooManySuspectServersError(KingbusError):

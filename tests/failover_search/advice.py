@@ -11,15 +11,22 @@ from functools import lru_cache
 from typing import Any
 
 from kingbus.admin.common.views import describe_problems
+from kingbus.admin.failover.obstacle_advice import list_obstacle_problems
+from kingbus.admin.failover.readiness import describe_readiness
 from kingbus.admin.failover.suspect_advice import Completeness, possible_row_loss_problem
 from kingbus.health.checks import sources
 from kingbus.health.checks.finding import build_finding, sort_by_severity
 from kingbus.health.next_step import Plan
-from kingbus.health.table import END_MAINTENANCE_COMMAND
+from kingbus.health.subjects import CLUSTER_SUBJECT
 from kingbus.problems import Problem
+from kingbus.source.monitor.demotion import build_demotion_problem, name_reopening_obstacle
 from kingbus.source.monitor.safety import known_loss
 from kingbus.source.status import _iter_raft_recorded_problems
-from kingbus.state.promotion import AWAIT_REOPENING_TEXT, get_unfinished_promotion
+from kingbus.state.failover_obstacles import (
+    END_MAINTENANCE_COMMAND,
+    FailoverObstacle,
+)
+from kingbus.state.promotion import get_unfinished_promotion
 from kingbus.state.suspects import ROW_MISMATCH_REASON_PREFIX
 from tests.failover_search import faults, mysql, promotions, readiness, relay
 from tests.failover_search.world import ADDRESSES, EARLIER_START, OPERATOR, RELAY, SERVERS, Step, World
@@ -78,7 +85,7 @@ def _plan(world: World) -> Plan:
     assert world.scenario.choose_step is not None
     if not world.is_relay_up:
         report: Any = {"cluster_status": {"awaited_by": {"": relay.parsed(world.record).address}}}
-        return world.scenario.choose_step(report, [build_finding("no-majority", "cluster", "")])
+        return world.scenario.choose_step(report, [build_finding("no-majority", CLUSTER_SUBJECT, "")])
     report = {"source": _source_status(world), "named_sources": {}, "cluster_status": {"members": []}}
     found = *sources.check_database_servers(report), *sources.find_sources_not_replicating(report)
     return world.scenario.choose_step(report, sort_by_severity(found))
@@ -99,13 +106,10 @@ def _source_status(world: World) -> dict[str, Any]:
         "semi_sync": world.asks_for_semi_sync,
         "known_loss": known_loss(choice, relay.CONFIGS[view["semi_sync"]], unseen_seconds=60),
         "promotion": view["promotion"],
-        "problems": [each.model_dump() for each in describe_problems(_problems(world))],
+        "problems": [each.model_dump() for each in describe_problems(_problems(world, obstacle))],
         "instances": [_instance(world, each) for each in SERVERS],
         "failover": {
-            "is_guarded": choice.is_guarded,
-            "guards": running,
-            "candidate": candidate,
-            "obstacle": obstacle,
+            **dict(describe_readiness(candidate, obstacle, guards=[*map(str, running)], is_guarded=choice.is_guarded)),
             "maintenance_until": view["maintenance_until"],
             "has_source_restarted": entries[source].started == EARLIER_START
             and not facts.guards & facts.set_by_hand
@@ -121,13 +125,13 @@ def _instance(world: World, server: int) -> dict[str, Any]:
     return {key: getattr(entry, key) for key in keys} | compared._asdict() | same
 
 
-def _problems(world: World) -> Iterator[Problem]:
+def _problems(world: World, obstacle: FailoverObstacle | None) -> Iterator[Problem]:
     choice, entries = relay.parsed(world.record), relay.entries(world.record)
     yield from _iter_raft_recorded_problems(choice)
     if world.is_pulling and not mysql.is_writable(world.servers[relay.source_of(world)]):
-        yield Problem(code="demoted", subject=choice.address, text="read-only", action=AWAIT_REOPENING_TEXT)
-    if choice.maintenance_until:
-        yield Problem(code="failover-unready", subject=choice.address, text="paused", action=END_MAINTENANCE_COMMAND)
+        yield name_reopening_obstacle(build_demotion_problem(choice, relay.NOW), obstacle)
+    if obstacle and choice.is_guarded:
+        yield from list_obstacle_problems(choice.address, obstacle, failed_over_at=0)
     # Assume the worst: the leader's last look found all complete, and `verify` found other rows.
     complete = dict.fromkeys(ADDRESSES, Completeness.COMPLETE)
     for entry in entries:

@@ -6,10 +6,12 @@ from functools import cache
 from typing import Any
 
 from kingbus.procedures.guard.rule import Action, GuardAction
+from kingbus.procedures.guard.witness import CommitSafety
 from kingbus.procedures.shared import statements
 from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
 from kingbus.source.choice.fitness import PromotionAssessment, assess_promotion_fitness
 from kingbus.source.monitor.safety import note_unsafe
+from kingbus.state.failover_obstacles import describe_obstacle, unknown_safety_obstacle, unsafe_commits_obstacle
 from kingbus.state.instances import ROLE_REPLICA, DatabaseInstance, record_former_source_rejoined
 from kingbus.state.promotion import (
     PROMOTION_BEGUN,
@@ -50,8 +52,8 @@ def steps(world: World, guard: int) -> Iterator[Step]:
         return
     key, sights = relay.view_key(world), look_around(world, guard)
     if not doubt:
-        _, unknown = background.knowledge(world, agent.testimony)
-        action = _decide(world.scenario, key, sights, agent.failed, unknown)
+        knowledge = background.knowledge(world, agent.testimony)
+        action = _decide(world.scenario, key, sights, agent.failed, knowledge)
         if outcome := _act(world, guard, action):
             yield Step(name, f"{name} {outcome[0]}", _noting_haste(world, action.action, outcome[1]))
     for server, sight in enumerate(sights):
@@ -109,10 +111,14 @@ def look_around(world: World, guard: int) -> _Sights:
     )
 
 
-def own_view(key: relay.ViewKey, obstacle: str) -> Any:
+def own_view(key: relay.ViewKey, knowledge: tuple[CommitSafety, str]) -> Any:
     """Add the guard's own obstacle to the leader's answer, as `guard.runner` does."""
     view = relay.view_of(key)
-    return {**view, "obstacle": view["obstacle"] or obstacle}
+    safety, reason = knowledge
+    if view["obstacle"] or not reason:
+        return view
+    build = unknown_safety_obstacle if safety is CommitSafety.UNKNOWN else unsafe_commits_obstacle
+    return {**view, **describe_obstacle(build(reason))}
 
 
 def judge_all(key: relay.ViewKey, sights: _Sights) -> list[PromotionAssessment]:
@@ -125,9 +131,11 @@ def judge_all(key: relay.ViewKey, sights: _Sights) -> list[PromotionAssessment]:
 
 
 @cache
-def _decide(scenario: Scenario, key: relay.ViewKey, sights: _Sights, failed: frozenset[str], obstacle: str) -> Action:
+def _decide(
+    scenario: Scenario, key: relay.ViewKey, sights: _Sights, failed: frozenset[str], knowledge: tuple[CommitSafety, str]
+) -> Action:
     action: Action = scenario.rules.decide(
-        own_view(key, obstacle),
+        own_view(key, knowledge),
         judge_all(key, sights),
         cool_down=scenario.cool_down,
         is_patient=scenario.is_patient,

@@ -9,7 +9,9 @@ from typing import Final
 
 from kingbus.admin.api.schema import GuardReport
 from kingbus.admin.failover.readiness import SourceContact, combine_reports
+from kingbus.health.released_texts import read_obstacle
 from kingbus.procedures.guard.readiness import Login
+from kingbus.state.failover_obstacles import FailoverObstacle, describe_obstacle
 from kingbus.state.promotion import get_unfinished_promotion
 from tests.failover_search import background, faults, guards, model, mysql, relay, sightings
 from tests.failover_search.world import ADDRESSES, SERVERS, World
@@ -23,17 +25,17 @@ def is_ready(world: World) -> bool:
     return is_up and bool(assess(world)[0])
 
 
-def assess(world: World) -> tuple[str, str]:
-    """Return the candidate that the status names and "", or "" and the obstacle."""
+def assess(world: World) -> tuple[str, FailoverObstacle | None]:
+    """Return the candidate that the status names and None, or "" and the obstacle."""
     view = relay.view_of(relay.view_key(world))
     record = get_unfinished_promotion(relay.parsed(world.record))
     contact = SourceContact(
         promoting=record.candidate if record else "", is_pulling=world.is_pulling, is_lost=view["reach"] == "lost"
     )
-    if obstacle := view["obstacle"] or contact.obstacle(view["source"]):
+    running, own = [each for each in world.guards if world.agents[each].is_running], read_obstacle(view)
+    if running and (obstacle := own or contact.obstacle(view["source"])):
         return "", obstacle  # saves the time for the reports
-    reports = [_report(world, each) for each in world.guards if world.agents[each].is_running]
-    return combine_reports(view["source"], reports, contact, obstacle=view["obstacle"])
+    return combine_reports(view["source"], [_report(world, each) for each in running], contact, obstacle=own)
 
 
 def _report(world: World, guard: int) -> GuardReport:
@@ -45,7 +47,7 @@ def _report(world: World, guard: int) -> GuardReport:
     key = relay.view_key(world)
     is_admitted = world.reaches(guard, source)
     found = world.scenario.assess_readiness(
-        guards.own_view(key, background.knowledge(world, world.agents[guard].testimony)[1]),
+        guards.own_view(key, background.knowledge(world, world.agents[guard].testimony)),
         guards.judge_all(key, guards.look_around(world, guard)),
         Login(facts=relay.facts(world, source)) if is_admitted else Login(error="refused"),
         cool_down=world.scenario.cool_down,
@@ -54,8 +56,8 @@ def _report(world: World, guard: int) -> GuardReport:
 
 
 @cache
-def _report_of(source: str, candidate: str, obstacle: str) -> GuardReport:
-    return GuardReport(name="guard", source=source, candidate=candidate, obstacle=obstacle)
+def _report_of(source: str, candidate: str, obstacle: FailoverObstacle | None) -> GuardReport:
+    return GuardReport(name="guard", source=source, candidate=candidate, **describe_obstacle(obstacle))
 
 
 def _ends_with_a_primary(world: World | None) -> bool:

@@ -6,7 +6,6 @@ from functools import cache
 from typing import Any, Final, NamedTuple
 
 from kingbus.admin.common import views
-from kingbus.admin.failover.promotion_record import MAINTENANCE_ON_TEXT
 from kingbus.admin.failover.reach import SOURCE_LACKS_TRANSACTIONS_REASON
 from kingbus.pb.command_pb2 import Promotion, SourceChoice, SourceConfig
 from kingbus.procedures.shared.observations import PromotionRecord, RelayState
@@ -17,6 +16,7 @@ from kingbus.source.choice.fitness import PromotionAssessment, PromotionVerdict
 from kingbus.source.monitor import safety
 from kingbus.state import instances
 from kingbus.state.choice import primary_evidence, update_source_for_new_config
+from kingbus.state.failover_obstacles import PAUSE_OBSTACLE, describe_obstacle
 from kingbus.state.instances import DatabaseInstance
 from kingbus.state.promotion import OPEN, PROMOTION_DONE, get_last_failover_time
 from tests.failover_search import mysql
@@ -173,7 +173,9 @@ def view_of(key: ViewKey) -> Mapping[str, Any]:
     return {
         "source": choice.address,
         "reach": "lost" if state == CLOSED else state,
-        "obstacle": MAINTENANCE_ON_TEXT if is_paused else safety.explain_no_automatic_failover(choice, CONFIGS[asks]),
+        **describe_obstacle(
+            PAUSE_OBSTACLE if is_paused else safety.explain_no_automatic_failover(choice, CONFIGS[asks])
+        ),
         "promotion": views.describe_promotion(choice.promotion).model_dump() if choice.promotion.id else None,
         "seconds_since_failover": 0 if get_last_failover_time(choice) else None,
         "semi_sync": asks,

@@ -49,6 +49,6 @@ def test_model_checker_reports_harm_if_no_advice_is_held_back(name, harm):
 
 def test_model_checker_reports_a_guard_that_is_ready_without_a_login_at_the_source():
     scenario = next(each for each in SCENARIOS if each.name == "no guard can log in at the source")
-    careless = replace(scenario, assess_readiness=lambda *_, **__: ("db2:3306", ""))
+    careless = replace(scenario, assess_readiness=lambda *_, **__: ("db2:3306", None))
     (violation,) = Search(careless).run(faults=1).violations.values()
     assert violation.steps == ("FAULT: no guard can log in at db1",)

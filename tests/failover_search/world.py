@@ -11,6 +11,7 @@ from kingbus.procedures.guard.witness import SemiSyncEvidence
 from kingbus.procedures.promotion.observations import PromotionStepKind
 from kingbus.procedures.shared.observations import PromotionRecord
 from kingbus.state import instances, suspects
+from kingbus.state.failover_obstacles import FailoverObstacle
 
 ADDRESSES: Final = ("db1:3306", "db2:3306", "db3:3306")
 NAMES: Final = ("db1", "db2", "db3")
@@ -74,7 +75,7 @@ class Scenario:
     lax: tuple[int, ...] = ()
     """The servers without durable flushing. They need `has_sightings`."""
     has_guard_run: bool = True
-    assess_readiness: Callable[..., tuple[str, str]] = readiness.assess_failover_readiness
+    assess_readiness: Callable[..., tuple[str, FailoverObstacle | None]] = readiness.assess_failover_readiness
     choose_step: Callable[..., Plan] | None = None
     """If set, the operator does what this function says; see `advice`."""
     guards: int = 1

@@ -199,6 +199,16 @@ class ProblemData(Data):
     text: str
     action: str
     step: str = ""
+    effect: str = ""
+    """What `step` does: `none`, `waits`, `changes-role` or `erases`. Empty from a member before 0.7.0."""
+    advice_erases: bool = False
+    """Whether `action` offers to erase a server as an alternative."""
+    step_if_unsafe: str = ""
+    """What to advise instead unless commits are safe, if `step` offers a promotion."""
+    awaits_guard: bool = False
+    """Whether a guard would make the read-only source writable, if a restart is the cause."""
+    shown_text: str = ""
+    """`text` without the command that ends the guards' pause, if it has that."""
 
 
 class RetiredData(Data):
@@ -269,6 +279,12 @@ class FailoverReadinessData(Data):
     guards: list[str]
     candidate: str | None
     obstacle: str
+    obstacle_kind: str = ""
+    """A code for `obstacle`, such as `cool-down`. A leader before 0.7.0 does not send it."""
+    obstacle_seconds: int = 0
+    """The length of the cool-down, if that is the obstacle."""
+    obstacle_paused_text: str = ""
+    """`obstacle` without the command that ends the guards' pause, if it has that."""
     guards_unknown: str = ""
     """Why the leader cannot tell yet whether a guard runs. Empty if it can."""
     maintenance_until: str | None = None
@@ -338,6 +354,8 @@ class InstanceData(Data):
     code: str = ""
     reason: str = ""
     hint: str = ""
+    hint_erases: bool | None = None
+    """Whether `hint` offers to rebuild the server. A leader before 0.7.0 does not say."""
     version: str | None = None
     seconds_behind: int | None = None
     missing_transactions: int = 0
@@ -380,6 +398,7 @@ class GuardViewData(Data):
     reach: str
     reached_by: list[str]
     obstacle: str
+    obstacle_kind: str = ""
     promotion: PromotionData | None
     seconds_since_failover: int | None
     awaiting_rejoin: list[str]

@@ -13,9 +13,9 @@ from kingbus.admin.common import views
 from kingbus.admin.common.operation import ForwardedLeaderOperation
 from kingbus.admin.failover.guards import GuardOperations
 from kingbus.admin.failover.instances import DatabaseServerOperations
-from kingbus.admin.failover.readiness import name_reopening_obstacle
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.replicas.server.served_properties import ClusterServerIdentity
+from kingbus.source.monitor.demotion import name_reopening_obstacle
 from kingbus.source.monitor.safety import known_loss
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.instances import is_maintenance_in_effect
@@ -46,12 +46,8 @@ class LeaderSourceStatusReporter:
         are tracked for failover, and of automatic failover itself.
         """
         state, status = self.relay.state, self.receiver.status()
-        if any(each.code == "demoted" for each in status.problems):
-            obstacle = self.guards.failover_readiness().obstacle
-            problems = tuple(
-                replace(each, action=name_reopening_obstacle(each.action, obstacle)) for each in status.problems
-            )
-            status = replace(status, problems=problems)
+        readiness, obstacle = self.guards.failover_readiness()
+        status = replace(status, problems=tuple(name_reopening_obstacle(each, obstacle) for each in status.problems))
         config = state.source_config
         if config is not None and config.semi_sync_awaits_founders and (unheard := self.unheard_founders()):
             address = status.address or config.addresses[0]
@@ -63,7 +59,7 @@ class LeaderSourceStatusReporter:
         found.keeps_promotions = self.receiver.records.can_record_promotions
         found.known_loss = self.commit_loss_reason()
         if found.mysql_addr:
-            found.failover = self.guards.failover_readiness()
+            found.failover = readiness
             found.failover.has_source_restarted = self._has_restarted(status.address)
             if state.choice and is_maintenance_in_effect(state.choice, time.time()):
                 found.failover.maintenance_until = time_text(state.choice.maintenance_until)
@@ -72,7 +68,7 @@ class LeaderSourceStatusReporter:
             # List the database servers' problems before the problems of automatic failover, because an unhealthy
             # replica may be the reason why no failover is possible.
             found.problems += views.describe_problems(list(self.instance_operations.watch.problems()))
-            found.problems += views.describe_problems(self.guards.problems(status.address, found.failover))
+            found.problems += views.describe_problems(self.guards.problems(status.address, obstacle))
             found.instances = self.instance_operations.describe_database_servers()
         return found.model_dump()
 

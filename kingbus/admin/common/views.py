@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from kingbus.admin.api import replies, schema
 from kingbus.binlog.gtid import GtidSet
-from kingbus.health.table import get_problem_severity
+from kingbus.health.table import PROBLEM_KINDS_BY_CODE, get_problem_severity
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
 from kingbus.pb import record_pb2
@@ -139,6 +139,11 @@ def describe_problems(raised: Iterable[Problem], member: str = "") -> list[repli
             text=each.text,
             action=each.advice or each.action,
             step=each.action,
+            effect=(each.effect or PROBLEM_KINDS_BY_CODE[each.code].effect).value,
+            advice_erases=each.advice_erases,
+            step_if_unsafe=each.action_if_unsafe,
+            awaits_guard=each.awaits_guard,
+            shown_text=each.shown_text,
         )
         for each in raised
     ]

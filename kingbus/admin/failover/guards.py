@@ -17,22 +17,21 @@ from kingbus.admin.api.errors import ConflictError
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderRoute
 from kingbus.admin.failover.instances import DatabaseServerOperations
+from kingbus.admin.failover.obstacle_advice import list_obstacle_problems
 from kingbus.admin.failover.outages import LeaderlessPeriodTracker
-from kingbus.admin.failover.promotion_record import MAINTENANCE_ON_TEXT, event_schedule_to_record
+from kingbus.admin.failover.promotion_record import event_schedule_to_record
 from kingbus.admin.failover.promotions import check_promotions_supported
 from kingbus.admin.failover.reach import SOURCE_LACKS_TRANSACTIONS_REASON, SourceReachabilityMonitor
-from kingbus.admin.failover.readiness import CANDIDATES_UNCHECKED_TEXT, combine_reports, explain_silence
-from kingbus.health.table import AWAIT_FAILOVER_COOL_DOWN_ADVICE, END_MAINTENANCE_COMMAND, LIST_INSTANCES_COMMAND
+from kingbus.admin.failover.readiness import combine_reports, describe_readiness, explain_silence
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.problems import Problem
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.servers.group import list_stored_group_members
-from kingbus.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
 from kingbus.servers.server_info import FILE_POSITION_MODE
 from kingbus.source.choice.records import SourceChoiceStore
 from kingbus.source.monitor.safety import explain_no_automatic_failover, note_unsafe
-from kingbus.state.approvals import format_approve_address_command
 from kingbus.state.choice import primary_evidence
+from kingbus.state.failover_obstacles import PAUSE_OBSTACLE, FailoverObstacle, FailoverObstacleKind, describe_obstacle
 from kingbus.state.instances import (
     ROLE_FORMER_SOURCE,
     DatabaseInstance,
@@ -40,11 +39,8 @@ from kingbus.state.instances import (
     list_former_sources_to_rejoin,
 )
 from kingbus.state.promotion import (
-    NOT_REOPENED_TEXT,
-    SAFETY_UNKNOWN_TEXT,
     get_last_failover_time,
     get_unfinished_promotion,
-    parse_failover_cool_down_seconds,
 )
 
 TRACKED_GUARDS_MAX: Final = 32
@@ -54,7 +50,6 @@ SOURCE_PROBE_WAIT_SECONDS: Final = 0.5
 source.
 """
 GUARD_LONG_POLL_SECONDS: Final = 1.0
-_AWAIT_REPORT_ADVICE: Final = "wait a few seconds; if this stays, read the guard's output"
 
 FormerSourceState: TypeAlias = Literal["down", "read-only", ""]
 """The state of a database server that was the source before a failover: `down`, `read-only`, or empty if neither is
@@ -115,7 +110,7 @@ class GuardOperations:
             source=choice.address,
             reach=reach.state,
             reached_by=list(reach.members_reaching_source),
-            obstacle=self._why_failover_is_impossible(),
+            **describe_obstacle(self._why_failover_is_impossible()),
             promotion=views.describe_promotion(last) if last.id else None,
             seconds_since_failover=max(0, int(time.time()) - failed_over_at) if failed_over_at else None,
             # During maintenance, list no former sources to turn into replicas. A guard of kingbus 0.3.0 does not know
@@ -183,21 +178,17 @@ class GuardOperations:
         await self._records.update_source_choice(change)
         return ""
 
-    def failover_readiness(self) -> replies.FailoverReadinessData:
-        """Report whether automatic failover would replace the source if it died now, and with which candidate."""
+    def failover_readiness(self) -> tuple[replies.FailoverReadinessData, FailoverObstacle | None]:
+        """Report whether automatic failover would replace the source if it died now, and the obstacle if not."""
         choice = self._relay.state.choice or SourceChoice()
         reports = [report for _, report in self._recent_guard_reports().values()]
         silence = self._explain_silence(choice) if choice.is_guarded and not reports else ""
         candidate, obstacle = combine_reports(
             choice.address, reports, self._reach.contact(), obstacle=self._why_failover_is_impossible(), silence=silence
         )
-        return replies.FailoverReadinessData(
-            is_guarded=choice.is_guarded,
-            guards=sorted(each.name for each in reports),
-            candidate=None if obstacle else candidate,
-            obstacle=obstacle,
-            guards_unknown=silence,
-        )
+        names = [each.name for each in reports]
+        found = describe_readiness(candidate, obstacle, guards=names, is_guarded=choice.is_guarded, silence=silence)
+        return found, obstacle
 
     def _explain_silence(self, choice: SourceChoice) -> str:
         since, promotion = self._outages.leading_since(), get_unfinished_promotion(choice)
@@ -206,44 +197,11 @@ class GuardOperations:
             promoting_seconds=time.time() - promotion.time if promotion and promotion.by_guard else None,
         )
 
-    def problems(self, address: str, found: replies.FailoverReadinessData) -> Iterator[Problem]:
+    def problems(self, address: str, obstacle: FailoverObstacle | None) -> Iterator[Problem]:
         """Yield a problem, with its remedy, if automatic failover is expected but would not replace a dead source."""
-        if not found.is_guarded or found.candidate:
-            return
-        if found.guards_unknown and found.obstacle == found.guards_unknown:
-            text = f"it is not known whether a dead source would be replaced: {found.obstacle}"
-            yield Problem(code="failover-unready", subject=address, text=text, action=_AWAIT_REPORT_ADVICE)
-            return
-        if not found.guards and not found.guards_unknown:
-            action = (
-                "start kingbus source guard --as USER, or restart the service kingbus-guard. To do without guards from "
-                "now on, start one and stop it with Ctrl-C"
-            )
-        elif found.obstacle == MAINTENANCE_ON_TEXT:
-            action = END_MAINTENANCE_COMMAND
-        elif format_approve_address_command(address) in found.obstacle:
-            action = format_approve_address_command(address)
-        elif ENABLE_SEMI_SYNC_COMMAND in found.obstacle:
-            action = ENABLE_SEMI_SYNC_COMMAND
-        elif found.obstacle.startswith(NOT_REOPENED_TEXT):
-            action = "remove that obstacle; until then, a restart leaves the source read-only"
-        elif found.obstacle.startswith(SAFETY_UNKNOWN_TEXT):
-            action = "let the relay catch up with the source; if that is gone, promote by hand"
-        elif self._why_failover_is_impossible() or self._reach.contact().obstacle(address):
-            action = "remove that obstacle; if the source dies meanwhile, promote by hand"
-        elif (seconds := parse_failover_cool_down_seconds(found.obstacle)) is not None:
-            end = get_last_failover_time(self._relay.state.choice or SourceChoice()) + seconds
-            action = AWAIT_FAILOVER_COOL_DOWN_ADVICE
-            text = f"the cool-down after the last failover ends at {schema.time_text(end)}"
-            yield Problem(code="cool-down", subject=address, text=text)
-        elif found.obstacle == CANDIDATES_UNCHECKED_TEXT:
-            action = _AWAIT_REPORT_ADVICE
-        else:
-            action = LIST_INSTANCES_COMMAND
-        text = f"a dead source would not be replaced: {found.obstacle}"
-        if found.obstacle.startswith(NOT_REOPENED_TEXT):
-            text = found.obstacle
-        yield Problem(code="failover-unready", subject=address, text=text, action=action)
+        choice = self._relay.state.choice
+        if choice is not None and choice.is_guarded and obstacle is not None:
+            yield from list_obstacle_problems(address, obstacle, failed_over_at=get_last_failover_time(choice))
 
     def former_source_states(self) -> dict[str, FormerSourceState]:
         """Map the address of each server that was the source before a failover to its current state: `down`,
@@ -270,20 +228,22 @@ class GuardOperations:
         since = trio.current_time() - GUARD_REPORT_EXPIRY_SECONDS
         return {name: each for name, each in self._reports.items() if each[0] > since}
 
-    def _why_failover_is_impossible(self) -> str:
+    def _why_failover_is_impossible(self) -> FailoverObstacle | None:
         state = self._relay.state
         config, choice = state.source_config, state.choice
         if config is None or not config.addresses:
-            return "no source is stored"
-        if config.mode == FILE_POSITION_MODE:
-            return "the source does not use GTIDs, so it is unknown where to continue replicating at another server"
-        if list_stored_group_members(config, state.source):
-            return "the source's replication group chooses its own primary"
-        if choice is None or not self._records.can_record_promotions:
-            return (
+            text = "no source is stored"
+        elif config.mode == FILE_POSITION_MODE:
+            text = "the source does not use GTIDs, so it is unknown where to continue replicating at another server"
+        elif list_stored_group_members(config, state.source):
+            text = "the source's replication group chooses its own primary"
+        elif choice is None or not self._records.can_record_promotions:
+            text = (
                 "the relay has not replicated from a source yet, or a node's kingbus version is "
                 "too old for automatic failover"
             )
-        if is_maintenance_in_effect(choice, time.time()):
-            return MAINTENANCE_ON_TEXT
-        return explain_no_automatic_failover(choice, config)
+        elif is_maintenance_in_effect(choice, time.time()):
+            return PAUSE_OBSTACLE
+        else:
+            return explain_no_automatic_failover(choice, config)
+        return FailoverObstacle(FailoverObstacleKind.UNSUPPORTED, text)

@@ -21,7 +21,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.problems import SOURCE_LOGIN_REFUSED_PROBLEM_CODES, Problem
+from kingbus.problems import SOURCE_LOGIN_REFUSED_PROBLEM_CODES, Effect, Problem
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.servers.errors import SourceBusyError, SourceUnreachableError
 from kingbus.servers.facts import DatabaseServerFacts
@@ -534,7 +534,7 @@ def _assume_old_source_unreachable(entry: DatabaseInstance) -> PromotionAssessme
 
 
 def _build_server_down_problem(entry: DatabaseInstance, found: PromotionAssessment, *, guards_act: bool) -> Problem:
-    word = quote_shell_word(entry.address)
+    word, effect = quote_shell_word(entry.address), Effect.NONE
     state, action = "does not answer", f"start the database server at {entry.address}"
     if found.code == SourceDecisionCode.REFUSED:
         state = "refuses the relay's login, and may be another server now"
@@ -543,11 +543,13 @@ def _build_server_down_problem(entry: DatabaseInstance, found: PromotionAssessme
         action += "; a guard then makes it a replica"
     elif entry.role == ROLE_FORMER_SOURCE:
         action += f" with read_only=ON, then run `{format_source_rejoin_command(entry.address)}`"
+        effect = Effect.CHANGES_ROLE
     return Problem(
         code="instance-down",
         subject=entry.address,
         text=f"{entry.address}, a {entry.role.replace('-', ' ')}, {state}",
         cause=found.reason,
+        effect=effect,
         action=action,
         advice=f"{action}. If the database server is gone for good, remove its record: "
         f"`kingbus instance remove {word}`",

@@ -421,6 +421,7 @@ def _build_instance_reply(
         # Shorten the reason, because it may quote a GTID set of any length.
         reason=escape_and_truncate(reason, 2000),
         hint=add_channel_option_to_commands(hint, channel) if len(hint) <= 2000 else "",
+        hint_erases=found.hint_erases and hint == found.hint,
         version=found.version or None,
         seconds_behind=found.seconds_behind,
         missing_transactions=found.missing,

@@ -13,6 +13,7 @@ from kingbus.pb.command_pb2 import FencedServer, Promotion, Schedule, ScheduledE
 from kingbus.source.choice.fitness import PromotionObstacleKind, list_recorded_promotion_obstacles
 from kingbus.source.monitor.safety import explain_no_automatic_failover
 from kingbus.state.contents import copy_protobuf_message
+from kingbus.state.failover_obstacles import PAUSE_OBSTACLE
 from kingbus.state.instances import DatabaseInstance, is_maintenance_in_effect, list_instances
 from kingbus.state.promotion import (
     PROMOTION_BEGUN,
@@ -27,7 +28,6 @@ from kingbus.state.promotion import (
 from kingbus.state.suspects import describe_data_loss_risk, find_server_record
 from kingbus.texts import quote_shell_word
 
-MAINTENANCE_ON_TEXT: Final = "maintenance is on (`kingbus source maintenance off`)"
 FENCED_SERVERS_MAX: Final = 8
 
 
@@ -72,7 +72,7 @@ def begin_promotion(
     writable.
     """
     if request.by_guard and is_maintenance_in_effect(choice, now):
-        raise ConflictError(MAINTENANCE_ON_TEXT)
+        raise ConflictError(PAUSE_OBSTACLE.text)
     present = get_unfinished_promotion(choice)
     is_own = present is not None and present.candidate == request.candidate
     if present is not None:
@@ -93,7 +93,7 @@ def begin_promotion(
             "the cluster's nodes have not confirmed that the source is down, so a guard may not replace it"
         )
     if request.by_guard and (obstacle := explain_no_automatic_failover(choice, config)):
-        raise ConflictError(obstacle)
+        raise ConflictError(obstacle.text)
     _check_candidate_data_complete(choice, request)
     if not is_own:
         choice.promotion.ClearField("unfinished")
@@ -169,7 +169,7 @@ def _check_candidate_data_complete(choice: SourceChoice, request: schema.BeginPr
         {PromotionObstacleKind.RESTORED} if request.by_guard else set()
     )
     for entry in (*entries, unrecorded):
-        for flaw, reason, hint in list_recorded_promotion_obstacles(entry):
+        for flaw, reason, hint, _ in list_recorded_promotion_obstacles(entry):
             if flaw in refused:
                 raise ConflictError(reason, hint=hint)
 

@@ -22,7 +22,7 @@ from kingbus.errors import KingbusError
 from kingbus.net import resolver
 from kingbus.node.fitness import SourceAccessLevel
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.problems import NEXT_LOGIN_FAILS_WARNING_PREFIX
+from kingbus.problems import SOURCE_LOGIN_REFUSED_PROBLEM_CODES
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS
 from kingbus.source.choice.inquiry import SourceLoginParameters
@@ -213,14 +213,14 @@ class SourceReachabilityMonitor:
         voters = [member for member in self._node.cluster if not member.learner]
         found = self._known_reachability()
         promotion = get_unfinished_promotion(self._relay.state.choice)
-        texts = (each.text for each in self._receiver.status().problems)
+        problems = self._receiver.status().problems
         return SourceContact(
             is_pulling=self._receiver.get_session_state().is_running,
             is_lost=found is not None and found.state == "lost",
             voters=len(voters),
             promoting=promotion.candidate if promotion else "",
             unresolved=[each.name for each in voters if each.id in self._unresolved],
-            refusal=next((t for t in texts if t.startswith(NEXT_LOGIN_FAILS_WARNING_PREFIX)), ""),
+            refusal=next((each.text for each in problems if each.code in SOURCE_LOGIN_REFUSED_PROBLEM_CODES), ""),
         )
 
     def is_checked_since_outage(self) -> bool:

@@ -4,10 +4,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from kingbus.admin.api.replies import FailoverReadinessData
 from kingbus.admin.api.schema import GuardReport
-from kingbus.state.promotion import AWAIT_REOPENING_TEXT, NOT_REOPENED_TEXT
+from kingbus.health.released_texts import read_obstacle
+from kingbus.state.failover_obstacles import (
+    FailoverObstacle,
+    FailoverObstacleKind,
+    describe_obstacle,
+    not_reopened_obstacle,
+)
 
-CANDIDATES_UNCHECKED_TEXT: Final = "the candidates are being checked"
 _NO_GUARD_RUNNING_TEXT: Final = "no guard runs (`kingbus source guard --as USER`)"
 FIRST_REPORT_SECONDS_MAX: Final = 10.0
 """How long a guard may need to give up on a dead leader and report to the new one."""
@@ -33,19 +39,22 @@ class SourceContact:
     promoting: str = ""
     """The candidate of an open promotion, which must end before another one can begin."""
 
-    def obstacle(self, source: str) -> str:
+    def obstacle(self, source: str) -> FailoverObstacle | None:
         if self.promoting:
-            return f"the promotion of {self.promoting} must end first"
+            text = f"the promotion of {self.promoting} must end first"
+            return FailoverObstacle(FailoverObstacleKind.PROMOTION_OPEN, text)
         if self.is_lost:
-            return ""
+            return None
         if self.unresolved and 2 * len(self.unresolved) >= self.voters:
-            return (
+            return FailoverObstacle(
+                FailoverObstacleKind.NO_CONTACT,
                 f"{', '.join(self.unresolved)} cannot resolve the host name of {source}, so no "
-                "majority could confirm that the source is dead"
+                "majority could confirm that the source is dead",
             )
         if not self.is_pulling:
-            return f"the relay neither pulls from {source}, nor has found it dead"
-        return f"{NOT_REOPENED_TEXT}: {self.refusal}" if self.refusal else ""
+            text = f"the relay neither pulls from {source}, nor has found it dead"
+            return FailoverObstacle(FailoverObstacleKind.NO_CONTACT, text)
+        return not_reopened_obstacle(self.refusal) if self.refusal else None
 
 
 def explain_silence(*, unheard_seconds: float | None, promoting_seconds: float | None) -> str:
@@ -62,32 +71,55 @@ def explain_silence(*, unheard_seconds: float | None, promoting_seconds: float |
 
 
 def combine_reports(
-    source: str, reports: Sequence[GuardReport], contact: SourceContact, *, obstacle: str, silence: str = ""
-) -> tuple[str, str]:
-    """Return the candidate of a guard that is ready and "", or "" and the obstacle.
+    source: str,
+    reports: Sequence[GuardReport],
+    contact: SourceContact,
+    *,
+    obstacle: FailoverObstacle | None,
+    silence: str = "",
+) -> tuple[str, FailoverObstacle | None]:
+    """Return the candidate of a guard that is ready and None, or "" and the obstacle.
 
     `obstacle` is the reason, if any, for which the relay would refuse every automatic failover. `silence` is the result
     of `explain_silence`.
     """
     if not reports and silence:
-        return "", obstacle or silence
+        return "", obstacle or FailoverObstacle(FailoverObstacleKind.GUARDS_UNKNOWN, silence)
     if not reports:
-        return "", "; ".join(filter(None, (_NO_GUARD_RUNNING_TEXT, obstacle)))
+        return "", _no_guard_obstacle(obstacle)
     if obstacle := obstacle or contact.obstacle(source):
         return "", obstacle
     current = [each for each in reports if each.source == source]
     for each in current:
         # A guard of 0.5.0 names a candidate even if its login at the source fails.
         if each.candidate and (contact.is_lost or each.facts.get(source, {}) is not None):
-            return each.candidate, ""
+            return each.candidate, None
     if not current:
-        return "", CANDIDATES_UNCHECKED_TEXT
-    return "", current[0].obstacle or f"{NOT_REOPENED_TEXT}: the guard cannot log in at {source}"
+        return "", FailoverObstacle(FailoverObstacleKind.CANDIDATES_UNCHECKED, "the candidates are being checked")
+    reported = read_obstacle(dict(current[0]), otherwise=FailoverObstacleKind.NO_CANDIDATE)
+    return "", reported or not_reopened_obstacle(f"the guard cannot log in at {source}")
 
 
-def name_reopening_obstacle(action: str, obstacle: str) -> str:
-    """Replace the advice to wait for a guard with what keeps the guard from its work."""
-    if not obstacle.startswith(NOT_REOPENED_TEXT):
-        return action
-    why = obstacle.removeprefix(f"{NOT_REOPENED_TEXT}: ")
-    return action.replace(AWAIT_REOPENING_TEXT, f"mend this, and a guard makes it writable: {why}")
+def _no_guard_obstacle(further: FailoverObstacle | None) -> FailoverObstacle:
+    if further is None:
+        return FailoverObstacle(FailoverObstacleKind.NO_GUARD, _NO_GUARD_RUNNING_TEXT)
+    return FailoverObstacle(
+        FailoverObstacleKind.NO_GUARD,
+        f"{_NO_GUARD_RUNNING_TEXT}; {further.text}",
+        paused_text=further.paused_text and f"{_NO_GUARD_RUNNING_TEXT}; {further.paused_text}",
+    )
+
+
+def describe_readiness(
+    candidate: str, obstacle: FailoverObstacle | None, *, guards: Sequence[str], is_guarded: bool, silence: str = ""
+) -> FailoverReadinessData:
+    """Convert the result of `combine_reports` for the admin API."""
+    return FailoverReadinessData(
+        is_guarded=is_guarded,
+        guards=sorted(guards),
+        candidate=None if obstacle else candidate,
+        **describe_obstacle(obstacle),
+        obstacle_seconds=obstacle.seconds if obstacle else 0,
+        obstacle_paused_text=obstacle.paused_text if obstacle else "",
+        guards_unknown=silence,
+    )

@@ -6,12 +6,12 @@ not get that role, or the complete servers would be rebuilt from it.
 
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
-from typing import Final
+from typing import Final, NamedTuple
 
-from kingbus.problems import Problem
+from kingbus.problems import Effect, Problem
 from kingbus.source.choice.fitness import format_reseed_command
 from kingbus.state.instances import ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance
-from kingbus.state.suspects import APPLIER_REASON_PREFIX, ROW_MISMATCH_REASON_PREFIX
+from kingbus.state.suspects import SuspicionKind, classify_suspicion
 from kingbus.texts import (
     format_instance_add_command,
     format_instance_verify_command,
@@ -34,6 +34,13 @@ class Completeness(IntEnum):
 
 
 _UNAPPLIED: Final = frozenset({Completeness.BEHIND, Completeness.STUCK})
+
+
+class _Remedy(NamedTuple):
+    action: str
+    advice: str
+    effect: Effect = Effect.NONE
+    advice_erases: bool = False
 
 
 def possible_row_loss_problem(
@@ -64,6 +71,7 @@ def possible_row_loss_problem(
     if is_lacking:
         text += "; it also lacks transactions that the relay has"
     vouch = format_source_reseeded_command(entry.identity)
+    effect, erases = Effect.NONE, False
     if not entry.suspect:
         action = "kingbus doctor --as USER"
         advice = (
@@ -72,10 +80,11 @@ def possible_row_loss_problem(
         )
         advice += "" if is_lacking else f". If you know that the shutdown was orderly: `{vouch}`"
     elif sound is not None:
-        action, advice = _advise_repair(entry, sound, completeness, version)
+        action, advice, effect, erases = _advise_repair(entry, sound, completeness, version)
         if omissions and not is_source:
             # Neither a comparison nor a rebuild clears the mark while the filter stays.
             action = f"at {entry.address}, stop replicating with {omissions}, also in my.cnf"
+            effect = Effect.NONE
             keep = f"{format_instance_add_command(entry.address)} --no-promote"
             advice = f"if the setting is wanted: `{keep}`. Otherwise, {action}. Then {advice}"
         whose = "the source's" if is_source else "its"
@@ -83,11 +92,14 @@ def possible_row_loss_problem(
     elif own == Completeness.COMPLETE or (own == Completeness.UNKNOWN and usable == [entry]):
         text += "; no server is known to have all rows, so choose one of them, and only one"
         action, advice = vouch, f"to choose this server, and accept its rows as they are: `{vouch}`"
+        effect = Effect.CHANGES_ROLE
     else:
         text += "" if is_lacking else "; it is unknown whether it has all transactions of the relay"
-        action, advice = _advise_other_choice(usable, completeness)
+        action, advice, effect, erases = _advise_other_choice(usable, completeness)
     code = "source-suspect" if is_source else "instance-suspect"
-    return Problem(code=code, subject=entry.address, text=text, action=action, advice=advice)
+    return Problem(
+        code=code, subject=entry.address, text=text, action=action, advice=advice, effect=effect, advice_erases=erases
+    )
 
 
 def _may_be_source(entry: DatabaseInstance) -> bool:
@@ -97,8 +109,8 @@ def _may_be_source(entry: DatabaseInstance) -> bool:
 
 def _advise_repair(
     entry: DatabaseInstance, sound: DatabaseInstance, completeness: Mapping[str, Completeness], version: str
-) -> tuple[str, str]:
-    """Return the action and the advice for a suspect server while `sound` is not suspect."""
+) -> _Remedy:
+    """Return the remedy for a suspect server while `sound` is not suspect."""
     word, verify = quote_shell_word(sound.address), format_instance_verify_command(entry.address)
     if sound.role != ROLE_SOURCE:
         verify += f" --against {word}"
@@ -106,11 +118,13 @@ def _advise_repair(
         verb, repair = "promote the replica", f"kingbus source failover --to {word} --promote USER"
     else:
         verb, repair = "rebuild it", format_reseed_command(entry, version)
+    erases = entry.role != ROLE_SOURCE
+    effect = Effect.ERASES if erases else Effect.CHANGES_ROLE
     if entry.role == ROLE_SOURCE and completeness[entry.address] == Completeness.LOST:
-        return repair, f"{verb}: `{repair}`"
+        return _Remedy(repair, f"{verb}: `{repair}`", effect)
     if completeness[sound.address] in _UNAPPLIED:
         return _advise_catching_up(sound)
-    is_proven = entry.suspect.startswith(ROW_MISMATCH_REASON_PREFIX)
+    kind = classify_suspicion(entry.suspect)
     is_measure_complete = completeness[sound.address] == Completeness.COMPLETE
     whose = "the source's" if sound.role == ROLE_SOURCE else "a replica's"
     advice = f"compare its rows with {whose}: `{verify}`. If they differ, {verb}: `{repair}`"
@@ -118,35 +132,39 @@ def _advise_repair(
     own = completeness[entry.address]
     mend = "put right what its applier's error names, with sql_log_bin = 0, and start replication"
     if own == Completeness.STUCK and is_measure_complete:
-        return repair, f"{verb}: `{repair}`. Or {mend}. Then compare its rows: `{verify}`"
+        return _Remedy(repair, f"{verb}: `{repair}`. Or {mend}. Then compare its rows: `{verify}`", effect, erases)
     if own == Completeness.STUCK:
-        return f"at {entry.address}, {mend}", f"{mend}. Then compare its rows: `{verify}`"
-    if own == Completeness.BEHIND and entry.suspect.startswith(APPLIER_REASON_PREFIX):
-        action = _advise_catching_up(entry)[0]
-        return action, f"{action}. Then {advice}"
+        return _Remedy(f"at {entry.address}, {mend}", f"{mend}. Then compare its rows: `{verify}`")
+    if own == Completeness.BEHIND and kind is SuspicionKind.APPLIER_FAILED:
+        action = _advise_catching_up(entry).action
+        return _Remedy(action, f"{action}. Then {advice}", advice_erases=erases)
     if own == Completeness.BEHIND:
         advice = f"once it has caught up, {advice}"
-    return repair if is_proven and is_measure_complete else verify, advice
+    if kind is SuspicionKind.ROWS_DIFFER and is_measure_complete:
+        return _Remedy(repair, advice, effect, erases)
+    return _Remedy(verify, advice, advice_erases=erases)
 
 
-def _advise_other_choice(
-    usable: Sequence[DatabaseInstance], completeness: Mapping[str, Completeness]
-) -> tuple[str, str]:
-    """Return the action and the advice for a server that cannot be chosen while all are suspect."""
+def _advise_other_choice(usable: Sequence[DatabaseInstance], completeness: Mapping[str, Completeness]) -> _Remedy:
+    """Return the remedy for a server that cannot be chosen while all are suspect."""
     if usable and completeness[usable[0].address] == Completeness.COMPLETE:
         vouch = format_source_reseeded_command(usable[0].identity)
-        return vouch, (
+        return _Remedy(
+            vouch,
             f"choose {usable[0].address}, which has all transactions of the relay, and accept its "
-            f"rows as they are: `{vouch}`"
+            f"rows as they are: `{vouch}`",
+            Effect.CHANGES_ROLE,
         )
     if usable and completeness[usable[0].address] in _UNAPPLIED:
         return _advise_catching_up(usable[0])
     action = "kingbus source candidates"
-    return action, (
-        f"start the database servers that are down, and see which of them has all transactions of the relay: `{action}`"
+    return _Remedy(
+        action,
+        f"start the database servers that are down, and see which of them has all transactions of the relay: "
+        f"`{action}`",
     )
 
 
-def _advise_catching_up(entry: DatabaseInstance) -> tuple[str, str]:
+def _advise_catching_up(entry: DatabaseInstance) -> _Remedy:
     action = f"let {entry.address} catch up with the relay; start its replication if it is stopped"
-    return action, f"{action}. The status then names the next step"
+    return _Remedy(action, f"{action}. The status then names the next step")

@@ -11,16 +11,17 @@ from typing import Final
 
 from kingbus.admin.journal.change_detector import OBSOLETE, OVER, JournalObservation
 from kingbus.api_types import ClusterStatusData, SyncerStatusData
-from kingbus.health.checks.archives import ARCHIVE_SUBJECT_NAME
 from kingbus.health.checks.finding import Finding
+from kingbus.health.released_texts import read_obstacle_kind
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.status_rows import receiver_status_by_channel
+from kingbus.health.subjects import Subject, SubjectKind
 from kingbus.problems import NO_STANDBY_CONNECTION_PROBLEM_CODE
+from kingbus.state.failover_obstacles import FailoverObstacleKind
 
 SETTLE_SECONDS: Final = 20.0
 """How long a leader must have watched before it would have found a lasting problem again."""
 
-_SERVER_SUBJECT: Final = re.compile(r"(source|server) (\S+)(?: of channel (.+))?")
 _STORED_CODES: Final = frozenset(
     {"promotion-open", "incident", "instance-suspect", "source-suspect", "transactions-kept"}
 )
@@ -42,22 +43,21 @@ class Evidence:
 
     def known_findings(self) -> list[Finding]:
         """Return the findings without those that only say that no guard was heard yet."""
-        silences = tuple(
-            silence
-            for source in receiver_status_by_channel(self.report).values()
-            if (readiness := source.get("failover")) and (silence := readiness.get("guards_unknown"))
-        )
-        return [each for each in self.findings if not each.text.endswith(silences)]
+        unheard = {
+            channel
+            for channel, source in receiver_status_by_channel(self.report).items()
+            if read_obstacle_kind(source) is FailoverObstacleKind.GUARDS_UNKNOWN
+        }
+        return [e for e in self.findings if e.code != "failover-unready" or e.subject.channel not in unheard]
 
     def judge(self, warning: JournalObservation) -> str:
         """Return OVER, OBSOLETE, or "" if it is not known whether the vanished warning holds."""
         status = self.report["cluster_status"]
         if status is None or any(each.code == "request-failed" for each in self.findings):
             return ""
-        named = _SERVER_SUBJECT.fullmatch(warning.subject)
-        if named is None:
-            return OVER if self.is_settled and self._is_seen(warning, status) else ""
-        role, address, channel = named.groups("")
+        kind, address, channel = Subject.from_journal(warning.subject)
+        if not address or kind not in {SubjectKind.SOURCE, SubjectKind.SERVER}:
+            return OVER if self.is_settled and self._is_seen(warning, kind, status) else ""
         if channel and channel not in self.report["named_sources"]:
             return OBSOLETE
         source = receiver_status_by_channel(self.report).get(channel)
@@ -68,11 +68,11 @@ class Evidence:
         is_steady = channel in self.steady and source["status"] == "running"
         if address == (source.get("current_addr") or source["mysql_addr"]):
             return _judge_source(warning.code, source, is_steady=is_steady)
-        if role == "source":
+        if kind is SubjectKind.SOURCE:
             return OBSOLETE
         return _judge_server(warning.code, address, source, is_steady=is_steady)
 
-    def _is_seen(self, warning: JournalObservation, status: ClusterStatusData) -> bool:
+    def _is_seen(self, warning: JournalObservation, kind: SubjectKind, status: ClusterStatusData) -> bool:
         """Tell whether the check covered the member, replica, archive or cluster in question."""
         members = status["members"]
         silent = {each["name"] for each in members if each["problem"] or not each["isUp"]}
@@ -80,9 +80,9 @@ class Evidence:
             return False
         if any(each["name"] == warning.subject for each in members):
             return warning.subject not in silent
-        if warning.subject == ARCHIVE_SUBJECT_NAME:
+        if kind is SubjectKind.ARCHIVE:
             return self.report["archive"] is not None
-        if warning.subject.startswith("replica"):
+        if kind in {SubjectKind.REPLICA, SubjectKind.REPLICAS}:
             return not any(each["problem"] and each["isUp"] for each in members) and not any(
                 re.search(rf" {re.escape(name)}(?![\w.-])", warning.text) for name in self.away
             )

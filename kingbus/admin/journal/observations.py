@@ -19,6 +19,7 @@ from kingbus.admin.journal.change_detector import (
 from kingbus.api_types import ArchiveData, ClusterStatusData
 from kingbus.health import replica_states
 from kingbus.health.checks.finding import Finding, condense_findings_for_display
+from kingbus.health.subjects import Subject, SubjectKind
 from kingbus.health.summary import ReplicaDisplayNames
 from kingbus.membership.cluster import Cluster
 from kingbus.node.status import NodeStatus
@@ -148,7 +149,7 @@ def replicas(
         if channel is None:
             continue
         host = addresses.get((channel, need.replica.lower()), need.host)
-        name = shown.format_replica_name(host, need.replica, channel)
+        name = shown.build_subject(host, need.replica, channel).full_name
         is_purged = replica.needs_purged_file and not replica_states.does_archive_serve_channel(channel, archive)
         state = replica_states.state_from_disconnect_cause(need.dump_refusal_reason, is_purged=is_purged)
         if state == "away" and need.seen_seconds_ago <= REPLICA_DISCONNECTED_AFTER_SECONDS:
@@ -164,27 +165,25 @@ def replicas(
         )
 
 
-def map_replica_names(status: ClusterStatusData, addresses: Mapping[tuple[str, str], str]) -> dict[str, str]:
+def map_replica_names(status: ClusterStatusData, addresses: Mapping[tuple[str, str], str]) -> dict[Subject, Subject]:
     """Map the name that the health checks give a recorded replica to a name with its address."""
     shown, names = ReplicaDisplayNames.from_cluster_status(status), {}
     known = [
-        (shown.name_of_replica(each), each["channel"], derive_server_identity(each["uuid"], each["server_id"]))
+        (shown.subject_of(each), each["channel"], derive_server_identity(each["uuid"], each["server_id"]))
         for each in status["replicas"]
     ]
-    known += [(shown.name_of_replica(each), each.get("channel", ""), each["uuid"]) for each in status["away"]]
+    known += [(shown.subject_of(each), each.get("channel", ""), each["uuid"]) for each in status["away"]]
     for name, channel, identity in known:
         if address := addresses.get((channel, identity)):
-            names[name] = shown.format_replica_name(address, identity, channel)
+            names[name] = shown.build_subject(address, identity, channel)
     return names
 
 
-def rename_replica(found: Finding, names: Mapping[str, str]) -> Finding:
+def rename_replica(found: Finding, names: Mapping[Subject, Subject]) -> Finding:
     """Call the replica of a finding by its name in `names`. Other findings stay as they are."""
-    kind, _, name = found.subject.partition(" ")
-    if kind != "replica" or name not in names:
+    if (subject := names.get(found.subject)) is None:
         return found
-    subject = f"replica {names[name]}"
-    return replace(found, subject=subject, text=found.text.replace(found.subject, subject, 1))
+    return replace(found, subject=subject, text=found.text.replace(str(found.subject), str(subject), 1))
 
 
 def problems(findings: Sequence[Finding]) -> list[JournalObservation]:
@@ -194,7 +193,7 @@ def problems(findings: Sequence[Finding]) -> list[JournalObservation]:
     found: dict[JournalSubjectKey, JournalObservation] = {}
     for each in condense_findings_for_display(each for each in findings if each.plural):
         if each.code not in _PROBLEMS_JOURNALED_AS_STATE:
-            observation = replace(_problem_to_observation(each), subject="replicas")
+            observation = replace(_problem_to_observation(each), subject=str(Subject(SubjectKind.REPLICAS)))
             found.setdefault(observation.key, observation)
     for each in findings:
         if not each.plural and each.code not in _PROBLEMS_JOURNALED_AS_STATE:
@@ -205,7 +204,7 @@ def problems(findings: Sequence[Finding]) -> list[JournalObservation]:
 def _problem_to_observation(found: Finding) -> JournalObservation:
     return JournalObservation(
         kind=JOURNAL_KIND_WARNING,
-        subject=found.subject,
+        subject=str(found.subject),
         state="on",
         text=found.text,
         is_normal_state=False,

@@ -186,14 +186,14 @@ class JournalWriter:
         status, now = examination.report["cluster_status"], self._clock()
         assert status is not None, "a node always has its own view"
         names = observations.map_replica_names(status, self._addresses())
-        away = map(ReplicaDisplayNames.from_cluster_status(status).name_of_replica, status["away"])
+        away = map(ReplicaDisplayNames.from_cluster_status(status).subject_of, status["away"])
         findings = [observations.rename_replica(each, names) for each in examination.findings]
         evidence = Evidence(
             report=examination.report,
             findings=findings,
             is_settled=led_seconds >= SETTLE_SECONDS,
             steady={name for name, each in self._commits.items() if now - each.pulls_since >= SETTLE_SECONDS},
-            away=[names.get(each, each) for each in away],
+            away=[names.get(each, each).full_name for each in away],
         )
         found = observations.problems(evidence.known_findings())
         return news.find_changed_states(JOURNAL_KIND_WARNING, found, now, judge=evidence.judge)

@@ -32,7 +32,7 @@ from kingbus.health.checks.finding import (
     sort_by_severity,
     worst_finding_level,
 )
-from kingbus.health.checks.source_logins import find_refused_queries_as_logins, format_user_name
+from kingbus.health.checks.source_logins import find_refused_queries_as_logins, user_subject
 from kingbus.health.next_step import Plan, choose_next_step
 from kingbus.health.report import ClusterHealthReport, list_connected_replicas
 from kingbus.health.status_rows import build_replica_display_names
@@ -188,7 +188,7 @@ def _find_queries_as_login_problems(
             return [], []
         return [], [{"subject": "accounts of --queries-as", "reason": str(error)}]
     return list(find_refused_queries_as_logins(logins)), [
-        {"subject": f"--queries-as of {format_user_name(login)}", "reason": login["reason"]}
+        {"subject": f"--queries-as of {user_subject(login)}", "reason": login["reason"]}
         for login in logins
         if login["result"] == "unchecked"
     ]
@@ -209,9 +209,9 @@ def _find_replica_status_problems(
     for replica, answer in query_all_replica_statuses(
         list_connected_replicas(report), user, secret, is_trusted=is_trusted
     ):
-        name = f"replica {names.name_of_replica(replica)}"
+        name = names.subject_of(replica)
         if isinstance(answer, str):
-            not_asked.append({"subject": name, "reason": answer})
+            not_asked.append({"subject": str(name), "reason": answer})
         else:
             findings += check_replica_appliers(name, select_channels_from_relay(answer, report))
     return findings, not_asked
@@ -221,7 +221,7 @@ def _finding_to_json(finding: Finding) -> dict[str, str | None]:
     return {
         "severity": finding.doctor_level,
         "code": finding.code,
-        "subject": finding.subject,
+        "subject": str(finding.subject),
         "problem": finding.problem,
         "cause": finding.cause or None,
         "action": finding.advice,

@@ -10,6 +10,7 @@ from typing import Protocol
 from kingbus.health.checks.finding import Finding, build_finding
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.status_rows import receiver_status_by_channel
+from kingbus.health.subjects import Subject
 from kingbus.health.summary import REPLICA_LAG_WARNING_SECONDS, format_duration_rounded_down
 
 
@@ -41,7 +42,7 @@ def select_channels_from_relay(rows: Sequence[ReplicaStatusRow], report: Cluster
     return found or list(rows)
 
 
-def check_replica_appliers(name: str, rows: Sequence[ReplicaStatusRow]) -> Iterator[Finding]:
+def check_replica_appliers(name: Subject, rows: Sequence[ReplicaStatusRow]) -> Iterator[Finding]:
     """Report a replica that does not apply the transactions that it receives, or applies them late."""
     for row in rows:
         error, behind = str(row.apply_error), row.seconds_behind - row.delay

@@ -5,16 +5,18 @@ Upload errors are not checked here, because each cluster member reports its own.
 """
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from kingbus.health.checks.finding import Finding, build_finding
 from kingbus.health.checks.warnings import list_self_reported_problems
 from kingbus.health.report import ClusterHealthReport
+from kingbus.health.subjects import ARCHIVE_SUBJECT
 from kingbus.health.summary import format_duration_rounded_down
 from kingbus.inputs.units import parse_time
+from kingbus.problems import Effect
 from kingbus.texts import format_count_with_noun
 
-ARCHIVE_SUBJECT_NAME: Final = "archive"
 ARCHIVE_LAG_WARNING_SECONDS: Final = 600
 """`kingbus status` warns if the binlog archive is more than this many seconds behind. Normally even the source's
 current binlog file is uploaded every 30 s.
@@ -30,11 +32,11 @@ def check_archive_contents(report: ClusterHealthReport) -> Iterator[Finding]:
         return
     if archive["damaged"]:
         problem = f"archived files are damaged: {', '.join(archive['damaged'])}"
-        yield build_finding("archive-damaged", ARCHIVE_SUBJECT_NAME, problem)
+        yield build_finding("archive-damaged", ARCHIVE_SUBJECT, problem)
     if (missing := archive["files_missing"]) and not archive.get("backup_after_gap"):
         files = format_count_with_noun(missing, "file")
         yield build_finding(
-            "archive-gap", ARCHIVE_SUBJECT_NAME, f"the binlog archive lacks {files}, and serves nothing before that gap"
+            "archive-gap", ARCHIVE_SUBJECT, f"the binlog archive lacks {files}, and serves nothing before that gap"
         )
 
 
@@ -53,9 +55,9 @@ def find_archive_lag_problems(report: ClusterHealthReport) -> Iterator[Finding]:
         return
     late = report["now"] - parse_time(archive["recoverable_until"])
     if late > ARCHIVE_LAG_WARNING_SECONDS:
-        yield build_finding(
+        found = build_finding(
             "archive-behind",
-            ARCHIVE_SUBJECT_NAME,
+            ARCHIVE_SUBJECT,
             f"the binlog archive ends {format_duration_rounded_down(late)} ago: later data would "
             "be lost if all members failed",
             cause=f"{archive['files_behind']} closed binlog files wait for upload: the "
@@ -63,3 +65,4 @@ def find_archive_lag_problems(report: ClusterHealthReport) -> Iterator[Finding]:
             action="wait while the archive catches up; otherwise use faster storage for it, or compression",
             advice="watch it: `kingbus archive status`. `archive.compression: zstd` sends less",
         )
+        yield replace(found, effect=Effect.WAITS)

@@ -11,14 +11,19 @@ from typing import Final
 
 from kingbus.api_types import SyncerStatusData
 from kingbus.health.checks.finding import CauseLink, Finding
-from kingbus.health.checks.members import CLUSTER_SUBJECT_NAME, members_with_another_log
+from kingbus.health.checks.members import members_with_another_log
 from kingbus.health.quorum import RaftQuorumStatus
-from kingbus.health.released_texts import get_receiver_error_code
+from kingbus.health.released_texts import get_receiver_error_code, read_obstacle_kind
 from kingbus.health.report import ClusterHealthReport
-from kingbus.health.source_effects import COMMITS_WAIT_TEXT
-from kingbus.health.status_rows import build_member_table_rows, build_replica_display_names, receiver_status_by_channel
-from kingbus.health.table import LIST_INSTANCES_COMMAND
+from kingbus.health.status_rows import (
+    build_member_table_rows,
+    build_replica_display_names,
+    receiver_status_by_channel,
+    source_subject,
+)
+from kingbus.health.subjects import CLUSTER_SUBJECT, Subject, SubjectKind
 from kingbus.problems import FOUNDER_UNHEARD_PROBLEM_CODE, LOGS_DIFFER_PROBLEM_CODE
+from kingbus.state.failover_obstacles import FailoverObstacleKind
 
 _NO_FAILOVER_CANDIDATE_TEXT: Final = "no other server could replace a dead source"
 _UNPROMOTABLE_SERVER_CODES: Final = (
@@ -42,8 +47,7 @@ def link_problems_to_causes(report: ClusterHealthReport, findings: Sequence[Find
     """
     links = [*_find_effects_of_different_logs(report, findings), *_find_effects_of_lost_leader(report, findings)]
     for channel, source in receiver_status_by_channel(report).items():
-        suffix = f" of channel {channel}" if channel else ""
-        links += _find_effects_of_source_faults(source, suffix, findings)
+        links += _find_effects_of_source_faults(source, channel, findings)
         links += _find_effects_of_server_faults(report, channel, source, findings)
     follows: dict[Finding, CauseLink] = {}
     for consequence, cause, effect in links:
@@ -52,7 +56,7 @@ def link_problems_to_causes(report: ClusterHealthReport, findings: Sequence[Find
     return [replace(each, follows=follows.get(each)) for each in findings]
 
 
-def _find_problem_by_subject_and_code(findings: Sequence[Finding], subject: str, *codes: str) -> Finding | None:
+def _find_problem_by_subject_and_code(findings: Sequence[Finding], subject: Subject, *codes: str) -> Finding | None:
     """Return the finding of the node or server `subject` that has one of `codes`, preferring earlier codes. Return None
     if there is no such problem.
     """
@@ -64,9 +68,10 @@ def _find_effects_of_different_logs(
     report: ClusterHealthReport, findings: Sequence[Finding]
 ) -> Iterator[_CauseAndEffect]:
     """Yield links from members that do not reach each other to the difference between their logs."""
-    cause = _find_problem_by_subject_and_code(findings, CLUSTER_SUBJECT_NAME, LOGS_DIFFER_PROBLEM_CODE)
+    cause = _find_problem_by_subject_and_code(findings, CLUSTER_SUBJECT, LOGS_DIFFER_PROBLEM_CODE)
     for name in (report["node"]["name"], *members_with_another_log(report)) if cause else ():
-        yield _find_problem_by_subject_and_code(findings, name, "node-cut-off", "member-silent"), cause, ""
+        member = Subject(SubjectKind.MEMBER, name)
+        yield _find_problem_by_subject_and_code(findings, member, "node-cut-off", "member-silent"), cause, ""
 
 
 def _find_effects_of_lost_leader(report: ClusterHealthReport, findings: Sequence[Finding]) -> Iterator[_CauseAndEffect]:
@@ -89,24 +94,24 @@ def _find_effects_of_lost_leader(report: ClusterHealthReport, findings: Sequence
                     "acknowledgement, unless the emergency exit was taken"
                 ),
             )
-        elif each.code == "member-down" and each.subject not in ended:
+        elif each.code == "member-down" and each.subject.name not in ended:
             yield each, cause if cause and cause.code == "no-majority" else None, ""
 
 
 def _find_effects_of_source_faults(
-    source: SyncerStatusData, suffix: str, findings: Sequence[Finding]
+    source: SyncerStatusData, channel: str, findings: Sequence[Finding]
 ) -> Iterator[_CauseAndEffect]:
     """Yield links from two kinds of consequences to the source's fault that causes them: commits that wait for
     semi-sync, and an automatic failover that would not work.
     """
-    name = f"source {source.get('current_addr') or source['mysql_addr']}{suffix}"
+    name = source_subject(source, channel)
     stopped = _find_problem_by_subject_and_code(findings, name, "source-stopped")
     if source["status"] != "running":
         cause = stopped or _find_problem_by_subject_and_code(
             findings, name, get_receiver_error_code(source), "source-error"
         )
         for each in findings:
-            if (each.code, each.subject) == ("commits-wait", name) and COMMITS_WAIT_TEXT in each.problem:
+            if (each.code, each.subject) == ("commits-wait", name) and not each.is_reported:
                 yield each, cause, each.problem
     elif unheard := _find_problem_by_subject_and_code(findings, name, FOUNDER_UNHEARD_PROBLEM_CODE):
         waiting = _find_problem_by_subject_and_code(findings, name, "commits-wait")
@@ -119,9 +124,12 @@ def _find_effects_of_source_faults(
         # consequence of another fault.
         return
     yield unready, stopped, ""
-    if unready.action.startswith(LIST_INSTANCES_COMMAND):
+    kind = read_obstacle_kind(source)
+    if kind is FailoverObstacleKind.NO_CANDIDATE:
         causes = [
-            _find_problem_by_subject_and_code(findings, f"server {row['address']}{suffix}", *_UNPROMOTABLE_SERVER_CODES)
+            _find_problem_by_subject_and_code(
+                findings, Subject(SubjectKind.SERVER, row["address"], channel), *_UNPROMOTABLE_SERVER_CODES
+            )
             for row in source.get("instances", ())
             if row["may_promote"] and row["role"] != "source"
         ]
@@ -131,7 +139,8 @@ def _find_effects_of_source_faults(
         alike = (
             each for each in findings if each is not unready and (each.subject, each.action) == (name, unready.action)
         )
-        yield (unready, next(alike, None), "a dead source would not be replaced by an automatic failover")
+        cause = _find_problem_by_subject_and_code(findings, name, "cool-down") or next(alike, None)
+        yield (unready, cause, "a dead source would not be replaced by an automatic failover")
 
 
 def _find_effects_of_server_faults(
@@ -144,11 +153,11 @@ def _find_effects_of_server_faults(
     absent = status["away"] if status else ()
     away = {each["uuid"]: each for each in absent if each["channel"] == channel}
     for row in source.get("instances", ()):
-        name = f"server {row['address']}" + (f" of channel {channel}" if channel else "")
+        name = Subject(SubjectKind.SERVER, row["address"], channel)
         kept = _find_problem_by_subject_and_code(findings, name, "transactions-kept")
         yield _find_problem_by_subject_and_code(findings, name, "not-rejoined"), kept, ""
         if row["identity"] in away:
             missed = _find_problem_by_subject_and_code(
-                findings, f"replica {names.name_of_replica(away[row['identity']])}", "replica-away"
+                findings, names.subject_of(away[row["identity"]]), "replica-away"
             )
             yield (missed, _find_problem_by_subject_and_code(findings, name, "instance-down", "instance-replaced"), "")

@@ -7,6 +7,7 @@ from kingbus.health.checks.finding import Finding, build_finding
 from kingbus.health.quorum import RaftQuorumStatus
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.status_rows import build_member_table_rows
+from kingbus.problems import Effect
 from kingbus.texts import format_shell_arguments
 
 _LOST_MAJORITY: Final = "most members have lost their data for good, follow 'A lost majority' in the manual"
@@ -15,16 +16,17 @@ _LOST_MAJORITY: Final = "most members have lost their data for good, follow 'A l
 def describe_empty_member(report: ClusterHealthReport, name: str, quorum: RaftQuorumStatus) -> Finding:
     """Advise the volume first. A replacement needs a leader, and a member that has never run needs neither."""
     has_run = any(each["name"] == name and each.get("version") for each in report["cluster"])
-    mount = f"mount the data volume of {name}"
+    mount, effect = f"mount the data volume of {name}", Effect.NONE
     if not quorum.has_leader:
         action = f"{mount}; if {_LOST_MAJORITY}"
     elif has_run:
         action = f"{mount}; if its data is lost: `kingbus member replace {format_shell_arguments(name)}`"
     else:
         action = f"wait: {name} is new, and joins by itself; if it does not, its own status and log say why"
+        effect = Effect.WAITS
     problem = "runs on an empty data directory"
     found = build_finding("member-empty", name, f"it {problem}", headline=f"{name} {problem}", action=action)
-    return replace(found, leaves_no_fault_tolerance=quorum.has_no_spare)
+    return replace(found, leaves_no_fault_tolerance=quorum.has_no_spare, effect=effect)
 
 
 def advise_on_empty_voters(report: ClusterHealthReport, lost: list[str]) -> dict[str, str]:
@@ -36,4 +38,4 @@ def advise_on_empty_voters(report: ClusterHealthReport, lost: list[str]) -> dict
     if others := [name for name in lost if name not in empty]:
         action += f", and start {', '.join(others)} or check the network there"
     cause = f"a node on an empty data directory does not vote: {', '.join(empty)}"
-    return {"cause": cause, "action": action, "advice": f"{action}. If {_LOST_MAJORITY}"}
+    return {"cause": cause, "action": action, "last_resort": f"If {_LOST_MAJORITY}"}

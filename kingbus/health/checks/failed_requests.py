@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from kingbus.health.checks.finding import Finding, build_finding
 from kingbus.health.quorum import RaftQuorumStatus
 from kingbus.health.report import ClusterHealthReport
+from kingbus.health.subjects import Subject, SubjectKind
 
 
 def build_unreachable_node_finding(admin: str, reason: str) -> Finding:
@@ -14,7 +15,7 @@ def build_unreachable_node_finding(admin: str, reason: str) -> Finding:
     because nothing is known about the cluster.
     """
     problem = "it does not answer, so the state of the cluster is unknown"
-    return build_finding("node-silent", f"node {admin}", problem, cause=reason, text=reason)
+    return build_finding("node-silent", Subject(SubjectKind.NODE, admin), problem, cause=reason, text=reason)
 
 
 def build_waiting_node_finding(name: str, reason: str, action: str) -> Finding:
@@ -34,7 +35,7 @@ def find_sources_with_unknown_status(report: ClusterHealthReport) -> Iterator[Fi
         if source.get("status") is None and not source.get("forbidden"):
             yield build_finding(
                 "source-unknown",
-                f"source of channel {channel}" if channel else "source",
+                Subject(SubjectKind.SOURCE, channel=channel),
                 "the source's replication state is unknown",
                 cause=source["error"],
                 headline=f"source unknown: {source['error']}",

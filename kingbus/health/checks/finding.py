@@ -10,9 +10,11 @@ from functools import reduce
 from typing import Final, NamedTuple, get_args
 
 from kingbus.api_types import MeasuresData, ProblemData
+from kingbus.health.released_texts import complete_problem
 from kingbus.health.report import ClusterHealthReport
-from kingbus.health.table import PROBLEM_KINDS_BY_CODE
-from kingbus.problems import GENERIC_WARNING_CODE, Severity
+from kingbus.health.subjects import Subject, SubjectKind
+from kingbus.health.table import PROBLEM_KINDS_BY_CODE, Wording
+from kingbus.problems import GENERIC_WARNING_CODE, Effect, Severity
 from kingbus.texts import add_channel_option_to_commands
 
 # The levels OK, WARNING and BROKEN appear in `kingbus doctor --json` and decide that command's exit code. They are
@@ -29,6 +31,7 @@ exit with status 2.
 EXIT_CODE_BY_LEVEL: Final = {OK: 0, WARNING: 1, BROKEN: 2}
 LISTED_NAMES_MAX: Final = 3
 
+_EFFECTS: Final = {each.value: each for each in Effect}
 _COMMAND_PREFIX: Final = "kingbus "
 _QUOTED_COMMAND_PATTERN: Final = re.compile(r"(?<=`)kingbus [^`]+(?=`)")
 _COMMANDS_WITHOUT_CONNECTION: Final = frozenset({"run", "join", "config", "storage", "login"})
@@ -41,11 +44,18 @@ class CauseLink(NamedTuple):
     """A link from a finding to the one that causes it. `code` and `subject` identify the causing problem."""
 
     code: str
-    subject: str
+    subject: Subject
     effect_text: str
     """The description of the resulting problem, which `kingbus status` prints after the cause.
     Empty if the result is obvious.
     """
+
+
+class AdviceParts(NamedTuple):
+    """Advice that ends with a last resort. The emergency exit is put between its parts."""
+
+    first: str
+    last_resort: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,7 +67,7 @@ class Finding:
     code: str
     severity: Severity
     breaks_functionality: bool
-    subject: str
+    subject: Subject
     problem: str
     """The description of the finding without the name of the affected node or server, such as "it is down". Output
     prints `subject` before this text.
@@ -71,6 +81,19 @@ class Finding:
     """The short remedy that `kingbus status` prints for this problem: a complete command or one sentence."""
     advice: str
     """The detailed instructions for fixing this finding, which `kingbus doctor` prints under the label "to do"."""
+    effect: Effect = Effect.NONE
+    """What `action` does."""
+    advice_erases: bool = False
+    """Whether `advice` offers to erase a server, at least as an alternative."""
+    if_unsafe: Wording | None = None
+    """What replaces `action` and `advice` unless commits are safe, because those offer a promotion."""
+    advice_parts: AdviceParts | None = None
+    awaits_guard: bool = False
+    """Whether a guard would make the read-only source writable, if a restart is the cause."""
+    shown_text: str = ""
+    """What people see in place of `text`, if that has a command which only the next step may show."""
+    is_reported: bool = False
+    """Whether a member has reported the problem. Otherwise a check has inferred it."""
     headline: str = ""
     """The short description of this problem for the first line of `kingbus status`. If it is empty, that line uses
     `text`.
@@ -98,7 +121,12 @@ class Finding:
         Users' scripts depend on the keys, so they must not change.
         """
         keys = ("code", "severity", "subject", "text", "action")
-        return {key: getattr(self, key) for key in keys}
+        return {key: str(getattr(self, key)) for key in keys}
+
+    def with_action(self, action: str, effect: Effect, advice: str = "") -> "Finding":
+        """Return a copy with another remedy, which offers neither to erase nor to promote as an alternative."""
+        advice = advice or _quote_command(action)
+        return replace(self, action=action, advice=advice, effect=effect, advice_erases=False, if_unsafe=None)
 
     def with_channel_name(self, channel: str) -> "Finding":
         """Return a copy of this problem for a named replication channel: its suggested commands get `--channel`, and
@@ -148,44 +176,69 @@ class Finding:
         )
 
 
-def build_finding(code: str, subject: str, problem: str, *, is_mild: bool = False, **texts: str) -> Finding:
-    """Build a finding with the given `code` for the node or server `subject`.
+def _quote_command(action: str) -> str:
+    return f"`{action}`" if action.startswith(_COMMAND_PREFIX) else action
 
-    `texts` sets fields of `Finding`, such as `cause` and `action`. Other fields get their defaults from
-    `PROBLEM_KINDS_BY_CODE`. `is_mild` lowers the severity to a warning.
+
+def build_finding(code: str, subject: Subject | str, problem: str, *, is_mild: bool = False, **texts: str) -> Finding:
+    """Build a finding with the given `code` for `subject`, or for the member of that name.
+
+    `texts` sets fields of `Finding`, such as `cause` and `action`, and a `last_resort` ends the advice. Other fields
+    get their defaults from `PROBLEM_KINDS_BY_CODE`. `is_mild` lowers the severity to a warning.
     """
     kind = PROBLEM_KINDS_BY_CODE[code]
     assert kind.only_warning_if or not is_mild, f"the table does not say when {code} is mild"
     action = texts.get("action") or kind.action
     advice = texts.get("advice") or ("" if texts.get("action") else kind.advice)
+    advice = advice or _quote_command(action)
+    parts = AdviceParts(advice, texts["last_resort"]) if texts.get("last_resort") else None
     return Finding(
         code=code,
         severity="warning" if is_mild else kind.severity,
         breaks_functionality=kind.breaks_functionality and not is_mild,
-        subject=subject,
+        subject=Subject(SubjectKind.MEMBER, subject) if isinstance(subject, str) else subject,
         problem=problem,
         text=texts.get("text") or f"{subject}: {problem}",
         cause=texts.get("cause") or kind.cause,
         action=action,
-        advice=advice or (f"`{action}`" if action.startswith(_COMMAND_PREFIX) else action),
+        advice=". ".join(parts) if parts else advice,
+        effect=kind.effect,
+        advice_erases=kind.advice_erases,
+        if_unsafe=kind.if_unsafe,
+        advice_parts=parts,
         headline=texts.get("headline", ""),
         plural=texts.get("plural", ""),
     )
 
 
-def finding_from_member_problem(problem: ProblemData, subject: str, *, is_mild: bool = False, **texts: str) -> Finding:
+def finding_from_member_problem(
+    problem: ProblemData, subject: Subject | str, *, is_mild: bool = False, **texts: str
+) -> Finding:
     """Convert a problem from a member's status reply into a `Finding`.
 
     If the problem's code is unknown, because the member runs a newer version, the severity that the member reported is
     used.
     """
+    problem = complete_problem(problem)
     code, severity, step = problem["code"], problem["severity"], problem.get("step", "")
     texts |= {"action": step, "advice": "" if problem["action"] == step else problem["action"]}
     if code not in PROBLEM_KINDS_BY_CODE:
         unknown = build_finding(GENERIC_WARNING_CODE, subject, problem["text"], is_mild=False, **texts)
-        return replace(unknown, code=code, severity=severity)
-    is_mild = bool(PROBLEM_KINDS_BY_CODE[code].only_warning_if) and (is_mild or severity == "warning")
-    return build_finding(code, subject, problem["text"], is_mild=is_mild, **texts)
+        found = replace(unknown, code=code, severity=severity)
+    else:
+        is_mild = bool(PROBLEM_KINDS_BY_CODE[code].only_warning_if) and (is_mild or severity == "warning")
+        found = build_finding(code, subject, problem["text"], is_mild=is_mild, **texts)
+    if_unsafe = problem["step_if_unsafe"]
+    return replace(
+        found,
+        # An effect that only a newer release knows counts as a risk.
+        effect=_EFFECTS.get(problem["effect"] or found.effect, Effect.CHANGES_ROLE),
+        advice_erases=found.advice_erases or problem["advice_erases"],
+        if_unsafe=Wording(if_unsafe, if_unsafe) if if_unsafe else found.if_unsafe,
+        awaits_guard=problem["awaits_guard"],
+        shown_text=problem["shown_text"],
+        is_reported=True,
+    )
 
 
 def condense_findings_for_display(findings: Iterable[Finding]) -> list[Finding]:
@@ -245,22 +298,27 @@ def merge_identical_problems(findings: Iterable[Finding]) -> list[Finding]:
     return [some[0] if len(some) == 1 else _merge_findings(some) for some in alike.values()]
 
 
+def _merge_subjects(some: Sequence[Subject]) -> Subject:
+    distinct = dict.fromkeys(some)
+    return some[0] if len(distinct) == 1 else Subject(SubjectKind.SEVERAL, ", ".join(map(str, distinct)))
+
+
 def _merge_findings(some: Sequence[Finding]) -> Finding:
     first = some[0]
     if not first.plural:
-        subject = ", ".join(dict.fromkeys(found.subject for found in some))
+        subject = _merge_subjects([found.subject for found in some])
         headline = "; ".join(dict.fromkeys(found.headline for found in some if found.headline))
         text = f"{subject}: {first.problem}"
         no_spare = any(found.leaves_no_fault_tolerance for found in some)
         return replace(first, subject=subject, text=text, headline=headline, leaves_no_fault_tolerance=no_spare)
-    names = ", ".join(found.subject.removeprefix("replica ") for found in some[:LISTED_NAMES_MAX])
+    names = ", ".join(found.subject.full_name for found in some[:LISTED_NAMES_MAX])
     if len(some) > LISTED_NAMES_MAX:
         names += f" and {len(some) - LISTED_NAMES_MAX} more"
     is_one_cause = all(found.cause == first.cause for found in some)
     is_one_advice = all(found.advice == first.advice for found in some)
     return replace(
         first,
-        subject=f"{len(some)} replicas ({names})",
+        subject=Subject(SubjectKind.SEVERAL, f"{len(some)} replicas ({names})"),
         problem=f"they {first.plural}",
         text=f"{len(some)} replicas {first.plural}: {names}",
         cause=first.cause if is_one_cause else PROBLEM_KINDS_BY_CODE[first.code].cause,

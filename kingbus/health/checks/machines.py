@@ -8,6 +8,7 @@ from typing import Final
 from kingbus.health.checks.finding import Finding, build_finding, iter_member_measurements
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.status_rows import receiver_status_by_channel
+from kingbus.health.subjects import CLUSTER_SUBJECT
 from kingbus.health.summary import REPLICA_LAG_WARNING_SECONDS, format_duration_rounded_down
 from kingbus.inputs.units import format_size
 
@@ -87,7 +88,7 @@ def check_retention_time(report: ClusterHealthReport) -> Iterator[Finding]:
     enough = format_size(reserve * RESERVE_SIZE_SAFETY_FACTOR * needed / max(available, 1))
     yield build_finding(
         "reserve-short",
-        "cluster",
+        CLUSTER_SUBJECT,
         f"a replica that is disconnected for longer than {lasts} is cut off, because the binlog "
         "files that it needs are purged",
         cause=f"{described}, and the source writes that much in {lasts} at the rate of the last ten minutes; binlog "

@@ -11,16 +11,17 @@ from kingbus.health.checks.empty_members import advise_on_empty_voters, describe
 from kingbus.health.checks.finding import Finding, build_finding, finding_from_member_problem
 from kingbus.health.checks.warnings import list_self_reported_problems
 from kingbus.health.quorum import RaftQuorumStatus
+from kingbus.health.released_texts import has_another_log
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.status_rows import build_member_table_rows
+from kingbus.health.subjects import CLUSTER_SUBJECT
 from kingbus.health.summary import describe_copy_progress, format_duration_rounded_down, is_replica_listener_missing
-from kingbus.health.table import ADD_VOTERS_ADVICE
+from kingbus.health.table import ADD_VOTERS_ADVICE, AWAIT_ELECTION_ADVICE, FAILED_ELECTION_ADVICE
 from kingbus.inputs.addresses import Address, MemberUrl
 from kingbus.inputs.units import format_size
-from kingbus.problems import LOGS_DIFFER_PROBLEM_CODE
+from kingbus.problems import LOGS_DIFFER_PROBLEM_CODE, Effect
 from kingbus.texts import format_shell_arguments, quote_shell_word
 
-CLUSTER_SUBJECT_NAME: Final = "cluster"
 MEMBER_LAG_WARNING_BYTES: Final = 64 << 20
 MEMBER_LAG_WARNING_SECONDS: Final = 5
 """A cluster member is reported as lagging if it is more than this many seconds, or `MEMBER_LAG_WARNING_BYTES`, behind
@@ -41,12 +42,8 @@ def _members_reporting_a_leader(report: ClusterHealthReport) -> list[str]:
 
 
 def members_with_another_log(report: ClusterHealthReport) -> list[str]:
-    """Return the members whose log differs from the asked node's. Version 0.6.0 says so only in its refusal."""
-    return [
-        each["name"]
-        for each in build_member_table_rows(report)
-        if each.get("has_another_log") or DIFFERENT_LOGS_TEXT in (each.get("problem") or "")
-    ]
+    """Return the members whose log differs from the asked node's."""
+    return [each["name"] for each in build_member_table_rows(report) if has_another_log(each)]
 
 
 def check_different_logs(report: ClusterHealthReport) -> Iterator[Finding]:
@@ -56,7 +53,7 @@ def check_different_logs(report: ClusterHealthReport) -> Iterator[Finding]:
     for name, problem in found:
         if name == found[0][0]:
             yield finding_from_member_problem(
-                problem, CLUSTER_SUBJECT_NAME, is_mild=False, text=problem["text"], headline="the members' logs differ"
+                problem, CLUSTER_SUBJECT, is_mild=False, text=problem["text"], headline="the members' logs differ"
             )
 
 
@@ -95,30 +92,43 @@ def find_leader_and_quorum_problems(report: ClusterHealthReport) -> Iterator[Fin
         return
     problem = f"nothing new is stored: {quorum}"
     if quorum.has_majority:
-        yield build_finding("no-leader", CLUSTER_SUBJECT_NAME, problem, headline=str(quorum))
+        yield build_finding(
+            "no-leader",
+            CLUSTER_SUBJECT,
+            problem,
+            headline=str(quorum),
+            advice=AWAIT_ELECTION_ADVICE,
+            last_resort=FAILED_ELECTION_ADVICE,
+        )
         return
     lost = [name for name in quorum.lost if name in quorum.voters]
     if texts := advise_on_empty_voters(report, lost):
-        yield build_finding("no-majority", CLUSTER_SUBJECT_NAME, problem, is_mild=False, headline=str(quorum), **texts)
+        yield build_finding("no-majority", CLUSTER_SUBJECT, problem, is_mild=False, headline=str(quorum), **texts)
         return
     running = [name for name in lost if ports.get(name) in _RUNNING_NODE_PORT_STATES]
     stopped = [name for name in lost if name not in running]
     gone = [name for name in lost if ports.get(name) == "closed"]
-    cause, action, advice = "", f"start {', '.join(stopped)}", ""
+    cause, action, last_resort = "", f"start {', '.join(stopped)}", ""
     if len(quorum.voters) - len(stopped) >= quorum.needed:
         cause = f"enough voters run, but this node gets no answer from {', '.join(running)}"
         action = f"{_REPAIR_NETWORK_ADVICE}, or restart a member that hangs"
     elif len(quorum.voters) - len(gone) < quorum.needed:
-        advice = (
-            f"{action}. If their disks are lost for good: stop the members that are left, run "
+        last_resort = (
+            "If their disks are lost for good: stop the members that are left, run "
             "`kingbus storage recover --force-new-cluster --data-dir DIR` on the most up-to-date "
             "one, and start only that one"
         )
     else:
         action = f"check whether {', '.join(stopped)} run, and the network to them"
-        advice = f"{action}. If they are lost for good, see 'A lost majority' in the manual"
+        last_resort = "If they are lost for good, see 'A lost majority' in the manual"
     yield build_finding(
-        "no-majority", CLUSTER_SUBJECT_NAME, problem, headline=str(quorum), cause=cause, action=action, advice=advice
+        "no-majority",
+        CLUSTER_SUBJECT,
+        problem,
+        headline=str(quorum),
+        cause=cause,
+        action=action,
+        last_resort=last_resort,
     )
 
 
@@ -193,17 +203,18 @@ def find_fault_tolerance_problems(report: ClusterHealthReport) -> Iterator[Findi
     recovered = [pair for pair in list_self_reported_problems(report) if pair[1]["code"] == "no-redundancy"]
     if not recovered and (len(quorum.voters) != 2 or not quorum.has_leader):
         return
-    action = _advice_to_promote_learner(report, quorum)
+    action, effect = _advice_to_promote_learner(report, quorum)
     advice = "" if action else ADD_VOTERS_ADVICE.format(via=_shell_quoted_admin_url(report, report["node"]["name"]))
     for name, each in recovered:
-        yield build_finding("no-redundancy", name, each["text"], is_mild=False, action=action, advice=advice)
+        found = build_finding("no-redundancy", name, each["text"], is_mild=False, action=action, advice=advice)
+        yield replace(found, effect=effect)
     if recovered:
         return
     had_more = status is not None and bool(status.get("removed_members"))
     problem = "only two voters are left" if had_more else "it has only two voters"
     found = build_finding(
         "no-redundancy",
-        CLUSTER_SUBJECT_NAME,
+        CLUSTER_SUBJECT,
         problem,
         is_mild=not had_more,
         headline=problem,
@@ -211,23 +222,23 @@ def find_fault_tolerance_problems(report: ClusterHealthReport) -> Iterator[Findi
         action=action,
         advice=advice,
     )
-    yield replace(found, leaves_no_fault_tolerance=True)
+    yield replace(found, leaves_no_fault_tolerance=True, effect=effect)
 
 
-def _advice_to_promote_learner(report: ClusterHealthReport, quorum: RaftQuorumStatus) -> str:
-    """Return advice on how to restore fault tolerance by turning a Raft learner (a non-voting member) into a voter, or
-    "" if no learner is available.
-    """
+def _advice_to_promote_learner(report: ClusterHealthReport, quorum: RaftQuorumStatus) -> tuple[str, Effect]:
+    """Return the action that turns a learner into a voter, or "" without a learner, and its effect."""
     coming = [each["name"] for each in build_member_table_rows(report) if each.get("awaits_promotion")]
     learners = [each["name"] for each in report["cluster"] if each["isLearner"]]
     ready = [name for name in learners if name not in quorum.lost]
     if catching_up := [name for name in ready if name in coming]:
-        return f"wait: learner {catching_up[0]} becomes a voter as soon as it has caught up with the leader"
+        action = f"wait: learner {catching_up[0]} becomes a voter as soon as it has caught up with the leader"
+        return action, Effect.WAITS
     if ready:
-        return f"kingbus member promote {format_shell_arguments(ready[0])}"
+        return f"kingbus member promote {format_shell_arguments(ready[0])}", Effect.NONE
     if coming:
-        return f"start {coming[0]}: that learner becomes a voter as soon as it has caught up with the leader"
-    return ""
+        action = f"start {coming[0]}: that learner becomes a voter as soon as it has caught up with the leader"
+        return action, Effect.NONE
+    return "", Effect.NONE
 
 
 def check_lagging_members(report: ClusterHealthReport) -> Iterator[Finding]:
@@ -329,4 +340,4 @@ def check_mixed_versions(report: ClusterHealthReport) -> Iterator[Finding]:
             running.setdefault(version, []).append(member["name"])
     if len(running) > 1:
         listed = "; ".join(f"{', '.join(names)}: {each}" for each, names in sorted(running.items()))
-        yield build_finding("versions-differ", CLUSTER_SUBJECT_NAME, f"the members run different versions ({listed})")
+        yield build_finding("versions-differ", CLUSTER_SUBJECT, f"the members run different versions ({listed})")

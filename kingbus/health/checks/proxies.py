@@ -10,6 +10,7 @@ from typing import Final
 from kingbus.api_types import ProxyData
 from kingbus.health.checks.finding import LISTED_NAMES_MAX, Finding, build_finding
 from kingbus.health.report import ClusterHealthReport
+from kingbus.health.subjects import Subject, SubjectKind
 from kingbus.texts import format_proxy_advice
 
 FINDINGS_MAX: Final = 5
@@ -47,5 +48,5 @@ def _describe(proxies: Sequence[ProxyData]) -> Finding:
     if len(proxies) > LISTED_NAMES_MAX:
         names += f" and {len(proxies) - LISTED_NAMES_MAX} more"
     problem = f"{'each' if len(proxies) > 1 else 'the'} proxy at {names} {'; it '.join(faults)}"
-    subject = f"proxies of channel {first['channel']}" if first["channel"] else "proxies"
+    subject = Subject(SubjectKind.PROXIES, channel=first["channel"])
     return build_finding("proxy-outdated", subject, problem, action="; ".join(steps))

@@ -21,6 +21,7 @@ from kingbus.health.summary import (
 )
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.mysql.versions import MANAGED_FAILOVER_MYSQL_VERSION_MIN, parse_server_version
+from kingbus.problems import Effect
 from kingbus.texts import (
     add_channel_option_to_commands,
     format_instance_add_command,
@@ -58,13 +59,13 @@ def check_refused_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
     counts = Counter(_disconnected_replica_state(report, replica) for replica in found)
     for replica in found:
         cause, advice = _CAUSE_AND_ADVICE_BY_REFUSAL.get(replica["refusal"] or "", _DEFAULT_REFUSAL_TEXTS)
-        name = f"replica {names.name_of_replica(replica)}"
+        name = names.subject_of(replica)
         state = _disconnected_replica_state(report, replica)
         who = f"{name} is" if counts[state] == 1 else f"{counts[state]} replicas are"
         how = f"{state} with error 1236"
         seed = _seed_command(report, replica)
         advice = advice.replace(format_instance_seed_command(), seed)
-        yield build_finding(
+        refused = build_finding(
             replica_states.PROBLEM_CODE_BY_REPLICA_STATE[state],
             name,
             f"the replica is {how}, and has stopped replicating at {replica['last_seen']}",
@@ -75,6 +76,7 @@ def check_refused_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
             action=_advice_to_rebuild_replica(replica, seed) if state == "cut off" else "",
             advice=f"{advice}. {_advice_to_forget_replica(replica)}",
         )
+        yield replace(refused, advice_erases=replica["refusal"] in _CAUSE_AND_ADVICE_BY_REFUSAL)
 
 
 def check_cut_off_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
@@ -84,9 +86,9 @@ def check_cut_off_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
     names = build_replica_display_names(report)
     for replica in _list_disconnected_replicas(report):
         if _disconnected_replica_state(report, replica) == "cut off":
-            yield build_finding(
+            found = build_finding(
                 "replica-cut-off",
-                f"replica {names.name_of_replica(replica)}",
+                names.subject_of(replica),
                 "it is cut off: the file that it was reading is purged from the relay, so the replica cannot resume",
                 plural="are cut off",
                 cause=f"the replica was last attached at {replica['last_seen']}, and the "
@@ -98,6 +100,7 @@ def check_cut_off_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
                 "replica lacks purged transactions. Then rebuild it: "
                 f"`{_seed_command(report, replica)}`. " + _advice_to_forget_replica(replica),
             )
+            yield replace(found, effect=Effect.NONE)
 
 
 def check_disconnected_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
@@ -112,7 +115,7 @@ def check_disconnected_replicas(report: ClusterHealthReport) -> Iterator[Finding
     for replica in _list_disconnected_replicas(report):
         if _disconnected_replica_state(report, replica) == "cut off":
             continue
-        name, left = f"replica {names.name_of_replica(replica)}", replica["seconds_until_cut_off"]
+        name, left = names.subject_of(replica), replica["seconds_until_cut_off"]
         is_urgent = left is not None and left < NEEDED_FILE_PURGE_WARNING_SECONDS and not replica["is_cut_off"]
         soon = f", and {describe_time_until_cut_off(left or 0)}" if is_urgent else ""
         code = "replica-cut-off-soon" if is_urgent else "replica-away"
@@ -130,7 +133,7 @@ def check_disconnected_replicas(report: ClusterHealthReport) -> Iterator[Finding
         )
         if rejoin := _find_rejoin_command(report, replica):
             advice = f"it is a former source; to make it a replica, run `{rejoin}`"
-            yield replace(found, action=rejoin, advice=advice, plural="")
+            yield replace(found.with_action(rejoin, Effect.CHANGES_ROLE, advice), plural="")
         else:
             yield _add_advice_to_move_replica(found, report, replica)
 
@@ -239,7 +242,7 @@ def check_lagging_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
             continue
         lag = f", {format_duration_rounded_down(replica['lag_seconds'])} behind in receiving"
         left = replica.get("seconds_until_cut_off")
-        name = f"replica {names.name_of_replica(replica)}"
+        name = names.subject_of(replica)
         is_urgent = left is not None and left < NEEDED_FILE_PURGE_WARNING_SECONDS
         soon = f", and {describe_time_until_cut_off(left or 0)}" if is_urgent else ""
         yield build_finding(

@@ -6,12 +6,13 @@ from collections.abc import Iterable, Iterator
 
 from kingbus.api_types import SourceLoginData
 from kingbus.health.checks.finding import Finding, build_finding
+from kingbus.health.subjects import Subject, SubjectKind
 from kingbus.texts import escape_and_truncate, format_shell_arguments
 
 
-def format_user_name(login: SourceLoginData) -> str:
-    """Format a relay user as `user NAME@HOST` for a finding's message. The host is omitted if it is `%`."""
-    return escape_and_truncate(f"user {login['name']}@{login['host']}".removesuffix("@%"))
+def user_subject(login: SourceLoginData) -> Subject:
+    """Name a relay user as `NAME@HOST`. The host is omitted if it is `%`."""
+    return Subject(SubjectKind.USER, escape_and_truncate(f"{login['name']}@{login['host']}".removesuffix("@%")))
 
 
 def find_refused_queries_as_logins(logins: Iterable[SourceLoginData]) -> Iterator[Finding]:
@@ -29,7 +30,7 @@ def find_refused_queries_as_logins(logins: Iterable[SourceLoginData]) -> Iterato
         )
         yield build_finding(
             "queries-refused",
-            format_user_name(login),
+            user_subject(login),
             "this user's forwarded statements fail, as the source refuses the account "
             f"{escape_and_truncate(login['queries_as'])}",
             cause=login["reason"],

@@ -11,7 +11,7 @@ from kingbus.health.checks.addresses import best_candidate, fill_addresses, prom
 from kingbus.health.checks.finding import Finding, build_finding, finding_from_member_problem
 from kingbus.health.checks.warnings import list_self_reported_problems
 from kingbus.health.quorum import RaftQuorumStatus
-from kingbus.health.released_texts import get_receiver_error_code
+from kingbus.health.released_texts import get_receiver_error_code, read_obstacle_kind
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.source_effects import (
     COMMITS_WAIT_TEXT,
@@ -19,12 +19,14 @@ from kingbus.health.source_effects import (
     blocks_commits_for_long,
     describe_waiting_commits,
 )
-from kingbus.health.status_rows import receiver_status_by_channel
+from kingbus.health.status_rows import receiver_status_by_channel, source_subject
+from kingbus.health.subjects import Subject, SubjectKind
 from kingbus.health.summary import REPLICA_LAG_WARNING_SECONDS, format_duration_rounded_down
-from kingbus.health.table import END_MAINTENANCE_COMMAND, PROBLEM_KINDS_BY_CODE
+from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.inputs.units import parse_time
 from kingbus.mysql.versions import parse_server_version
-from kingbus.problems import CLOCK_SKEW_SECONDS_MAX
+from kingbus.problems import CLOCK_SKEW_SECONDS_MAX, Effect
+from kingbus.state.failover_obstacles import END_MAINTENANCE_COMMAND, FailoverObstacleKind
 
 PURGE_WARNING_LEAD_SECONDS: Final = 86400
 """How many seconds in advance to warn that the source server will purge binlogs that kingbus has not received yet. A
@@ -35,6 +37,7 @@ _CLOUD_RETENTION_ADVICE: Final = (
     "On Azure it is a server parameter; on RDS and Aurora: "
     "`CALL mysql.rds_set_configuration('binlog retention hours', 168)`"
 )
+_DECISIONS_THAT_MAY_OFFER_SEED: Final = frozenset({"abandoned", "errant", "filtered", "lagging", "stranded", "stray"})
 _FAILURE_TEXT_BY_CODE: Final = {
     "source-unreachable": "it cannot be reached",
     "source-privilege": "its user may not replicate",
@@ -50,11 +53,11 @@ def check_database_servers(report: ClusterHealthReport) -> Iterator[Finding]:
     """
     for channel, source in receiver_status_by_channel(report).items():
         for problem in source.get("problems") or ():
-            what = "source" if problem["subject"] == source.get("current_addr") else "server"
-            subject = f"{what} {problem['subject']}" + (f" of channel {channel}" if channel else "")
+            is_source = problem["subject"] == source.get("current_addr")
+            subject = Subject(SubjectKind.SOURCE if is_source else SubjectKind.SERVER, problem["subject"], channel)
             text = problem["text"]
             found = finding_from_member_problem(problem, subject, is_mild=False, text=text, headline=text)
-            is_cause = what == "source" and problem["code"] == get_receiver_error_code(source)
+            is_cause = is_source and problem["code"] == get_receiver_error_code(source)
             if is_cause and source["status"] != "running":
                 found = _add_waiting_commits_note(found, source)
             yield fill_addresses(found, source).with_channel_name(channel)
@@ -80,7 +83,7 @@ def find_sources_not_replicating(report: ClusterHealthReport) -> Iterator[Findin
             # Skip this source, because the leader has listed the same error among the database servers' problems, which
             # `check_database_servers` reports.
             continue
-        yield _build_not_replicating_finding(source, _format_source_name(source, channel)).with_channel_name(channel)
+        yield _build_not_replicating_finding(source, source_subject(source, channel)).with_channel_name(channel)
 
 
 def check_waiting_commits(report: ClusterHealthReport) -> Iterator[Finding]:
@@ -92,7 +95,7 @@ def check_waiting_commits(report: ClusterHealthReport) -> Iterator[Finding]:
         # Without a leader nobody asks the source, and the exit cannot be recorded.
         unless = "unless the emergency exit was taken"
         for channel, address in (status.get("awaited_by", {}) if status else {}).items():
-            name = f"source {address}" + (f" of channel {channel}" if channel else "")
+            name = Subject(SubjectKind.SOURCE, address, channel)
             yield build_finding(
                 "commits-wait",
                 name,
@@ -109,17 +112,18 @@ def check_waiting_commits(report: ClusterHealthReport) -> Iterator[Finding]:
             continue
         is_lost = get_receiver_error_code(source) == "source-unreachable"
         text = f"if it is up, {COMMITS_WAIT_TEXT}" if is_lost else COMMITS_WAIT_TEXT
-        cause = _build_not_replicating_finding(source, "")
-        yield build_finding(
+        cause = _build_not_replicating_finding(source, source_subject(source, channel))
+        found = build_finding(
             "commits-wait",
-            _format_source_name(source, channel),
+            source_subject(source, channel),
             text,
             headline="if the source is up, its commits wait for the relay" if is_lost else text,
             cause="the source has semi-sync on, but nothing is pulled from it, so nobody acknowledges its commits",
             action=cause.action,
             advice=f"{cause.advice.removesuffix('.')}. Do not shut the source down or switch its semi-sync off by "
             "hand: both confirm the waiting commits to applications, although the relay lacks them",
-        ).with_channel_name(channel)
+        )
+        yield replace(found, effect=cause.effect, advice_erases=cause.advice_erases).with_channel_name(channel)
 
 
 def _add_waiting_commits_note(found: Finding, source: SyncerStatusData) -> Finding:
@@ -154,7 +158,7 @@ def _add_waiting_commits_note(found: Finding, source: SyncerStatusData) -> Findi
     )
 
 
-def _build_not_replicating_finding(source: SyncerStatusData, name: str) -> Finding:
+def _build_not_replicating_finding(source: SyncerStatusData, name: Subject) -> Finding:
     status, error, code = (source["status"], source.get("error") or "", get_receiver_error_code(source))
     if status == "stopped" and not error:
         problem = "nothing is pulled from it"
@@ -165,7 +169,7 @@ def _build_not_replicating_finding(source: SyncerStatusData, name: str) -> Findi
         problem = "it has not answered yet"
         action = "wait for the receiver to connect; only if that fails, bring the source back"
         found = build_finding("source-unreachable", name, problem, headline=headline, action=action)
-        return replace(found, breaks_functionality=False)
+        return replace(found, breaks_functionality=False, effect=Effect.WAITS)
     # Prefer the hint that the leader sent with the replication error to the general advice, because that hint names the
     # actual GTID sets and addresses.
     hint = source.get("hint", "") if source.get("code") not in {None, "refused"} else ""
@@ -179,7 +183,7 @@ def _build_not_replicating_finding(source: SyncerStatusData, name: str) -> Findi
     if code == "source-unreachable":
         is_waiting = source.get("code") not in {None, "unreachable", "source"}
         what = "nothing comes from the source" if is_waiting else "the source cannot be reached"
-        if any(each.get("step") == END_MAINTENANCE_COMMAND for each in source.get("problems") or ()):
+        if read_obstacle_kind(source) is FailoverObstacleKind.PAUSED:
             action = f"start the source again, and only then run {END_MAINTENANCE_COMMAND}"
         elif candidate := best_candidate(source):
             action = f"bring the source back, or promote a replica: `{promote_command(candidate)}`"
@@ -194,6 +198,11 @@ def _build_not_replicating_finding(source: SyncerStatusData, name: str) -> Findi
         action=action,
         advice=hint,
     )
+    found = replace(
+        found,
+        effect=Effect.CHANGES_ROLE if code == "source-unreachable" and action else Effect.NONE,
+        advice_erases=bool(hint) and source.get("code") in _DECISIONS_THAT_MAY_OFFER_SEED,
+    )
     return _add_waiting_commits_note(fill_addresses(found, source), source)
 
 
@@ -203,11 +212,11 @@ def find_problems_of_running_sources(report: ClusterHealthReport) -> Iterator[Fi
     """
     for channel, source in receiver_status_by_channel(report).items():
         if source["status"] == "running":
-            for late in _find_running_source_problems(source, _format_source_name(source, channel)):
+            for late in _find_running_source_problems(source, source_subject(source, channel)):
                 yield late.with_channel_name(channel)
 
 
-def _find_running_source_problems(source: SyncerStatusData, name: str) -> Iterator[Finding]:
+def _find_running_source_problems(source: SyncerStatusData, name: Subject) -> Iterator[Finding]:
     if error := source.get("error"):
         if get_receiver_error_code(source) == "source-role":
             problem = f"it is not a {source['follows']} of its replication group"
@@ -251,7 +260,7 @@ def find_source_binlog_expiry_risks(report: ClusterHealthReport) -> Iterator[Fin
             )
             yield build_finding(
                 "source-purges",
-                _format_source_name(source, channel),
+                source_subject(source, channel),
                 f"{when} the source may purge transactions that the relay has not received",
                 cause=f"the source keeps {kept}, but the relay's newest event is "
                 f"{format_duration_rounded_down(lacks)} old",
@@ -285,13 +294,8 @@ def check_source_clocks(report: ClusterHealthReport) -> Iterator[Finding]:
             way = "ahead of" if ahead > 0 else "behind"
             yield build_finding(
                 "clock-differs",
-                _format_source_name(source, channel),
+                source_subject(source, channel),
                 f"its clock is {abs(ahead)} s {way} that of the leader of the relay cluster",
                 cause="the source's or the leader's clock is wrong, or was wrong when the "
                 "relay connected to the source",
             )
-
-
-def _format_source_name(source: SyncerStatusData, channel: str) -> str:
-    address = source.get("current_addr") or source["mysql_addr"]
-    return f"source {address}" + (f" of channel {channel}" if channel else "")

@@ -14,7 +14,8 @@ from kingbus.procedures.guard import rule
 from kingbus.procedures.shared import rights
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.source.choice.fitness import READY_BACKLOG_SECONDS_MAX, PromotionAssessment
-from kingbus.state.promotion import NOT_REOPENED_TEXT, OPEN
+from kingbus.state.failover_obstacles import FailoverObstacle, FailoverObstacleKind, not_reopened_obstacle
+from kingbus.state.promotion import OPEN
 
 _READ_ONLY: Final = frozenset({"read_only"})
 
@@ -29,22 +30,24 @@ class Login:
 
 def assess_failover_readiness(
     view: GuardViewData, judgements: Sequence[PromotionAssessment], source: Login, *, cool_down: float
-) -> tuple[str, str]:
-    """Return the replica that could replace the source at once and "", or "" and the obstacle."""
-    fit, why = rule.rank_promotable_replicas(view, judgements, cool_down=cool_down)
+) -> tuple[str, FailoverObstacle | None]:
+    """Return the replica that could replace the source at once and None, or "" and the obstacle."""
+    fit, obstacle = rule.rank_promotable_replicas(view, judgements, cool_down=cool_down)
     if not fit:
-        return "", why
+        return "", obstacle
     if view["reach"] != "lost" and (why := _why_not_reopened(view, source)):
-        return "", f"{NOT_REOPENED_TEXT}: {why}"
+        return "", not_reopened_obstacle(why)
     best = next(each for each in judgements if each.address == fit[0])
     if best.verdict == "behind" and best.seconds_behind is None:
-        return "", f"{best.address} receives nothing from the relay, so its lag is unknown"
+        text = f"{best.address} receives nothing from the relay, so its lag is unknown"
+        return "", FailoverObstacle(FailoverObstacleKind.NO_CANDIDATE, text)
     if (best.seconds_behind or 0) > READY_BACKLOG_SECONDS_MAX:
-        return "", (
+        return "", FailoverObstacle(
+            FailoverObstacleKind.NO_CANDIDATE,
             f"{best.address} would first need over {READY_BACKLOG_SECONDS_MAX} s for its backlog "
-            "of unapplied transactions"
+            "of unapplied transactions",
         )
-    return best.address, ""
+    return best.address, None
 
 
 def seems_replica(view: GuardViewData, facts: DatabaseServerFacts) -> bool:

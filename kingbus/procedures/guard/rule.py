@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from kingbus.api_types import GuardViewData
+from kingbus.health.released_texts import read_obstacle
 from kingbus.procedures.attachment import KEPT_NET_TIMEOUT_SECONDS_MAX
 from kingbus.procedures.shared import read_only, relay_users
 from kingbus.procedures.shared.sets import subtract_gtids_for_server_flavor
@@ -24,13 +25,13 @@ from kingbus.source.choice.fitness import (
     rank_for_failover,
 )
 from kingbus.state.choice import count_gtids_of_other_servers
+from kingbus.state.failover_obstacles import FailoverObstacle, FailoverObstacleKind, cool_down_obstacle
 from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance
 from kingbus.state.promotion import (
     OPEN,
     PROMOTION_BEGUN,
     PROMOTION_CALLING_OFF,
     PROMOTION_SOURCE_SWITCHED,
-    format_cool_down_message,
 )
 
 
@@ -62,7 +63,7 @@ class Action:
 
     action: GuardAction
     candidate_address: str = ""
-    obstacle: str = ""
+    obstacle: FailoverObstacle | None = None
 
 
 def decide_failover(
@@ -83,7 +84,7 @@ def decide_failover(
     ready = [address for address in fit if address not in failed]
 
     if view.get("maintenance_until"):
-        return Action(GuardAction.WATCH, obstacle=obstacle if is_lost else "")
+        return Action(GuardAction.WATCH, obstacle=obstacle if is_lost else None)
     if state == PROMOTION_SOURCE_SWITCHED and not is_lost and begun not in failed:
         return Action(GuardAction.PROMOTE, begun)
     # The relay has already switched to a new source, but that server has died or cannot be made writable. Promote the
@@ -101,29 +102,26 @@ def decide_failover(
     if not ready:
         return Action(GuardAction.WATCH, obstacle=obstacle)
     if is_patient and not view.get("lost_commits"):
-        return Action(
-            GuardAction.WATCH,
-            obstacle="waiting for the time given with --patience, because the unreachable source may still return",
-        )
+        text = "waiting for the time given with --patience, because the unreachable source may still return"
+        return Action(GuardAction.WATCH, obstacle=FailoverObstacle(FailoverObstacleKind.PATIENCE, text))
     return Action(GuardAction.PROMOTE, ready[0])
 
 
 def rank_promotable_replicas(
     view: GuardViewData, judgements: Sequence[PromotionAssessment], *, cool_down: float
-) -> tuple[list[str], str]:
-    """Return the addresses of the replicas that could be promoted to source now, the best first, and an empty string.
-    If there are none, return an empty list and the reason.
-    """
+) -> tuple[list[str], FailoverObstacle | None]:
+    """Return the addresses of the replicas that could be promoted now, the best first, or else the obstacle."""
     since = view["seconds_since_failover"]
     if view["obstacle"]:
-        return [], view["obstacle"]
+        return [], read_obstacle(view)
     if since is not None and since < cool_down:
-        return [], format_cool_down_message(cool_down)
+        return [], cool_down_obstacle(cool_down)
     others = rank_for_failover([each for each in judgements if each.address != view["source"]])
     if fit := [each.address for each in others if each.is_promotable]:
-        return fit, ""
+        return fit, None
     alone = "the only candidate is the source (`kingbus instance add HOST:PORT --as USER`)"
-    return [], "; ".join(map(_describe_unfit_candidate, others)) or alone
+    text = "; ".join(map(_describe_unfit_candidate, others)) or alone
+    return [], FailoverObstacle(FailoverObstacleKind.NO_CANDIDATE, text)
 
 
 def _describe_unfit_candidate(found: PromotionAssessment) -> str:

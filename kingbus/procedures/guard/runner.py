@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass, replace
+from http import HTTPStatus
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
@@ -31,8 +32,15 @@ from kingbus.servers.login_policy import UnapprovedServerAddressError
 from kingbus.source.choice.fitness import PromotionAssessment, rank_for_failover
 from kingbus.source.choice.reasons import explain_candidate_choice
 from kingbus.state.approvals import format_approve_address_command
+from kingbus.state.failover_obstacles import (
+    FailoverObstacle,
+    FailoverObstacleKind,
+    describe_obstacle,
+    unknown_safety_obstacle,
+    unsafe_commits_obstacle,
+)
 from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_SOURCE, DatabaseInstance
-from kingbus.state.promotion import NOT_REOPENED_TEXT, OPEN, PROMOTION_CALLING_OFF, SAFETY_UNKNOWN_TEXT
+from kingbus.state.promotion import OPEN, PROMOTION_CALLING_OFF
 from kingbus.texts import escape_and_truncate, format_instance_add_command, quote_shell_word, remove_backticks
 
 LEADER_REPORT_INTERVAL_SECONDS: Final = 0.2
@@ -43,7 +51,7 @@ PROMOTION_RETRY_SECONDS: Final = 5.0
 again.
 """
 _LOOKUP_NOTE_PAUSE_SECONDS: Final = 30.0
-_UNSAFE_TEXT: Final = "confirmed commits are not safe"
+_KIND_RETRY_SECONDS: Final = 600.0
 _REJECTED_HTTP_STATUSES: Final = frozenset({400, 401, 403, 404, 405})
 
 
@@ -63,6 +71,18 @@ class GuardOptions:
     promotion_options: PromotionOptions
     rejoin_options: RejoinOptions
     after_promotion_hook: Callable[[str], None] = lambda _address: None
+
+
+def _describe_readiness(candidate: str, obstacle: FailoverObstacle | None) -> str:
+    if obstacle is None:
+        return f"would promote {candidate}"
+    text = remove_backticks(obstacle.text)
+    return text if obstacle.kind is FailoverObstacleKind.NOT_REOPENED else f"would not fail over: {text}"
+
+
+def _with_obstacle(view: GuardViewData, obstacle: FailoverObstacle) -> GuardViewData:
+    """Add the guard's own obstacle to the leader's answer, unless that has one."""
+    return view if view["obstacle"] else {**view, **describe_obstacle(obstacle)}
 
 
 class Guard:
@@ -105,6 +125,9 @@ class Guard:
         self._early_login: takeover.EarlyLogin | None = None
         self._said: dict[str, str] = {}
         self._lookup_note_due_at = 0.0
+        self._has_leader_kinds = False
+        self._plain_until = 0.0
+        """Until when reports omit the obstacle's kind, because an older member on their way has refused it."""
         self._crash: BaseException | None = None
         self._ended = threading.Event()
 
@@ -146,10 +169,7 @@ class Guard:
             self._adopt_cluster_state(view)
             self._report_if_changed("relay", "")
             self._log_in_at_silent_source(view)
-            candidate, why = self._find_failover_target_or_obstacle(view)
-            ready = f"would not fail over: {remove_backticks(why)}" if why else f"would promote {candidate}"
-            if why.startswith(NOT_REOPENED_TEXT):
-                ready = remove_backticks(why)
+            ready = _describe_readiness(*self._find_failover_target_or_obstacle(view))
             source = f"the source is {view['source']}; " if view["source"] else ""
             self._report_if_changed("readiness", source + ready)
             # Without a source, the leader would refuse and audit this request at every turn.
@@ -256,7 +276,7 @@ class Guard:
         if view["obstacle"] or not source or self._is_address_approved(view, source):
             return view
         why = f"no administrator has approved the source's address (`{format_approve_address_command(source)}`)"
-        return view | {"obstacle": why}
+        return _with_obstacle(view, FailoverObstacle(FailoverObstacleKind.UNAPPROVED, why))
 
     def _block_failover_if_commits_unsafe(self, view: GuardViewData) -> GuardViewData:
         """Block automatic failover if this guard has observed that the source may have committed without semi-sync,
@@ -275,12 +295,11 @@ class Guard:
         is_checked = view.get("is_checked_since_outage")
         safety, doubt = evidence.assess(now, since, is_checked=is_assumed if is_checked is None else is_checked)
         if safety is CommitSafety.UNKNOWN:
-            return view | {"obstacle": view["obstacle"] or self._explain_unknown_safety(view, doubt)}
+            return _with_obstacle(view, unknown_safety_obstacle(self._explain_unknown_safety(view, doubt)))
         # Assume that semi-sync is required if the cluster's leader does not say, as is the case with kingbus 0.3.0.
         if doubt and view.get("semi_sync", True):
             self._report_possibly_lost_commits(view, doubt)
-            obstacle = view["obstacle"] or f"{_UNSAFE_TEXT}: {doubt}"
-            return view | {"obstacle": obstacle}
+            return _with_obstacle(view, unsafe_commits_obstacle(doubt))
         # Nothing suggests commits without semi-sync, so count the source as safe up to now. The relay is reachable, so
         # `kingbus source semi-sync off` would have notified the relay directly.
         if safety is CommitSafety.SAFE:
@@ -290,11 +309,10 @@ class Guard:
         return view
 
     def _explain_unknown_safety(self, view: GuardViewData, reason: str) -> str:
-        """Word the obstacle, with the operator's command if the source is lost."""
-        text = f"{SAFETY_UNKNOWN_TEXT}: {reason}"
+        """Add the operator's choices to `reason` if the source is lost."""
         if view["reach"] != "lost":
-            return text
-        text += ". Bring the source back if you can"
+            return reason
+        text = f"{reason}. Bring the source back if you can"
         if command := self._format_promotion_command():
             text += f". Otherwise promote by hand, which gives up any commits since an emergency exit: `{command}`"
         return text
@@ -469,10 +487,11 @@ class Guard:
 
     def _exchange_state_with_leader(self, *, is_leaving: bool = False) -> GuardViewData:
         body: GuardReport = {"name": self._options.name, "is_leaving": is_leaving}
+        obstacle = None
         if self._view is not None:
-            candidate, why = self._find_failover_target_or_obstacle(self._view)
+            candidate, obstacle = self._find_failover_target_or_obstacle(self._view)
             body |= {"source": self._view["source"], "candidate": candidate}
-            body["obstacle"] = escape_and_truncate(why, 3000)
+            body["obstacle"] = escape_and_truncate(obstacle.text, 3000) if obstacle else ""
             # Include the polled state of the database servers only if the cluster's leader accepts it. A leader that
             # runs kingbus 0.3.0 does not.
             if "instances" in self._view and not self._said.get("relay"):
@@ -486,14 +505,25 @@ class Guard:
                 source, is_heard = self._view["source"], self._view["reach"] == "heard"
                 if candidate and is_heard and not body["facts"].get(source):
                     body["facts"].pop(source, None)
-        return self._member.api.post_binlog_syncer_guard_report(
+        if obstacle is not None and self._has_leader_kinds and time.monotonic() >= self._plain_until:
+            coded = body | {"obstacle_kind": obstacle.kind.value, "obstacle_seconds": obstacle.seconds}
+            try:
+                return self._send_report(coded | {"obstacle_cause": escape_and_truncate(obstacle.cause, 3000)})
+            except AdminApiError as error:
+                if error.status != HTTPStatus.BAD_REQUEST:
+                    raise
+                self._plain_until = time.monotonic() + _KIND_RETRY_SECONDS
+        return self._send_report(body)
+
+    def _send_report(self, body: GuardReport) -> GuardViewData:
+        view = self._member.api.post_binlog_syncer_guard_report(
             body, channel=self._channel, seconds=ADMIN_API_TIMEOUT_SECONDS
         )
+        self._has_leader_kinds = "obstacle_kind" in view
+        return view
 
-    def _find_failover_target_or_obstacle(self, view: GuardViewData) -> tuple[str, str]:
-        """Return (address, "") for the replica that an automatic failover would promote now, or ("", reason) if a
-        failover is not possible.
-        """
+    def _find_failover_target_or_obstacle(self, view: GuardViewData) -> tuple[str, FailoverObstacle | None]:
+        """Return the replica that a failover would promote now and None, or "" and the obstacle."""
         source = self._watchers.get(view["source"])
         return readiness.assess_failover_readiness(
             view,
@@ -527,11 +557,15 @@ class Guard:
                 self._report_operator_notes(notes)
             case GuardAction.WATCH:
                 self._report_if_changed("loss", "")
-                kept = f"{view['source']} is lost, and is not replaced: {remove_backticks(action.obstacle)}"
-                is_unsafe = action.obstacle.startswith(_UNSAFE_TEXT)
-                if is_unsafe and (command := self._format_promotion_command()):
-                    kept += f". Bring it back, or give those commits up: {command} --accept-loss"
-                self._report_if_changed("action", kept if action.obstacle else "")
+                self._report_if_changed("action", self._explain_kept_source(view["source"], action.obstacle))
+
+    def _explain_kept_source(self, source: str, obstacle: FailoverObstacle | None) -> str:
+        if obstacle is None:
+            return ""
+        text = f"{source} is lost, and is not replaced: {remove_backticks(obstacle.text)}"
+        if obstacle.kind is FailoverObstacleKind.COMMITS_UNSAFE and (command := self._format_promotion_command()):
+            text += f". Bring it back, or give those commits up: {command} --accept-loss"
+        return text
 
     def _promote_replica(self, address: str, view: GuardViewData) -> None:
         record = view["promotion"]
@@ -582,9 +616,7 @@ class Guard:
         def repeat() -> None:
             while not ended.wait(BUSY_REPORT_INTERVAL_SECONDS):
                 with suppress(KingbusError):
-                    self._member.api.post_binlog_syncer_guard_report(
-                        body, channel=self._channel, seconds=ADMIN_API_TIMEOUT_SECONDS
-                    )
+                    self._send_report(body)
 
         threading.Thread(target=repeat, daemon=True).start()
         try:

@@ -113,7 +113,7 @@ def require_candidate_promotable(observed: PromotionObservations) -> None:
     if new.unlogged and observed.upstreams and not is_candidate_already_promoted(observed):
         # Refuse a replica that has log_replica_updates off. The last transactions of its own primary would be missing
         # from its binary log, and so would never reach the relay.
-        _, reason, hint = log_updates_off_obstacle(new)
+        _, reason, hint, _ = log_updates_off_obstacle(new)
         raise PromotionError(reason, hint=hint)
     ours = frozenset(link.address for link in list_relay_or_source_channels(observed))
     # Judge the replica with a minimal record. The cluster's leader checks the remaining fields of the server's real

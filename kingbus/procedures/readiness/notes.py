@@ -82,6 +82,6 @@ def _list_promotion_warnings(
     except KingbusError as error:
         yield f"it is unknown whether {address} could be promoted: {error}. To check: {doctor}"
         return
-    for flaw, reason, _ in obstacles_to_promotion(entry, facts, relay.own | relay.upstream):
+    for flaw, reason, *_ in obstacles_to_promotion(entry, facts, relay.own | relay.upstream):
         if flaw not in _TRANSIENT_PROMOTION_OBSTACLES:
             yield f"a promotion would be refused: {reason}. To see how to fix that, run: {doctor}"

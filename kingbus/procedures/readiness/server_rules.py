@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.api_types import InstanceData, SyncerStatusData
+from kingbus.health.released_texts import does_hint_erase
 from kingbus.procedures.readiness.inspection import ServerInspection, VariableOrigin
 from kingbus.procedures.readiness.shortfalls import CheckedFeature, UnmetRequirement
 from kingbus.procedures.rejoin import rights as rejoin_rights
@@ -128,6 +129,8 @@ def list_unmet_candidate_requirements(
     """
     facts = found.server_state
     flaws = obstacles_to_promotion(DatabaseInstance.from_api_row(row), facts, ours)
+    if not is_source_sound:
+        flaws = [each._replace(hint=_ASK_STATUS_ADVICE) if each.hint_erases else each for each in flaws]
     shortfalls = [_obstacle_to_unmet_requirement(each, found) for each in flaws]
     known = {each.obstacle_kind.value for each in flaws}
     if not facts.grants.has_required_privileges(rights.REQUIRED_PROMOTION_PRIVILEGES, facts.dialect):
@@ -136,11 +139,8 @@ def list_unmet_candidate_requirements(
     # history with the relay's, and knows the privileges of the guard's MySQL user.
     if row["verdict"] in {"unfit", "unreachable"} and row["code"] not in known:
         text = f"the relay reports: {row['reason']}"
-        shortfalls.append(UnmetRequirement(feature=CheckedFeature.FAILOVER, text=text, action=row["hint"]))
-    if not is_source_sound:
-        shortfalls = [
-            replace(each, action=_ASK_STATUS_ADVICE) if "instance seed" in each.action else each for each in shortfalls
-        ]
+        action = _ASK_STATUS_ADVICE if does_hint_erase(row) and not is_source_sound else row["hint"]
+        shortfalls.append(UnmetRequirement(feature=CheckedFeature.FAILOVER, text=text, action=action))
     explained = {name for each in shortfalls for name in each.my_cnf_options} | _BINLOG_FILTER_OPTIONS
     return [
         *shortfalls,
@@ -210,7 +210,9 @@ def obstacles_to_promotion(
         # server only seems not to replicate.
         waived.add(PromotionObstacleKind.STOPPED)
     while (judged := assess_promotion_fitness(None, facts, None, ours=ours, waived=waived)).verdict == "unfit":
-        found.append(PromotionObstacle(PromotionObstacleKind(judged.code), judged.reason, judged.hint))
+        found.append(
+            PromotionObstacle(PromotionObstacleKind(judged.code), judged.reason, judged.hint, judged.hint_erases)
+        )
         waived.add(PromotionObstacleKind(judged.code))
     return found
 

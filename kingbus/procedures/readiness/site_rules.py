@@ -6,8 +6,10 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.api_types import SyncerStatusData
+from kingbus.health.released_texts import read_obstacle_kind
 from kingbus.problems import SOURCE_LOCKOUT_RISK_PROBLEM_CODE
 from kingbus.procedures.readiness.shortfalls import CheckedFeature, UnmetRequirement
+from kingbus.state.failover_obstacles import FailoverObstacleKind
 from kingbus.texts import quote_shell_word, remove_backticks
 
 _SEMI_SYNC_PROBLEM_CODE_PREFIXES: Final = ("semi-sync-", "commits-wait", SOURCE_LOCKOUT_RISK_PROBLEM_CODE)
@@ -45,8 +47,8 @@ def list_unmet_relay_requirements(
     failover = status.get("failover")
     if failover and failover["is_guarded"] and not failover["candidate"]:
         text = f"a guard would not fail over now: {remove_backticks(failover['obstacle'])}"
-        if (why := failover.get("guards_unknown")) and why == failover["obstacle"]:
-            text = f"it is not known whether a guard would fail over now: {why}"
+        if read_obstacle_kind(status) is FailoverObstacleKind.GUARDS_UNKNOWN:
+            text = f"it is not known whether a guard would fail over now: {failover['obstacle']}"
         yield UnmetRequirement(feature=CheckedFeature.FAILOVER, text=text)
 
 

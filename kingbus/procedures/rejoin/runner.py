@@ -357,7 +357,7 @@ class FormerSourceRejoiner:
         suspect = sightings.report_server_start(self._member, self._options.channel, self._server, state)
         if suspect and not self._options.has_fresh_copy:
             entry = DatabaseInstance(address=self._address, identity=state.uuid, suspect=suspect)
-            _, reason, hint = build_possible_row_loss_obstacle(entry)
+            _, reason, hint, _ = build_possible_row_loss_obstacle(entry)
             self.notes.append(f"{reason}. No guard will promote this server until you {hint}")
 
     def _attach_server_to_relay(self, entry: DatabaseInstance, before: DatabaseServerFacts) -> None:

@@ -18,6 +18,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address, validate_host_name
 from kingbus.pb.command_pb2 import SourceConfig
+from kingbus.problems import Effect
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.security.secrets import Secret
 from kingbus.servers.errors import SourceBusyError
@@ -119,6 +120,7 @@ def examination_to_assessment(examined: ServerExamination) -> PromotionAssessmen
         code=decision.code.value,
         reason=decision.text,
         hint=decision.hint,
+        hint_erases=decision.effect is Effect.ERASES,
     )
     info = report.info
     if info is None:

@@ -16,6 +16,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
+from kingbus.problems import Effect
 from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.servers.group import explain_need_to_switch_member, list_stored_group_members
@@ -35,6 +36,7 @@ from kingbus.source.choice.history import (
     build_lost_gtids_record,
     describe_divergence_remedies,
     differing,
+    get_remedies_effect,
 )
 from kingbus.state.choice import (
     REASON_ADDRESS_REASSIGNED,
@@ -259,6 +261,8 @@ class SourceDecision:
     code: SourceDecisionCode
     text: str = ""
     advice: str = ""
+    effect: Effect | None = None
+    """The effect of `advice`. It must be set if the advice erases, or differs from what `health.table` expects."""
     cause: str = ""
     """Why the server is disconnected from its Group Replication group or Galera cluster, as a text without the server's
     address. This is set only if `code` is `cut-off`.
@@ -300,6 +304,7 @@ class SourceRuleExplanation(NamedTuple):
     advice: str = ""
     differs: HistoryDiffers | None = None
     cause: str = ""
+    effect: Effect | None = None
 
 
 class DecisionTableRow(NamedTuple):
@@ -728,6 +733,7 @@ def _check_unreplicated_commits(case: _CandidateSourceServer) -> SourceRuleExpla
         "the important ones at the source. Then run that command with --rewind, or rebuild the server "
         f"(`{_seed_command(case)}`). Or stop monitoring the server: "
         f"`kingbus source forget {quote_shell_word(case.address)}`",
+        effect=Effect.ERASES,
     )
 
 
@@ -743,6 +749,7 @@ def _check_table_filtered_replica(case: _CandidateSourceServer) -> SourceRuleExp
         "but it lacks the changes of all other tables",
         f"Use another server, or rebuild this one: `{_seed_command(case)}`. If it has a full copy of the data by now: "
         f"`kingbus source reseeded {quote_shell_word(key)}`",
+        effect=Effect.ERASES,
     )
 
 
@@ -790,7 +797,9 @@ def _check_unpromoted_standby(case: _CandidateSourceServer) -> SourceRuleExplana
 
 
 def _divergence_rule_result(differs: HistoryDiffers) -> SourceRuleExplanation:
-    return SourceRuleExplanation(differs.reason, describe_divergence_remedies(differs), differs)
+    return SourceRuleExplanation(
+        differs.reason, describe_divergence_remedies(differs), differs, effect=get_remedies_effect(differs)
+    )
 
 
 def _check_recorded_divergence(case: _CandidateSourceServer) -> SourceRuleExplanation | None:
@@ -836,8 +845,9 @@ def _check_unrecoverable_gtids(case: _CandidateSourceServer) -> SourceRuleExplan
         # Do not reject the failover target yet. The relay's user cannot see its replica status, so its replication may
         # merely be stopped, and the operator may wait for it to catch up.
         return None
+    effect = _get_catch_up_effect(case)
     if case.has_passed_missing_gtids:
-        way = "has all that came later, so it will not get them. Choose another server."
+        way, effect = "has all that came later, so it will not get them. Choose another server.", Effect.NONE
     elif obstacle := _explain_why_cannot_catch_up(case):
         way = f"does not replicate, so it will not get them. {obstacle}"
     else:
@@ -851,6 +861,7 @@ def _check_unrecoverable_gtids(case: _CandidateSourceServer) -> SourceRuleExplan
         f"the relay has transactions that the source lacks: {case.missing_gtids}",
         f"{case.address} {way} Or see what these transactions changed, and keep the changes only "
         f"on the replicas: `kingbus source give-up {case.missing_gtids}`",
+        effect=effect,
     )
 
 
@@ -863,7 +874,18 @@ def _check_lagging_behind_relay(case: _CandidateSourceServer) -> SourceRuleExpla
         hint = _explain_why_cannot_catch_up(case) or hint + _semi_sync_off_advice(case)
         if case.has_sets and is_source_safe_without_gtids(case.info, case.missing_gtids):
             hint += f" Or see what they changed, and do without: kingbus source give-up {case.missing_gtids}"
-    return SourceRuleExplanation(f"the relay has transactions that the source lacks: {case.missing_gtids}", hint)
+    return SourceRuleExplanation(
+        f"the relay has transactions that the source lacks: {case.missing_gtids}",
+        hint,
+        effect=_get_catch_up_effect(case) if hint else None,
+    )
+
+
+def _get_catch_up_effect(case: _CandidateSourceServer) -> Effect:
+    """Return the effect of the advice for a server that lacks transactions of the relay."""
+    if _explain_why_cannot_catch_up(case):
+        return Effect.ERASES if case.missing_gtids.intersect(case.known.purged) else Effect.NONE
+    return Effect.CHANGES_ROLE if _semi_sync_off_advice(case) else Effect.NONE
 
 
 def _explain_why_cannot_catch_up(case: _CandidateSourceServer) -> str:
@@ -939,6 +961,7 @@ def _check_abandoned_transaction(case: _CandidateSourceServer) -> SourceRuleExpl
         "lost it; the replicas have another transaction under that GTID",
         f"This server's data differs from the replicas'. Rebuild it from one of them (`{_seed_command(case)}`), or "
         "choose another server (`kingbus source candidates`)",
+        effect=Effect.ERASES,
     )
 
 
@@ -955,6 +978,7 @@ def _check_errant_transactions(case: _CandidateSourceServer) -> SourceRuleExplan
         f"Replicas would {case.sets.errant_effect_text}, and might differ from it",
         f"Choose another server (`kingbus source candidates`), or rebuild this one (`{_seed_command(case)}`). If its "
         "binary log shows that they do no harm: " + case.advise_failover_with(f"--accept-errant {errant}"),
+        effect=Effect.ERASES,
     )
 
 

@@ -20,7 +20,11 @@ from kingbus.servers.privileges import INSTALL_PLUGIN, PROMOTION_PRIVILEGES
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.state.identity import derive_server_identity
 from kingbus.state.instances import PROMOTION_PRIORITY_DEFAULT, ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance
-from kingbus.state.suspects import APPLIER_REASON_PREFIX, POSSIBLE_CRASH_WARNING, SKIPPED_TRANSACTIONS_REASON
+from kingbus.state.suspects import (
+    POSSIBLE_CRASH_WARNING,
+    SuspicionKind,
+    classify_suspicion,
+)
 from kingbus.texts import (
     escape_and_truncate,
     format_instance_add_command,
@@ -78,6 +82,7 @@ class PromotionObstacle(NamedTuple):
     obstacle_kind: PromotionObstacleKind
     reason: str
     hint: str = ""
+    hint_erases: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,6 +96,8 @@ class PromotionAssessment:
     code: str = ""
     reason: str = ""
     hint: str = ""
+    hint_erases: bool = False
+    """Whether `hint` offers to rebuild the server."""
     version: str = ""
     server_uuid: str = ""
     relay_account: str = ""
@@ -163,9 +170,9 @@ def assess_promotion_fitness(
     # filter, must be fixed first.
     obstacles.sort(key=lambda each: each.obstacle_kind in _UNCERTAIN_DATA_OBSTACLE_KINDS)
     is_refused = decision is not None and decision.verdict in {"unfit", "unreachable"}
-    for flaw, reason, hint in obstacles:
+    for flaw, reason, hint, erases in obstacles:
         if flaw not in waived and not (is_refused and flaw in _UNCERTAIN_DATA_OBSTACLE_KINDS):
-            return replace(found, verdict="unfit", code=flaw.value, reason=reason, hint=hint)
+            return replace(found, verdict="unfit", code=flaw.value, reason=reason, hint=hint, hint_erases=erases)
     if decision is not None and not decision.is_promotable:
         return found
     if facts is None or decision is None or decision.server_uuid.lower() not in {"", facts.uuid}:
@@ -271,15 +278,16 @@ def list_recorded_promotion_obstacles(entry: DatabaseInstance, identity: str = "
     adopt = f"if it has all data: {format_instance_add_command(address)}; otherwise: {format_reseed_command(entry)}"
     if entry.role == ROLE_SEEDING:
         hint = f"if that was interrupted: {format_reseed_command(entry)}"
-        yield PromotionObstacle(PromotionObstacleKind.INCOMPLETE, f"{address} is being seeded", hint)
+        yield PromotionObstacle(PromotionObstacleKind.INCOMPLETE, f"{address} is being seeded", hint, hint_erases=True)
     if identity and entry.identity not in {"", identity}:
         reason = f"{address} is another server now: {identity}, not {entry.identity}"
-        yield PromotionObstacle(PromotionObstacleKind.STRANGER, reason, adopt)
+        yield PromotionObstacle(PromotionObstacleKind.STRANGER, reason, adopt, hint_erases=True)
     if entry.is_wiped:
         yield PromotionObstacle(
             PromotionObstacleKind.INCOMPLETE,
             f"{address} has been wiped since it was recorded in the cluster, and may lack data",
             adopt,
+            hint_erases=True,
         )
     if entry.data_risk_reason:
         yield build_possible_row_loss_obstacle(entry)
@@ -311,23 +319,22 @@ def build_possible_row_loss_obstacle(entry: DatabaseInstance) -> PromotionObstac
         f"compare its rows: {format_instance_verify_command(address)}; "
         f"or, if that comparison finds a difference, rebuild it: {format_reseed_command(entry)}"
     )
-    if entry.suspect.startswith(APPLIER_REASON_PREFIX):
+    kind = classify_suspicion(entry.data_risk_reason)
+    if kind is SuspicionKind.APPLIER_FAILED:
         hint = f"once it replicates, {hint}"
     if entry.identity:
         hint += (
             "; or, once it has all transactions of the relay, accept its rows as they are: "
             f"{format_source_reseeded_command(entry.identity)}"
         )
-    if entry.data_risk_reason == POSSIBLE_CRASH_WARNING:
+    if kind is SuspicionKind.POSSIBLE_CRASH:
         return PromotionObstacle(
-            PromotionObstacleKind.SUSPECT, f"{address} may be suspect: {POSSIBLE_CRASH_WARNING}", hint
+            PromotionObstacleKind.SUSPECT, f"{address} may be suspect: {POSSIBLE_CRASH_WARNING}", hint, hint_erases=True
         )
     flaw = (
-        PromotionObstacleKind.RESTORED
-        if entry.suspect == SKIPPED_TRANSACTIONS_REASON
-        else PromotionObstacleKind.SUSPECT
+        PromotionObstacleKind.RESTORED if kind is SuspicionKind.TRANSACTIONS_LEFT_OUT else PromotionObstacleKind.SUSPECT
     )
-    return PromotionObstacle(flaw, f"{address} is suspect: {entry.suspect}", hint)
+    return PromotionObstacle(flaw, f"{address} is suspect: {entry.suspect}", hint, hint_erases=True)
 
 
 def _list_server_setup_obstacles(facts: DatabaseServerFacts) -> Iterator[PromotionObstacle]:
@@ -375,7 +382,7 @@ def _list_missing_data_obstacles(
     if filters := [each for link in links for each in link.filters] or facts.filters:
         listed = escape_and_truncate(", ".join(filters), 300)
         reason = f"{address} has every GTID, but not every row: it replicates with {listed}"
-        yield PromotionObstacle(PromotionObstacleKind.FILTERS, reason, rebuild)
+        yield PromotionObstacle(PromotionObstacleKind.FILTERS, reason, rebuild, hint_erases=True)
     if facts.loading:
         yield PromotionObstacle(
             PromotionObstacleKind.INCOMPLETE, f"at {address} {facts.loading}", "wait until the data import has finished"
@@ -383,7 +390,7 @@ def _list_missing_data_obstacles(
     if facts.skips:
         listed = escape_and_truncate(", ".join(facts.skips), 300)
         reason = f"{address} may have skipped changes: it replicates with {listed}"
-        yield PromotionObstacle(PromotionObstacleKind.SKIPS, reason, rebuild)
+        yield PromotionObstacle(PromotionObstacleKind.SKIPS, reason, rebuild, hint_erases=True)
     if facts.binlog_filters:
         yield PromotionObstacle(
             PromotionObstacleKind.LOG_FILTERS,
@@ -435,4 +442,6 @@ def _list_replication_obstacles(
         # Cut the failed statement from the error text, because it may contain a password.
         error = replace(error, text=error.text.partition(" Query:")[0])
         why = error or f"its {'receiver' if link.applies else 'applier'} is stopped"
-        yield PromotionObstacle(PromotionObstacleKind.STOPPED, f"{address} does not replicate: {why}", hint)
+        yield PromotionObstacle(
+            PromotionObstacleKind.STOPPED, f"{address} does not replicate: {why}", hint, hint_erases=bool(error)
+        )

@@ -8,7 +8,7 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.health.released_texts import derive_divergence_kind
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession
-from kingbus.problems import Problem
+from kingbus.problems import Effect, Problem
 from kingbus.servers.errors import MissingTransactionsError
 from kingbus.servers.server_info import SourceInfo, is_current_source
 from kingbus.source.choice.flavors.server_sets import COMPARED_TRANSACTIONS_MAX, Gtid
@@ -63,6 +63,11 @@ def get_divergence_kind(differs: HistoryDiffers) -> str:
     return differs.kind or derive_divergence_kind(differs.reason)
 
 
+def get_remedies_effect(differs: HistoryDiffers) -> Effect:
+    """Return the effect of the commands in `describe_divergence_remedies`."""
+    return Effect.NONE if get_divergence_kind(differs) == DivergenceKind.WITHOUT_GTIDS else Effect.CHANGES_ROLE
+
+
 def describe_divergence_remedies(differs: HistoryDiffers) -> str:
     """Return advice for the operator when a server has lost or replaced transactions that the relay has stored, such as
     failing over to another server. Commands are in backticks.
@@ -102,6 +107,7 @@ def divergence_to_problem(differs: HistoryDiffers) -> Problem:
         subject=differs.source_address,
         text=differs.reason,
         action=describe_divergence_remedies(differs),
+        effect=get_remedies_effect(differs),
     )
 
 

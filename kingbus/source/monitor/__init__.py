@@ -6,6 +6,7 @@
 | `address` | the latest reports from one address, and when to log in there |
 | `watch` | changes at the source that end a session or go into the log |
 | `group_role` | which member of a group to pull from |
+| `demotion` | what to do about a source that has become read-only |
 | `login_check` | whether the source would accept the next login |
 | `restarts` | whether the source has restarted, or been replaced, since it was verified |
 | `hangs` | how long commits hung while the relay was away |

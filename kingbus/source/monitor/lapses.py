@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.problems import Problem
+from kingbus.problems import Effect, Problem
 from kingbus.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
 from kingbus.servers.server_info import SourcePollResult
 
@@ -103,4 +103,5 @@ def find_too_few_ack_replicas_problem(address: str, polls: Sequence[SourcePollRe
         action=ENABLE_SEMI_SYNC_COMMAND
         if is_relay_enough
         else f"at the source: {last.build_set_ack_count_statement(last.clients + 1)}",
+        effect=Effect.NONE,
     )

@@ -7,7 +7,7 @@ module `decision` decides whether to switch.
 
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import trio
@@ -16,7 +16,7 @@ from kingbus import log
 from kingbus.broadcast import BroadcastNotification
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.problems import Problem
+from kingbus.problems import Effect, Problem
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.servers.group import candidate_source_addresses, list_stored_group_members
 from kingbus.servers.server_info import SourceInfo, replica_keyword
@@ -35,10 +35,9 @@ from kingbus.source.choice.flavors.server_sets import filter_gtids_originating_o
 from kingbus.source.choice.inquiry import ServerExamination, SourceExaminer, SourceLoginParameters
 from kingbus.source.choice.records import SourceChoiceStore
 from kingbus.source.monitor.address import ServerAddressPollState
+from kingbus.source.monitor.demotion import build_demotion_problem
 from kingbus.state.choice import REASON_FAILOVER
-from kingbus.state.instances import is_maintenance_in_effect
-from kingbus.state.promotion import AWAIT_REOPENING_TEXT, get_unfinished_promotion
-from kingbus.state.suspects import describe_data_loss_risk
+from kingbus.state.promotion import get_unfinished_promotion
 from kingbus.texts import format_source_rejoin_command, quote_shell_word
 
 _log = log.get_logger("receiver")
@@ -231,29 +230,8 @@ class SourceMonitor:
                 action=promote,
             )
         elif is_loop or (link.read_only and not choice.is_replica):
-            now = "a replica of the relay" if is_loop else "read-only"
-            is_replica = is_attached or is_fed
-            back = f"`{promote}`" if is_replica else "at the source: `SET GLOBAL read_only = OFF`"
-            action = (
-                "If another server has been promoted: `kingbus source failover --to HOST:PORT`. "
-                f"Otherwise make this one the primary again, {back}"
-            )
-            if describe_data_loss_risk(choice, choice.server_uuid) and not is_replica:
-                action = "it may have lost rows, so do not make it writable: see `kingbus doctor`"
-            # If a guard (`kingbus source guard`) watches this source, advise waiting for it. Unlike a manual SET
-            # read_only = OFF, the guard enables semi-sync before it makes the source writable.
-            elif choice.is_guarded and not is_replica:
-                wait = AWAIT_REOPENING_TEXT
-                if is_maintenance_in_effect(choice, time.time()):
-                    wait = f"run `kingbus source maintenance off` and {wait}"
-                action = f"If only a restart has made it read-only, {wait}. {action}"
-            yield Problem(
-                code="demoted",
-                is_only_warning=is_fed and not config.semi_sync,
-                subject=choice.address,
-                text=f"the source {choice.address} is {now} now",
-                action=action,
-            )
+            found = build_demotion_problem(choice, time.time(), is_replica=is_attached or is_fed, is_loop=is_loop)
+            yield replace(found, is_only_warning=is_fed and not config.semi_sync)
         elif link.read_only and config.semi_sync:
             yield Problem(
                 code="semi-sync-off",
@@ -261,6 +239,7 @@ class SourceMonitor:
                 text=f"confirmed commits are not safe: the source {choice.address} is a replica",
                 action="Pull from the primary: `kingbus source failover --to HOST:PORT`. Or do "
                 "without semi-sync: `kingbus source set --no-semi-sync`",
+                effect=Effect.CHANGES_ROLE,
             )
         elif link.read_only and info is not None and _has_replication_stopped(info, chosen):
             yield Problem(
@@ -467,4 +446,4 @@ def build_divergence_problem(address: str, decision: SourceDecision) -> Problem:
     action lists every remedy, because each may lose data and the operator must choose.
     """
     text = decision.format_text_with_address(address)
-    return Problem(code=decision.problem, subject=address, text=text, action=decision.advice)
+    return Problem(code=decision.problem, subject=address, text=text, action=decision.advice, effect=decision.effect)

@@ -16,6 +16,7 @@ from kingbus.servers.semi_sync import (
     SAFE_TIMEOUT_SECONDS_MIN,
     would_block_commits_for_seconds,
 )
+from kingbus.state.failover_obstacles import FailoverObstacle, FailoverObstacleKind, unsafe_commits_obstacle
 from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF
 
 COMMIT_LOSS_LAG_SECONDS_MIN: Final = 5
@@ -143,23 +144,31 @@ def known_loss(choice: SourceChoice, config: SourceConfig, *, unseen_seconds: fl
     return ""
 
 
-def explain_no_automatic_failover(choice: SourceChoice, config: SourceConfig | None) -> str:
-    """Return why the guard (`kingbus source guard`) may not replace the source, or "" if a failover would lose no
-    commits.
+def explain_no_automatic_failover(choice: SourceChoice, config: SourceConfig | None) -> FailoverObstacle | None:
+    """Return why a guard may not replace the source, or None if a failover would lose no commits.
 
     A source behind a network partition keeps running, so its commits must wait for semi-sync without timing out.
     """
     if config is None or not config.started:
-        return "the receiver is stopped, so the relay does not replicate from the source"
-    if not config.semi_sync:
-        return f"without semi-sync a failover may lose commits (`{ENABLE_SEMI_SYNC_COMMAND}`)"
-    if choice.unsafe:
-        return f"confirmed commits are not safe: {choice.unsafe}"
-    if not choice.is_safe:
-        return "the relay has not seen yet that confirmed commits are safe"
-    if not would_block_commits_for_seconds(get_semi_sync_settings_if_lossless(choice), SAFE_TIMEOUT_SECONDS_MIN):
-        return (
-            "after its semi-sync timeout, a source that is cut off from the relay would go on "
-            f"confirming commits (`{ENABLE_SEMI_SYNC_COMMAND}`)"
+        return FailoverObstacle(
+            FailoverObstacleKind.RECEIVER_STOPPED,
+            "the receiver is stopped, so the relay does not replicate from the source",
         )
-    return ""
+    if not config.semi_sync:
+        return FailoverObstacle(
+            FailoverObstacleKind.SEMI_SYNC_OFF,
+            f"without semi-sync a failover may lose commits (`{ENABLE_SEMI_SYNC_COMMAND}`)",
+        )
+    if choice.unsafe:
+        return unsafe_commits_obstacle(choice.unsafe)
+    if not choice.is_safe:
+        return FailoverObstacle(
+            FailoverObstacleKind.SAFETY_UNPROVEN, "the relay has not seen yet that confirmed commits are safe"
+        )
+    if not would_block_commits_for_seconds(get_semi_sync_settings_if_lossless(choice), SAFE_TIMEOUT_SECONDS_MIN):
+        return FailoverObstacle(
+            FailoverObstacleKind.SEMI_SYNC_OFF,
+            "after its semi-sync timeout, a source that is cut off from the relay would go on "
+            f"confirming commits (`{ENABLE_SEMI_SYNC_COMMAND}`)",
+        )
+    return None

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.problems import Problem
+from kingbus.problems import Effect, Problem
 from kingbus.servers.semi_sync import CONNECT_DIRECTLY_ADVICE, ENABLE_RELAY_ACKS_COMMAND, ENABLE_SEMI_SYNC_COMMAND
 from kingbus.servers.server_info import SourcePollResult
 
@@ -50,6 +50,7 @@ def detect_lost_acknowledgements(address: str, polls: Sequence[SourcePollResult]
         text=f"{effect}: {cause}",
         cause=cause,
         action=CONNECT_DIRECTLY_ADVICE,
+        effect=Effect.NONE,
         advice="a proxy such as MySQL Router passes the binary log on, but no acknowledgements. So "
         f"{CONNECT_DIRECTLY_ADVICE}. If the relay has that address already, the same commands give it a new connection",
     )

@@ -5,10 +5,12 @@ import time
 from typing import Any
 
 from kingbus.admin.api import replies, schema
-from kingbus.admin.failover.promotion_record import MAINTENANCE_ON_TEXT
 from kingbus.cli.status import _print_status_report
 from kingbus.health.checks.examination import find_problems
-from kingbus.health.table import END_MAINTENANCE_COMMAND
+from kingbus.state.failover_obstacles import (
+    END_MAINTENANCE_COMMAND,
+    PAUSE_OBSTACLE,
+)
 from tests.support.health.reports import Captured, Facts
 
 DB1, DB2, DB3 = "db1:3306", "db2:3306", "db3:3306"
@@ -82,6 +84,6 @@ def advising(code: str, subject: str, step: str) -> Facts:
 def paused(*problems: Facts, **told: object) -> Facts:
     pause = {"maintenance_until": UNTIL, "maintenance_by": "ann"} | told
     return {
-        "failover": failover(candidate=None, obstacle=MAINTENANCE_ON_TEXT, **pause),
+        "failover": failover(candidate=None, obstacle=PAUSE_OBSTACLE.text, **pause),
         "problems": [*problems, advising("failover-unready", DB1, END_MAINTENANCE_COMMAND)],
     }

@@ -6,20 +6,21 @@ import time
 import pytest
 
 from kingbus.admin.common.audit import who_paused_guards
-from kingbus.admin.failover.promotion_record import MAINTENANCE_ON_TEXT
 from kingbus.cli.main import run_cli_command
 from kingbus.health.checks.examination import find_problems
 from kingbus.health.next_step import NO_RESTART_TEXT, Plan, choose_next_step
-from kingbus.health.table import AWAIT_FAILOVER_COOL_DOWN_ADVICE, END_MAINTENANCE_COMMAND
 from kingbus.pb.command_pb2 import AuditLine
-from kingbus.state.promotion import AWAIT_REOPENING_TEXT
+from kingbus.state.failover_obstacles import (
+    END_MAINTENANCE_COMMAND,
+    PAUSE_OBSTACLE,
+)
 from tests.support.health.reports import Captured, Facts, dead
 from tests.support.health.sites import DB1, DB2, DB3, DOWN, UNTIL, advising, failover, guarded, paused, promotion, shown
 
 NO_GUARD = failover(guards=[], candidate=None, obstacle="no guard runs")
 
 
-READ_ONLY = advising("demoted", DB1, f"{AWAIT_REOPENING_TEXT}, or SET GLOBAL read_only = OFF")
+READ_ONLY = advising("demoted", DB1, "wait for a guard to make it writable, or SET GLOBAL read_only = OFF")
 SEED = advising("instance-suspect", DB3, f"kingbus instance seed {DB3} --as USER")
 
 
@@ -46,7 +47,7 @@ def test_the_step_is_to_wait_until_a_planned_restart_is_over(healthy: Facts, tol
 @pytest.mark.parametrize("told", [{}, DOWN])
 def test_no_text_shows_the_command_that_ends_the_pause(healthy: Facts, told: Facts, capsys: Captured) -> None:
     report = guarded(healthy, **paused(), **told)
-    report["source"]["problems"][0]["text"] = MAINTENANCE_ON_TEXT
+    report["source"]["problems"][0]["text"] = PAUSE_OBSTACLE.text
     screen = shown(report, capsys)
     assert "maintenance off" not in screen + repr(plan_of(report))
     assert ("command with off" in screen) == (not told)
@@ -61,7 +62,7 @@ def test_a_restarted_source_is_not_said_to_commit(healthy: Facts, capsys: Captur
 
 @pytest.mark.parametrize("is_safe", [True, False])
 def test_the_cool_down_offers_only_a_safe_promotion(healthy: Facts, is_safe: bool) -> None:
-    cooling = advising("cool-down", DB1, AWAIT_FAILOVER_COOL_DOWN_ADVICE)
+    cooling = advising("cool-down", DB1, "wait for the cool-down; if the source dies meanwhile, promote by hand")
     plan = plan_of(guarded(healthy, problems=[cooling], commits_are_safe=is_safe))
     assert ("dies meanwhile" in repr(plan)) == is_safe
 

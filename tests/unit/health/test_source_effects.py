@@ -4,7 +4,9 @@ import pytest
 
 from kingbus.health.checks.sources import _build_not_replicating_finding
 from kingbus.health.source_effects import describe_waiting_commits
-from kingbus.health.table import END_MAINTENANCE_COMMAND
+from kingbus.state.failover_obstacles import (
+    END_MAINTENANCE_COMMAND,
+)
 
 ON = {"enabled": "ON", "timeout": "10000", "wait_no_replica": "ON"}
 
@@ -30,6 +32,8 @@ def test_blocked_commits_warning_uses_the_sources_last_known_semi_sync_settings(
 def test_no_promotion_is_advised_during_maintenance() -> None:
     down = {"status": "connecting", "error": "refused"}
     assert "promote" in _build_not_replicating_finding(down, "source").action
-    paused = _build_not_replicating_finding(down | {"problems": [{"step": END_MAINTENANCE_COMMAND}]}, "source")
+    paused = _build_not_replicating_finding(
+        down | {"problems": [{"code": "failover-unready", "step": END_MAINTENANCE_COMMAND}]}, "source"
+    )
     assert paused.action.startswith("start the source again")
     assert "promote" not in paused.advice

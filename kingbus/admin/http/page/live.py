@@ -121,7 +121,7 @@ def build_status_page_data(examination: HealthCheckResult, now: float) -> dict[s
     ]
     plan = choose_next_step(report, examination.findings, **options)
     rising = sorted(examination.findings, key=lambda each: get_args(Severity).index(each.severity))
-    worst: dict[str, str] = {each.subject: each.severity for each in rising}
+    worst: dict[str, str] = {str(each.subject): each.severity for each in rising}
     sites, sources = (summarize_channels(report, examination.findings, now), receiver_status_by_channel(report))
     instances = {site["channel"]: sources[site["channel"]].get("instances") or () for site in sites}
     return {

@@ -13,6 +13,7 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import StartSource
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
+from kingbus.health.released_texts import read_obstacle
 from kingbus.procedures.adoption.checks import TemporaryObstacleError
 from kingbus.procedures.adoption.runner import InstanceAddRun
 from kingbus.procedures.loop import DeadlinePassedError, PollingLoop
@@ -30,7 +31,7 @@ from kingbus.procedures.setup.bundle import SOURCE_CA
 from kingbus.procedures.setup.site import SetupError, Site
 from kingbus.procedures.shared.sets import subtract_gtids_for_server_flavor
 from kingbus.servers.server import OperatorAccount
-from kingbus.state.promotion import parse_failover_cool_down_seconds
+from kingbus.state.failover_obstacles import FailoverObstacleKind
 
 SETTLE_SECONDS_MAX: Final = 15.0
 """How long nodes that have just been installed, or a failover, may delay the plan."""
@@ -273,7 +274,7 @@ class Setup:
             return "no guard runs; `journalctl -u kingbus-guard` on a node's machine says why"
         if failover["candidate"]:
             return None
-        if parse_failover_cool_down_seconds(failover["obstacle"]) is not None:
+        if (obstacle := read_obstacle(failover)) and obstacle.kind is FailoverObstacleKind.COOL_DOWN:
             raise SetupError(
                 f"all is set up, but automatic failover is not ready yet: {failover['obstacle']}",
                 hint="there is nothing to do; `kingbus status` says when the pause ends",

@@ -5,8 +5,10 @@ import trio
 
 from kingbus.admin.api.schema import GuardReport
 from kingbus.admin.failover.outages import LEADERLESS_OUTAGE_SECONDS, LeaderlessPeriodTracker
-from kingbus.admin.failover.readiness import SourceContact, combine_reports, explain_silence, name_reopening_obstacle
-from kingbus.state.promotion import AWAIT_REOPENING_TEXT, NOT_REOPENED_TEXT
+from kingbus.admin.failover.readiness import SourceContact, combine_reports, explain_silence
+from kingbus.pb.command_pb2 import SourceChoice
+from kingbus.source.monitor.demotion import build_demotion_problem, name_reopening_obstacle
+from kingbus.state.failover_obstacles import cool_down_obstacle, not_reopened_obstacle
 
 READY = GuardReport(name="g", source="a:1", candidate="b:1")
 LOCKED_OUT = GuardReport(name="old", source="a:1", candidate="b:1", facts={"a:1": None})
@@ -27,8 +29,8 @@ LOCKED_OUT = GuardReport(name="old", source="a:1", candidate="b:1", facts={"a:1"
 )
 def test_ready_needs_the_relay_and_one_guard_to_reach_the_source(reports, contact, words):
     found = SourceContact(**{"is_pulling": True, "voters": 3} | contact)
-    candidate, obstacle = combine_reports("a:1", reports, found, obstacle="")
-    assert words in obstacle
+    candidate, obstacle = combine_reports("a:1", reports, found, obstacle=None)
+    assert (words in obstacle.text) if words else obstacle is None
     assert candidate == ("" if words else "b:1")
 
 
@@ -43,13 +45,14 @@ async def test_a_check_of_the_source_does_not_cover_a_later_outage(autojump_cloc
 
 
 def test_nobody_is_told_to_wait_for_a_guard_that_cannot_reopen_the_source():
-    action = name_reopening_obstacle(AWAIT_REOPENING_TEXT, f"{NOT_REOPENED_TEXT}: it lacks SUPER")
-    assert "wait" not in action and action.endswith("it lacks SUPER")
-    assert name_reopening_obstacle(AWAIT_REOPENING_TEXT, "b:1 is down") == AWAIT_REOPENING_TEXT
+    demoted = build_demotion_problem(SourceChoice(address="a:1", is_guarded=True), 0)
+    hindered = name_reopening_obstacle(demoted, not_reopened_obstacle("it lacks SUPER"))
+    assert "wait" not in hindered.action and "it lacks SUPER" in hindered.action and not hindered.awaits_guard
+    assert name_reopening_obstacle(demoted, cool_down_obstacle(600)).awaits_guard
 
 
 @pytest.mark.parametrize(("age", "words"), [(8, "too busy"), (600, "no guard runs")])
 def test_a_promotion_excuses_a_silent_guard_only_for_a_while(age, words):
     silence = explain_silence(unheard_seconds=None, promoting_seconds=age)
     contact = SourceContact(is_pulling=False, promoting="b:1")
-    assert words in combine_reports("a:1", [], contact, obstacle="", silence=silence)[1]
+    assert words in combine_reports("a:1", [], contact, obstacle=None, silence=silence)[1].text

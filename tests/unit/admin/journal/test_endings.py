@@ -5,6 +5,7 @@ import pytest
 from kingbus.admin.journal.change_detector import OBSOLETE, OVER, JournalObservation
 from kingbus.admin.journal.endings import Evidence
 from kingbus.health.checks.finding import build_finding
+from kingbus.health.subjects import Subject, SubjectKind
 from tests.support.health.reports import healthy_report
 
 UNHEARD = {"is_guarded": True, "guards": [], "candidate": None, "obstacle": "not known"}
@@ -44,6 +45,6 @@ def test_a_new_leader_ends_a_warning_only_on_evidence(subject, code, source, at_
 def test_guards_that_were_not_heard_yet_are_no_warning():
     report = healthy_report()
     report["source"]["failover"] = UNHEARD | {"guards_unknown": "not known"}
-    found = [build_finding("failover-unready", "source a:1", each) for each in ("not known", "no")]
+    found = [build_finding("failover-unready", Subject(SubjectKind.SOURCE, "a:1", each), "x") for each in ("", "eu")]
     evidence = Evidence(report=report, findings=found, is_settled=False, steady=())
     assert evidence.known_findings() == found[1:]

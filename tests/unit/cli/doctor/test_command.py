@@ -156,7 +156,7 @@ def test_doctor_gives_the_expected_findings_and_exit_code_for_each_fault(
     findings = find_problems(facts, NOW)
     assert [each.code for each in findings] == found
     assert EXIT_CODE_BY_LEVEL[worst_finding_level(findings)] == code
-    assert not about or findings[0].subject == about
+    assert not about or str(findings[0].subject) == about
     assert all(each.action and "`" not in each.action for each in findings)
     verdict = derive_cluster_verdict(facts["cluster"], findings)
     assert verdict.exit_code or not any(each.breaks_functionality for each in findings)
@@ -201,7 +201,7 @@ def test_suggested_commands_for_a_named_channel_include_the_channel_option(healt
     facts = copy.deepcopy(healthy)
     facts["named_sources"]["two"] = facts["source"] | {"status": "error", "error": DENIED}
     (found,) = find_problems(facts, NOW)
-    assert found.subject == "source 10.0.0.9:3306 of channel two"
+    assert str(found.subject) == "source 10.0.0.9:3306 of channel two"
     assert found.action == "kingbus source password --channel two --password-file FILE"
 
 
@@ -323,7 +323,7 @@ def test_replicas_on_the_same_host_are_distinguished_by_uuid(healthy: Facts) -> 
     facts = copy.deepcopy(healthy)
     away(None)(facts)
     replica(host="db7", uuid="a", lag_seconds=600.0)(facts)
-    assert [each.subject for each in find_problems(facts, NOW)] == ["replica db7 (b)", "replica db7 (a)"]
+    assert [str(each.subject) for each in find_problems(facts, NOW)] == ["replica db7 (b)", "replica db7 (a)"]
 
 
 @pytest.mark.parametrize(

@@ -22,6 +22,7 @@ from kingbus.servers.privileges import ALL_PRIVILEGES_GRANTS, Grants
 from kingbus.servers.replica_status import ReplicaStatus, ReplicationThreadError
 from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS, SemiSyncState
 from kingbus.source.choice.fitness import PromotionAssessment
+from kingbus.state.failover_obstacles import FailoverObstacle, FailoverObstacleKind
 from kingbus.state.instances import DatabaseInstance
 
 COOL_DOWN = 600
@@ -87,7 +88,11 @@ def test_guard_fails_over_only_if_the_dead_sources_commits_were_protected_by_sem
         (view("heard", state="switched"), ("b:1",), Action(GuardAction.PROMOTE, "c:1")),
         (view("heard", state="begun") | {"maintenance_until": "soon"}, (), Action(GuardAction.WATCH)),
         (view("reached", reached_by=["n2", "n3"]), (), Action(GuardAction.WATCH)),
-        (view(obstacle="not safe"), (), Action(GuardAction.WATCH, obstacle="not safe")),
+        (
+            view(obstacle="not safe"),
+            (),
+            Action(GuardAction.WATCH, obstacle=FailoverObstacle(FailoverObstacleKind.OTHER, "not safe")),
+        ),
         (view("heard", obstacle="not safe"), (), Action(GuardAction.WATCH)),
     ],
 )
@@ -106,7 +111,7 @@ def test_guard_decides_to_wait_or_promote_based_on_source_and_candidate_state(no
 )
 def test_the_guard_reports_in_advance_why_a_failover_would_not_work(now, standings, words):
     ready, why = rank_promotable_replicas(now, standings, cool_down=COOL_DOWN)
-    assert not ready and words in why
+    assert not ready and words in why.text
 
 
 def test_guard_in_patient_mode_waits_for_an_unreachable_source_unless_it_lost_commits():
@@ -207,14 +212,14 @@ def login(grants=ALL_PRIVILEGES_GRANTS, **more):
 )
 def test_a_guard_that_could_not_reopen_a_living_source_is_not_ready(source, words):
     candidate, why = assess_failover_readiness(view("heard"), [FIT], source, cool_down=0)
-    assert not candidate and words in why
+    assert not candidate and words in why.text
     assert assess_failover_readiness(view("lost"), [FIT], source, cool_down=0) == ("b:1", "")
 
 
 @pytest.mark.parametrize("error", ["a:1: Access denied", "a:1 was not sent the password", "locked"])
 def test_a_failed_login_names_the_source_once(error):
     _, why = assess_failover_readiness(view("heard"), [FIT], Login(error=error), cool_down=0)
-    assert why.count("a:1") == 1
+    assert why.text.count("a:1") == 1
 
 
 def test_a_channel_that_is_an_obstacle_is_read_again_at_once():
@@ -223,14 +228,14 @@ def test_a_channel_that_is_an_obstacle_is_read_again_at_once():
 
 
 def test_a_candidate_with_an_unknown_lag_is_not_ready():
-    assert "unknown" in assess_failover_readiness(view("heard"), [BEHIND], login(), cool_down=0)[1]
+    assert "unknown" in assess_failover_readiness(view("heard"), [BEHIND], login(), cool_down=0)[1].text
 
 
 def test_guard_can_promote_a_lagging_candidate_but_reports_failover_as_not_ready():
     slow = replace(BEHIND, seconds_behind=300)
     assert decide_failover(view(), [slow], cool_down=0) == Action(GuardAction.PROMOTE, "c:1")
     assert assess_failover_readiness(view("heard"), [slow], login(), cool_down=0)[0] == ""
-    assert assess_failover_readiness(view("heard"), [slow, FIT], login(), cool_down=0) == ("b:1", "")
+    assert assess_failover_readiness(view("heard"), [slow, FIT], login(), cool_down=0) == ("b:1", None)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,53 @@
+"""Builds the problem of a source that has become read-only or a replica. This module does no I/O."""
+
+from dataclasses import replace
+from typing import Final
+
+from kingbus.pb.command_pb2 import SourceChoice
+from kingbus.problems import Effect, Problem
+from kingbus.state.failover_obstacles import END_MAINTENANCE_COMMAND, FailoverObstacle, FailoverObstacleKind
+from kingbus.state.instances import is_maintenance_in_effect
+from kingbus.state.suspects import describe_data_loss_risk
+from kingbus.texts import quote_shell_word
+
+_OPEN_BY_HAND: Final = "at the source: `SET GLOBAL read_only = OFF`"
+
+
+def build_demotion_problem(
+    choice: SourceChoice, now: float, *, is_replica: bool = False, is_loop: bool = False
+) -> Problem:
+    """Say how the source becomes the primary again. With `is_loop`, it replicates from the relay."""
+    state = "a replica of the relay" if is_loop else "read-only"
+    found = Problem(code="demoted", subject=choice.address, text=f"the source {choice.address} is {state} now")
+    if is_replica:
+        promote = f"`kingbus source failover --to {quote_shell_word(choice.address)} --promote USER`"
+        return replace(found, action=_advise_choice(promote))
+    if describe_data_loss_risk(choice, choice.server_uuid):
+        action = "it may have lost rows, so do not make it writable: see `kingbus doctor`"
+        return replace(found, action=action, effect=Effect.NONE)
+    if not choice.is_guarded:
+        return replace(found, action=_advise_choice(_OPEN_BY_HAND))
+    # Unlike SET read_only = OFF, a guard enables semi-sync before it allows writes.
+    step = "wait for a guard to make it writable"
+    if is_maintenance_in_effect(choice, now):
+        step = f"run `{END_MAINTENANCE_COMMAND}` and {step}"
+    return replace(found, action=_advise_reopening(step), awaits_guard=True)
+
+
+def name_reopening_obstacle(found: Problem, obstacle: FailoverObstacle | None) -> Problem:
+    """Replace the advice to wait for a guard with what keeps the guard from its work."""
+    if not found.awaits_guard or obstacle is None or obstacle.kind is not FailoverObstacleKind.NOT_REOPENED:
+        return found
+    step = f"mend this, and a guard makes it writable: {obstacle.cause}"
+    return replace(found, action=_advise_reopening(step), awaits_guard=False)
+
+
+def _advise_reopening(step: str) -> str:
+    return f"If only a restart has made it read-only, {step}. {_advise_choice(_OPEN_BY_HAND)}"
+
+
+def _advise_choice(way_back: str) -> str:
+    return (
+        "If another server has been promoted: `kingbus source failover --to HOST:PORT`. "
+        f"Otherwise make this one the primary again, {way_back}"
+    )

@@ -1,0 +1,93 @@
+"""Defines what can keep a guard from replacing the source. Rules read an obstacle's kind, and people its text."""
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final, TypedDict
+
+END_MAINTENANCE_COMMAND: Final = "kingbus source maintenance off"
+
+
+class FailoverObstacleKind(StrEnum):
+    """The values are sent between guards, nodes and commands."""
+
+    NO_GUARD = "no-guard"
+    GUARDS_UNKNOWN = "guards-unknown"
+    PAUSED = "paused"
+    UNSUPPORTED = "unsupported"
+    """There is no source that a guard could replace, or a member's version is too old."""
+    RECEIVER_STOPPED = "receiver-stopped"
+    NO_CONTACT = "no-contact"
+    """The nodes could not tell whether the source is dead."""
+    PROMOTION_OPEN = "promotion-open"
+    UNAPPROVED = "unapproved"
+    SEMI_SYNC_OFF = "semi-sync-off"
+    """Semi-sync is not configured, or would time out."""
+    COMMITS_UNSAFE = "commits-unsafe"
+    SAFETY_UNPROVEN = "safety-unproven"
+    """The relay has yet to see that commits wait for it."""
+    SAFETY_UNKNOWN = "safety-unknown"
+    """The emergency exit may have been taken during an outage of the relay."""
+    NOT_REOPENED = "not-reopened"
+    COOL_DOWN = "cool-down"
+    PATIENCE = "patience"
+    CANDIDATES_UNCHECKED = "candidates-unchecked"
+    NO_CANDIDATE = "no-candidate"
+    OTHER = "other"
+    """Another release has named an obstacle that this one does not know."""
+
+
+class ObstacleFields(TypedDict):
+    obstacle: str
+    obstacle_kind: str
+
+
+@dataclass(frozen=True, slots=True)
+class FailoverObstacle:
+    """One reason against an automatic failover. Guards and commands before 0.7.0 search `text`, so reword with care."""
+
+    kind: FailoverObstacleKind
+    text: str
+    seconds: int = 0
+    """The length of the cool-down."""
+    cause: str = ""
+    """What keeps a guard from making a restarted source writable."""
+    paused_text: str = ""
+    """During a pause of the guards: `text` without the command that ends it, which only the next step may show."""
+
+    @property
+    def shown(self) -> str:
+        return self.paused_text or self.text
+
+    @property
+    def is_paused(self) -> bool:
+        return bool(self.paused_text)
+
+
+_PAUSE_TEXT: Final = "maintenance is on"
+PAUSE_OBSTACLE: Final = FailoverObstacle(
+    FailoverObstacleKind.PAUSED, f"{_PAUSE_TEXT} (`{END_MAINTENANCE_COMMAND}`)", paused_text=_PAUSE_TEXT
+)
+
+
+def cool_down_obstacle(seconds: float) -> FailoverObstacle:
+    text = f"the guard pauses for {seconds:.0f} s after a failover (--cool-down)"
+    return FailoverObstacle(FailoverObstacleKind.COOL_DOWN, text, seconds=round(seconds))
+
+
+def not_reopened_obstacle(cause: str) -> FailoverObstacle:
+    text = f"a restarted source would not be made writable: {cause}"
+    return FailoverObstacle(FailoverObstacleKind.NOT_REOPENED, text, cause=cause)
+
+
+def unsafe_commits_obstacle(reason: str) -> FailoverObstacle:
+    return FailoverObstacle(FailoverObstacleKind.COMMITS_UNSAFE, f"confirmed commits are not safe: {reason}")
+
+
+def unknown_safety_obstacle(reason: str) -> FailoverObstacle:
+    text = f"it is unknown whether confirmed commits are safe: {reason}"
+    return FailoverObstacle(FailoverObstacleKind.SAFETY_UNKNOWN, text)
+
+
+def describe_obstacle(obstacle: FailoverObstacle | None) -> ObstacleFields:
+    """Return the two fields that name an obstacle in the admin API. `health.released_texts` reads them."""
+    return {"obstacle": obstacle.text if obstacle else "", "obstacle_kind": obstacle.kind.value if obstacle else ""}
