@@ -155,8 +155,11 @@ class _Rules:
         return found
 
     def _reopen_source(self, found: Finding) -> Finding | None:
-        if not found.awaits_guard or not self._may_have_guards:
+        if not found.awaits_guard:
             return None
+        if not self._may_have_guards:
+            # Only a guard can tell whether the planned restart is over, so one is started before the pause is ended.
+            return self._by_code.get("failover-unready") if self._is_paused else None
         has_restarted = self._failover.get("has_source_restarted")
         if self._is_paused and has_restarted:
             return self._step(found, END_MAINTENANCE_COMMAND, Effect.CHANGES_ROLE)
