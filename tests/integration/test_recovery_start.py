@@ -366,6 +366,8 @@ def test_recovery_checks_rows_changed_by_skipped_transactions_on_the_restored_se
         "CREATE TABLE shop.old (id INT PRIMARY KEY, v VARCHAR(9), f FLOAT, j JSON, b BLOB)",
         "INSERT INTO shop.old VALUES (1, '', PI(), JSON_ARRAY(1.50, NOW()), REPEAT('é', 9000))",
         "SET sql_log_bin = 1",
+        # A new table that stays empty might be a copy of the emptied one, and would get a warning.
+        "INSERT INTO shop.notes VALUES (1, 1)",
     )
     scene.restore("before", gtids := scene.back_up("before"))
     options = ("--backup-gtids", gtids, "--without", scene.write("DELETE FROM shop.old"))
