@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import re
 import shlex
 import signal
 import sys
@@ -10,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from scripts.runner.summary import find_clean_conclusion
 from tests.drills.smallest import FORMS, WITH_SERVERS
 from tests.drills.upgrade.releases import RELEASES
 from tests.support import installations, processes, skips
@@ -54,4 +54,4 @@ def test_drill_passes_in_its_smallest_form(name: str, tmp_path: Path, pytestconf
             sys.stdout.write(f"{shlex.join(command)}\n{output}")
 
     assert drill.returncode == 0
-    assert re.search(r"^[1-9]\d* \w+, 0 violations$", output, re.MULTILINE)
+    assert find_clean_conclusion(output)

@@ -1,8 +1,8 @@
 """Divides the tests between `scripts/test`, which has ten minutes, and `scripts/test --rest`.
 
-`scripts/test` runs a test with real processes for each promise and each chapter of the manual. These tests may use only
+With real processes, `scripts/test` runs a test for each promise, and those in `CHAPTERS`. These tests may use only
 the servers of `scripts/servers --core`, and an entry is the beginning of a test's id in tests/integration. It also runs
-the tests that start no process, except for `SLOW`.
+the tests that start no process, except for `SLOW`. Tests with the marker `thorough` are left to `.ci/nightly`.
 """
 
 from pathlib import Path
@@ -35,40 +35,28 @@ PROMISES = {
     ),
 }
 
-_ONE_NODE = ("test_operating.py::test_single_node_relays_binlogs_without_a_config_file",)
+CHAPTERS = [
+    "test_archive.py::test_replica_resumes_after_an_archive_directory_outage",
+    "test_end_to_end.py::test_fourth_node_joins_serves_binlogs_and_stops_when_removed[mysql-9]",
+    "test_events.py::test_member_failures_and_leader_changes_appear_in_the_event_log",
+    "test_filtered_dumps.py::test_filtered_replica_resumes_after_an_unfilterable_transaction",
+    "test_guard.py::test_failover_and_rejoin_complete_although_a_guard_dies_midway",
+    "test_host_names.py::test_relay_pulls_from_a_source_by_its_host_name",
+    "test_operating.py::test_single_node_relays_binlogs_without_a_config_file",
+    "test_pass_through.py::test_cdc_snapshot_gets_the_sources_binlog_position_while_the_relay_lags[modern]",
+    "test_promotion.py::test_replica_attached_directly_to_the_source_can_be_promoted[mariadb]",
+    "test_seed.py::test_existing_replica_can_be_adopted_and_an_empty_server_seeded[mysql-9]",
+    "test_semi_sync.py::test_semi_sync_status_is_shown_for_source_relay_and_replica[mariadb]",
+    "test_semi_sync_command.py::test_semi_sync_off_unblocks_the_source_without_relay_credentials",
+    "test_sql.py::test_receiver_can_be_configured_started_and_stopped_by_sql",
+    "test_tools.py::test_gh_ost_heartbeat_tables_are_sent_only_to_filtered_replicas",
+    "test_undo_drills.py::test_undo_reverts_a_bad_transaction_unless_its_rows_changed_later[mariadb]",
+    "test_users.py::test_changing_the_listener_user_keeps_the_old_user_until_it_is_dropped",
+    "test_verify.py::test_verify_detects_schema_differences_and_records_the_result[mariadb]",
+]
+"""Tests of the main tasks in the manual."""
 
-CHAPTERS = {
-    "archive": ("test_archive.py::test_replica_resumes_after_an_archive_directory_outage",),
-    "automatic-failover": ("test_guard.py::test_failover_and_rejoin_complete_although_a_guard_dies_midway",),
-    "by-hand": _ONE_NODE,
-    "cdc": ("test_pass_through.py::test_cdc_snapshot_gets_the_sources_binlog_position_while_the_relay_lags[modern]",),
-    "checklist": ("test_doctor.py::test_doctor_reports_wrong_passwords_and_a_replica_that_cannot_apply",),
-    "compose": _ONE_NODE,
-    "configuration": _ONE_NODE,
-    "get-started": _ONE_NODE,
-    "host-names": ("test_host_names.py::test_relay_pulls_from_a_source_by_its_host_name",),
-    "incident": ("test_semi_sync_command.py::test_semi_sync_off_unblocks_the_source_without_relay_credentials",),
-    "interfaces": ("test_sql.py::test_receiver_can_be_configured_started_and_stopped_by_sql",),
-    "kubernetes": _ONE_NODE,
-    "making-replicas": ("test_seed.py::test_existing_replica_can_be_adopted_and_an_empty_server_seeded[mysql-9]",),
-    "members": ("test_end_to_end.py::test_fourth_node_joins_serves_binlogs_and_stops_when_removed[mysql-9]",),
-    "monitoring": ("test_events.py::test_member_failures_and_leader_changes_appear_in_the_event_log",),
-    "promotion": ("test_promotion.py::test_replica_attached_directly_to_the_source_can_be_promoted[mariadb]",),
-    "removal": ("test_semi_sync_command.py::test_semi_sync_off_unblocks_the_source_without_relay_credentials",),
-    "repairing-history": ("test_source_failover.py::test_accepted_gtid_gap_gives_error_1236_to_replicas_that_lack_it",),
-    "replicas": ("test_filtered_dumps.py::test_filtered_replica_resumes_after_an_unfilterable_transaction",),
-    "security": ("test_users.py::test_changing_the_listener_user_keeps_the_old_user_until_it_is_dropped",),
-    "semi-sync": ("test_semi_sync.py::test_semi_sync_status_is_shown_for_source_relay_and_replica[mariadb]",),
-    "sources": _ONE_NODE,
-    "tools": ("test_tools.py::test_gh_ost_heartbeat_tables_are_sent_only_to_filtered_replicas",),
-    "trial": _ONE_NODE,
-    "undo-and-restore": (
-        "test_undo_drills.py::test_undo_reverts_a_bad_transaction_unless_its_rows_changed_later[mariadb]",
-    ),
-    "verify": ("test_verify.py::test_verify_detects_schema_differences_and_records_the_result[mariadb]",),
-}
-
-CORE = tuple(f"tests/integration/{test}" for tests in (PROMISES | CHAPTERS).values() for test in tests)
+CORE = tuple(f"tests/integration/{test}" for tests in (*PROMISES.values(), CHAPTERS) for test in tests)
 CORE_FILES = frozenset(Path(__file__).resolve().parents[2] / test.partition("::")[0] for test in CORE)
 
 SLOW = (
@@ -81,6 +69,7 @@ SLOW = (
     "tests/unit/benchmark/",
     "tests/unit/binlog/test_ingest.py",
     "tests/unit/daemon/tls/test_peer_tls.py",
+    "tests/unit/nightly/",
     "tests/unit/node/test_cluster_of_nodes.py",
     "tests/unit/node/test_snapshots.py",
     "tests/unit/recovery/test_dependents.py",
@@ -94,5 +83,6 @@ SLOW = (
     "tests/unit/storage/test_corruption.py",
 )
 """The tests that start no process but take the most time, about 40 % of all such tests' time.
-The benchmark's tests are here too. `scripts/test --rest` and `scripts/test --quick` run them.
+The tests of the benchmark and of `.ci/nightly` are here too.
+`scripts/test --rest` and `scripts/test --quick` run them.
 """

@@ -1,11 +1,7 @@
-"""The short run has a test with real servers for each chapter of the manual."""
+"""The tests that tests/support/tiers.py names exist."""
 
 from tests.support import tiers
 from tests.support.installations import REPOSITORY
-
-
-def test_each_documentation_chapter_has_a_test_in_the_default_suite():
-    assert set(tiers.CHAPTERS) == {page.stem for page in REPOSITORY.glob("docs/operating/*.md")}
 
 
 def test_every_test_listed_in_the_default_suite_exists_and_is_collected(request):

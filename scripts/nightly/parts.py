@@ -1,0 +1,174 @@
+"""The table of what `.ci/nightly` runs. Its commands run at the root of the repository."""
+
+import shlex
+from collections.abc import Iterable
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+
+Command = tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Need:
+    """Something that cannot be fetched. The machine has it if the shell command `probe` succeeds."""
+
+    what: str
+    probe: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Part:
+    """One run of pytest, or one form of a drill."""
+
+    name: str
+    command: Command
+    minutes: float
+    """The time limit, which is also the part's weight in `--part K/N`."""
+    is_pytest: bool = False
+    files: tuple[str, ...] = ()
+    """The test files, which follow the command."""
+    fetches: tuple[Command, ...] = ()
+    needs: tuple[Need, ...] = ()
+
+
+def _programs(*names: str) -> tuple[Need, ...]:
+    return tuple(Need(name, f"command -v {name}") for name in names)
+
+
+def _servers(*optional: str) -> tuple[Command, ...]:
+    return (("scripts/servers",), *(("scripts/servers", "--only", name) for name in optional))
+
+
+_NETWORKS = Need("root with network namespaces and `ip`", "unshare --net ip link add probe type bridge")
+_MOUNTS = Need("root with mount namespaces", "unshare --mount true")
+_HISTORY = Need("a full git clone", 'test "$(git rev-parse --is-shallow-repository)" = false')
+_DIALOGS = Need("the captured dialogs in ../shared/wire", "test -d ../shared/wire")
+_RAFT_DATA = Need("etcd's data files in ../shared/etcd-raft-testdata", "test -d ../shared/etcd-raft-testdata")
+_MACHINES = (_NETWORKS, _MOUNTS, *_programs("debootstrap", "systemd-nspawn"))
+_JAVA = _programs("java", "javac", "mvn")
+
+_USUAL = _servers()
+_TOOLKIT = _servers("percona-toolkit")
+_MARIADBS = tuple(
+    ("env", f"KINGBUS_MARIADB_SUITE={suite}", "scripts/servers", "--only", "mariadb")
+    for suite in ("bullseye", "trixie")
+)
+
+
+@dataclass(frozen=True, slots=True)
+class _Tests:
+    """The test files that match a pattern, and that no earlier row has taken."""
+
+    name: str
+    patterns: str
+    minutes: int
+    options: str = "-m thorough"
+    fetches: tuple[Command, ...] = _TOOLKIT
+
+
+_TESTS = (
+    # Other tests beside these would cause elections.
+    _Tests("many-proxies", "integration/test_many_proxies.py", 30, "-m thorough -n 0", _USUAL),
+    _Tests("server-versions", "integration/test_versions.py", 60, fetches=_USUAL + _MARIADBS),
+    # All tests of these files run, because `.ci/run` skips those that need an optional tool.
+    _Tests(
+        "tools",
+        "integration/test_deployment.py integration/test_exporter.py integration/test_tools.py",
+        60,
+        "-m process",
+        _servers("percona-toolkit", "containers", "mysqld-exporter"),
+    ),
+    _Tests("problems", "integration/problems/*", 120),
+    _Tests("a-f", "integration/test_[a-f]*", 120),
+    _Tests("g-q", "integration/test_[g-q]*", 180),
+    _Tests("r-z", "integration/*", 180),
+    _Tests("other", "*", 60, fetches=_USUAL),
+)
+
+
+def _drill(name: str, words: str, minutes: int, *needs: Need, fetches: tuple[Command, ...] = _USUAL) -> Part:
+    command = ("scripts/drill", *shlex.split(words))
+    return Part(name=name, command=command, minutes=minutes, needs=needs, fetches=fetches)
+
+
+# Drills that judge a time get one job.
+DRILLS = (
+    _drill("wire", "wire", 10, _DIALOGS, fetches=()),
+    _drill("simulate", "simulate --first 1000 --seeds 1000", 60, fetches=()),
+    _drill("simulate-nodes", "simulate --layer nodes --first 1000 --seeds 200", 60, fetches=()),
+    _drill("simulate-copies", "simulate --layer copies --first 1000 --seeds 100", 60, fetches=()),
+    _drill("damage", "damage", 60, fetches=()),
+    _drill("failovers", "failovers", 180, fetches=()),
+    _drill("failovers-rules", "failovers --rules", 180, fetches=()),
+    _drill("mutate", "mutate --jobs 2", 240, _RAFT_DATA),
+    _drill("adopt", "adopt --jobs 2", 60),
+    _drill("backlog", "backlog", 60),
+    _drill("backlog-stalled", "backlog --form stalled --seeds 2", 30),
+    _drill("backlog-semi-sync", "backlog --form semi-sync --seeds 2", 30),
+    _drill("cdc", "cdc", 90, *_programs("go"), *_JAVA),
+    _drill("cdc-tables", "cdc --tables --only debezium", 45, *_JAVA),
+    _drill("cdc-flink-starts", "cdc --flink-starts", 45, *_JAVA),
+    _drill("clients", "clients", 120, *_programs("go", "node", "npm"), *_JAVA, fetches=_servers("mydumper")),
+    _drill("estate", "estate --jobs 2", 90),
+    _drill("estate-catalogue", "estate --first 21 --seeds 6 --jobs 2 --catalogue 3", 45),
+    _drill("filter", "filter --jobs 2", 60),
+    _drill("filter-catalogue", "filter --first 6 --seeds 2 --catalogue 3", 30),
+    # The flavors take turns after so many seeds that these ranges have both.
+    _drill("guard", "guard --first 16 --seeds 20", 90, _NETWORKS),
+    _drill("guard-instances", "guard --instances --first 16 --seeds 10", 120, _NETWORKS),
+    _drill("guard-relay", "guard --relay --seeds 60", 180, _NETWORKS, _MOUNTS),
+    _drill("guard-interruptions", "guard --interruptions", 60, _NETWORKS, *_programs("nft", "ss")),
+    *(
+        _drill(f"guard-names-{names}", f"guard --names {names} --seeds 5", 30, _NETWORKS, _MOUNTS)
+        for names in ("healthy", "first-silent", "all-silent")
+    ),
+    _drill("leader-kills", "leader-kills", 45),
+    _drill("leader-kills-released", "leader-kills --released --kills 10", 30, _HISTORY),
+    _drill("lost-cluster", "lost-cluster", 45),
+    _drill("lost-cluster-encrypted", "lost-cluster --encrypt --times 3", 30),
+    _drill("members", "members", 45),
+    _drill("members-kills", "members --kills", 45),
+    _drill("problem", "problem", 240, _NETWORKS, _MOUNTS, _HISTORY),
+    _drill("recovery", "recovery --jobs 2", 60, fetches=_TOOLKIT),
+    _drill("recovery-faults", "recovery --faults --seeds 10 --jobs 2", 60),
+    _drill("rolling-restart", "rolling-restart", 30),
+    _drill("undo", "undo", 60, fetches=_TOOLKIT),
+    _drill("verify", "verify", 60),
+    _drill("upgrade-features", "upgrade --only features", 180, _HISTORY),
+    *(
+        _drill(f"upgrade-guarded-{flavor}", f"upgrade --only guarded --flavor {flavor}", 120, _HISTORY, _NETWORKS)
+        for flavor in ("mariadb", "mysql")
+    ),
+    *(_drill(f"site-{flavor}", f"site --flavor {flavor}", 120, *_MACHINES) for flavor in ("mariadb", "mysql")),
+    _drill("image", "image", 60, *_MACHINES, *_programs("buildah", "nsenter"), fetches=()),
+)
+
+_PYTHONS = tuple(
+    Part(
+        name=f"python-{which}",
+        command=("scripts/test", "--versions", which, "--numprocesses", "2", "tests/unit"),
+        minutes=120,
+        is_pytest=True,
+        fetches=_USUAL,
+    )
+    for which in ("oldest", "newest")
+)
+
+
+def table(test_files: Iterable[str]) -> list[Part]:
+    """Return all parts in the order in which they run. Each of the test files goes to exactly one."""
+    left, parts = set(test_files), []
+    for row in _TESTS:
+        files = {file for file in left for pattern in row.patterns.split() if fnmatchcase(file, f"tests/{pattern}")}
+        left -= files
+        parts.append(
+            Part(
+                name=f"tests-{row.name}",
+                command=("scripts/test", *row.options.split()),
+                minutes=row.minutes,
+                is_pytest=True,
+                files=tuple(sorted(files)),
+                fetches=row.fetches,
+            )
+        )
+    return [*parts, *_PYTHONS, *DRILLS]
