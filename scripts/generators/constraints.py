@@ -1,4 +1,4 @@
-"""Write conf/constraints.txt: the newest versions that pyproject.toml allows, for the image.
+"""Write conf/constraints.txt: the newest versions that pyproject.toml allows.
 
     scripts/gen constraints
 
@@ -32,7 +32,7 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
         for each in json.loads(resolved.stdout)["install"]
     }
     (environment.ROOT / "conf/constraints.txt").write_text(
-        "# The versions that the image is built with. Written by scripts/gen constraints.\n"
+        "# The versions that kingbus is tested and installed with. Written by scripts/gen constraints.\n"
         + "".join(f"{name}=={pins[name]}\n" for name in sorted(pins))
     )
     return 0

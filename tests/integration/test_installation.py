@@ -46,7 +46,8 @@ def install(package: str | Path, directory: Path) -> Path:
     """Install kingbus and only its dependencies into a new virtual environment, and return that."""
     venv = directory / "venv"
     output(sys.executable, "-m", "venv", venv, directory=directory)
-    output(venv / "bin/python", "-I", "-m", "pip", "install", package, directory=directory)
+    constraints = REPOSITORY / "conf/constraints.txt"
+    output(venv / "bin/python", "-I", "-m", "pip", "install", "-c", constraints, package, directory=directory)
     place = output(venv / "bin/python", "-I", "-c", "import kingbus; print(kingbus.__file__)", directory=directory)
     assert Path(place).is_relative_to(venv)
     return venv

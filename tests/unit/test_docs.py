@@ -127,6 +127,13 @@ def test_the_paths_in_the_architecture_lead_through_existing_modules() -> None:
     assert [name for name in names if not (ROOT / "kingbus" / name).exists()] == []
 
 
+def test_the_manual_and_the_install_script_use_the_pinned_versions() -> None:
+    files = [ROOT / "README.md", ROOT / "scripts/install", *ROOT.glob("docs/operating/*.md")]
+    commands = [each for file in files for each in re.findall(r"pip install [^`\n]*", file.read_text())]
+    assert commands
+    assert [each for each in commands if " -c conf/constraints.txt " not in each] == []
+
+
 def test_the_table_of_contents_lists_every_page() -> None:
     contents = text("README.md")
     names = [

@@ -7,6 +7,7 @@ from tests.drills.site.databases import Database
 from tests.drills.site.machines import CommandError, Machine
 from tests.drills.site.pages import Section, expect, fitted
 from tests.drills.site.sites import DBA_LOGIN, DBA_PASSWORD, SOURCE_PASSWORD, WHEELS, Site, at_once
+from tests.support.installations import REPOSITORY
 from tests.support.waiting import wait_for
 
 _PAGE = "get-started.md"
@@ -37,7 +38,8 @@ def start_databases(site: Site) -> None:
 def _install_software(machine: Machine) -> None:
     machine.write("/etc/pip.conf", f"[global]\nno-index = true\nfind-links = {WHEELS}\n")
     commands = Section(_PAGE, "Before you begin").block("sh")
-    machine.run(fitted(commands, {"install .": f"install {WHEELS}/kingbus-*.whl"}))
+    machine.write("/root/constraints.txt", (REPOSITORY / "conf/constraints.txt").read_text())
+    machine.run(fitted(commands, {"conf/constraints.txt .": f"/root/constraints.txt {WHEELS}/kingbus-*.whl"}))
 
 
 def equip(site: Site, machine: Machine) -> None:
