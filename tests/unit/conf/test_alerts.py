@@ -4,6 +4,7 @@ Prometheus' own promtool evaluates them, over what three nodes would export.
 """
 
 import json
+import re
 import subprocess
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -288,7 +289,7 @@ FAULTS = {
 }
 
 
-def series_of(fault: Fault) -> list[dict[str, str]]:
+def series_of(fault: Fault, job: str) -> list[dict[str, str]]:
     """What promtool is to take for scraped."""
     found = []
     for node in NODES:
@@ -296,38 +297,47 @@ def series_of(fault: Fault) -> list[dict[str, str]]:
         exported |= fault.changes if node in fault.nodes else {}
         for name, values in exported.items():
             metric, _, labels = name.rstrip("}").partition("{")
-            labels = ",".join(filter(None, [f'job="kingbus",instance="{node}:2728"', labels]))
+            labels = ",".join(filter(None, [f'job="{job}",instance="{node}:2728"', labels]))
             first, *then = values.split()
             repeated = " ".join([*([first] if then else []), f"{(then or [first])[0]}x{fault.minutes}"])
             found.append({"series": f"{metric}{{{labels}}}", "values": repeated})
     return found
 
 
-def expected(name: str, fault: Fault) -> dict[str, object]:
-    """What promtool is to find of one alert at the end."""
-    alerts = []
-    if name in fault.alerts:
-        summary, labels = fault.alerts[name]
-        rule = ALERTS[name]
-        annotations = {"summary": summary, "description": rule["annotations"]["description"]}
-        alerts = [{"exp_labels": rule["labels"] | labels, "exp_annotations": annotations}]
-    return {"eval_time": f"{fault.minutes}m", "alertname": name, "exp_alerts": alerts}
+def expected(name: str, faults: dict[str, Fault]) -> dict[str, object]:
+    """What promtool is to find of one alert at the end of these faults, which are given by their jobs."""
+    (minutes,) = {fault.minutes for fault in faults.values()}
+    rule, alerts = ALERTS[name], []
+    for job, fault in faults.items():
+        if name in fault.alerts:
+            summary, labels = fault.alerts[name]
+            summary = re.sub(r"(?<!/)kingbus", job, summary)
+            annotations = {"summary": summary, "description": rule["annotations"]["description"]}
+            alerts.append({"exp_labels": rule["labels"] | labels | {"job": job}, "exp_annotations": annotations})
+    return {"eval_time": f"{minutes}m", "alertname": name, "exp_alerts": alerts}
 
 
 @pytest.mark.process
 def test_each_prometheus_alert_fires_only_for_its_own_fault_scenario(tmp_path: Path) -> None:
-    """All alerts are looked at for each fault."""
+    """All alerts are looked at for each fault.
+
+    Each fault is a cluster with a job of its own, so that one evaluation of the rules serves many faults.
+    """
     assert {name for fault in FAULTS.values() for name in fault.alerts} == set(generated.WRITTEN)
     files = []
-    for number, (what, fault) in enumerate(FAULTS.items()):
+    groups: dict[tuple[int, bool], dict[str, Fault]] = {}
+    for what, fault in FAULTS.items():
+        # This rule also asks whether Prometheus finds any cluster at all.
+        is_alone = "KingbusClusterGone" in fault.alerts
+        groups.setdefault((fault.minutes, is_alone), {})[f"kingbus ({what})"] = fault
+    for number, ((minutes, _), faults) in enumerate(groups.items()):
         test = {
-            "name": what,
             "interval": "1m",
-            "input_series": series_of(fault),
-            "alert_rule_test": [expected(name, fault) for name in generated.WRITTEN],
+            "input_series": [each for job, fault in faults.items() for each in series_of(fault, job)],
+            "alert_rule_test": [expected(name, faults) for name in generated.WRITTEN],
         }
         file = tmp_path / f"{number}.json"
-        pause = "1m" if fault.minutes < DAY else "30m"
+        pause = "1m" if minutes < DAY else "30m"
         content = {"rule_files": [str(RULES)], "evaluation_interval": pause, "tests": [test]}
         file.write_text(json.dumps(content))
         files.append(str(file))
@@ -417,7 +427,7 @@ def test_blocked_commits_raise_a_critical_alert_within_seconds(tmp_path: Path) -
         "interval": "15s",
         "input_series": [{"series": name, "values": values} for name, values in series.items()],
         "promql_expr_test": firing,
-        "alert_rule_test": [expected("KingbusCommitsWait", fault)],
+        "alert_rule_test": [expected("KingbusCommitsWait", {"kingbus": fault})],
     }
     file = tmp_path / "wait.json"
     file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "15s", "tests": [test]}))
