@@ -7,16 +7,19 @@ from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, run_kingbus
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57
 from tests.support.scenes.adoption import Scene, balance, channels
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER
+from tests.support.versions import nightly
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
 pytestmark = pytest.mark.mysql
 
 both = pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
+mysql_is_thorough = pytest.mark.parametrize("name", [nightly(MYSQL_9), MARIADB])
+mariadb_is_thorough = pytest.mark.parametrize("name", [MYSQL_9, nightly(MARIADB)])
 HOUR = 3600
 
 
-@both
+@mariadb_is_thorough
 def test_moving_a_delayed_replica_to_the_relay_keeps_a_single_replication_channel(world: World, name: str):
     scene = Scene(world, name)
     middle = scene.replica_of(scene.source)
@@ -41,7 +44,7 @@ def test_moving_a_delayed_replica_to_the_relay_keeps_a_single_replication_channe
     scene.await_balance(replica)
 
 
-@both
+@mysql_is_thorough
 def test_moving_a_replica_to_the_relay_is_refused_if_its_relay_logs_would_be_lost(world: World, name: str):
     scene = Scene(world, name)
     replica = scene.replica_of(scene.source)
@@ -58,7 +61,7 @@ def test_moving_a_replica_to_the_relay_is_refused_if_its_relay_logs_would_be_los
     assert channels(replica)[0]["Relay_Log_File"] == before["Relay_Log_File"]
 
 
-@both
+@mysql_is_thorough
 def test_replica_with_foreign_gtids_can_be_adopted_with_the_no_promote_option(world: World, name: str):
     scene = Scene(world, name, extra=["loose_gtid_strict_mode=OFF"])
     replica, other = scene.replica_of(scene.source), scene.server("loose_gtid_domain_id=5")
@@ -95,7 +98,7 @@ def test_replica_with_foreign_gtids_can_be_adopted_with_the_no_promote_option(wo
     scene.await_balance(replica)
 
 
-@both
+@mysql_is_thorough
 def test_adoption_refuses_a_replica_that_needs_tables_of_an_intermediate_primary(world: World, name: str):
     scene = Scene(world, name, extra=["loose_gtid_strict_mode=OFF"])
     middle = scene.replica_of(scene.source)
@@ -141,7 +144,7 @@ def test_file_position_replica_can_move_to_the_relay_unless_its_gtid_set_has_hol
     scene.await_balance(replica)
 
 
-@pytest.mark.parametrize("by_gtid", [True, False])
+@pytest.mark.parametrize("by_gtid", [True, nightly(False)])
 def test_refused_adoption_keeps_the_replication_password_of_a_mysql_5_7_replica(world: World, by_gtid: bool):
     scene = Scene(world, MYSQL_57)
     place = {} if by_gtid else {"auto_position": False, "file": scene.source.binlog_files()[0]}
@@ -159,7 +162,7 @@ def test_refused_adoption_keeps_the_replication_password_of_a_mysql_5_7_replica(
     scene.await_balance(replica)
 
 
-@both
+@mysql_is_thorough
 def test_instance_add_with_a_read_only_token_leaves_the_replica_unchanged(world: World, name: str):
     scene = Scene(world, name)
     replica = scene.replica_of(scene.source)
@@ -213,7 +216,7 @@ def test_moving_a_replica_to_the_relay_does_not_reuse_another_channels_user(worl
     scene.await_balance(replica)
 
 
-@both
+@mariadb_is_thorough
 def test_login_check_before_moving_a_semi_sync_replica_does_not_break_replication(world: World, name: str):
     plugins = ["plugin_load_add=semisync_source.so;semisync_replica.so"]
     scene = Scene(world, name, extra=[] if name == MARIADB else plugins)

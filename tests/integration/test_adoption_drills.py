@@ -9,6 +9,7 @@ from tests.drills.adopt.databases import Pool
 from tests.drills.adopt.situations import Obstacle, Situation, Trait
 from tests.support import catalogue
 from tests.support.installations import MARIADB, MYSQL_9
+from tests.support.versions import nightly
 from tests.support.world import World
 
 pytestmark = pytest.mark.mysql
@@ -21,7 +22,7 @@ def pool(world: World) -> Iterator[Pool]:
     made.end()
 
 
-@pytest.mark.parametrize("server", [MARIADB, MYSQL_9])
+@pytest.mark.parametrize("server", [nightly(MARIADB), MYSQL_9])
 def test_a_delayed_replica_of_an_intermediate_primary_is_moved_and_keeps_its_delay(
     world: World, pool: Pool, server: str
 ) -> None:

@@ -10,6 +10,7 @@ from tests.support import servers
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57
 from tests.support.promotions import KILL, SWITCHOVER, Estate
 from tests.support.servers import MySQLServer
+from tests.support.versions import nightly
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -44,7 +45,7 @@ def compare(estate: Estate, server: MySQLServer) -> str:
     return next(row["verdict"] for row in rows if address in row.values())
 
 
-@pytest.mark.parametrize("name", [MARIADB, MYSQL_9, pytest.param(MYSQL_57, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("name", [nightly(MARIADB), MYSQL_9, nightly(MYSQL_57)])
 def test_comparisons_and_promotions_read_only_the_end_of_a_large_file(world: World, name: str) -> None:
     named = {MYSQL_9: servers.modern, MARIADB: servers.mariadb}
     estate = Estate(world, named[name]() if name in named else servers.release(name), nodes=1)
@@ -77,7 +78,7 @@ def test_comparisons_and_promotions_read_only_the_end_of_a_large_file(world: Wor
         estate.round(KILL)
 
 
-@pytest.mark.parametrize("name", [MARIADB, pytest.param(MYSQL_9, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("name", [MARIADB, nightly(MYSQL_9)])
 def test_bookmark_does_not_hide_that_a_server_was_reset(world: World, name: str) -> None:
     estate = Estate(world, servers.mariadb() if name == MARIADB else servers.modern(), nodes=1)
     replica = estate.replicas[0]

@@ -19,6 +19,7 @@ from tests.support.installations import Installation
 from tests.support.raw_reader import RawReader, Seen, open_dump
 from tests.support.relayed_files import assert_same_files, wait_for_end
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, MySQLServer
+from tests.support.versions import mysql_56_is_thorough
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -66,6 +67,7 @@ def wait_for_newest(reader: RawReader, source: MySQLServer) -> None:
     wait_for(lambda: last in reader.seen.transactions, what=last, seconds=60, explain=lambda: reader.seen)
 
 
+@mysql_56_is_thorough
 def test_file_position_dumps_from_the_relay_match_those_from_the_source(
     world: World, installation: Installation
 ) -> None:

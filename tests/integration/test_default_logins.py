@@ -8,6 +8,7 @@ import pytest
 from tests.support import servers, workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode
 from tests.support.installations import Installation
+from tests.support.versions import nightly
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -58,7 +59,7 @@ def test_all_nodes_present_the_same_tls_certificate_to_replicas(world: World) ->
     [
         (servers.modern, "CHANGE REPLICATION SOURCE TO {}, SOURCE_AUTO_POSITION=1"),
         # With TLS where it is offered, and without elsewhere.
-        (servers.old, "CHANGE MASTER TO {}, MASTER_AUTO_POSITION=1, MASTER_SSL=1"),
+        nightly(servers.old, "CHANGE MASTER TO {}, MASTER_AUTO_POSITION=1, MASTER_SSL=1"),
         (servers.mariadb, "CHANGE MASTER TO {}, MASTER_USE_GTID=slave_pos"),
     ],
     ids=["MySQL 9", "MySQL 5.6", "MariaDB"],

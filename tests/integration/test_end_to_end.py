@@ -8,7 +8,7 @@ from tests.support.installations import MYSQL_57, MYSQL_80, MYSQL_84, Installati
 from tests.support.raw_reader import RawReader
 from tests.support.scenes.replicas import assert_equal, attach
 from tests.support.servers import modern, release
-from tests.support.versions import mysql_56_is_thorough
+from tests.support.versions import mysql_56_is_thorough, nightly
 from tests.support.world import World
 
 pytestmark = pytest.mark.mysql
@@ -83,7 +83,7 @@ def test_replicas_match_the_source_after_the_leader_is_killed_under_load(
     cluster.wait_equal()
 
 
-@pytest.mark.parametrize("name", [MYSQL_57, MYSQL_80, MYSQL_84])
+@pytest.mark.parametrize("name", [nightly(MYSQL_57), MYSQL_80, nightly(MYSQL_84)])
 def test_common_server_versions_replicate_through_a_leader_failure(world: World, name: str) -> None:
     """As source and as replica, by set and by position, while a leader dies; one of the replicas has the
     next version.

@@ -12,10 +12,11 @@ from tests.support.cluster import run_kingbus
 from tests.support.promotions import PROMOTER, Estate
 from tests.support.scenes.failover import address
 from tests.support.small_disk import small_disk
+from tests.support.versions import nightly
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
-pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
+pytestmark = pytest.mark.mysql
 
 
 class Site(Estate):
@@ -100,7 +101,7 @@ def test_ready_ends_when_the_guards_next_session_at_the_source_could_not_work(wo
         site.wait(lambda: site.write(site.candidate), "the failover all the same")
 
 
-@pytest.mark.parametrize("flavor", [servers.mariadb, servers.modern])
+@pytest.mark.parametrize("flavor", [servers.mariadb, nightly(servers.modern)])
 def test_ready_ends_when_the_candidates_disk_is_full(world: World, flavor):
     with ExitStack() as stack:
         disk = stack.enter_context(small_disk(world.directory / "disk", megabytes=4))

@@ -20,10 +20,11 @@ from tests.support.cluster import LISTENER_USER, KingbusNode, run_kingbus
 from tests.support.promotions import Estate, reconnect
 from tests.support.scenes.failover import address
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
+from tests.support.versions import nightly
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
-pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
+pytestmark = pytest.mark.mysql
 
 FLAVORS = {
     "mariadb": servers.mariadb,
@@ -32,7 +33,7 @@ FLAVORS = {
 }
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
+@pytest.mark.parametrize("flavor", ["mariadb", nightly("mysql"), nightly("mysql-5.7")])
 def test_guards_correct_servers_that_restart_with_the_wrong_roles_config_file(world: World, flavor: str) -> None:
     estate = Estate(world, FLAVORS[flavor](), nodes=1)
     source, replica, node = estate.source, estate.replicas[0], estate.cluster.leader()

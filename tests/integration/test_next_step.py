@@ -17,7 +17,7 @@ from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, REPLICATION_USER, 
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
-pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
+pytestmark = pytest.mark.mysql
 
 LAX = "innodb_flush_log_at_trx_commit=2"
 

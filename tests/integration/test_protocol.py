@@ -12,6 +12,7 @@ from tests.support.event_kinds import an_incident, every_kind_of_transaction
 from tests.support.installations import Installation
 from tests.support.relayed_files import assert_same_files, wait_for_end
 from tests.support.servers import MySQLServer, mysqlbinlog
+from tests.support.versions import mysql_56_is_thorough, nightly
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -30,7 +31,9 @@ def follow(replica: MySQLServer, node: KingbusNode, **how: object) -> None:
     replica.start_replica()
 
 
-@pytest.mark.parametrize(("compression", "tls"), [("", False), ("", True), ("zlib", False), ("zstd", True)])
+@pytest.mark.parametrize(
+    ("compression", "tls"), [("", False), nightly("", True), nightly("zlib", False), ("zstd", True)]
+)
 def test_every_binlog_event_type_reaches_a_replica_with_and_without_tls_and_compression(
     world: World, modern: Installation, compression: str, tls: bool
 ) -> None:
@@ -95,6 +98,7 @@ def wait_at(replica: MySQLServer, source: MySQLServer) -> None:
     wait_for(is_there, what=f"{end}", seconds=60, explain=replica.replica_status)
 
 
+@mysql_56_is_thorough
 def test_a_source_without_gtids_is_relayed_by_file_and_position(world: World, installation: Installation) -> None:
     """A replica from the beginning, one from the middle of a file, over a killed leader: both have what the source has,
     and every file is the source's. A dump by set is refused.

@@ -8,6 +8,7 @@ from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode,
 from tests.support.installations import Installation
 from tests.support.relayed_files import wait_for_end
 from tests.support.servers import MySQLServer
+from tests.support.versions import nightly
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -31,7 +32,7 @@ def heartbeats(replica: MySQLServer, flavor: str) -> int:
     return int(replica.value(f"SELECT count_received_heartbeats FROM {table}"))
 
 
-@pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
+@pytest.mark.parametrize("flavor", ["mysql", nightly("mariadb")])
 def test_replicas_ahead_of_the_relay_stay_connected_until_the_relay_catches_up(
     world: World, modern: Installation, mariadb: Installation, flavor: str
 ) -> None:
@@ -86,7 +87,7 @@ def test_replicas_ahead_of_the_relay_stay_connected_until_the_relay_catches_up(
     assert node.output().count("dump begins") == 2
 
 
-@pytest.mark.parametrize("unreceived", [pytest.param(0, marks=pytest.mark.thorough), 3])
+@pytest.mark.parametrize("unreceived", [nightly(0), 3])
 def test_printed_statements_attach_a_former_mariadb_primary_as_a_replica(
     world: World, mariadb: Installation, unreceived: int
 ) -> None:

@@ -22,6 +22,7 @@ from tests.support.scenes.semi_sync import (
     wait_returning,
 )
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, MySQLServer
+from tests.support.versions import mysql_56_is_thorough, nightly
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -48,7 +49,7 @@ def old_names_of_mysql() -> Spelling:
 _SPELLINGS = {MYSQL_9: new_names, MARIADB: old_names, MYSQL_80: old_names_of_mysql}
 
 
-@pytest.fixture(params=[MYSQL_9, MARIADB, pytest.param(MYSQL_80, marks=pytest.mark.thorough)])
+@pytest.fixture(params=[MYSQL_9, MARIADB, nightly(MYSQL_80)])
 def spelling(request: pytest.FixtureRequest) -> Spelling:
     """New and old names, each with a real server that has them."""
     return _SPELLINGS[request.param]()
@@ -113,6 +114,7 @@ def test_acknowledged_commits_survive_killing_both_source_and_leader(world: Worl
     assert returned <= held(source)
 
 
+@pytest.mark.parametrize("spelling", [nightly(MYSQL_9), MARIADB, nightly(MYSQL_80)], indirect=True)
 def test_a_source_waiting_for_semi_sync_continues_with_the_next_leader(world: World, spelling: Spelling) -> None:
     """What it sends again is acknowledged although the relay has it: no commit is stuck, and none gives up waiting."""
     source, cluster = begin(world, spelling)
@@ -157,6 +159,7 @@ def test_leader_shutdown_unblocks_the_sources_semi_sync_thread_for_the_next_lead
     assert spelling.of_source(source, "no_tx") == "0"
 
 
+@pytest.mark.parametrize("spelling", [MYSQL_9, nightly(MARIADB), nightly(MYSQL_80)], indirect=True)
 def test_semi_sync_commits_are_not_acknowledged_without_raft_quorum(world: World, spelling: Spelling) -> None:
     """The leader alone has the transaction: its commit does not return, as long as nobody else has it; it does once a
     majority is there again, and is in it.
@@ -209,7 +212,7 @@ def shown(node: KingbusNode, sql: str) -> dict[str, str]:
         return {str(name): str(value) for name, value in cursor.fetchall()}
 
 
-@pytest.mark.parametrize("spelling", list(_SPELLINGS), indirect=True)
+@pytest.mark.parametrize("spelling", [nightly(MYSQL_9), MARIADB, MYSQL_80], indirect=True)
 def test_semi_sync_status_is_shown_for_source_relay_and_replica(world: World, spelling: Spelling) -> None:
     """Source to relay to a replica that acknowledges: each says what it was told, and the same end is told everywhere;
     the source never waited in vain.
@@ -284,7 +287,7 @@ def test_semi_sync_status_is_shown_for_source_relay_and_replica(world: World, sp
     assert spelling.of_replica(replica) == "ON"
 
 
-@pytest.mark.parametrize("tls", [False, True])
+@pytest.mark.parametrize("tls", [nightly(False), True])
 def test_a_compressed_replica_is_not_offered_semi_sync(world: World, tls: bool) -> None:
     """It replicates all the same, and believes in no semi-sync; its neighbour has it and says how far it is."""
     spelling = new_names()
@@ -340,6 +343,7 @@ def test_semi_sync_from_a_compressed_source_is_refused(world: World, modern: Ins
     assert node.receiver_status()["mysql_addr"] == ""
 
 
+@mysql_56_is_thorough
 def test_a_source_without_the_semi_sync_plugin_is_still_replicated(world: World, installation: Installation) -> None:
     """It does not know the variable; the receiver says so once, and takes a plain stream. When the plugin is installed,
     commits do not wait for an operator.

@@ -6,12 +6,14 @@ from tests.support import workload
 from tests.support.installations import Installation
 from tests.support.raw_reader import RawReader
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, assert_same_binlog, fetch_binlogs
+from tests.support.versions import mysql_56_is_thorough
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
 pytestmark = pytest.mark.mysql
 
 
+@mysql_56_is_thorough
 def test_replica_attached_directly_to_the_source_ends_with_the_same_data(
     world: World, installation: Installation
 ) -> None:
@@ -30,6 +32,7 @@ def test_replica_attached_directly_to_the_source_ends_with_the_same_data(
     assert replica.replica_errors() == []
 
 
+@mysql_56_is_thorough
 def test_raw_dump_reader_accepts_the_stream_of_a_real_mysql_source(world: World, installation: Installation) -> None:
     """The reader's own rules hold for what a real source sends, in both kinds of dump."""
     source = world.server(installation, "source", server_id=1)
@@ -70,6 +73,7 @@ def test_raw_dump_reader_detects_a_truncated_transaction(world: World, modern: I
         assert giant in reader.join().transactions
 
 
+@mysql_56_is_thorough
 def test_mysqlbinlog_raw_output_equals_the_source_binlog_files(world: World, installation: Installation) -> None:
     """What `mysqlbinlog --raw` reads from a source is its file; a changed byte is noticed."""
     source = world.server(installation, "source", server_id=1)

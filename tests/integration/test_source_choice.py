@@ -11,6 +11,7 @@ from tests.support.installations import MYSQL_57, Installation
 from tests.support.scenes.failover import address, assert_equal, attach, promote, wait_pulling
 from tests.support.scenes.standbys import primary, relay, standby, wait_received
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, MySQLServer
+from tests.support.versions import nightly
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -35,7 +36,7 @@ def code_of(node: KingbusNode, server: MySQLServer) -> str:
     return str(found["code"])
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
+@pytest.mark.parametrize("flavor", ["mysql", nightly("mariadb")])
 def test_relay_switches_only_to_a_promoted_standby_and_reports_old_source_writes(world: World, flavor: str) -> None:
     """Neither a writable standby that replicates nor a read-only one that is stopped is taken while the source hangs. A
     promoted one is, for good, and the old source's commits raise an alarm.
@@ -67,7 +68,7 @@ def test_relay_switches_only_to_a_promoted_standby_and_reports_old_source_writes
     assert node.receiver_status()["current_addr"] == address(stopped)
 
 
-@pytest.mark.parametrize("flavor", [pytest.param("mysql", marks=pytest.mark.thorough), "mariadb"])
+@pytest.mark.parametrize("flavor", [nightly("mysql"), "mariadb"])
 def test_errant_or_unreplicated_transactions_block_failover_until_accepted(world: World, flavor: str) -> None:
     """The candidate is promoted and written to, so only their order tells the errant one apart."""
     loose = ("gtid_strict_mode=OFF",) if flavor == "mariadb" else ()
@@ -215,7 +216,7 @@ def test_commits_are_reported_unsafe_if_semi_sync_times_out_or_another_replica_a
     assert "commits safe" in node.command("status").stdout
 
 
-@pytest.mark.parametrize("is_away", [False, pytest.param(True, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("is_away", [False, nightly(True)])
 def test_failover_works_to_a_mariadb_standby_without_log_slave_updates(
     world: World, mariadb: Installation, is_away: bool
 ) -> None:

@@ -8,14 +8,16 @@ from tests.support.installations import Installation
 from tests.support.scenes.failover import address, assert_equal, attach, promote, wait_pulling
 from tests.support.scenes.histories import Story, built_from, commit_empty
 from tests.support.servers import REPLICATION_USER
+from tests.support.versions import nightly
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
 pytestmark = pytest.mark.mysql
-BOTH = pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
+mysql_is_thorough = pytest.mark.parametrize("flavor", [nightly("mysql"), "mariadb"])
+mariadb_is_thorough = pytest.mark.parametrize("flavor", ["mysql", nightly("mariadb")])
 
 
-@BOTH
+@mysql_is_thorough
 def test_the_receiver_refuses_a_source_restored_from_an_older_copy(world: World, flavor: str) -> None:
     """What it lost is named, also by the next leader and after a restart, and although the source has as many
     transactions again by then; another server that has all of it is pulled from.
@@ -51,7 +53,7 @@ def test_the_receiver_refuses_a_source_restored_from_an_older_copy(world: World,
     wait_pulling(story.cluster, story.replica)
 
 
-@BOTH
+@mysql_is_thorough
 def test_receiver_detects_reset_master_on_the_source_during_a_dump(world: World, flavor: str) -> None:
     """The source goes on with the dump of the old file and sends nothing more. All that it had is lost, although it has
     some of the numbers again.
@@ -115,7 +117,7 @@ def test_anonymous_transactions_stop_the_receiver_until_an_operator_intervenes(w
     wait_pulling(story.cluster, story.source)
 
 
-@BOTH
+@mariadb_is_thorough
 def test_a_restored_source_that_has_reused_gtids_is_detected(world: World, flavor: str) -> None:
     """Nobody was connected meanwhile, and its sets have all that the relay has; the file that the relay stood in is
     purged.
@@ -134,7 +136,7 @@ def test_a_restored_source_that_has_reused_gtids_is_detected(world: World, flavo
     assert story.replica.gtid_executed() == story.had
 
 
-@BOTH
+@mysql_is_thorough
 def test_after_accepting_a_gap_only_replicas_holding_lost_transactions_are_refused(world: World, flavor: str) -> None:
     """One that has the lost rows is refused from then on, whatever the source's numbers are."""
     story = Story(world, flavor)
@@ -186,7 +188,7 @@ def test_the_receiver_continues_after_a_binlog_reset_only_if_no_gtid_is_lost(wor
             assert "no longer has transactions" in answer.message, answer.message
 
 
-@BOTH
+@mariadb_is_thorough
 def test_transactions_that_a_promoted_replica_lacks_can_be_accepted_as_lost(world: World, flavor: str) -> None:
     """MySQL has empty transactions in its place, and in a MariaDB domain other ones have taken it.
     Replicas of the relay that have the lost rows are refused from then on.

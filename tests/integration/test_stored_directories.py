@@ -17,10 +17,17 @@ from tests.support import servers, workload
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, MySQLServer
 from tests.support.stored import STORED, Stored, digests, instance_records
+from tests.support.versions import nightly
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
 pytestmark = pytest.mark.mysql
+
+
+def runs_in_ci(archive: Path, *, is_rebuild: bool) -> bool:
+    """CI has the main kinds of directory from every version, and all kinds from the first version and a late one."""
+    main_kinds = {"sealed"} if is_rebuild else {"sealed", "mariadb", "operated"}
+    return archive.name.partition(".")[0] in main_kinds or archive.parent.name in {"083203a", "4b189abf"}
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -31,7 +38,9 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     assert found, f"{STORED} has no {pattern}"
     known = {path.read_bytes() for path in found}
     found += [path for path in sorted(further.glob(pattern)) if path.read_bytes() not in known]
-    metafunc.parametrize(name, found, ids=lambda path: f"{path.parent.name}-{path.name.partition('.')[0]}")
+    is_rebuild = metafunc.function is test_lost_state_database_is_rebuilt_after_a_binlog_purge
+    cases = [path if runs_in_ci(path, is_rebuild=is_rebuild) else nightly(path) for path in found]
+    metafunc.parametrize(name, cases, ids=lambda path: f"{path.parent.name}-{path.name.partition('.')[0]}")
 
 
 def start(node: KingbusNode) -> None:

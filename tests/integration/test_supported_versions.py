@@ -8,12 +8,13 @@ from tests.support import environments, workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster
 from tests.support.installations import Installation
 from tests.support.processes import Program
+from tests.support.versions import nightly
 from tests.support.world import World
 
 pytestmark = pytest.mark.mysql
 
 
-@pytest.mark.parametrize("name", environments.NAMES)
+@pytest.mark.parametrize("name", [nightly("oldest"), "newest"])
 def test_a_cluster_replicates_on_each_supported_python_version(world: World, modern: Installation, name: str) -> None:
     """It pulls, serves a replica, and answers the command line, which says what it misses."""
     program = Program(python=str(environments.python(name)))

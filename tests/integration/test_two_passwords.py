@@ -6,6 +6,7 @@ import pymysql
 import pytest
 
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode
+from tests.support.versions import nightly
 from tests.support.world import World
 
 
@@ -25,7 +26,9 @@ def can_log_in(node: KingbusNode, user: str, password: str, *statements: str) ->
     return True
 
 
-@pytest.mark.parametrize(("plugin", "is_own"), [("", False), ("", True), ("WITH caching_sha2_password", False)])
+@pytest.mark.parametrize(
+    ("plugin", "is_own"), [("", False), nightly("", True), nightly("WITH caching_sha2_password", False)]
+)
 def test_old_password_stays_valid_until_discard_old_password(world: World, plugin: str, is_own: bool) -> None:
     """For both plugins, for fast and full logins, and after a restart. Also for a user with which the listener was
     started.

@@ -15,19 +15,21 @@ from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80
 from tests.support.manual import statements, text_of, typed_parts
 from tests.support.scenes.verification import Comparison, address
 from tests.support.servers import ADMIN_PASSWORD
+from tests.support.versions import nightly
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
 pytestmark = pytest.mark.mysql
 
-both = pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
+mysql_is_thorough = pytest.mark.parametrize("name", [nightly(MYSQL_9), MARIADB])
+mariadb_is_thorough = pytest.mark.parametrize("name", [MYSQL_9, nightly(MARIADB)])
 releases = pytest.mark.parametrize(
     ("name", "newer"),
     [
         (MYSQL_9, ""),
         (MARIADB, ""),
-        pytest.param(MYSQL_57, MYSQL_80, marks=pytest.mark.thorough),
-        pytest.param(MYSQL_80, MYSQL_9, marks=pytest.mark.thorough),
+        nightly(MYSQL_57, MYSQL_80),
+        nightly(MYSQL_80, MYSQL_9),
     ],
 )
 
@@ -186,7 +188,7 @@ def test_verify_chunks_cover_keys_that_exist_on_only_one_server(world: World, na
     assert found["enum"]["keys"] == ["`e` = 2 AND `a` = 1000 is missing"]
 
 
-@pytest.mark.parametrize(("name", "log_format"), [(MYSQL_9, "ROW"), (MARIADB, "ROW"), (MARIADB, "MIXED")])
+@pytest.mark.parametrize(("name", "log_format"), [(MYSQL_9, "ROW"), nightly(MARIADB, "ROW"), (MARIADB, "MIXED")])
 def test_verify_reaches_a_result_for_rows_under_constant_updates(world: World, name: str, log_format: str):
     comparison = Comparison(world, name, extra=[f"binlog_format={log_format}"])
     comparison.write(
@@ -232,7 +234,7 @@ def test_verify_reaches_a_result_for_rows_under_constant_updates(world: World, n
             )
 
 
-@both
+@mariadb_is_thorough
 def test_documented_verify_commands_report_equal_and_differing_rows(world: World, name: str):
     ((_, grants),) = typed_parts(text_of("verify"))
     export, command, again = re.findall(r"^ *\$ (.*)", text_of("verify"), re.MULTILINE)
@@ -263,7 +265,7 @@ def test_documented_verify_commands_report_equal_and_differing_rows(world: World
     assert "the server is recorded as suspect" in done.stdout
 
 
-@both
+@mysql_is_thorough
 def test_verify_detects_schema_differences_and_records_the_result(world: World, name: str):
     comparison = Comparison(world, name)
     comparison.write(*(f"CREATE TABLE shop.{table} (id INT PRIMARY KEY)" for table in ("a", "b")))
@@ -288,7 +290,7 @@ def test_verify_detects_schema_differences_and_records_the_result(world: World, 
     assert record() == (False, True)
 
 
-@both
+@mysql_is_thorough
 def test_verify_fails_instead_of_reporting_equal_when_tables_cannot_be_compared(world: World, name: str):
     comparison = Comparison(world, name)
 
@@ -317,7 +319,7 @@ def test_verify_fails_instead_of_reporting_equal_when_tables_cannot_be_compared(
     assert {each["verdict"] for each in json.loads(done.stdout)["tables"]} == {"not-compared"}
 
 
-@both
+@mysql_is_thorough
 def test_verify_compares_two_replicas_despite_lag_or_a_dead_source(world: World, name: str):
     comparison = Comparison(world, name)
     other = comparison.replica_of(comparison.source)

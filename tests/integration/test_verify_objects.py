@@ -9,6 +9,7 @@ from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80
 from tests.support.scenes.adoption import channels
 from tests.support.scenes.verification import Comparison, address
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, REPLICATION_USER
+from tests.support.versions import nightly
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -56,9 +57,9 @@ def findings(comparison: Comparison, *words: str, user: str = ADMIN_USER) -> set
 @pytest.mark.parametrize(
     ("name", "newer", "reserved"),
     [
-        (MARIADB, "", "CONNECTION ADMIN"),
+        nightly(MARIADB, "", "CONNECTION ADMIN"),
         (MYSQL_9, "", "SERVICE_CONNECTION_ADMIN"),
-        pytest.param(MYSQL_57, MYSQL_80, "SERVICE_CONNECTION_ADMIN", marks=pytest.mark.thorough),
+        nightly(MYSQL_57, MYSQL_80, "SERVICE_CONNECTION_ADMIN"),
     ],
 )
 def test_differing_objects_are_named_and_hidden_ones_are_unknown(world: World, name: str, newer: str, reserved: str):
