@@ -18,6 +18,7 @@ from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, run_kingbus
 from tests.support.installations import MARIADB, Installation
 from tests.support.privileges import create_user
+from tests.support.processes import THIS_TREE, Program
 from tests.support.servers import ADMIN_PASSWORD, REPLICATION_USER, MySQLServer
 from tests.support.waiting import wait_for
 from tests.support.world import World
@@ -55,7 +56,9 @@ class Application(workload.WritingThread):
 class Estate:
     """Only the first source is given semi-sync, so each promotion must pass it on."""
 
-    def __init__(self, world: World, installation: Installation, *, nodes: int = 3) -> None:
+    def __init__(
+        self, world: World, installation: Installation, *, nodes: int = 3, program: Program = THIS_TREE
+    ) -> None:
         self._world = world
         self._installation = installation
         self._ids = itertools.count(1)
@@ -64,7 +67,7 @@ class Estate:
         self.word = "master" if self.is_mariadb or installation.version < (8, 0, 26) else "source"
         self.confirmed: set[int] = set()
         self.source = self._server(())
-        self.cluster = world.cluster(count=nodes)
+        self.cluster = world.cluster(count=nodes, program=program)
         self._set_up_source()
         self.replicas: list[MySQLServer] = []
         for _ in range(2):

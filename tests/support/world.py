@@ -9,6 +9,7 @@ from tests.support import processes, workload
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.installations import MARIADB, Installation
 from tests.support.mariadb import MariaDBServer
+from tests.support.processes import THIS_TREE, Program
 from tests.support.proxy import Proxy
 from tests.support.servers import MySQLServer
 
@@ -31,13 +32,21 @@ class World:
         return server.start()
 
     def cluster(
-        self, *, count: int = 3, directory: str = "cluster", lasting_leader: bool = False, **settings: Any
+        self,
+        *,
+        count: int = 3,
+        directory: str = "cluster",
+        lasting_leader: bool = False,
+        program: Program = THIS_TREE,
+        **settings: Any,
     ) -> KingbusCluster:
         """A running cluster with a leader; settings are configuration keys with `_` for `-`.
 
         A second one needs a directory of its own.
         """
-        cluster = KingbusCluster(self.directory / directory, count=count, settings=self._keys(settings))
+        cluster = KingbusCluster(
+            self.directory / directory, count=count, settings=self._keys(settings), program=program
+        )
         self.started.append(cluster)
         if lasting_leader:
             cluster.start_with_lasting_leader()
