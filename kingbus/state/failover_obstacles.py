@@ -53,6 +53,7 @@ class FailoverObstacle:
     """What keeps a guard from making a restarted source writable."""
     paused_text: str = ""
     """During a pause of the guards: `text` without the command that ends it, which only the next step may show."""
+    is_from_guard: bool = False
 
     @property
     def shown(self) -> str:

@@ -25,7 +25,7 @@ _INSTEAD_OF_THE_LAST_RETURN: Final = {
     "GuardAction": "GuardAction.WATCH",
     "bool": "False",
     "list[ReplicaStatus]": "[]",
-    "tuple[list[str], str]": "[each.address for each in others], ''",
+    "tuple[list[str], FailoverObstacle | None]": "[each.address for each in others], None",
 }
 """What a function answers without its last rule, by its type. The last rule of `rank_promotable_replicas`
 is a refusal.

@@ -61,7 +61,10 @@ def list_obstacle_problems(source: str, obstacle: FailoverObstacle, *, failed_ov
             | Kind.COMMITS_UNSAFE
             | Kind.SAFETY_UNPROVEN
         ):
-            yield _offer_promotion(found, "remove that obstacle")
+            if obstacle.is_from_guard:  # The leader may still believe that commits are safe.
+                yield replace(found, action=LIST_INSTANCES_COMMAND)
+            else:
+                yield _offer_promotion(found, "remove that obstacle")
         case _:
             assert_never(obstacle.kind)
 

@@ -1,7 +1,7 @@
 """Combines the guards' reports with the relay's own state into "ready" or an obstacle. No I/O."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus.admin.api.replies import FailoverReadinessData
@@ -97,7 +97,9 @@ def combine_reports(
     if not current:
         return "", FailoverObstacle(FailoverObstacleKind.CANDIDATES_UNCHECKED, "the candidates are being checked")
     reported = read_obstacle(dict(current[0]), otherwise=FailoverObstacleKind.NO_CANDIDATE)
-    return "", reported or not_reopened_obstacle(f"the guard cannot log in at {source}")
+    if reported is not None:
+        return "", replace(reported, is_from_guard=True)
+    return "", not_reopened_obstacle(f"the guard cannot log in at {source}")
 
 
 def _no_guard_obstacle(further: FailoverObstacle | None) -> FailoverObstacle:

@@ -10,7 +10,7 @@ from tests.support.installations import REPOSITORY
 from tests.support.processes import Program
 from tests.support.waiting import slowdown
 
-RELEASES = ("083203a", "a126137a", "53524b8a", "a711cab7", "dc4b1ab8", "4f907cd3")
+RELEASES = ("083203a", "a126137a", "53524b8a", "a711cab7", "dc4b1ab8", "4f907cd3", "d9f006fc")
 """Oldest first. Add the commit of each release here."""
 _FIRST_WITH_GUARD = "a711cab7"
 _FIRST_WITH_INSTANCES = "dc4b1ab8"

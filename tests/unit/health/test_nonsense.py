@@ -42,13 +42,14 @@ ADDED_IN_0_7 = {
     *("effect", "advice_erases", "step_if_unsafe", "awaits_guard", "shown_text"),
     *("obstacle_kind", "obstacle_seconds", "obstacle_cause", "obstacle_paused_text"),
 }
+UNSAFE_AT_LEADER = obstacles.unsafe_commits_obstacle("semi-sync was off")
 OBSTACLES = [
     None,
     obstacles.PAUSE_OBSTACLE,
     obstacles.cool_down_obstacle(600),
     obstacles.not_reopened_obstacle("it lacks SUPER"),
     obstacles.unknown_safety_obstacle("the relay was away"),
-    obstacles.unsafe_commits_obstacle("semi-sync was off"),
+    UNSAFE_AT_LEADER,
     explain_no_automatic_failover(SourceChoice(), SourceConfig(started=True)),
     FailoverObstacle(FailoverObstacleKind.NO_CANDIDATE, f"{DB2} is down"),
 ]
@@ -107,7 +108,7 @@ def play(healthy, obstacle, scene, send):
     more = {"obstacle_seconds": obstacle.seconds, "obstacle_cause": obstacle.cause} if obstacle else {"candidate": DB2}
     reports = [GuardReport(name="g", source=DB1, **send(fields | more))] if guard == "runs" else []
     silence = "the leader is new" if guard == "unheard" else ""
-    own = obstacle if obstacle is obstacles.PAUSE_OBSTACLE else None
+    own = obstacle if obstacle in {obstacles.PAUSE_OBSTACLE, UNSAFE_AT_LEADER} else None
     contact = SourceContact(is_pulling=not is_lost, is_lost=is_lost)
     candidate, found = combine_reports(DB1, reports, contact, obstacle=own, silence=silence)
 
@@ -157,9 +158,14 @@ def test_messages_of_an_older_release_give_the_same_plan(healthy, obstacle):
 
 @pytest.mark.parametrize("is_safe", [False, True])
 def test_a_reworded_promotion_is_advised_only_while_commits_are_safe(healthy, is_safe):
-    _, report = play(healthy, obstacles.unsafe_commits_obstacle("x"), ([], "runs", False, is_safe), as_nonsense)
+    _, report = play(healthy, UNSAFE_AT_LEADER, ([], "runs", False, is_safe), as_nonsense)
     (told,), (shown,) = report["source"]["problems"], choose_next_step(report, find_problems(report, NOW)).problems
     assert shown.action == shown.advice == told["step" if is_safe else "step_if_unsafe"]
+
+
+def test_no_promotion_is_advised_while_only_a_guard_knows_that_commits_are_unsafe(healthy):
+    _, report = play(healthy, obstacles.unsafe_commits_obstacle("it saw the exit"), ([], "runs", False, True), as_sent)
+    assert [each.action for each in find_problems(report, NOW)] == ["kingbus instance list"]
 
 
 def test_the_emergency_exit_comes_before_a_reworded_last_resort(healthy):
