@@ -23,7 +23,7 @@ import pymysql.cursors
 
 from tests.support import catalogue, installations, processes
 from tests.support.installations import Installation
-from tests.support.waiting import wait_for
+from tests.support.waiting import slowdown, wait_for
 
 ADMIN_USER = "tester"
 ADMIN_PASSWORD = "tester-secret"
@@ -642,7 +642,7 @@ def mysqlbinlog(
             "--ssl-mode=DISABLED",
             "--get-server-public-key",
         ]
-    answer = subprocess.run([*command, *options], capture_output=True, timeout=seconds, check=False)
+    answer = subprocess.run([*command, *options], capture_output=True, timeout=seconds * slowdown(), check=False)
     if check and answer.returncode != 0:
         raise AssertionError(
             f"mysqlbinlog {' '.join(options)} on port {port} ended with {answer.returncode}:"
