@@ -195,6 +195,11 @@ def node_waiting_error() -> MySQLError:
     return MySQLError(1053, "08S01", text)
 
 
+def source_version_unknown_error() -> MySQLError:
+    """Build MySQL error 1053 for a MariaDB replica that came before the relay's first source. The replica retries."""
+    return MySQLError(1053, "08S01", "This relay node does not know its source's version yet, try again later")
+
+
 def internal_error(message: str) -> MySQLError:
     """Build error 1105, MySQL's general error, with this message."""
     return MySQLError(1105, "HY000", message)

@@ -110,3 +110,23 @@ def test_replica_from_the_backup_of_a_restored_source_is_served(
         replica.execute("SET GLOBAL gtid_slave_pos = %s", other)
         replica.start_replica()
         wait_for(lambda other=other: other in str(replica.replica_errors()), what="the refusal")
+
+
+def test_mariadb_replica_that_comes_before_the_source_keeps_its_gtid_position(
+    world: World, mariadb: Installation
+) -> None:
+    source, replica = (world.server(mariadb, f"server{at}", server_id=at) for at in (1, 2))
+    for server in (source, replica):
+        server.execute("CREATE DATABASE once")
+        workload.make_tables(server)
+    replica.execute("RESET MASTER")
+    replica.execute("SET GLOBAL gtid_slave_pos = %s", source.gtid_executed())
+    cluster = world.cluster(count=1)
+    cluster.start_listeners()
+    follow(replica, cluster.leader())
+    log = replica.directory / "mysqld.log"
+    wait_for(lambda: "does not know its source's version" in log.read_text(), what="the refusal", explain=log.read_text)
+
+    cluster.start_receiver(source)
+    catches_up(replica, source)
+    assert "Slave_Pos" in replica.execute("SHOW SLAVE STATUS")[0]

@@ -35,6 +35,7 @@ from kingbus.mysql.errors import (
     access_denied_error,
     fatal_dump_error,
     server_shutdown_error,
+    source_version_unknown_error,
     unknown_command_error,
 )
 from kingbus.mysql.resultset import ResultSet
@@ -48,6 +49,7 @@ from kingbus.replicas.server.client_login import ClientAuthenticator
 from kingbus.replicas.server.client_wire import ClientGoneError, ClientProtocolStream
 from kingbus.replicas.server.context import ServerContext
 from kingbus.replicas.server.dump_command import build_dump_request, build_identity_only_request
+from kingbus.replicas.server.served_properties import FALLBACK_SERVER_VERSION
 from kingbus.retention.departures import classify_replica_refusal
 from kingbus.servers.wire.driver import ClientSessionOptions
 from kingbus.sql.audit_text import describe_kill_for_audit
@@ -77,6 +79,7 @@ class MySQLClientHandler:
         self._connection = connection
         self._wire = ClientProtocolStream(server, connection, stream)
         self._protocol = self._wire.protocol
+        self._greeted_without_version = server if server.properties.version == FALLBACK_SERVER_VERSION else None
         self._login = ClientAuthenticator(server, connection, self._wire, slot)
         self._passing: ClientCommandRouter | None = None
         self._prepared = PreparedStatements()
@@ -265,11 +268,25 @@ class MySQLClientHandler:
     async def _execute_sql_on_relay(self, sql: str) -> ResultSet | None:
         self._connection.set_current_command(QUERY, now=self.server.clock(), info=_sql_text_for_processlist(sql))
         result = await execute_sql_statement(sql, session=self._logged_in_session, connections=self.server.connections)
+        self._refuse_early_mariadb_replica()
         await self._write_kill_to_audit_log()
         other, self._connection.kill_query_target = self._connection.kill_query_target, None
         if other is not None and other.kill_source_query is not None:
             await other.kill_source_query()
         return result
+
+    def _refuse_early_mariadb_replica(self) -> None:
+        """Make a MariaDB replica connect again if it was greeted before its source's version was known.
+
+        Right after it has set @mariadb_slave_capability, a replica that was greeted with a MySQL version switches to
+        Using_Gtid=No for good. It would then apply the log from the first file, whatever its GTID position.
+        """
+        if (
+            self._greeted_without_version is self.server
+            and self._login.is_server
+            and self._logged_in_session.user_variables.uses_mariadb_dump_flags
+        ):
+            raise source_version_unknown_error()
 
     async def _execute_and_encode_result(self, sql: str, *, binary: bool = False) -> bytes:
         result = await self._execute_sql_on_relay(sql)

@@ -46,8 +46,8 @@ from kingbus.state.relay_state import RelayState
 from kingbus.state.rising_names import MonotonicFileNames
 
 FALLBACK_SERVER_VERSION = "8.4.0-kingbus"
-"""The server version announced in the MySQL handshake until the source's version is known. Replicas of all versions
-accept it.
+"""The server version announced in the MySQL handshake until the source's version is known. MySQL replicas of all
+versions accept it. MariaDB replicas are made to connect again.
 """
 
 
