@@ -228,6 +228,10 @@ def test_relay_refuses_a_group_bootstrapped_from_a_stale_member(world: World, mo
     first, stale = group(world, modern, 2)
     node = follow(world, [first, stale])
     wait_for(lambda: stale.has_executed(first.gtid_executed()), what="the other member")
+    # The relay forgets a member that it sees leave, and would then never try this one.
+    first.execute("SET sql_log_bin = 0")
+    first.execute(f"REVOKE SELECT ON performance_schema.replication_group_members FROM {REPLICATION_USER}")
+    first.execute("SET sql_log_bin = 1")
     stale.execute("STOP GROUP_REPLICATION")
     workload.small_transactions(first, 5)
     held = first.gtid_executed()
