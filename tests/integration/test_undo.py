@@ -864,6 +864,7 @@ def old() -> Installation:
 
 
 @pytest.mark.parametrize("installed", [modern, *(pytest.param(s, marks=pytest.mark.thorough) for s in (mariadb, old))])
+@pytest.mark.timeout(1800)  # About 40 cases, which take over ten minutes on a loaded machine.
 def test_undo_command_reverts_supported_transactions_and_refuses_unsafe_transactions(
     world: World, installed: Callable[[], Installation]
 ) -> None:
