@@ -5,7 +5,8 @@ import functools
 import re
 import socket
 import struct
-from collections.abc import Callable
+import tempfile
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -155,12 +156,20 @@ def test_new_binlog_dump_disconnects_an_older_dump_only_if_from_the_same_replica
         assert without_positions(told[1]) == without_positions(words)
 
 
+@pytest.fixture
+def on_disk() -> Iterator[Path]:
+    """A directory for 7 GB, which `scripts/test` would put into memory."""
+    with tempfile.TemporaryDirectory(prefix="kingbus-", dir="/var/tmp") as directory:
+        yield Path(directory)
+
+
 @pytest.mark.thorough
 @pytest.mark.parametrize("semi_sync", [False, True])
 def test_a_huge_event_is_relayed_intact_without_being_buffered_in_memory(
-    world: World, modern: Installation, semi_sync: bool
+    on_disk: Path, world: World, modern: Installation, semi_sync: bool
 ) -> None:
     """It is not gathered in anybody's memory, and files and rows are the source's in the end."""
+    world = replace(world, directory=on_disk)
     room = ["innodb_redo_log_capacity=2G", "max_allowed_packet=1G"]
     extra = [*room]
     if semi_sync:

@@ -115,7 +115,7 @@ def test_dead_and_frozen_members_are_reported_until_restarted(world: World, mode
     operator.is_ok()
 
     os.kill(third.pid, signal.SIGSTOP)
-    operator.was_told(operator.sees("member-silent"), "restart it")
+    operator.was_told(operator.sees("member-silent"), "restart the member")
     third.kill9()
     third.start()
     operator.is_ok()
