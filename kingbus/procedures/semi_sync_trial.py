@@ -80,6 +80,12 @@ def verify_relay_ack_releases_commit(
         trial, back = _build_trial_and_restore_sql(state, before)
         register_settings_rollback(undo, lambda: server.execute_statements(back), "the source", report)
         server.execute_statements(trial)
+    elif before.timeout_seconds * 1000 < TRIAL_TIMEOUT_MILLISECONDS:
+        # With so short a timeout, an acknowledgement that arrives would still release no commit.
+        timeout = f"SET GLOBAL {before.variable_name_for('timeout')} ="
+        restore = [f"{timeout} {before.settings['timeout']}"]
+        register_settings_rollback(undo, lambda: server.execute_statements(restore), "the source", report)
+        server.ask(f"{timeout} {TRIAL_TIMEOUT_MILLISECONDS}")
     first = now = server.semi_sync() or before
     may_commit = state.grants.has_required_privileges(_TEST_COMMIT_PRIVILEGES, state.dialect)
     idle_at = time.monotonic() + IDLE_SECONDS
