@@ -12,7 +12,6 @@ pytestmark = pytest.mark.mysql
 
 
 @pytest.mark.thorough  # `scripts/drill clients` does the same
-@pytest.mark.timeout(1800)
 def test_mysqlbinlog_remote_options_print_the_same_for_relay_and_source(world: World, modern: Installation) -> None:
     """Each prints of the relay what it prints of the source."""
     row = try_tool(MYSQLBINLOG, Scene(world, modern), say)

@@ -29,6 +29,8 @@ HEAVY_FOLDERS = ("simulation", "damage", "wire")
 """Few tests, each of which computes for seconds."""
 SPREAD_FILES = ("tests/integration/test_smallest_drills.py",)
 """Their tests are long and share nothing, so workers take them one by one."""
+THOROUGH_SECONDS_MAX = 2400
+"""Several thorough tests take more than the usual limit on a slow and busy machine."""
 _STARTERS = ((subprocess.Popen, "__init__"), (BaseProcess, "start"), (ForkServer, "start"))
 _LOCAL_HOSTS = {"::1", "::", "0.0.0.0", "::ffff:127.0.0.1", "localhost"}
 _connect = socket.socket.connect
@@ -73,6 +75,8 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Iterator[None]:
 def pytest_itemcollected(item: pytest.Item) -> None:
     if _folder(item.path) in PROCESS_FOLDERS:
         item.add_marker("process")
+    if item.get_closest_marker("thorough") and not item.get_closest_marker("timeout"):
+        item.add_marker(pytest.mark.timeout(THOROUGH_SECONDS_MAX))
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

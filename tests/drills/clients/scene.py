@@ -112,11 +112,14 @@ class Scene:
     def all_set(self) -> KingbusNode:
         """Start what was killed; the leader, one of the two plain nodes, behind the door."""
         self.cluster.start()
-        leader = self.cluster.leader()
-        if leader is self.secure:
-            leader.ask("POST", "/leader/transfer", {"name": self.cluster.nodes[0].name})
-            leader = self.cluster.leader()
-        assert leader is not self.secure
+
+        def plain_leader() -> KingbusNode | None:
+            if (leader := self.cluster.leader()) is not self.secure:
+                return leader
+            leader.request("POST", "/leader/transfer", {"name": self.cluster.nodes[0].name})
+            return None
+
+        leader = wait_for(plain_leader, what="a plain node to lead", seconds=60, explain=self.cluster.logs)
         self.door.aim(leader.host, leader.listen_port)
         return leader
 
