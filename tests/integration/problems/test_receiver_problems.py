@@ -12,6 +12,7 @@ from tests.support.installations import Installation
 from tests.support.problem_drills import Operator, drills
 from tests.support.scenes.dumps import follow
 from tests.support.servers import REPLICATION_USER, MySQLServer
+from tests.support.waiting import wait_for
 from tests.support.world import World
 
 pytestmark = pytest.mark.thorough
@@ -152,8 +153,9 @@ def test_a_lagging_relay_warns_before_the_source_purges_unread_binlogs(
 
     lag = operator.sees("source-lag")
     operator.follows(operator.sees("source-purges"), source)
+    codes = lambda: [each["code"] for each in operator.problems()]  # noqa: E731
+    wait_for(lambda: codes() == ["source-lag"], what="only the lag to remain", seconds=60, every=0.5, explain=codes)
     operator.sees_no_more("source-purges")
-    assert [each["code"] for each in operator.problems()] == ["source-lag"]
     operator.was_told(lag, "check the network")
     proxy.rate = None
     cluster.wait_for_gtids(source.gtid_executed(), source)
