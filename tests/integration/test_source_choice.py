@@ -239,7 +239,7 @@ def test_failover_works_to_a_mariadb_standby_without_log_slave_updates(
     workload.small_transactions(new, 1)
     if is_away:
         node.start()
-        wait_verdict(node, "DEGRADED", f"purged transactions up to {last}")
+        wait_verdict(node, "DEGRADED", f"purged transactions up to GTID position {last}")
         accepted = node.command("source", "accept-gap", last)
         assert accepted.returncode == 0, accepted
     wait_pulling(cluster, new)
