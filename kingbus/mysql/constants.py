@@ -11,6 +11,8 @@ REPLICA_LOGIN_TEST_BINLOG_NAME = "kingbus-probe.000000"
 """A fake binlog file name that kingbus makes a MySQL server request, just to test whether that server can log in to
 kingbus as a replica. No real binlog file has the number 0.
 """
+PROBE_USER_PREFIX = "probe_"
+"""Begins the name of the temporary relay user for that test."""
 
 SALT_SIZE = 20
 """The length in bytes of the random challenge (MySQL's "scramble") in the server's handshake packet.

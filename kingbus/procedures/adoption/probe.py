@@ -14,7 +14,7 @@ from typing import Final
 
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.mysql.constants import REPLICA_LOGIN_TEST_BINLOG_NAME
+from kingbus.mysql.constants import PROBE_USER_PREFIX, REPLICA_LOGIN_TEST_BINLOG_NAME
 from kingbus.procedures import attachment
 from kingbus.procedures.adoption import settings
 from kingbus.procedures.adoption.semi_sync_replicas import pause_semi_sync_io_threads
@@ -133,7 +133,7 @@ class RelayLoginTest:
         if self._user is not None:
             yield self._user[0], self._user[1].reveal()
             return
-        prefix, advice = relay_users.PROBE_USER_PREFIX, relay_users.USE_EXISTING_USER_HINT
+        prefix, advice = PROBE_USER_PREFIX, relay_users.USE_EXISTING_USER_HINT
         login = self._relay.create_user(prefix, facts.server_id, otherwise=advice)
         try:
             yield login

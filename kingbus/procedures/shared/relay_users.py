@@ -18,10 +18,6 @@ PROMOTION_USER_PREFIX: Final = "promotion_"
 """The name prefix of the temporary user with which a replica fetches missing transactions from the relay while it is
 being promoted to source.
 """
-PROBE_USER_PREFIX: Final = "probe_"
-"""The name prefix of the temporary relay user with which kingbus tests that a database server can log in at the relay,
-before making that server a replica.
-"""
 USE_EXISTING_USER_HINT: Final = "name one with --replica-user"
 """The error hint for an operator whose API account may not create a replication user at the relay: name an existing
 user instead.

@@ -28,7 +28,7 @@ from kingbus.mysql.commands import (
     StatisticsCommand,
     UnknownCommand,
 )
-from kingbus.mysql.constants import REPLICA_LOGIN_TEST_BINLOG_NAME, SQL_BEHAVIOR_CAPABILITIES
+from kingbus.mysql.constants import PROBE_USER_PREFIX, REPLICA_LOGIN_TEST_BINLOG_NAME, SQL_BEHAVIOR_CAPABILITIES
 from kingbus.mysql.errors import (
     MySQLError,
     ProtocolError,
@@ -279,12 +279,14 @@ class MySQLClientHandler:
         """Make a MariaDB replica connect again if it was greeted before its source's version was known.
 
         Right after it has set @mariadb_slave_capability, a replica that was greeted with a MySQL version switches to
-        Using_Gtid=No for good. It would then apply the log from the first file, whatever its GTID position.
+        Using_Gtid=No for good. It would then apply the log from the first file, whatever its GTID position. The test
+        login of `setup apply` comes this early on purpose, and reads nothing.
         """
         if (
             self._greeted_without_version is self.server
             and self._login.is_server
             and self._logged_in_session.user_variables.uses_mariadb_dump_flags
+            and not self._connection.user.startswith(PROBE_USER_PREFIX)
         ):
             raise source_version_unknown_error()
 
