@@ -16,7 +16,7 @@ from pathlib import Path
 from tests.support import installations, processes
 from tests.support.installations import REPOSITORY
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, REPLICATION_PASSWORD, MySQLServer
-from tests.support.waiting import wait_for
+from tests.support.waiting import slowdown, wait_for
 
 PAGES = REPOSITORY / "docs/operating"
 SECTIONS = {
@@ -157,7 +157,7 @@ class Machines:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=180,
+            timeout=180 * slowdown(),
         )
         assert done.returncode in codes, f"{script}\n{done.stdout}\n{done.stderr}"
         return done.stdout
