@@ -213,7 +213,7 @@ def login(grants=ALL_PRIVILEGES_GRANTS, **more):
 def test_a_guard_that_could_not_reopen_a_living_source_is_not_ready(source, words):
     candidate, why = assess_failover_readiness(view("heard"), [FIT], source, cool_down=0)
     assert not candidate and words in why.text
-    assert assess_failover_readiness(view("lost"), [FIT], source, cool_down=0) == ("b:1", "")
+    assert assess_failover_readiness(view("lost"), [FIT], source, cool_down=0) == ("b:1", None)
 
 
 @pytest.mark.parametrize("error", ["a:1: Access denied", "a:1 was not sent the password", "locked"])
