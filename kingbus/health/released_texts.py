@@ -70,10 +70,13 @@ _OBSTACLE_KINDS: Final = {each.value: each for each in FailoverObstacleKind}
 _COOL_DOWN_PATTERN: Final = re.compile(r"the guard pauses for ([0-9]{1,10}) s after a failover \(--cool-down\)")
 _PAUSE_COMMAND_PATTERN: Final = re.compile(r" \(`?kingbus source maintenance [^)]*\)")
 _SEED_COMMAND: Final = "kingbus instance seed"
-_ROLE_COMMAND_PATTERN: Final = re.compile(r"kingbus source (failover|reseeded|rejoin|semi-sync [^`]*\boff|maintenance)")
 _EFFECT_BY_ACTION_PATTERN: Final[dict[str, str]] = {
     _SEED_COMMAND: Effect.ERASES,
-    _ROLE_COMMAND_PATTERN.pattern: Effect.CHANGES_ROLE,
+    r"kingbus source failover": Effect.CHANGES_ROLE,
+    r"kingbus source reseeded": Effect.CHANGES_ROLE,
+    r"kingbus source rejoin": Effect.CHANGES_ROLE,
+    r"kingbus source maintenance": Effect.CHANGES_ROLE,
+    r"kingbus source semi-sync [^`]*\boff": Effect.CHANGES_ROLE,
     r"^wait": Effect.WAITS,
 }
 _IF_SOURCE_DIES_PATTERN: Final = re.compile(r"[;.] [Ii]f the source dies meanwhile")
