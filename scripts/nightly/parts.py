@@ -129,10 +129,10 @@ DRILLS = (
     _drill("members", "members", 45),
     _drill("members-kills", "members --kills", 45),
     _drill("problem", "problem", 240, _NETWORKS, _MOUNTS, _HISTORY),
-    _drill("recovery", "recovery --jobs 2", 60, fetches=_TOOLKIT),
+    _drill("recovery", "recovery --jobs 2", 60, _HISTORY, fetches=_TOOLKIT),
     _drill("recovery-faults", "recovery --faults --seeds 10 --jobs 2", 60),
     _drill("rolling-restart", "rolling-restart", 30),
-    _drill("undo", "undo", 60, fetches=_TOOLKIT),
+    _drill("undo", "undo", 60, _HISTORY, fetches=_TOOLKIT),
     _drill("verify", "verify", 60),
     _drill("upgrade-features", "upgrade --only features", 180, _HISTORY),
     *(
