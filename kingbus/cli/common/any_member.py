@@ -1,11 +1,15 @@
 """Lets long-running commands switch to another member if the current member stops answering."""
 
+import threading
+import time
 from contextlib import ExitStack, suppress
+from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
+from kingbus.admin.api.codes import CATCHING_UP
 from kingbus.api_types import ClusterMemberData
 from kingbus.cli.common.cluster_identity import fetch_expected_cluster_identity
 from kingbus.cli.common.connection import create_admin_client
@@ -17,6 +21,20 @@ if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
 MEMBER_REQUEST_SECONDS_MAX = 3.0
+_HEAD_START_SECONDS = 0.25
+"""How long the present member may take to answer, before the others are asked too."""
+_BETTER_ANSWER_SECONDS = 0.5
+"""Once a member has answered that it is not ready, how long the others may take to do better."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Answer:
+    url: str
+    is_current: bool
+    """Whether the member has a leader, and has caught up with it."""
+    is_ready: bool
+    """Whether it has no other trouble either, such as a full disk."""
+    received_at: float
 
 
 class ClusterConnection:
@@ -31,26 +49,67 @@ class ClusterConnection:
         self._stack = stack
         self._admin = admin
         self._token_file = token_file
+        self._switching = threading.Lock()
+        """A guard's threads share this object, and must not take each other's answers."""
+        self._probed = threading.Condition()
+        self._pending: set[str] = set()
+        """The admin URLs that are being asked."""
+        self._answers: list[_Answer] = []
+        """The answers since the last switch. One that comes too late for a switch serves the next."""
         self.api: AdminClient = stack.enter_context(create_admin_client(admin, token_file))
         self._members = self._fetch_members(REPLY_SECONDS_MAX)
         self._keep_member_names()
         self._announcer = fetch_expected_cluster_identity(self.api, self._members)
 
     def switch_member(self) -> bool:
-        """Point `api` at a cluster member that answers, preferring a member that has caught up with the Raft leader.
-        Return False if no member answers.
+        """Point `api` at a member that answers, and return False if none does.
+
+        A ready member is preferred, and then the present one. Nobody waits for a silent member while another answers.
         """
-        found = [each for each in map(self._probe_member, self._members) if each is not None]
-        if not found:
-            return False
         before = self.api.url
-        current = [url for url, is_current in found if is_current]
-        url = current[0] if current else found[0][0]
+        if not (answers := self._collect_answers(before)):
+            return False
+        url = max(answers, key=lambda each: (each.is_current, each.is_ready, each.url == before)).url
         if url != before:
             self.api = self._stack.enter_context(self._create_admin_client(url))
             print_stderr(f"kingbus: switching to another cluster member: going on with {url} instead of {before}")
             self.refresh_member_list()
         return True
+
+    def _collect_answers(self, present: str) -> list[_Answer]:
+        def is_settled() -> bool:
+            return any(each.is_current and each.is_ready for each in self._answers)
+
+        ids = {url: each["Id"] for each in self._members for url in each["adminURLs"][:1]}
+        with self._switching, self._probed:
+            since = time.monotonic() - MEMBER_REQUEST_SECONDS_MAX
+            self._answers = [each for each in self._answers if each.received_at > since and each.url != present]
+            if present in ids:
+                self._start_probe(present, ids.pop(present))
+                self._probed.wait_for(lambda: present not in self._pending, _HEAD_START_SECONDS)
+            if not is_settled():
+                for url, member_id in ids.items():
+                    self._start_probe(url, member_id)
+                # Each probe ends by its own timeouts.
+                self._probed.wait_for(lambda: self._answers or not self._pending)
+                self._probed.wait_for(lambda: is_settled() or not self._pending, _BETTER_ANSWER_SECONDS)
+            answers, self._answers = self._answers, []
+        return answers
+
+    def _start_probe(self, url: str, member_id: str) -> None:
+        def probe() -> None:
+            answer = None
+            try:
+                answer = self._probe_member(url, member_id)
+            finally:
+                with self._probed:
+                    self._pending.remove(url)
+                    self._answers += [answer] if answer else []
+                    self._probed.notify_all()
+
+        if url not in self._pending:
+            self._pending.add(url)
+            threading.Thread(target=probe, daemon=True).start()
 
     def refresh_member_list(self) -> None:
         """Fetch the list of cluster members again, because a long-running command such as `kingbus source guard`
@@ -81,23 +140,21 @@ class ClusterConnection:
     def _create_admin_client(self, url: str) -> "AdminClient":
         return create_admin_client(url, self._token_file, via=self._admin, announcer=self._announcer)
 
-    def _probe_member(self, member: ClusterMemberData) -> tuple[str, bool] | None:
-        """Test whether a cluster member answers. Return its admin URL and whether the member has caught up with the
-        Raft leader, or None if it does not answer.
+    def _probe_member(self, url: str, member_id: str) -> _Answer | None:
+        """Ask a member whether it has caught up with a leader. Return None if it does not answer.
 
         The member id in the reply is verified, because a URL such as `http://127.0.0.1:9595` may lead to a node of
         another cluster from this machine.
         """
         from kingbus.admin.api.client import raise_if_waiting
-        from kingbus.cli.common.member_client import is_catching_up
+        from kingbus.cli.common.member_client import fetch_unready_code
 
-        for url in member["adminURLs"][:1]:
-            with suppress(KingbusError), self._create_admin_client(url) as api:
-                status = api.get_status(seconds=MEMBER_REQUEST_SECONDS_MAX)
-                raise_if_waiting(status)
-                if status["id"] == member["Id"]:
-                    is_behind = is_catching_up(api, seconds=MEMBER_REQUEST_SECONDS_MAX)
-                    return api.url, bool(status["leader"]) and not is_behind
+        with suppress(KingbusError), self._create_admin_client(url) as api:
+            status = api.get_status(seconds=MEMBER_REQUEST_SECONDS_MAX)
+            raise_if_waiting(status)
+            if status["id"] == member_id:
+                code = fetch_unready_code(api, seconds=MEMBER_REQUEST_SECONDS_MAX)
+                return _Answer(api.url, bool(status["leader"]) and code != CATCHING_UP, code is None, time.monotonic())
         return None
 
 

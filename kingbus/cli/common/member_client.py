@@ -28,8 +28,9 @@ _NO_MEMBER_ANSWERS_HINT = "start them, or name a member that is up with --admin 
 _Reply = TypeVar("_Reply")
 
 
-def is_catching_up(api: AdminClient, *, seconds: float) -> bool:
-    """Return whether the node's `/ready` endpoint reports that the node is still catching up with the Raft leader.
+def fetch_unready_code(api: AdminClient, *, seconds: float) -> str | None:
+    """Return the code, perhaps "", with which a node refuses `/ready`, or None if it is ready.
+
     Raises AdminApiError if the node does not answer.
     """
     try:
@@ -37,8 +38,8 @@ def is_catching_up(api: AdminClient, *, seconds: float) -> bool:
     except AdminApiError as error:
         if not error.status:
             raise
-        return error.code == CATCHING_UP
-    return False
+        return error.code
+    return None
 
 
 class MemberFailoverAdminClient(AdminClient):
@@ -78,7 +79,7 @@ class MemberFailoverAdminClient(AdminClient):
     def ask(self, method: str, path: str, body: object = None, *, seconds: float = REPLY_SECONDS_MAX) -> Any:
         ask = super().ask
         reply = self._send_to_any_member(
-            lambda: ask(method, path, body, seconds=seconds), is_repeatable=method == "GET"
+            lambda: ask(method, path, body, seconds=seconds), seconds, is_repeatable=method == "GET"
         )
         if (method, path) == ("GET", _MEMBER_LIST_PATH):
             self._update_stored_login(reply)
@@ -86,21 +87,21 @@ class MemberFailoverAdminClient(AdminClient):
 
     def fetch(self, path: str, *, seconds: float = REPLY_SECONDS_MAX) -> bytes:
         fetch = super().fetch
-        return self._send_to_any_member(lambda: fetch(path, seconds=seconds), is_repeatable=True)
+        return self._send_to_any_member(lambda: fetch(path, seconds=seconds), seconds, is_repeatable=True)
 
     def ask_lines(self, path: str, take: Callable[[Any], object], *, seconds: float = REPLY_SECONDS_MAX) -> Any:
         ask_lines = super().ask_lines
         # Do not retry this streaming request on another member once it was sent, because part of the reply may already
         # have been printed.
-        return self._send_to_any_member(lambda: ask_lines(path, take, seconds=seconds), is_repeatable=False)
+        return self._send_to_any_member(lambda: ask_lines(path, take, seconds=seconds), seconds, is_repeatable=False)
 
-    def _send_to_any_member(self, request: Callable[[], _Reply], *, is_repeatable: bool) -> _Reply:
+    def _send_to_any_member(self, request: Callable[[], _Reply], seconds: float, *, is_repeatable: bool) -> _Reply:
         """Send a request to a member that answers. Retry on another member only if the request was not delivered or is
-        safe to repeat.
+        safe to repeat. `seconds` is the request's timeout, which also limits the greeting.
         """
         if len(self._urls) == 1:
             if not self._is_greeted:
-                self._verify_node_belongs_to_cluster(REPLY_SECONDS_MAX)
+                self._verify_node_belongs_to_cluster(min(REPLY_SECONDS_MAX, max(GREET_SECONDS_MAX, seconds)))
                 self._is_greeted = True
             return request()
         tries_left = len(self._urls)
@@ -176,7 +177,7 @@ class MemberFailoverAdminClient(AdminClient):
             )
         if not is_member and (self._is_announced or self.url != self._first):
             raise AdminApiError(f"{self.url} does not prove its identity, and may belong to another cluster")
-        if len(self._login.urls) > 1 and is_catching_up(self, seconds=seconds):
+        if len(self._login.urls) > 1 and fetch_unready_code(self, seconds=seconds) == CATCHING_UP:
             # Do not update the stored login from a node that is catching up, because its member list may be stale.
             self._identity = None
             return False

@@ -4,6 +4,7 @@ import json
 import socket
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
@@ -12,7 +13,7 @@ import pytest
 
 from kingbus.admin.api.client import AdminApiError, NoReplyError, UntrustedError
 from kingbus.admin.api.codes import CATCHING_UP
-from kingbus.cli.common import logins, member_client
+from kingbus.cli.common import any_member, logins, member_client
 from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.cluster_identity import ClusterIdentity
 from kingbus.cli.common.connection import create_admin_client
@@ -171,8 +172,34 @@ def test_client_uses_a_lagging_member_only_if_it_is_named_or_the_only_one_up() -
     assert received == ["POST", "POST"]
 
 
-def test_guard_switches_away_from_a_lagging_cluster_member() -> None:
-    with member() as (up, _), member(up, unready=CATCHING_UP) as (new, _), ExitStack() as stack:
+def test_guard_stays_with_a_member_that_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(any_member, "_HEAD_START_SECONDS", 3600)
+    with member() as (other, at_other), member(other) as (own, _), ExitStack() as stack:
+        asked = ClusterConnection(stack, own, None)
+        assert asked.switch_member()
+        assert (asked.api.url, at_other) == (own, [])
+
+
+@pytest.mark.parametrize("unready", [None, CATCHING_UP])
+def test_guard_does_not_wait_for_a_silent_member(monkeypatch: pytest.MonkeyPatch, unready: str | None) -> None:
+    monkeypatch.setattr(any_member, "MEMBER_REQUEST_SECONDS_MAX", 3600)
+    with silent(hangs=True) as hanging, member(unready=unready) as (up, _), ExitStack() as stack:
+        with member(hanging, up) as (own, _):
+            asked = ClusterConnection(stack, own, None)
+        assert asked.switch_member()
+        assert asked.api.url == up
+
+
+def test_each_thread_of_a_guard_finds_the_member_that_answers() -> None:
+    with member() as (own, _), ExitStack() as stack, ThreadPoolExecutor(4) as pool:
+        asked = ClusterConnection(stack, own, None)
+        assert all(pool.map(lambda _: asked.switch_member(), range(8)))
+
+
+@pytest.mark.parametrize("unready", [CATCHING_UP, ""])
+def test_guard_switches_away_from_a_member_that_is_not_ready(monkeypatch: pytest.MonkeyPatch, unready: str) -> None:
+    monkeypatch.setattr(any_member, "_BETTER_ANSWER_SECONDS", 3600)
+    with member() as (up, _), member(up, unready=unready) as (new, _), ExitStack() as stack:
         asked = ClusterConnection(stack, new, None)
         assert asked.switch_member()
         assert asked.api.url == up
