@@ -32,6 +32,7 @@ from kingbus.admin.common.operation import (
     AppliedRaftState,
     ForwardedLeaderOperation,
     LostReplyRetryRule,
+    Route,
     call_with_named_arguments,
 )
 from kingbus.admin.common.proposals import require_command_version
@@ -58,6 +59,8 @@ FORWARD_RPC_METHOD = "admin"
 FORWARDED_CALL_SECONDS_MAX = 20.0
 LOCAL_APPLY_WAIT_SECONDS_MAX = 10.0
 _FORWARD_RETRY_SECONDS = 0.05
+_SLOW_READ_SECONDS = 1.2
+"""From when on a forwarded read looks for a new leader. A guard's report waits a second at a healthy one."""
 # The statuses with which a node answers a forwarded admin request that should be retried; clients never see them. 421
 # means that the node is not the leader and did nothing, and 520 that it is unknown whether the change was committed.
 _STATUS_NOT_LEADER = 421
@@ -179,7 +182,34 @@ class LeaderRequestForwarder:
             return True, data
         if not status.leader_id:
             return False, None
+        operation = self.known.get((method, path))
+        if method == "GET" or (isinstance(operation, Route) and operation.is_read_only_post):
+            return await self._read_at_leader(status.leader_id, method, path, body, wait=wait)
         return await self._send_request_to_leader(status.leader_id, method, path, body, wait=wait)
+
+    async def _read_at_leader(
+        self, leader_id: int, method: str, path: str, body: object, *, wait: bool
+    ) -> tuple[bool, Any]:
+        """Send a request that changes nothing, and give it up for a new leader, because the old one may hang."""
+
+        async def cancel_for_new_leader() -> None:
+            await trio.sleep(_SLOW_READ_SECONDS)
+            while self._node.status().leader_id in {0, leader_id}:  # noqa: ASYNC110 - only slow reads get here
+                await trio.sleep(_FORWARD_RETRY_SECONDS)
+            nursery.cancel_scope.cancel()
+
+        failure = None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cancel_for_new_leader)
+            try:
+                return await self._send_request_to_leader(leader_id, method, path, body, wait=wait)
+            except KingbusError as error:
+                failure = error  # The nursery would wrap it in a group.
+            finally:
+                nursery.cancel_scope.cancel()
+        if failure is not None:
+            raise failure
+        return False, None
 
     async def _send_request_to_leader(
         self, leader_id: int, method: str, path: str, body: object, *, wait: bool
