@@ -623,6 +623,9 @@ class SourceExaminer:
         if self._attached_now is not None:
             with trio.move_on_after(REPLICA_LIST_WAIT_SECONDS_MAX):
                 return uuid in map(str.lower, await self._attached_now())
+            # A member is silent, so the answer is unknown, and each server keeps its role.
+            choice = self._relay.state.choice
+            return choice is None or choice.server_uuid != info.server_uuid.lower()
         return True
 
     async def _check_mode_switch_and_privilege(

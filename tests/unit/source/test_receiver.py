@@ -1063,6 +1063,20 @@ async def test_writable_source_with_a_named_channel_is_a_replica_only_if_it_is_a
         assert await pull.receiver.inquiry._replicates_from_relay(promoted) == is_still_attached
 
 
+async def test_a_silent_member_makes_neither_the_source_a_replica_nor_a_replica_a_primary():
+    file, attached, other = one_file(), set(), "00000000-0000-0000-0000-000000000007"
+    source = source_of(file, executed=f"{A_TEXT}:1-2")
+    async with pulling(source, attached=lambda: attached, attached_now=trio.sleep_forever, lowest_version=11) as pull:
+        await pull.until_whole(file)
+        login = SourceLoginParameters(config=pull.config(source.address), address=source.address)
+        connection, info = await pull.receiver.inquiry.connect_and_query_info(login)
+        connection.close()
+        attached.update((SOURCE_UUID, other))
+        writable = replace(info, read_only=False, replication="configured")
+        assert not await pull.receiver.inquiry._replicates_from_relay(writable)
+        assert await pull.receiver.inquiry._replicates_from_relay(replace(writable, server_uuid=other))
+
+
 async def test_new_leader_keeps_the_current_source_instead_of_the_first_candidate():
     """And not with the first of the candidates, which was lost, and is there again; a new order of them is taken at its
     word.
