@@ -185,8 +185,8 @@ def failover(
 
     The new source must first have every transaction that the relay has.
 
-    Exit code 3 means that the new source was not ready within --wait, and the source is unchanged. Exit code 4 means
-    that only --hook failed.
+    Exit code 3 means that the new source was not ready within --wait, or after 10 s without writes, and the source is
+    unchanged. Exit code 4 means that only --hook failed.
     """
     seconds = parse_duration_option("--wait", wait) if wait else 0.0
     request = FailoverRequest(

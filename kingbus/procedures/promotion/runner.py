@@ -181,6 +181,7 @@ class Promotion:
         self._has_changed = False
         self._was_refused = False
         self._held_up_at: float | None = None
+        self._writes_stopped_at: float | None = None
         self._relay_lost_at: float | None = None
         self._applied: deque[tuple[float, int]] = deque()
         """Recent (time, executed transaction count) samples of the replica being promoted, for measuring how many
@@ -255,9 +256,9 @@ class Promotion:
                 self._finish_promotion(observed)
                 return None
             if step.kind is not PromotionStepKind.WAIT:
-                return self._perform_and_record_step(step, observed)
+                return self._limit_write_pause(observed, self._perform_and_record_step(step, observed))
             self._check_progress(observed, step.wait_reason)
-            return step.wait_reason
+            return self._limit_write_pause(observed, step.wait_reason)
         except AdminApiError:
             self._relay_lost_at = self._relay_lost_at or began
             # The kingbus cluster did not answer, perhaps because of a leader election. Reset the progress timer, so
@@ -270,7 +271,17 @@ class Promotion:
             if self._options.by_guard and time.monotonic() - self._observed_at > UNRESPONSIVE_CANDIDATE_WAIT_SECONDS:
                 # The replica has not answered for too long. Give up, so that the guard can promote another replica.
                 raise
-            return str(error)
+            return self._limit_write_pause(self._observed, str(error))
+
+    def _limit_write_pause(self, observed: PromotionObservations, why: str) -> str:
+        """Return the reason to wait, or raise SourceSwitchTimeoutError if applications have waited long enough."""
+        seconds = time.monotonic() - self._writes_stopped_at if self._writes_stopped_at else 0.0
+        if why and not self._may_be_changed and steps.has_paused_writes_too_long(observed, seconds):
+            raise SourceSwitchTimeoutError(
+                f"writes have paused for {seconds:.0f} s, and the switchover still waits: {why}",
+                hint=f"repeat the command once {self._to} has caught up",
+            )
+        return why
 
     def _check_progress(self, observed: PromotionObservations, why: str) -> None:
         """During an automatic failover, raise PromotionError if the replica being promoted has made no progress for too
@@ -641,6 +652,8 @@ class Promotion:
         kills = is_lost or observed.accepts_data_loss or (kill_after is not None and waited >= kill_after)
         if why := source.try_make_read_only(old.state, kills=kills):
             return why if kills or kill_after is not None else f"{why} (--kill-after 1s ends them)"
+        if old.state.is_writable:
+            self._writes_stopped_at = self._writes_stopped_at or time.monotonic()
         self._report(f"{old.address} is read-only")
         return ""
 

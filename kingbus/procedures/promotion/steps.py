@@ -38,7 +38,7 @@ from kingbus.texts import format_instance_seed_command, quote_shell_word
 
 WRITE_OUTAGE_SECONDS_MAX: Final = 10.0
 """The longest write outage that a promotion accepts. The old source is not made read-only until the replica being
-promoted could catch up within this many seconds.
+promoted could catch up within this many seconds, and a switchover that still waits after that time is called off.
 """
 
 
@@ -73,6 +73,16 @@ def next_promotion_step(observed: PromotionObservations) -> PromotionStep:
         # uses semi-sync only if the plugin was installed when the connection began.
         return PromotionStep(PromotionStepKind.INSTALL)
     return _next_step_after_switch(observed) if observed.relay.is_changed else _next_step_before_switch(observed)
+
+
+def has_paused_writes_too_long(observed: PromotionObservations, seconds: float) -> bool:
+    """Tell whether a switchover that has to wait should give the writes back to the old source instead.
+
+    That takes a source which still answers, and from which the relay still pulls.
+    """
+    relay = observed.relay
+    can_go_back = observed.old.state is not None and relay.status == "running" and not relay.is_changed
+    return can_go_back and not observed.is_cut_off and seconds >= WRITE_OUTAGE_SECONDS_MAX
 
 
 def _is_relay_replicating_candidate(observed: PromotionObservations) -> bool:
