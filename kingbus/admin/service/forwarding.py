@@ -31,8 +31,8 @@ from kingbus.admin.common.operation import (
     AdminOperation,
     AppliedRaftState,
     ForwardedLeaderOperation,
+    LeaderRoute,
     LostReplyRetryRule,
-    Route,
     call_with_named_arguments,
 )
 from kingbus.admin.common.proposals import require_command_version
@@ -183,7 +183,7 @@ class LeaderRequestForwarder:
         if not status.leader_id:
             return False, None
         operation = self.known.get((method, path))
-        if method == "GET" or (isinstance(operation, Route) and operation.is_read_only_post):
+        if method == "GET" or (isinstance(operation, LeaderRoute) and operation.is_read_only_post):
             return await self._read_at_leader(status.leader_id, method, path, body, wait=wait)
         return await self._send_request_to_leader(status.leader_id, method, path, body, wait=wait)
 
@@ -198,18 +198,17 @@ class LeaderRequestForwarder:
                 await trio.sleep(_FORWARD_RETRY_SECONDS)
             nursery.cancel_scope.cancel()
 
-        failure = None
+        outcome: tuple[bool, Any] | KingbusError = False, None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(cancel_for_new_leader)
             try:
-                return await self._send_request_to_leader(leader_id, method, path, body, wait=wait)
+                outcome = await self._send_request_to_leader(leader_id, method, path, body, wait=wait)
             except KingbusError as error:
-                failure = error  # The nursery would wrap it in a group.
-            finally:
-                nursery.cancel_scope.cancel()
-        if failure is not None:
-            raise failure
-        return False, None
+                outcome = error  # The nursery would wrap it in a group.
+            nursery.cancel_scope.cancel()
+        if isinstance(outcome, KingbusError):
+            raise outcome
+        return outcome
 
     async def _send_request_to_leader(
         self, leader_id: int, method: str, path: str, body: object, *, wait: bool
