@@ -38,6 +38,7 @@ class LeaderSourceStatusReporter:
     identity: ClusterServerIdentity
     guards: GuardOperations
     instance_operations: DatabaseServerOperations
+    channel_name: Callable[[], str]
     unheard_founders: Callable[[], list[str]]
 
     @ForwardedLeaderOperation("GET", SOURCE_STATUS_PATH)
@@ -47,7 +48,8 @@ class LeaderSourceStatusReporter:
         """
         state, status = self.relay.state, self.receiver.status()
         readiness, obstacle = self.guards.failover_readiness()
-        status = replace(status, problems=tuple(name_reopening_obstacle(each, obstacle) for each in status.problems))
+        problems = tuple(name_reopening_obstacle(each, obstacle, self.channel_name()) for each in status.problems)
+        status = replace(status, problems=problems)
         config = state.source_config
         if config is not None and config.semi_sync_awaits_founders and (unheard := self.unheard_founders()):
             address = status.address or config.addresses[0]

@@ -156,6 +156,7 @@ class SourceOperations:
             identity=identity,
             guards=self.guards,
             instance_operations=self.instances,
+            channel_name=self.stored.channel_name,
             unheard_founders=self._unheard_founders,
         )
 

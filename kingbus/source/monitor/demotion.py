@@ -3,12 +3,13 @@
 from dataclasses import replace
 from typing import Final
 
+from kingbus.health.checks.addresses import promote_command
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.problems import Effect, Problem
 from kingbus.state.failover_obstacles import END_MAINTENANCE_COMMAND, FailoverObstacle, FailoverObstacleKind
 from kingbus.state.instances import is_maintenance_in_effect
 from kingbus.state.suspects import describe_data_loss_risk
-from kingbus.texts import quote_shell_word
+from kingbus.texts import add_channel_option_to_commands
 
 _OPEN_BY_HAND: Final = "at the source: `SET GLOBAL read_only = OFF`"
 
@@ -20,7 +21,7 @@ def build_demotion_problem(
     state = "a replica of the relay" if is_loop else "read-only"
     found = Problem(code="demoted", subject=choice.address, text=f"the source {choice.address} is {state} now")
     if is_replica:
-        promote = f"`kingbus source failover --to {quote_shell_word(choice.address)} --promote USER`"
+        promote = f"`{promote_command(choice.address)}`"
         return replace(found, action=_advise_choice(promote))
     if describe_data_loss_risk(choice, choice.server_uuid):
         action = "it may have lost rows, so do not make it writable: see `kingbus doctor`"
@@ -34,12 +35,12 @@ def build_demotion_problem(
     return replace(found, action=_advise_reopening(step), awaits_guard=True)
 
 
-def name_reopening_obstacle(found: Problem, obstacle: FailoverObstacle | None) -> Problem:
+def name_reopening_obstacle(found: Problem, obstacle: FailoverObstacle | None, channel: str = "") -> Problem:
     """Replace the advice to wait for a guard with what keeps the guard from its work."""
     if not found.awaits_guard or obstacle is None or obstacle.kind is not FailoverObstacleKind.NOT_REOPENED:
         return found
     step = f"mend this, and a guard makes it writable: {obstacle.cause}"
-    return replace(found, action=_advise_reopening(step), awaits_guard=False)
+    return replace(found, action=add_channel_option_to_commands(_advise_reopening(step), channel), awaits_guard=False)
 
 
 def _advise_reopening(step: str) -> str:

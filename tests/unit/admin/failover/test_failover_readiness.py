@@ -56,3 +56,9 @@ def test_a_promotion_excuses_a_silent_guard_only_for_a_while(age, words):
     silence = explain_silence(unheard_seconds=None, promoting_seconds=age)
     contact = SourceContact(is_pulling=False, promoting="b:1")
     assert words in combine_reports("a:1", [], contact, obstacle=None, silence=silence)[1].text
+
+
+def test_the_advice_that_names_an_obstacle_keeps_its_channel():
+    demoted = build_demotion_problem(SourceChoice(address="a:1", is_guarded=True), 0)
+    hindered = name_reopening_obstacle(demoted, not_reopened_obstacle("it lacks SUPER"), "eu")
+    assert "kingbus source failover --channel eu --to" in hindered.action
