@@ -19,6 +19,7 @@ from kingbus.health.next_step import choose_next_step
 from kingbus.health.report import SourceStatus
 from kingbus.health.site import summarize_channels
 from kingbus.health.status_rows import receiver_status_by_channel
+from kingbus.health.subjects import Subject, SubjectKind
 from kingbus.health.summary import ReplicaDisplayNames, soonest_purge_sort_key
 from kingbus.problems import Severity
 from kingbus.texts import quote_shell_word
@@ -169,5 +170,5 @@ def _build_legacy_json_fields(status: ClusterStatusData, findings: Sequence[Find
 def _source_page_data(channel: str, source: SourceStatus, worst: Mapping[str, str]) -> dict[str, Any]:
     fields = {key: source.get(key) for key in _LIVE_SOURCE_STATUS_FIELDS}
     address = fields["current_addr"] or fields["mysql_addr"]
-    subject = f"source {address}" + (f" of channel {channel}" if channel else "")
+    subject = str(Subject(SubjectKind.SOURCE, str(address), channel))
     return {"channel": channel, "severity": worst.get(subject), **fields}

@@ -52,7 +52,7 @@ def build_replica_rows(
             "uuid": replica["uuid"],
             "channel": replica["channel"],
             "state": state,
-            "severity": worst.get(f"replica {name}", ""),
+            "severity": worst.get(str(names.subject_of(replica)), ""),
             "seconds_until_cut_off": None if left is None else int(left),
         }
 
