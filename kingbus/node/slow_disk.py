@@ -29,8 +29,9 @@ class VoterWriteDelayTracker:
         """
         self.usual = 0.0
         """The mean number of Raft ticks that this voter took to write recent log entries to disk, ignoring the slowest
-        outliers.
+        outliers. A mean below one tick counts as 0, because even the fastest write can be under way at a tick.
         """
+        self._mean = 0.0
         self._samples = deque([0] * WRITE_DELAY_SAMPLE_COUNT, maxlen=WRITE_DELAY_SAMPLE_COUNT)
 
     def is_idle(self, appended: int) -> bool:
@@ -50,9 +51,9 @@ class VoterWriteDelayTracker:
             return
         self._samples.append(self.waiting)
         self.waiting = 0
-        self.usual = sum(sorted(self._samples)[:-IGNORED_SLOWEST_WRITE_COUNT]) / (
-            WRITE_DELAY_SAMPLE_COUNT - IGNORED_SLOWEST_WRITE_COUNT
-        )
+        kept = sorted(self._samples)[:-IGNORED_SLOWEST_WRITE_COUNT]
+        self._mean = sum(kept) / len(kept)
+        self.usual = self._mean if self._mean >= 1 else 0.0
 
     @property
     def worst_case_delay_ticks(self) -> float:
@@ -61,4 +62,4 @@ class VoterWriteDelayTracker:
         Even one slow write counts, because voters that share a disk all stall at once, and moving leadership between
         them would not help.
         """
-        return max(self.usual, self._samples[-1], self.waiting)
+        return max(self._mean, self._samples[-1], self.waiting)

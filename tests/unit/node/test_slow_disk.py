@@ -51,3 +51,13 @@ def test_leader_keeps_leadership_if_all_members_disks_are_slow(every):
     """No election would end: a vote has to be written within an election timeout."""
     assert not handovers(own=3, others=2, every=every)
     assert not handovers(own=80, others=20, every=every)
+
+
+def test_fast_writes_that_are_often_under_way_at_a_tick_are_no_delay():
+    """With a long `heartbeat-interval`, half a tick would be enough for a transfer."""
+    leader = VoterWriteDelayTracker()
+    for index in range(1, 30):
+        if index % 4:
+            leader.update_delay_on_tick(appended=index, written=index - 1)
+        leader.update_delay_on_tick(appended=index, written=index)
+        assert leader.usual == 0
