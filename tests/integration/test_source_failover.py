@@ -339,7 +339,8 @@ def test_a_failover_loses_no_acknowledged_commit(world: World) -> None:
             stack.enter_context(writer)
         wait_returning(writers, cluster)
         assert spelling.of_source(old, "no_tx") == "0"
-        leader = cluster.leader()
+        (leader,) = (node for node in cluster if node not in survivors)
+        cluster.make_leader(leader)
         old.kill9()
         leader.kill9()
     returned = {number for writer in writers for number in writer.returned}

@@ -258,6 +258,16 @@ class KingbusNode:
         )
         return reply.data
 
+    def set_up(self, path: str, body: object) -> None:
+        """PUT, repeated as a user would while the cluster is unavailable: a busy machine causes elections."""
+
+        def is_done() -> bool:
+            reply = self.request("PUT", path, body)
+            assert reply.status in {200, 503}, f"PUT {path} on {self.name}: {reply}\n{processes.tail(self.log)}"
+            return reply.status == 200
+
+        wait_for(is_done, what=f"PUT {path} on {self.name}", explain=lambda: processes.tail(self.log))
+
     def get(self, path: str) -> Any:
         """GET, which must succeed."""
         return self.ask("GET", path)
@@ -284,7 +294,7 @@ class KingbusNode:
     def start_listener(self, *, user: str = LISTENER_USER, password: str = LISTENER_PASSWORD) -> None:
         """Listen for replicas on this node."""
         body = {"addr": self.listen_address, "user": user, "password": password}
-        self.ask("PUT", "/binlog/server/start", body)
+        self.set_up("/binlog/server/start", body)
 
     def metrics(self) -> dict[str, float]:
         """Every sample of `/metrics` by its name and labels as written."""
@@ -431,6 +441,16 @@ class KingbusCluster:
 
         wait_for(is_handed_over, what="a lasting leader", explain=self.logs)
 
+    def make_leader(self, node: KingbusNode) -> None:
+        """Move the leadership to this node, unless it is there."""
+
+        def leads() -> bool:
+            if (leader := self.leader()) is not node:
+                leader.request("POST", "/leader/transfer", {"name": node.name})
+            return leader is node
+
+        wait_for(leads, what=f"{node.name} to lead", explain=self.logs)
+
     def followers(self) -> list[KingbusNode]:
         """The running nodes that do not lead."""
         leader = self.leader()
@@ -446,7 +466,7 @@ class KingbusCluster:
             "mysql_password": REPLICATION_PASSWORD,
             **more,
         }
-        self.leader().ask("PUT", "/binlog/syncer/start", body)
+        self.leader().set_up("/binlog/syncer/start", body)
 
     def start_listeners(self) -> None:
         """Listen for replicas on every running node."""

@@ -43,9 +43,9 @@ def purge(cluster: KingbusCluster, first_index: int) -> None:
     Just enough of them may run for a majority, so that it takes the leader to elect one: whoever has not got the entry
     is elected by nobody then.
     """
-    leader = cluster.leader()
     cluster.wait_equal()
-    running: list[KingbusNode] = [*cluster.followers(), leader]
+    leader = cluster.leader()
+    running: list[KingbusNode] = sorted(cluster.running, key=lambda node: node is leader)
     for node in running:
         node.kill9()
     append_command(leader.data_dir, Command(purge=Purge(first_index=first_index)))
