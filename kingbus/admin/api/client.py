@@ -52,6 +52,11 @@ def _import_httpcore_without_trio() -> None:
             del sys.modules["trio"]
 
 
+def _build_timeout(seconds: float) -> httpx.Timeout:
+    """Apply a request's limit to connecting too: a machine that hangs or has no power is silent there already."""
+    return httpx.Timeout(seconds, connect=min(seconds, CONNECT_SECONDS_MAX))
+
+
 class AdminApiError(KingbusError):
     """The admin API could not be reached, or refused the request.
 
@@ -155,7 +160,7 @@ class AdminClient(RouteMethods):
         """Send a GET request without the Authorization header, so that a node whose identity is not verified yet never
         sees the API token. Return the reply's `data` field.
         """
-        timeout = httpx.Timeout(seconds, connect=CONNECT_SECONDS_MAX)
+        timeout = _build_timeout(seconds)
         with self._translate_http_errors("GET"):
             request = self._client.build_request("GET", path, timeout=timeout)
             request.headers.pop("authorization", None)
@@ -170,7 +175,7 @@ class AdminClient(RouteMethods):
 
     def ask_lines(self, path: str, take: Callable[[Any], object], *, seconds: float = REPLY_SECONDS_MAX) -> Any:
         last: Any = {}
-        timeout = httpx.Timeout(seconds, connect=CONNECT_SECONDS_MAX)
+        timeout = _build_timeout(seconds)
         with self._translate_http_errors("GET"), self._client.stream("GET", path, timeout=timeout) as reply:
             if reply.status_code >= 400:
                 reply.read()
@@ -232,7 +237,7 @@ class AdminClient(RouteMethods):
             ) from error
 
     def _send_http_request(self, method: str, path: str, body: object, seconds: float) -> httpx.Response:
-        timeout = httpx.Timeout(seconds, connect=CONNECT_SECONDS_MAX)
+        timeout = _build_timeout(seconds)
         with self._translate_http_errors(method):
             return self._client.request(method, path, json=body, timeout=timeout)
 

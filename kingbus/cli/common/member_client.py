@@ -6,7 +6,9 @@ wait, and never receives a modifying request whose outcome would be unknown. A n
 the request nor the credentials.
 """
 
-from collections.abc import Callable, Sequence
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future, as_completed, wait
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -22,6 +24,8 @@ if TYPE_CHECKING:
     from kingbus.api_types import ClusterMemberData
 
 GREET_SECONDS_MAX = 3.0
+_HEAD_START_SECONDS = 1.0
+"""How long the present member may be silent, before all members are asked side by side."""
 _MEMBER_LIST_PATH = "/cluster"
 _NO_MEMBER_ANSWERS_HINT = "start them, or name a member that is up with --admin URL or `kingbus login URL`"
 
@@ -101,7 +105,8 @@ class MemberFailoverAdminClient(AdminClient):
         """
         if len(self._urls) == 1:
             if not self._is_greeted:
-                self._verify_node_belongs_to_cluster(min(REPLY_SECONDS_MAX, max(GREET_SECONDS_MAX, seconds)))
+                seconds = min(REPLY_SECONDS_MAX, max(GREET_SECONDS_MAX, seconds))
+                self._verify_node_belongs_to_cluster(fetch_cluster_identity(self, seconds=seconds), seconds)
                 self._is_greeted = True
             return request()
         tries_left = len(self._urls)
@@ -130,15 +135,15 @@ class MemberFailoverAdminClient(AdminClient):
 
         A member that is still catching up with the Raft leader is used only if no other member answers.
         """
-        before, failures, behind = self.url, [], []
-        untrusted = None
-        for url in sorted(self._urls, key=lambda each: each != before):
+        before, behind, untrusted = self.url, [], None
+        failures = {url: f"{url} does not answer" for url in (before, *self._urls)}
+        for url, greeting in self._greet_members():
             self.move_to(url)
             try:
-                if self._verify_node_belongs_to_cluster(GREET_SECONDS_MAX):
+                if self._verify_node_belongs_to_cluster(greeting.result(), GREET_SECONDS_MAX):
                     break
                 behind.append(url)
-                failures.append(f"{url} is catching up")
+                failures[url] = f"{url} is catching up"
             except AdminApiError as error:
                 if url == self._first and isinstance(error, UntrustedError):
                     # Remember this TLS verification error, but try the other members. A freshly replaced member does
@@ -148,25 +153,49 @@ class MemberFailoverAdminClient(AdminClient):
                     # Do not try other members: the error comes from the command's options or the stored login, so every
                     # member would fail in the same way.
                     raise
-                failures.append(str(error))
+                failures[url] = str(error)
         else:
             self._identity = None
             self.move_to(behind[0] if behind else before)
             if not behind:
                 raise untrusted or NoReplyError(
-                    f"no member answers: {'; '.join(failures)}", hint=_NO_MEMBER_ANSWERS_HINT, was_sent=False
+                    f"no member answers: {'; '.join(failures.values())}", hint=_NO_MEMBER_ANSWERS_HINT, was_sent=False
                 )
         if self.url != before:
-            print_stderr(f"kingbus: {failures[0]}; going on with {self.url}")
+            print_stderr(f"kingbus: {failures[before]}; going on with {self.url}")
         self._is_greeted = True
 
-    def _verify_node_belongs_to_cluster(self, seconds: float) -> bool:
+    def _greet_members(self) -> Iterator[tuple[str, Future[ClusterIdentity]]]:
+        """Yield the members' answers about their cluster: the present member's, then the others' as they come."""
+
+        def greet(url: str, greeting: Future[ClusterIdentity]) -> None:
+            try:
+                with AdminClient(url, tls=self._tls, hint=self._hint) as api:
+                    greeting.set_result(fetch_cluster_identity(api, seconds=GREET_SECONDS_MAX))
+            except Exception as error:  # noqa: BLE001 - raised again by `result`
+                greeting.set_exception(error)
+
+        def start(url: str) -> Future[ClusterIdentity]:
+            greeting = Future[ClusterIdentity]()
+            # A ThreadPoolExecutor would keep the command from ending until the silent member's timeout.
+            threading.Thread(target=greet, args=(url, greeting), daemon=True).start()
+            return greeting
+
+        present = self.url
+        pending = {start(present): present}
+        for greeting in wait(pending, _HEAD_START_SECONDS).done:
+            yield pending.pop(greeting), greeting
+        pending |= {start(url): url for url in self._urls if url != present}
+        for greeting in as_completed(pending):
+            yield pending[greeting], greeting
+
+    def _verify_node_belongs_to_cluster(self, found: ClusterIdentity, seconds: float) -> bool:
         """Check that the current node belongs to the cluster that the user logged in to, and refresh the stored member
         URLs from that node. Return False if the node is still catching up with the Raft leader.
 
-        Raises AdminApiError if the node does not answer or may belong to another cluster.
+        `found` is what the node says of itself. Raises AdminApiError if it does not answer or may belong to another
+        cluster.
         """
-        found = fetch_cluster_identity(self, seconds=seconds)
         is_member = self._login.identity.is_same_cluster(found)
         if is_member is None and self._is_proved_by_tls:
             is_member = True

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from kingbus.admin.api import client
 from kingbus.admin.api.client import AdminApiError, NoReplyError, UntrustedError
 from kingbus.admin.api.codes import CATCHING_UP
 from kingbus.cli.common import any_member, logins, member_client
@@ -101,6 +102,21 @@ def test_write_request_goes_to_the_first_reachable_member(monkeypatch: pytest.Mo
         with pytest.raises(AdminApiError, match="refused"):
             change(down)  # as --admin gives it
     assert (at_stranger, received) == ([], ["POST"])
+
+
+def test_command_does_not_wait_for_silent_members(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(member_client, "GREET_SECONDS_MAX", 3600)
+    with silent(hangs=True) as first, silent(hangs=True) as second, member() as (up, received):
+        change(log_in(first, second, up))
+    assert received == ["POST"]
+
+
+def test_limit_of_a_request_covers_the_tls_handshake(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client, "CONNECT_SECONDS_MAX", 3600)
+    with silent(hangs=True) as url, client.AdminClient(url.replace("http:", "https:")) as api:
+        with pytest.raises(NoReplyError) as raised:
+            api.get_status(seconds=0.1)
+        assert not raised.value.was_sent
 
 
 @pytest.mark.parametrize(("stored", "reported"), [("staging", "production"), ("staging", ""), ("", "production")])
