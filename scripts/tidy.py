@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 BASE = (
     "api_types backoff beat broadcast crc durable_files errors inputs log metrics pb problems"
-    " syscalls texts threads version zstd"
+    " syscalls tasks texts threads version zstd"
 )
 """What every layer uses. These may import each other."""
 LAYERS = (  # lowest first

@@ -96,6 +96,11 @@ class NodeStatus:
             if peer.facts is not None and (peer.facts.connected or peer.facts.is_reconnecting)
         }
 
+    def is_peer_silent(self, member_id: int, now: float) -> bool:
+        """Return whether that member has sent nothing for seconds."""
+        peer = self.peers.get(member_id)
+        return peer is not None and peer.facts is not None and peer.facts.is_silent(now)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Removed:

@@ -57,6 +57,8 @@ RECONNECT_SECONDS = 0.5
 """For this many seconds after a connection to another node has ended, that node is reported as reconnecting. That is
 enough to open a new TLS connection across a continent.
 """
+SILENT_PEER_SECONDS = 2.5
+"""A node that has sent nothing for this long has left a liveness probe unanswered for a second."""
 CLOCK_DIFFERENCE_WARNED_SECONDS = 1.0
 COMPLAINTS_REMEMBERED_MAX = 64
 _PROBE_REPLY_FRAME_SIZE_LIMITS = {FrameType.PROBE_REPLY: 256}
@@ -166,6 +168,10 @@ class PeerFacts:
     """Whether a connection to the other node ended within the last `RECONNECT_SECONDS`, and this node is trying to
     reopen it.
     """
+
+    def is_silent(self, now: float) -> bool:
+        """Return whether the other node has stopped sending, as when its machine hangs or has lost power."""
+        return self.last_contact is not None and now - self.last_contact >= SILENT_PEER_SECONDS
 
 
 @dataclass(slots=True, kw_only=True)

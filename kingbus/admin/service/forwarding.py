@@ -6,6 +6,7 @@ this node sees the change. If there is no leader, it waits for twice the electio
 
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from typing import Any
 
 import trio
@@ -46,6 +47,7 @@ from kingbus.raft.errors import ProposalDroppedError
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.authentication import derive_cluster_authentication
 from kingbus.state.command import min_format_version_for_message
+from kingbus.tasks import race
 from kingbus.texts import add_channel_option_to_commands
 from kingbus.transport.errors import PeerUnreachableError
 from kingbus.transport.transport import Transport
@@ -59,8 +61,8 @@ FORWARD_RPC_METHOD = "admin"
 FORWARDED_CALL_SECONDS_MAX = 20.0
 LOCAL_APPLY_WAIT_SECONDS_MAX = 10.0
 _FORWARD_RETRY_SECONDS = 0.05
-_SLOW_READ_SECONDS = 1.2
-"""From when on a forwarded read looks for a new leader. A guard's report waits a second at a healthy one."""
+_SLOW_REPLY_SECONDS = 1.2
+"""From when on a forwarded request looks for a new leader. A guard's report waits a second at a healthy one."""
 # The statuses with which a node answers a forwarded admin request that should be retried; clients never see them. 421
 # means that the node is not the leader and did nothing, and 520 that it is unknown whether the change was committed.
 _STATUS_NOT_LEADER = 421
@@ -183,32 +185,26 @@ class LeaderRequestForwarder:
         if not status.leader_id:
             return False, None
         operation = self.known.get((method, path))
-        if method == "GET" or (isinstance(operation, LeaderRoute) and operation.is_read_only_post):
-            return await self._read_at_leader(status.leader_id, method, path, body, wait=wait)
-        return await self._send_request_to_leader(status.leader_id, method, path, body, wait=wait)
+        send = partial(self._send_request_to_leader, status.leader_id, method, path, body, wait=wait)
+        is_read = method == "GET" or (isinstance(operation, LeaderRoute) and operation.is_read_only_post)
+        if not is_read and (operation is None or operation.lost_reply_hint(body)):
+            return await send()  # No other leader may get this request, so only this one's answer helps.
+        return await race(send, partial(self._give_up_for_new_leader, status.leader_id, is_read=is_read))
 
-    async def _read_at_leader(
-        self, leader_id: int, method: str, path: str, body: object, *, wait: bool
-    ) -> tuple[bool, Any]:
-        """Send a request that changes nothing, and give it up for a new leader, because the old one may hang."""
+    async def _give_up_for_new_leader(self, leader_id: int, *, is_read: bool) -> tuple[bool, Any]:
+        """End an attempt once another node leads, because the former leader may hang.
 
-        async def cancel_for_new_leader() -> None:
-            await trio.sleep(_SLOW_READ_SECONDS)
-            while self._node.status().leader_id in {0, leader_id}:  # noqa: ASYNC110 - only slow reads get here
-                await trio.sleep(_FORWARD_RETRY_SECONDS)
-            nursery.cancel_scope.cancel()
-
-        outcome: tuple[bool, Any] | KingbusError = False, None
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(cancel_for_new_leader)
-            try:
-                outcome = await self._send_request_to_leader(leader_id, method, path, body, wait=wait)
-            except KingbusError as error:
-                outcome = error  # The nursery would wrap it in a group.
-            nursery.cancel_scope.cancel()
-        if isinstance(outcome, KingbusError):
-            raise outcome
-        return outcome
+        A change is left to a former leader that is still heard, which knows the outcome.
+        """
+        await trio.sleep(_SLOW_REPLY_SECONDS)
+        while True:
+            status = self._node.status()
+            if status.leader_id not in {0, leader_id}:
+                if is_read:
+                    return False, None
+                if status.is_peer_silent(leader_id, trio.current_time()):
+                    raise _LeaderOutcomeUnknownError("the leader's answer is missing: it has fallen silent")
+            await trio.sleep(_FORWARD_RETRY_SECONDS)
 
     async def _send_request_to_leader(
         self, leader_id: int, method: str, path: str, body: object, *, wait: bool

@@ -55,6 +55,8 @@ RESTART_DETECTION_DELAY_SECONDS: Final = 5.0
 that report.
 """
 STATUS_RPC_SECONDS_MAX: Final = 2.0
+_SILENT_MEMBER_SECONDS_MAX: Final = 0.5
+"""How long the status waits for a member that has been silent for seconds, in case it has just returned."""
 CLOCK_SKEW_SECONDS_MAX: Final = 5.0
 """The largest difference between two nodes' clocks that causes no warning. The validity of certificates and the ages of
 files depend on the clocks.
@@ -270,10 +272,10 @@ class ClusterStatusCollector:
         """Fetch another node's report about itself and its connected replicas. If that fails, return the reason as a
         string.
         """
+        is_silent = self._node.status().is_peer_silent(member_id, trio.current_time())
+        seconds = _SILENT_MEMBER_SECONDS_MAX if is_silent else STATUS_RPC_SECONDS_MAX
         try:
-            reply = await self._transport.call(
-                member_id, STATUS_RPC_METHOD, timeout=STATUS_RPC_SECONDS_MAX, repeatable=True
-            )
+            reply = await self._transport.call(member_id, STATUS_RPC_METHOD, timeout=seconds, repeatable=True)
         except KingbusError as error:
             return self._get_member_exit_reason(member_id) or str(error)
         if reply.status == 404:

@@ -81,6 +81,8 @@ class FakeStatus:
     def last_index(self) -> int:
         return self.applied
 
+    is_peer_silent = NodeStatus.is_peer_silent
+
 
 @dataclass
 class Shared:
