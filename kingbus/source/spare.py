@@ -110,7 +110,7 @@ class SpareSourceConnectionPool:
         self._kept_for: tuple[object, ...] | None = None
         self._changed = BroadcastNotification()
         self._ping_wanted = BroadcastNotification()
-        self._answered_at = self._lost_at = -math.inf
+        self.answered_at = self._lost_at = -math.inf
         self._is_read_only = False
         self.process: ServerProcessIdentity | None = None
         """The identity and start time of the source server that last answered a health check on a spare connection."""
@@ -143,6 +143,11 @@ class SpareSourceConnectionPool:
         """
         return not self._held and trio.current_time() < self._lost_at + RECENT_DISCONNECT_WINDOW_SECONDS
 
+    def first_unanswered_ping(self, *, after: float) -> float | None:
+        """Return when the oldest pending health check was sent, among those sent after the time `after`."""
+        sent = [each.ping_sent_at for each in self._held if each.ping_sent_at and each.ping_sent_at > after]
+        return min(sent) if sent and self._has_connections_to_source() else None
+
     def _has_connections_to_source(self) -> bool:
         return bool(self._held) and self._kept_for == self._connection_settings_key()
 
@@ -153,7 +158,7 @@ class SpareSourceConnectionPool:
         asked_at = trio.current_time()
         self._ping_wanted.notify_all_waiters()
         while self._has_connections_to_source():
-            if self._answered_at > asked_at:
+            if self.answered_at > asked_at:
                 return self._is_read_only
             await self._changed.wait_for_notification()
         return None
@@ -328,7 +333,7 @@ class SpareSourceConnectionPool:
                     held.ping_sent_at = trio.current_time()
                     self._is_read_only = await held.connection.ping_and_check_read_only()
                     self.process = held.process
-                    held.ping_sent_at, self._answered_at = None, trio.current_time()
+                    held.ping_sent_at, self.answered_at = None, trio.current_time()
                     self._changed.notify_all_waiters()
                     with trio.move_on_at(next_aligned_wakeup_time(SPARE_PING_INTERVAL_SECONDS)):
                         await self._ping_wanted.wait_for_notification()

@@ -12,7 +12,7 @@ import trio
 
 from kingbus.errors import KingbusError
 from kingbus.net import resolver
-from kingbus.servers.errors import SourceBusyError, SourceRefusedError, SourceUnreachableError
+from kingbus.servers.errors import SourceBusyError, SourceDownError, SourceRefusedError, SourceUnreachableError
 from kingbus.servers.wire.driver import LoginProgress
 from kingbus.source.choice.inquiry import SourceLoginParameters
 from kingbus.source.monitor.restarts import ServerProcessIdentity, SourceRestartDetector, UnverifiedHistoryReason
@@ -20,9 +20,7 @@ from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.promotion import PROMOTION_SOURCE_SWITCHED
 
 PROBE_LOGIN_TIMEOUT_SECONDS: Final = 3.0
-"""The timeout for a test login to the source, unless `connect-timeout` allows more. A source that answers no node
-within this time counts as lost.
-"""
+"""The timeout for a test login to the source, unless `connect-timeout` allows more."""
 SPARE_CONNECTION_WAIT_SECONDS: Final = 0.25
 """How long a liveness check waits for the source to answer on an already open idle connection, before it also tries a
 new login.
@@ -40,6 +38,7 @@ SourceProbeResult: TypeAlias = Literal[
     "refuses",
     "silent",
     "frozen",
+    "stalled",
     "none",
     "unknown",
     "unresolved",
@@ -52,7 +51,8 @@ SourceProbeResult: TypeAlias = Literal[
 semi-sync. `frozen` is the same, except that an existing session has also stopped answering. `unknown` means that the
 node could not run the check or did not report back. `locked-out` means that a semi-sync source was down, and the server
 now at its address refuses the login, as a wiped server would. `unresolved` means that the node knows no address for the
-source's host name, which says nothing about the source.
+source's host name, which says nothing about the source. `stalled` means that the source does not answer, but not yet
+for long; see `silence`.
 """
 
 
@@ -82,12 +82,18 @@ class SourceLivenessProbe:
         self._receiver = receiver
         self._restarts = restarts
         self._refusal = 0
+        self._is_turned_away = False
         self._process: ServerProcessIdentity | None = None
         self._was_frozen = (
             previous is not None
             and previous.answer == "frozen"
             and self.began_at < previous.ended_at + FROZEN_SOURCE_MEMORY_SECONDS
         )
+
+    @property
+    def is_unanswered(self) -> bool:
+        """Whether the probe has failed without a reaction from the source's machine, as it would during a stall."""
+        return self.answer in {"none", "frozen"} and not self._is_turned_away
 
     async def run(self) -> None:
         had_dump = self._receiver.get_session_state().is_running
@@ -157,11 +163,15 @@ class SourceLivenessProbe:
                 connection.close()
         except SourceBusyError:
             return "busy"
-        except SourceUnreachableError:
+        except SourceUnreachableError as error:
             # Re-raise a pending cancellation first. Cancelling the login closes its socket, which would otherwise be
             # mistaken for an unreachable source.
             await trio.lowlevel.checkpoint_if_cancelled()
-            return None if 0 < self.login.config.connect_timeout <= self._elapsed_seconds() else "none"
+            if 0 < self.login.config.connect_timeout <= self._elapsed_seconds():
+                return None
+            # A port forwarder refuses by closing the connection. "No route to host" is no refusal.
+            self._is_turned_away = isinstance(error, SourceDownError) or self.progress.is_connected
+            return "none"
         except SourceRefusedError as error:
             self._refusal = error.code
             return "refuses"

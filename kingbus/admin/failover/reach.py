@@ -16,6 +16,7 @@ import trio
 from kingbus.admin.failover.outages import LeaderlessPeriodTracker
 from kingbus.admin.failover.probe import PROBE_LOGIN_TIMEOUT_SECONDS, SourceLivenessProbe, SourceProbeResult
 from kingbus.admin.failover.readiness import SourceContact
+from kingbus.admin.failover.silence import SilenceTimer
 from kingbus.beat import next_aligned_wakeup_time
 from kingbus.broadcast import BroadcastNotification
 from kingbus.errors import KingbusError
@@ -90,6 +91,7 @@ _REFUSED_PROBE_RESULTS: Final = frozenset({"refuses", "locked-out"})
 _SOURCE_ALIVE_PROBE_RESULTS: Final = _LOGGED_IN_PROBE_RESULTS | {"busy", "refuses", "restarted", "stranger"}
 _LEGACY_RESULT_BY_PROBE_RESULT: Final[Mapping[SourceProbeResult, SourceProbeResult]] = {
     "frozen": "none",
+    "stalled": "unknown",
     "unresolved": "unknown",
     "lacking": "none",
     "unfit-stranger": "none",
@@ -191,6 +193,7 @@ class SourceReachabilityMonitor:
         reachability).
         """
         self._probe: SourceLivenessProbe | None = None
+        self._silence = SilenceTimer(receiver, self._source_address, self._start_source_probe)
         self._nursery: trio.Nursery | None = None
         self._without_dump = 0, math.inf
         """The current Raft term, and the time since which this leader has had no replication connection to the source
@@ -383,6 +386,7 @@ class SourceReachabilityMonitor:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._run_roll_calls)
+            nursery.start_soon(self._silence.run)
             try:
                 await self._run_source_probe_rounds()
             finally:
@@ -451,11 +455,16 @@ class SourceReachabilityMonitor:
         leader = next((member.name for member in voters if member.id == own_id), "")
         answers: dict[str, SourceProbeResult] = {}
 
-        async def ask(member_id: int, name: str) -> None:
+        async def ask_once(member_id: int) -> SourceProbeResult:
             if member_id == own_id:
-                answers[name] = await self.probe_source_liveness(address)
-            else:
-                answers[name] = await self._ask_member(member_id, address, seconds + PROBE_ROUND_TRIP_SECONDS)
+                return await self.probe_source_liveness(address)
+            return await self._ask_member(member_id, address, seconds + PROBE_ROUND_TRIP_SECONDS)
+
+        async def ask(member_id: int, name: str) -> None:
+            # Ask again within this round, because the next one would first wait for a silent member.
+            while (answer := await ask_once(member_id)) == "stalled" and not self.is_source_sending():  # noqa: ASYNC110
+                await trio.sleep(PROBE_ROUND_PAUSE_SECONDS / 2)
+            answers[name] = answer
             if answers[name] == "stranger" and self._receiver.get_session_state().is_server_rejected:
                 answers[name] = "unfit-stranger"
             if combine_source_probe_results(answers, leader=leader, voters=len(voters)) is not UNKNOWN_REACHABILITY:
@@ -492,10 +501,10 @@ class SourceReachabilityMonitor:
         probe = self._start_or_join_source_probe() if address == self._source_address() else None
         if probe is None:
             return "unknown"
-        await probe.ended.wait()
+        answer = await self._silence.vote(probe)
         if probe.answer in _LOGGED_IN_PROBE_RESULTS:
             self._receiver.reconnect_if_source_was_down()
-        return probe.result_after_restart_check()
+        return answer
 
     def _last_probe(self) -> SourceLivenessProbe | None:
         """Return this node's latest check of the source, or None if the source or its configuration has
@@ -523,16 +532,18 @@ class SourceReachabilityMonitor:
         """Start a liveness check of the source server from this node, or return the check that is already running.
         Return None if no source is configured, its password cannot be decrypted, or the monitor is not running.
         """
+        last = self._last_probe()
+        return self._start_source_probe() if last is None or last.ended.is_set() else last
+
+    def _start_source_probe(self) -> SourceLivenessProbe | None:
         config, address, last = (self._relay.state.source_config, self._source_address(), self._last_probe())
         if config is None or self._nursery is None:
             return None
         if not (address and self._receiver.inquiry.has_cluster_key):
             return None
-        if last is None or last.ended.is_set():
-            self._probe = SourceLivenessProbe(
-                self._receiver, self._restarts, SourceLoginParameters(config=config, address=address), last
-            )
-            self._nursery.start_soon(self._probe.run)
+        login = SourceLoginParameters(config=config, address=address)
+        self._probe = SourceLivenessProbe(self._receiver, self._restarts, login, last)
+        self._nursery.start_soon(self._silence.run_probe, self._probe)
         return self._probe
 
 

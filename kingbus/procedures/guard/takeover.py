@@ -13,7 +13,8 @@ from kingbus.procedures.shared.old_source import LOGIN_TIMEOUT_SECONDS, QUICK_RE
 from kingbus.procedures.shared.relay import PromotionRelayClient
 from kingbus.servers.server import OperatorAccount
 
-_EARLY_LOGIN_SECONDS_MAX: Final = 6.0
+_EARLY_LOGIN_SECONDS_MAX: Final = 10.0
+"""Longer than the nodes need to tell a freeze from a stall."""
 _LOCK_WATCH_SECONDS_MAX: Final = 1.0
 _LOCK_POLL_SECONDS: Final = 0.1
 _LOCK_ANSWER_SECONDS_MAX: Final = 0.5

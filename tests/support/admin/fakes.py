@@ -38,7 +38,7 @@ from kingbus.replicas.connections import ReplicaStatus
 from kingbus.retention.purger import ReplicaPurgeForecast, UnknownBinlogFileError
 from kingbus.security.authority import AuthorityLineage, TrustedAuthorities
 from kingbus.security.secrets import ClusterKeyring
-from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
+from kingbus.servers.errors import SourceDownError, SourceRefusedError, SourceUnreachableError
 from kingbus.servers.server_info import SourceInfo
 from kingbus.source.choice.candidates import SourceCandidateChecker
 from kingbus.source.choice.decision import SourceDecisionContext
@@ -389,6 +389,8 @@ class FakeReceiver:
         self.binlog_size = 0
         self.holds = 0
         self.halts: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+        self.network: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+        """Each login awaits this first."""
         self.servers: dict[str, Callable[[], SourceInfo | None]] = {}
         """What is at an address now, None if nothing answers; `info` at all others."""
         self.info = SourceInfo(
@@ -452,12 +454,12 @@ class FakeReceiver:
 
     async def _connect(self, address: str, *, password: Any, **_: object) -> FakeConnection:
         self.checked.append((address, password.reveal()))
-        await trio.lowlevel.checkpoint()
+        await self.network()
         if self.refusal:
             raise SourceRefusedError(self.refusal)
         info = self.servers.get(address, lambda: self.info)()
         if info is None:
-            raise SourceUnreachableError(f"{address}: connection refused")
+            raise SourceDownError(f"{address}: connection refused")
         return FakeConnection(replace(info, address=address, max_binlog_size=self.binlog_size))
 
     async def query_server_info(self, config: SourceConfig, password: str) -> SourceInfo:

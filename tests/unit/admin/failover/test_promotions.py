@@ -15,6 +15,7 @@ from kingbus.admin.http.server import create_metrics_app
 from kingbus.net.connection_limits import ConnectionLimiter
 from kingbus.net.open_files import PortConnectionLimits
 from kingbus.pb.command_pb2 import MemberAttributes, Promotion
+from kingbus.servers.errors import SourceUnreachableError
 from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
 from kingbus.source.monitor.monitor import ReplicationConnectionState
 from kingbus.state.command import MIN_VERSION_FOR_PROMOTIONS
@@ -211,6 +212,40 @@ async def test_guard_may_promote_only_if_the_source_is_unreachable_and_no_commit
     await records.update_source_choice(lambda choice: setattr(choice, "maintenance_until", 1))  # it has ended
     assert (await browser.data(*begin))["is_cut_off"]
     assert "under way" in (await browser.refused(*maintenance))[1]
+
+
+@pytest.mark.parametrize("has_route", [True, False])
+@pytest.mark.parametrize(
+    ("stalls", "is_lost"),
+    [([(0, 6)], False), ([(0, 6), (6.5, 12.5)], False), ([(0, 3), (4, 10)], False), ([(0, 7.5)], True)],
+)
+async def test_only_a_silence_longer_than_a_stall_loses_the_source(pair, autojump_clock, stalls, is_lost, has_route):
+    began, states = trio.current_time(), set()
+
+    async def network():
+        await trio.lowlevel.checkpoint()
+        if any(start <= trio.current_time() - began < end for start, end in stalls):
+            if not has_route:
+                raise SourceUnreachableError("no route to host")
+            await trio.sleep_forever()
+
+    pair.n1.receiver.network = pair.n2.receiver.network = network
+    pair.n1.receiver.session = ReplicationConnectionState(failures=1)
+    while trio.current_time() < began + 20:
+        states.add(last := (await pair.n1.channel.source.reach.now(seconds=0.5)).state)
+        await trio.sleep(0.1)
+    assert ("lost" in states, last) == (is_lost, "reached")
+
+
+async def test_the_nodes_own_stall_is_not_held_against_the_source(pair, autojump_clock):
+    reach = pair.n1.channel.source.reach
+    pair.n1.receiver.network = pair.n2.receiver.network = trio.sleep_forever
+    pair.n1.receiver.session = ReplicationConnectionState(failures=1)
+    assert (await reach.now(seconds=2)).state == "unknown"
+    autojump_clock.jump(10)
+    assert (await reach.now(seconds=2)).state == "unknown"
+    await trio.sleep(5)
+    assert (await reach.now(seconds=2)).state == "lost"
 
 
 async def test_dead_instance_is_reported_until_it_returns_or_is_removed(pair, nursery, autojump_clock):
