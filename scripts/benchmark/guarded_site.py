@@ -3,7 +3,7 @@
 import itertools
 import ssl
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
@@ -16,6 +16,7 @@ from scripts.benchmark import oltp, orders
 from scripts.benchmark.haproxies import HAProxies
 from tests.support import processes
 from tests.support.promotions import reconnect
+from tests.support.scenes.machine_setups import Machine, MachineScene
 from tests.support.scenes.setups import Service, SetupScene, address_of
 from tests.support.servers import ADMIN_USER, MySQLServer, mariadb, modern
 from tests.support.waiting import wait_for
@@ -35,7 +36,14 @@ class GuardedSite:
     The servers take turns as the primary. After each failover call `note_promotion` and `repair`.
     """
 
-    def __init__(self, name: str, program: processes.Program, flavor: str, directory: Path) -> None:
+    def __init__(
+        self,
+        name: str,
+        program: processes.Program,
+        flavor: str,
+        directory: Path,
+        make_scene: Callable[..., SetupScene] = SetupScene,
+    ) -> None:
         self.name = name
         self.servers: list[MySQLServer] = []
         """The primary, the guards' candidate, and the other replica."""
@@ -45,6 +53,7 @@ class GuardedSite:
         self._program = program
         self._flavor = flavor
         self._directory = directory
+        self._make_scene = make_scene
         self._scene: SetupScene
         self._description: Site
         self._api: httpx.Client
@@ -58,6 +67,25 @@ class GuardedSite:
     def candidate(self) -> MySQLServer:
         return self.servers[1]
 
+    @property
+    def machines(self) -> list[Machine]:
+        """The machines that can fail. A site on loopback addresses has none."""
+        return self._scene.machines if isinstance(self._scene, MachineScene) else []
+
+    def machine_of(self, server: MySQLServer) -> Machine:
+        return next(each for each in self.machines if each.server is server)
+
+    def move_leader(self, machines: Sequence[Machine]) -> None:
+        """Let the node on one of these machines lead."""
+        nodes = [each for each in self._description.nodes if each.host in {machine.host for machine in machines}]
+
+        def leads() -> bool:
+            if (leader := self._leader()) not in nodes:
+                self._api.post(f"{leader.admin_url}/leader/transfer", json={"name": nodes[0].name}).raise_for_status()
+            return leader in nodes
+
+        wait_for(leads, what=f"{nodes[0].name} to lead", every=0.5, tolerate=(httpx.HTTPError,))
+
     def start(self) -> None:
         """Start everything but HAProxy, and wait until the guards could fail over."""
         # Otherwise a new worktree would compile modules in each process, and during its first pause.
@@ -65,7 +93,7 @@ class GuardedSite:
         self._directory.mkdir(parents=True, exist_ok=True)
         world = World(directory=self._directory, started=[])
         self._started.callback(world.end)
-        self._scene = scene = SetupScene(
+        self._scene = scene = self._make_scene(
             world,
             mariadb() if self._flavor == "mariadb" else modern(),
             program=self._program,
@@ -191,6 +219,8 @@ class GuardedSite:
         old = self.servers[-1]
         if old.is_running:
             self.run("source", "rejoin", address_of(old), "--as", ADMIN_USER)
+        elif self.machines and not self.machine_of(old).is_on:
+            self.machine_of(old).boot()
         else:
             old.start()
         self.wait_until_ready()
@@ -198,8 +228,10 @@ class GuardedSite:
         orders.check_replicas(self.primary, [old])
 
     def _leader(self) -> Node:
+        off = {each.host for each in self.machines if not each.is_on}
+        nodes = [each for each in self._description.nodes if each.host not in off]
         return wait_for(
-            lambda: [each for each in self._description.nodes if self._get(each, "/status")["role"] == "leader"],
+            lambda: [each for each in nodes if self._get(each, "/status")["role"] == "leader"],
             what="a leader",
             tolerate=(httpx.HTTPError,),
         )[0]

@@ -59,7 +59,7 @@ class HAProxies:
 def _reaches(port: int, server: MySQLServer) -> bool:
     with (
         suppress(pymysql.err.Error, OSError),
-        server.connect(**APPLICATION, port=port, read_timeout=5) as connection,
+        server.connect(**APPLICATION, host="127.0.0.1", port=port, read_timeout=5) as connection,
         connection.cursor() as cursor,
     ):
         cursor.execute("SELECT @@port")

@@ -1,6 +1,7 @@
 """An application that inserts orders, and the checks of its data."""
 
 import contextlib
+import socket
 import time
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
@@ -34,17 +35,26 @@ class Writer(WritingThread):
         self.commits: list[Commit] = []
         self._ids = ids
         self._proxy_port = proxy_port
+        self._socket: socket.socket | None = None
+
+    def abandon(self) -> None:
+        """Stop writing, and stop waiting for the answer of a machine that has no power."""
+        self._stop.set()
+        if self._socket is not None:
+            with contextlib.suppress(OSError):
+                self._socket.shutdown(socket.SHUT_RDWR)
 
     def _write(self) -> None:
-        port = self._proxy_port or self.server.port
+        proxy = {"host": "127.0.0.1", "port": self._proxy_port} if self._proxy_port else {}
         while not self._stop.wait(_INTERVAL_SECONDS):
             with (
                 contextlib.suppress(pymysql.err.Error, OSError),
-                self.server.connect(**APPLICATION, port=port, read_timeout=_WAIT_SECONDS) as connection,
+                self.server.connect(**APPLICATION, **proxy, read_timeout=_WAIT_SECONDS) as connection,
             ):
                 self._insert(connection.cursor())
 
     def _insert(self, cursor: Any) -> None:
+        self._socket = cursor.connection._sock  # noqa: SLF001
         cursor.execute("SELECT @@port")
         (port,) = cursor.fetchone()
         while not self._stop.is_set():

@@ -20,12 +20,18 @@ from scripts.benchmark.orders import Commit, Writer
 from scripts.benchmark.peer_table import PeerTable
 from scripts.benchmark.runs import in_turn, say, settle
 from tests.support.processes import Program
-from tests.support.scenes.setups import address_of
+from tests.support.scenes.machine_setups import MachineScene
+from tests.support.scenes.setups import SetupScene, address_of
 from tests.support.servers import ADMIN_USER, MySQLServer
 from tests.support.waiting import wait_for
 
-IDLE, KILL, FREEZE, SWITCHOVER, LARGE = SCENES = ("idle", "kill", "freeze", "switchover", "large")
+SCENES = ("idle", "kill", "freeze", "power-cut", "hang", "switchover", "large")
 """In the order in which they run: large files would slow down the other scenes."""
+IDLE, KILL, FREEZE, POWER_CUT, HANG, SWITCHOVER, LARGE = SCENES
+MACHINE_SCENES = (POWER_CUT, HANG)
+"""They hit the machine that has the primary, the leader and a guard."""
+_MACHINE_GOAL = 1.3
+_PAUSE = "s without commits"
 _COMMITS_BEFORE_FAULT = 20
 
 
@@ -35,8 +41,17 @@ class Comparison:
     The sites are built and repaired at the same time, but each fails over while the others rest.
     """
 
-    def __init__(self, table: PeerTable, programs: Mapping[str, Program], flavor: str, directory: Path) -> None:
+    def __init__(
+        self,
+        table: PeerTable,
+        programs: Mapping[str, Program],
+        flavor: str,
+        directory: Path,
+        *,
+        on_machines: bool = False,
+    ) -> None:
         self.failures: list[str] = []
+        self._make_scene = MachineScene if on_machines else SetupScene
         self._table = table
         self._programs = programs
         self._flavor = flavor
@@ -69,13 +84,18 @@ class Comparison:
         self._at_each(lambda site: site.run_proxies(1))
         if scene == LARGE:
             self._at_each(lambda site: site.fill_binlog(binlog_bytes))
+        if scene in MACHINE_SCENES:
+            self._at_each(lambda site: site.move_leader([site.machine_of(site.primary)]))
         settle()
         # The fault must not always fall on the same moment of the polls, which come each second.
         delay = random.random()
         for name in in_turn(list(self._programs), number):
             if site := self._sites.get(name):
                 with self._noting_failure(site):
-                    for row, value in _fail_over(site, scene, delay).items():
+                    figures = _fail_over(site, scene, delay)
+                    if scene in MACHINE_SCENES and (frozen := self._table.median(name, f"{FREEZE}: {_PAUSE}")):
+                        figures[f"pause / that of a freeze (goal: {_MACHINE_GOAL})"] = figures[_PAUSE] / frozen
+                    for row, value in figures.items():
                         self._table.add(name, f"{scene}: {row}", value, turn=number)
         self._at_each(GuardedSite.repair)
 
@@ -86,7 +106,7 @@ class Comparison:
         missing = [name for name in self._programs if name not in self._sites]
         for name in missing:
             directory = Path(tempfile.mkdtemp(prefix=f"{name}-", dir=self._directory))
-            self._sites[name] = GuardedSite(name, self._programs[name], self._flavor, directory)
+            self._sites[name] = GuardedSite(name, self._programs[name], self._flavor, directory, self._make_scene)
         self._at_each(lambda site: site.start() if site.name in missing else None)
 
     def _add_idle(self, title: str, seconds: int) -> None:
@@ -131,10 +151,19 @@ def _fail_over(site: GuardedSite, scene: str, delay: float) -> dict[str, float]:
         began = time.monotonic()
         if scene == SWITCHOVER:
             site.run("source", "failover", "--to", address_of(site.candidate), "--promote", ADMIN_USER)
+        elif scene in MACHINE_SCENES:
+            machine = site.machine_of(old)
+            stack.callback(direct[0].abandon)
+            stack.callback(proxied.abandon)
+            if scene == POWER_CUT:
+                machine.cut_power()
+            else:
+                stack.callback(machine.cut_power)
+                machine.hang()
         else:
             stack.callback(old.kill9)  # a frozen server would hold its writer for ever
             os.kill(old.pid, signal.SIGSTOP if scene == FREEZE else signal.SIGKILL)
-        wait_for(lambda: any(each.commits for each in direct[1:]), what="a new primary")
+        wait_for(lambda: any(each.commits for each in direct[1:]), what="a new primary", seconds=120)
         read = {each: _bytes_read(each) - before for each, before in read.items()}
         wait_for(lambda: proxied.commits[-1].port != old.port, what="HAProxy to follow")
 
@@ -146,7 +175,7 @@ def _fail_over(site: GuardedSite, scene: str, delay: float) -> dict[str, float]:
     if scene == SWITCHOVER:
         began = max(each.at for each in commits if each.port == old.port)
     figures = {
-        "s without commits": _first_elsewhere(commits, old) - began,
+        _PAUSE: _first_elsewhere(commits, old) - began,
         "s through HAProxy": _first_elsewhere(proxied.commits, old) - began,
     }
     if scene == LARGE:

@@ -24,6 +24,10 @@ class PeerTable:
         values = self._values.setdefault(row, {}).setdefault(side, {})
         values[len(values) if turn is None else turn] = value
 
+    def median(self, side: str, row: str) -> float | None:
+        values = self._values.get(row, {}).get(side)
+        return spread(list(values.values())).median if values else None
+
     def text(self) -> str:
         """Return the table, with the rows in the order of their first values."""
         lines = [["", *self._sides, *(f"{KINGBUS} / {peer}" for peer in self._ratio_to)]]

@@ -26,6 +26,10 @@ the idle site's CPU time, and the pause, direct and through HAProxy, after kill 
 in a switchover, and after kill -9 with a large binlog file. After a failed round, such as one that
 loses a confirmed row, the run goes on with a new site, and exits 1 at its end.
 
+In its scenes `power-cut` and `hang`, the machine with the primary, the leader and a guard loses
+power or hangs. The goal is 1.3 times the pause of `freeze`. These scenes need root: with either of
+them, each machine of the site is a network namespace, also in the run's other scenes.
+
 The part `proxies` runs no HAProxy, one, and then --proxies of them; the commit of --compare gets
 only none and one. Each time it measures the idle site's CPU time, one client's commits at the
 primary, and how many proxies reach the primary. Together with `failovers`, it shares their sites.
@@ -53,6 +57,7 @@ from scripts.benchmark.runs import is_in_memory, say
 from scripts.runner import environment
 from tests.support.installations import MYSQL_57
 from tests.support.processes import THIS_TREE, Program
+from tests.support.scenes.machine_setups import can_make_networks, leave_network
 
 _PARTS = {
     "group": {"idle", "sysbench", "failover"},
@@ -75,6 +80,7 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     if has_group and not oltp.is_installed():
         say(oltp.HOW_TO_INSTALL)
         return 1
+    given.scene = _choose_scenes(parser, given.scene) if "failovers" in parts else []
     has_relays = "relays" in parts
     go_kingbus = _find_go_kingbus(parser) if has_relays else None
     environment.fetch("modern", *([MYSQL_57] if has_relays else []))
@@ -93,6 +99,8 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
             except revisions.RevisionError as error:
                 parser.error(f"--compare: {error}")
             others[other.name] = other.program
+        if _needs_machines(given.scene):
+            leave_network()
         for flavor in flavors:
             failures += _measure_versions(given, parts, flavor, others, Path(directory))
         if has_group:
@@ -127,16 +135,32 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     return 1 if failures else 0
 
 
+def _needs_machines(scenes: Sequence[str]) -> bool:
+    return any(each in pauses.MACHINE_SCENES for each in scenes)
+
+
+def _choose_scenes(parser: argparse.ArgumentParser, named: Sequence[str] | None) -> list[str]:
+    """Return the named scenes in their order, or all that can run here."""
+    scenes = [each for each in pauses.SCENES if each in (named or pauses.SCENES)]
+    if not _needs_machines(scenes) or can_make_networks():
+        return scenes
+    lack = f"the scenes {' and '.join(pauses.MACHINE_SCENES)} need root, network namespaces and `ip`"
+    if named:
+        parser.error(lack)
+    say(f"peers: {lack}, and are left out")
+    return [each for each in scenes if each not in pauses.MACHINE_SCENES]
+
+
 def _measure_versions(
     given: argparse.Namespace, parts: set[str], flavor: str, others: dict[str, Program], parent: Path
 ) -> list[str]:
     """Print one flavor's table, even if the run is interrupted. Return what has failed."""
     programs = {KINGBUS: THIS_TREE, **others}
     table = PeerTable(list(programs), ratio_to=list(others))
-    scenes = [each for each in pauses.SCENES if "failovers" in parts and each in (given.scene or pauses.SCENES)]
+    on_machines = _needs_machines(given.scene)
     with (
         tempfile.TemporaryDirectory(dir=parent) as directory,
-        closing(pauses.Comparison(table, programs, flavor, Path(directory))) as comparison,
+        closing(pauses.Comparison(table, programs, flavor, Path(directory), on_machines=on_machines)) as comparison,
     ):
         try:
             if "proxies" in parts:
@@ -144,7 +168,7 @@ def _measure_versions(
                     comparison.measure_proxies(
                         number, most=given.proxies, idle_seconds=given.idle_seconds, seconds=given.seconds
                     )
-            for scene in scenes:
+            for scene in given.scene:
                 if scene == pauses.IDLE:
                     comparison.measure_idle(given.idle_seconds)
                     continue

@@ -7,6 +7,7 @@
     scripts/drill guard --relay --seeds 60          faults of the nodes
     scripts/drill guard --relay --only slow-disk --flavor mariadb --seeds 1
     scripts/drill guard --interruptions --seeds 30  restarts of the source, and reset connections
+    scripts/drill guard --machines --seeds 20       the site of `setup`, and faults of whole machines
     scripts/drill guard --only kill --compare HEAD~9 --seeds 5
     scripts/drill guard --names first-silent        host names, and a name server that fails
 
@@ -71,7 +72,20 @@ Commits must resume within 5 s after the source answers again, or the firewall i
 read-only during maintenance, the time counts from `maintenance off`. Each seed prints its pauses and the applications'
 errors.
 
-In every mode the seed also draws the servers from tests/support/catalogue.py, among the entries with which a server can
+With --machines, `kingbus setup` builds the site: three machines with a durable server, a node and a guard each, with
+TLS, accounts and its haproxy.cfg. Each server and node has an ext4 on a loop device. A seed means one situation at the
+primary's machine, with or without the leader there. Any 20 seeds in a row have all ten on MySQL and on MariaDB.
+
+* hang (no process runs), power-cut (packets vanish, and unsynced data is lost), hanging-disk (no write ends): another
+  server must commit within 40 s, or 70 s for the disk. Then the machine returns, and its server must rejoin
+* stall: the machine hangs for 3 to 5.8 s, and may lose its packets. There must be no failover
+* idle, semi-sync-wait, backup-lock, operator-lock, slow-disk (syncs of up to 4 s), huge-transaction (32 MB whose writes
+  to the binary log are slowed down): each lasts 40 s, and there must be no failover
+
+Some seeds repeat one of the first four at the candidate's machine, which must cause no failover. Each seed prints the
+longest pause and the errors of the applications behind HAProxy. A job keeps its site until the flavor changes.
+
+In the other modes the seed also draws the servers from tests/support/catalogue.py, among the entries with which one can
 be a source and a candidate. --catalogue replaces that draw. With --compare the servers are tidy, the seeds run first
 with the kingbus of that commit and then with this tree, and the times until the first write are printed side by side.
 
@@ -94,7 +108,15 @@ from pathlib import Path
 from typing import Generic, TypeVar
 
 from scripts.runner import environment, seeds
-from tests.drills.guard import faults, instance_faults, interruption_faults, pauses, relay_faults, rounds
+from tests.drills.guard import (
+    faults,
+    instance_faults,
+    interruption_faults,
+    machine_faults,
+    pauses,
+    relay_faults,
+    rounds,
+)
 from tests.drills.guard.earlier_sites import EarlierSite, export
 from tests.drills.guard.faults import Fault
 from tests.drills.guard.instance_faults import Series
@@ -104,14 +126,18 @@ from tests.drills.guard.interruption_faults import Interruption
 from tests.drills.guard.interruption_rounds import InterruptionRound
 from tests.drills.guard.interruption_sites import InterruptedSite
 from tests.drills.guard.layouts import TIDY, Layout
+from tests.drills.guard.machine_faults import MachineFault
+from tests.drills.guard.machine_rounds import MachineRound
+from tests.drills.guard.machine_sites import MachineSite
 from tests.drills.guard.named_sites import SILENT_SERVERS, NamedSite
 from tests.drills.guard.relay_faults import RelayFault
 from tests.drills.guard.relay_rounds import RelayRound
 from tests.drills.guard.sites import SERVERS, CrowdedSite, Site
 from tests.support import catalogue
+from tests.support.scenes.machine_setups import can_make_networks, leave_network
 from tests.support.small_disk import keep_mounts_private
 
-S = TypeVar("S", bound=Site)
+S = TypeVar("S", bound=Site | MachineSite)
 
 
 class _Sites(Generic[S]):
@@ -133,7 +159,7 @@ class _Sites(Generic[S]):
         self._site: S | None = None
 
     @contextlib.contextmanager
-    def use(self, seed: int, fault: Fault | RelayFault | Series | Interruption) -> Iterator[S]:
+    def use(self, seed: int, fault: Fault | RelayFault | Series | Interruption | MachineFault) -> Iterator[S]:
         layout = TIDY
         if self._draws:
             layout = self._draw(seed, fault.flavor, SERVERS)
@@ -270,11 +296,46 @@ def _relay_job(job: seeds.Job, given: argparse.Namespace, table: pauses.Table) -
     return perform
 
 
+def _machine_job(job: seeds.Job, given: argparse.Namespace) -> seeds.Perform:
+    keep_mounts_private()
+    leave_network()
+    sites = _Sites(job, MachineSite, draws=False)
+
+    def play(site: MachineSite, fault: MachineFault, *, hits_primary: bool) -> str:
+        played = MachineRound(site, fault, hits_primary=hits_primary)
+        place = "" if hits_primary else "then at the candidate: "
+        try:
+            played.perform()
+        except Exception as error:
+            error.add_note(f"{place}{played}")
+            raise
+        return f"{place}{played}"
+
+    def perform(seed: int) -> seeds.Result:
+        fault = MachineFault.of(seed, kind=given.only, flavor=given.flavor)
+        with sites.use(seed, fault) as site:
+            texts = [play(site, fault, hits_primary=True)]
+            if fault.hits_candidate_too:
+                texts.append(play(site, fault, hits_primary=False))
+        return seeds.Result(f"{fault}: {'; '.join(texts)}", is_violation=False, counts=Counter([fault.kind]))
+
+    return perform
+
+
+def _run_machines(parser: argparse.ArgumentParser, given: argparse.Namespace) -> int:
+    if not (can_make_networks() and shutil.which("mkfs.ext4") and shutil.which("fsfreeze")):
+        parser.error("--machines needs root, `ip`, `mkfs.ext4` and `fsfreeze`")
+    environment.fetch("strace")
+    given.chosen.sort(key=lambda seed: MachineFault.of(seed, flavor=given.flavor).flavor)  # fewer sites to build
+    return seeds.run(given, lambda job: _machine_job(job, given))
+
+
 def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--instances", action="store_true", help="five faults of servers in a row")
     mode.add_argument("--relay", action="store_true", help="faults of nodes, not of the source")
     mode.add_argument("--interruptions", action="store_true", help="the source must go on")
+    mode.add_argument("--machines", action="store_true", help="faults of the machines of `setup`")
     mode.add_argument("--compare", metavar="COMMIT", help="also run the seeds with that kingbus")
     mode.add_argument("--names", choices=SILENT_SERVERS, help="host names, with such name servers")
     parser.add_argument("--only", metavar="FAULT", help="this fault, and no other beside it")
@@ -282,6 +343,8 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     parser.add_argument("--flavor", choices=relay_faults.FLAVORS, help="only these servers")
     given = seeds.parse(parser, words, count=10)
     kinds = (relay_faults if given.relay else instance_faults if given.instances else faults).KINDS
+    if given.machines:
+        kinds = machine_faults.KINDS
     if given.interruptions:
         kinds = interruption_faults.KINDS
         if not (shutil.which("nft") and shutil.which("ss")):
@@ -291,6 +354,8 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     if given.role and not given.relay:
         parser.error("--role needs --relay")
     environment.fetch("modern", "mariadb", "haproxy")
+    if given.machines:
+        return _run_machines(parser, given)
     if given.compare:
         return _compare(given)
     if given.interruptions:

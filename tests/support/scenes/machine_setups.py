@@ -1,0 +1,203 @@
+"""The site of `kingbus setup` on three machines that can hang or lose power. It needs root.
+
+A machine is a network namespace with a database server, a node and a guard. The calling process
+stands for the applications' machine, and must call `leave_network` first.
+"""
+
+import ctypes
+import itertools
+import os
+import signal
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from kingbus.procedures.setup.services import NODE_DATA
+from tests.support import networks, processes
+from tests.support.installations import MARIADB, Installation
+from tests.support.mariadb import MariaDBServer
+from tests.support.scenes.setups import Service, SetupScene, address_of
+from tests.support.servers import ADMIN_USER, MySQLServer
+from tests.support.volumes import Volume
+from tests.support.world import World
+
+_subnets = itertools.cycle(range(1, 250))
+_own_network = ""
+
+
+def can_make_networks() -> bool:
+    probe = ["sh", "-c", "unshare --net ip link add probe type bridge"]
+    return subprocess.run(probe, capture_output=True, check=False).returncode == 0
+
+
+def leave_network() -> None:
+    """Move this thread, and the threads and processes that it starts, to an empty network for good."""
+    global _own_network  # noqa: PLW0603
+    if ctypes.CDLL(None, use_errno=True).unshare(networks._CLONE_NEWNET):
+        raise OSError(ctypes.get_errno(), "unshare")
+    _own_network = _current_network()
+    _ip("link set lo up")
+
+
+def _current_network() -> str:
+    return str(Path("/proc/thread-self/ns/net").readlink())
+
+
+def _ip(*commands: str, prefix: Sequence[str] = ()) -> None:
+    assert _current_network() == _own_network, "call leave_network first"
+    subprocess.run([*prefix, "ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
+
+
+@contextmanager
+def stopped(pids: Sequence[int]) -> Iterator[None]:
+    """Keep these processes from running."""
+    with ExitStack() as stack:
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+            stack.callback(os.kill, pid, signal.SIGCONT)
+        yield
+
+
+class Machine:
+    """One machine. The scene gives it its server, node and guard."""
+
+    server: MySQLServer
+    node: Service
+    guard: Service
+
+    def __init__(self, directory: Path, subnet: int, number: int) -> None:
+        self.host = f"10.0.{subnet}.{number}"
+        self.root = directory / self.host
+        self.prefix = ("nsenter", f"--net={self.root / 'network'}")
+        self.volumes: list[Volume] = []
+        """That of the database and that of the node, if the scene has volumes."""
+        self.is_on = True
+        self._bridge, self._port = f"bridge{subnet}", f"port{subnet}-{number}"
+        self._mac = f"02:00:00:00:{subnet:02x}:{number:02x}"
+        self._network = ExitStack()
+        self.root.mkdir()
+        self._make_network()
+
+    def __exit__(self, *_: object) -> None:
+        self._network.close()
+
+    @property
+    def pids(self) -> list[int]:
+        return [self.server.pid, *(each.process.pid for each in (self.node, self.guard) if each.process)]
+
+    def hang(self) -> None:
+        """Stop all processes until the power is cut. The kernel still accepts connections."""
+        for pid in self.pids:
+            os.kill(pid, signal.SIGSTOP)
+
+    @contextmanager
+    def unplugged(self) -> Iterator[None]:
+        """Drop all packets from and to the machine."""
+        _ip(f"link set {self._port} nomaster")
+        try:
+            yield
+        finally:
+            _ip(f"link set {self._port} master {self._bridge}")
+
+    def cut_power(self) -> None:
+        """End everything without closing any connection. Volumes lose what was not synced."""
+        self.hang()
+        self.is_on = False
+        self._network.close()
+        self.guard.kill()
+        self.node.kill()
+        self.server.kill9()
+        for volume in self.volumes:
+            volume.lose_unsynced()
+
+    def boot(self) -> None:
+        """Start everything in a new namespace, which knows no earlier connection."""
+        self._make_network()
+        self.node.start()
+        self.guard.start()
+        self.server.start()
+        self.is_on = True
+
+    def _make_network(self) -> None:
+        log, link = self.root / "network.log", self.root / "network"
+        log.write_text("")
+        holder = networks._network(self._network, log, "ip link set lo up")
+        link.symlink_to(f"/proc/{holder}/ns/net")
+        self._network.callback(link.unlink)
+        _ip(f"link add {self._port} up master {self._bridge} type veth peer name eth0 netns {holder}")
+        self._network.callback(_ip, f"link delete {self._port}")
+        _ip(f"address add {self.host}/24 dev eth0", f"link set eth0 address {self._mac} up", prefix=self.prefix)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _MachineWorld(World):
+    """Starts each server on the machine whose number is its id."""
+
+    machines: Sequence[Machine]
+
+    def server(self, installation: Installation, name: str, *, server_id: int, **options: Any) -> MySQLServer:
+        machine = self.machines[server_id - 1]
+        kind = MariaDBServer if installation.name == MARIADB else MySQLServer
+        machine.server = server = kind(installation, machine.root / "database" / name, server_id=server_id, **options)
+        server.installation = replace(installation, mysqld=(*machine.prefix, *installation.mysqld))
+        server.host, server.log = machine.host, machine.root / "mysqld.log"
+        self.started.append(server)
+        return server.start()
+
+
+class _Cleanup(ExitStack):
+    """Can be ended by a `World`, which passes no exception."""
+
+    def __exit__(self, *_: object) -> None:
+        super().__exit__(None, None, None)
+
+
+class MachineScene(SetupScene):
+    """With `has_volumes`, each database and each node has a file system of its own. Logs are never on those."""
+
+    def __init__(
+        self,
+        world: World,
+        installation: Installation,
+        *,
+        has_volumes: bool = False,
+        settings: Sequence[str] = (),
+        **options: Any,
+    ) -> None:
+        subnet = next(_subnets)
+        _ip(
+            f"link add bridge{subnet} address 02:00:00:00:{subnet:02x}:fe up type bridge",
+            f"address add 10.0.{subnet}.254/24 dev bridge{subnet}",
+        )
+        world.started.append(started := _Cleanup())
+        started.callback(_ip, f"link delete bridge{subnet}")
+        self.machines = [started.push(Machine(world.directory, subnet, number)) for number in (1, 2, 3)]
+        for machine in self.machines if has_volumes else ():
+            for image, path in (("database.img", "database"), ("node.img", NODE_DATA)):
+                machine.volumes.append(started.push(Volume(machine.root / image, machine.root / path)))
+        # The servers' own defaults, because the tests' would hide what a silent node does to a replica.
+        word = "slave" if installation.name == MARIADB else "replica"
+        defaults = f"{word}_net_timeout=60", f"skip_{word}_start=OFF"
+        super().__init__(
+            _MachineWorld(directory=world.directory, started=world.started, machines=self.machines),
+            installation,
+            settings=(*settings, "bind_address=0.0.0.0", "skip_name_resolve", *defaults),
+            **options,
+        )
+
+    def install(self, *more: str) -> None:
+        """Prepare the site and install each bundle on its machine, without starting anything."""
+        options = ("--as", ADMIN_USER, "--to", str(self.folder))
+        self.run("setup", "prepare", *map(address_of, self.servers), *options, *more)
+        for machine in self.machines:
+            program, root = replace(self._program, prefix=machine.prefix), machine.root
+            words = "setup", "install", str(self.folder / f"{machine.host}.bundle"), "--root", str(root)
+            done = processes.run_kingbus(words, environment=self._environment(), seconds=240, program=program)
+            assert done.returncode == 0, done.stdout + done.stderr
+            node, guard = done.stdout.splitlines()[1:3]
+            self.nodes[machine.host] = machine.node = Service(node, root / "node.log", program=program)
+            self.guards[machine.host] = machine.guard = Service(guard, root / "guard.log", program=program)
+            self._world.started.extend((machine.node, machine.guard))

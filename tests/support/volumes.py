@@ -1,0 +1,66 @@
+"""A file system on a loop device, which can hang or lose power. Call `keep_mounts_private` first."""
+
+import fcntl
+import os
+import struct
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+_SPARSE_BYTES = 100 << 30
+_EXT4_IOC_SHUTDOWN = 0x8004587D
+_WITHOUT_FLUSH = struct.pack("I", 2)
+_FREEZE_UNTIL_EOF = "trap '' TERM PIPE; fsfreeze --freeze . || exit; echo frozen; read _; fsfreeze --unfreeze ."
+
+
+class Volume:
+    """A new ext4 in the file `image`, mounted at `path`."""
+
+    def __init__(self, image: Path, path: Path) -> None:
+        self._image = image
+        self._path = path
+        path.mkdir(parents=True)
+        with image.open("xb") as file:
+            file.truncate(_SPARSE_BYTES)
+        small = "-N", "20000", "-J", "size=16", "-O", "^resize_inode", "-E", "lazy_itable_init"
+        subprocess.run(["mkfs.ext4", "-q", *small, image], check=True)
+        self._mount()
+
+    def __exit__(self, *_: object) -> None:
+        subprocess.run(["umount", "--lazy", self._path], check=False)
+        self._image.unlink()
+
+    def sync(self) -> None:
+        subprocess.run(["sync", "--file-system", self._mounted()], check=True)
+
+    @contextmanager
+    def hanging(self) -> Iterator[None]:
+        """Block every write. Another process thaws the volume, so that this happens even if the caller is killed."""
+        with subprocess.Popen(
+            ["sh", "-c", _FREEZE_UNTIL_EOF],
+            cwd=self._mounted(),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            start_new_session=True,
+        ) as freezer:
+            assert freezer.stdout is not None
+            assert freezer.stdout.readline(), f"{self._path} cannot be frozen"
+            yield
+
+    def lose_unsynced(self) -> None:
+        """Drop what has not reached the device, and recover from the journal. No file may be open."""
+        descriptor = os.open(self._mounted(), os.O_RDONLY)
+        try:
+            fcntl.ioctl(descriptor, _EXT4_IOC_SHUTDOWN, _WITHOUT_FLUSH)
+        finally:
+            os.close(descriptor)
+        subprocess.run(["umount", self._path], check=True)
+        self._mount()
+
+    def _mount(self) -> None:
+        subprocess.run(["mount", "-o", "loop,noinit_itable", self._image, self._path], check=True)
+
+    def _mounted(self) -> Path:
+        assert self._path.is_mount(), f"{self._path} is not mounted, so a fault would hit the disk below it"
+        return self._path
