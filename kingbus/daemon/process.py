@@ -24,7 +24,7 @@ from kingbus.daemon.startup.signals import ShutdownRequest
 from kingbus.daemon.startup.sockets import BoundNodeSockets, check_replica_port_is_free, open_sockets
 from kingbus.daemon.startup.start import open_node
 from kingbus.daemon.startup.waiting import WaitingRoom
-from kingbus.daemon.supervisor import is_run_by_service_manager
+from kingbus.daemon.supervisor import is_run_by_service_manager, suspend_watchdog
 from kingbus.daemon.waiting_ports import serve_while_waiting
 from kingbus.errors import KingbusError
 from kingbus.net.idle_reads import IdleReadingClock
@@ -91,6 +91,7 @@ def _first_error_in_group(error: BaseException) -> BaseException:
 async def _run_node_with_signal_handling(options: NodeOptions, stop: ShutdownRequest) -> None:
     async with trio.open_nursery() as nursery:
         await nursery.start(stop.watch_for_stop_signals)
+        await suspend_watchdog()
         readiness = Readiness()
         nursery.start_soon(readiness.inform_service_manager, stop.requested)
         await _open_sockets_and_run_node(options, stop, readiness)

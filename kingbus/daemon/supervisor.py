@@ -1,4 +1,4 @@
-"""Reports the state of the process to the service manager, for systemd's `Type=notify`.
+"""Reports the state of the process to the service manager, and feeds systemd's watchdog.
 
 The protocol is one datagram for each state to the socket in `NOTIFY_SOCKET`; see sd_notify(3). Without that variable,
 nothing is reported.
@@ -16,6 +16,8 @@ from kingbus import log
 _log = log.get_logger("daemon")
 
 SYSTEMD_READY_MESSAGE: Final = "READY=1"
+SYSTEMD_STATUS_MESSAGE: Final = "STATUS=ready"
+"""What `setup install` waits for, because systemd ignores READY=1 with `Type=simple`."""
 SYSTEMD_WATCHDOG_MESSAGE: Final = "WATCHDOG=1"
 SYSTEMD_STOPPING_MESSAGE: Final = "STOPPING=1"
 SYSTEMD_NOTIFY_RETRY_SECONDS: Final = 0.1
@@ -26,20 +28,26 @@ def is_run_by_service_manager() -> bool:
     return bool(os.environ.get("NOTIFY_SOCKET"))
 
 
+async def suspend_watchdog() -> None:
+    """Switch systemd's watchdog off until `notify_service_manager`, because a start can take any time."""
+    if math.isfinite(_watchdog_timeout_seconds()):
+        await _send_systemd_message("WATCHDOG_USEC=0")
+
+
 async def notify_service_manager(stopping: trio.Event) -> None:
     """Notify systemd that the node is ready, feed its watchdog regularly, and report the stop."""
-    path = os.environ.get("NOTIFY_SOCKET", "")
-    if not path:
+    if not is_run_by_service_manager():
         return
-    # A leading `@` in NOTIFY_SOCKET stands for a Linux abstract socket, whose name begins with a zero byte.
-    address = "\0" + path[1:] if path.startswith("@") else path
-    await _send_systemd_message(address, SYSTEMD_READY_MESSAGE)
+    await _send_systemd_message(SYSTEMD_READY_MESSAGE)
+    await _send_systemd_message(SYSTEMD_STATUS_MESSAGE)
+    if math.isfinite(seconds := _watchdog_timeout_seconds()):
+        await _send_systemd_message(f"WATCHDOG_USEC={round(seconds * 1e6)}")
     while True:
-        with trio.move_on_after(_watchdog_timeout_seconds() / 3):
+        with trio.move_on_after(seconds / 3):
             await stopping.wait()
             break
-        await _send_systemd_message(address, SYSTEMD_WATCHDOG_MESSAGE)
-    await _send_systemd_message(address, SYSTEMD_STOPPING_MESSAGE)
+        await _send_systemd_message(SYSTEMD_WATCHDOG_MESSAGE)
+    await _send_systemd_message(SYSTEMD_STOPPING_MESSAGE)
 
 
 def _watchdog_timeout_seconds() -> float:
@@ -51,7 +59,12 @@ def _watchdog_timeout_seconds() -> float:
     return int(period) / 1e6 if is_meant and period.isdecimal() and int(period) else math.inf
 
 
-async def _send_systemd_message(address: str, state: str) -> None:
+async def _send_systemd_message(state: str) -> None:
+    path = os.environ.get("NOTIFY_SOCKET", "")
+    if not path:
+        return
+    # A leading `@` in NOTIFY_SOCKET stands for a Linux abstract socket, whose name begins with a zero byte.
+    address = "\0" + path[1:] if path.startswith("@") else path
     while True:
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as opened:

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
+from kingbus.procedures.setup.bundle import NODE_UNIT
 from kingbus.procedures.setup.services import NODE_DATA
 from kingbus.procedures.setup.site import SetupError
 
@@ -25,6 +26,9 @@ _PACKAGE: Final = Path(__file__).resolve().parents[2]
 _PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _COMMAND_SECONDS_MAX: Final = 120
 _SETTLE_SECONDS: Final = 3
+_POLL_SECONDS: Final = 0.2
+READY_STATUS: Final = "ready"
+"""The status that a node gives systemd once it accepts connections."""
 _GUARD_SYSTEMD_MIN: Final = 247  # for LoadCredential
 
 
@@ -122,14 +126,15 @@ def start_services(names: Sequence[str]) -> None:
     """
     _run(["systemctl", "daemon-reload"])
     for name in names:
-        is_new = all(_try(["systemctl", question, name]).returncode for question in ("is-enabled", "is-active"))
+        is_stopped = bool(_try(["systemctl", "is-active", name]).returncode)
+        is_new = is_stopped and bool(_try(["systemctl", "is-enabled", name]).returncode)
         try:
             _run(["systemctl", "enable", "--now", name])
-            ask = ["systemctl", "show", "--property=MainPID", "--value", name]
-            process = _run(ask)
+            process = _show(name, "MainPID")
+            if is_stopped and name == Path(NODE_UNIT).stem:
+                _wait_until_ready(name, process)
             time.sleep(_SETTLE_SECONDS)
-            if process == "0" or _run(ask) != process:
-                raise SetupError("it has exited")
+            _require_running(name, process)
         except SetupError as error:
             is_disabled = is_new and not _try(["systemctl", "disable", "--now", name]).returncode
             raise SetupError(
@@ -137,6 +142,25 @@ def start_services(names: Sequence[str]) -> None:
                 f"{error}",
                 hint=f"`journalctl -u {name}` says why; then repeat this command",
             ) from None
+
+
+def _wait_until_ready(name: str, process: str) -> None:
+    """Wait for a node's start. systemd does not, because the machine's database would wait too."""
+    deadline = time.monotonic() + _COMMAND_SECONDS_MAX
+    while _show(name, "StatusText") != READY_STATUS:
+        _require_running(name, process)
+        if time.monotonic() > deadline:
+            raise SetupError(f"it is not ready after {_COMMAND_SECONDS_MAX} s")
+        time.sleep(_POLL_SECONDS)
+
+
+def _require_running(name: str, process: str) -> None:
+    if process == "0" or _show(name, "MainPID") != process:
+        raise SetupError("it has exited")
+
+
+def _show(name: str, key: str) -> str:
+    return _run(["systemctl", "show", f"--property={key}", "--value", name])
 
 
 def _try(words: Sequence[str], user: User | None = None) -> subprocess.CompletedProcess[str]:

@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from kingbus.daemon import supervisor
+from kingbus.procedures.setup.machine import READY_STATUS
 from kingbus.storage.layout import NODE_REMOVED_MARKER_FILE
 from tests.support import skips
 from tests.support.cluster import KingbusNode
@@ -39,7 +40,7 @@ def test_node_notifies_systemd_when_ready_and_when_stopping(tmp_path: Path) -> N
         node = KingbusNode("n1", tmp_path / "n1", environment=environment)
         try:
             node.start()
-            wait_for(lambda: len(states) > 2, what="signs of life")
+            wait_for(lambda: len(states) > 5, what="signs of life")
             assert node.stop() == 0
             wait_for(lambda: states[-1] == b"STOPPING=1", what="the last word")
         finally:
@@ -47,7 +48,8 @@ def test_node_notifies_systemd_when_ready_and_when_stopping(tmp_path: Path) -> N
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as end:
                 end.sendto(b"", "\0" + name)
             listener.join()
-    assert (states[0], set(states[1:-1])) == (b"READY=1", {b"WATCHDOG=1"})
+    assert states[:4] == [b"WATCHDOG_USEC=0", b"READY=1", f"STATUS={READY_STATUS}".encode(), b"WATCHDOG_USEC=300000"]
+    assert set(states[4:-1]) == {b"WATCHDOG=1"}
 
 
 @pytest.mark.process

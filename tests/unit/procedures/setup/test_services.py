@@ -1,5 +1,6 @@
 """The units run kingbus wherever it is installed, and let the node write to its archive."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -38,3 +39,18 @@ def test_the_node_may_write_to_its_archive(archive: str, line: str) -> None:
 def test_a_path_cannot_add_a_line_to_a_unit() -> None:
     with pytest.raises(SetupError, match="control character"):
         fit_unit(NODE, USUAL, reads=[], writes=[Path("/mnt/a\nUser=root")])
+
+
+def _values(unit: str, keys: str) -> set[str]:
+    return set(" ".join(re.findall(rf"(?m)^(?:{keys})=(.*)", unit)).split())
+
+
+@pytest.mark.parametrize("writes", [[], [Path("/mnt/archive")]], ids=["shipped", "with-archive"])
+def test_a_database_stops_before_the_node_and_never_waits_for_its_start(writes: list[Path]) -> None:
+    node = fit_unit(NODE, USUAL, reads=[], writes=writes)
+    databases = {"mysql.service", "mysqld.service", "mariadb.service"}
+    assert _values(node.partition("[Service]")[0], "Before") == databases
+    assert _values(node, "Type") == {"simple"}
+    assert not _values(node, "ExecCondition|ExecStartPre|ExecStartPost|RequiredBy")
+    assert "kingbus.service" in _values(GUARD, "After")
+    assert databases.isdisjoint(_values(GUARD, r"\w+"))
