@@ -78,7 +78,7 @@ primary's machine, with or without the leader there. Any 20 seeds in a row have 
 
 * hang (no process runs), power-cut (packets vanish, and unsynced data is lost), hanging-disk (no write ends): another
   server must commit within 40 s, or 70 s for the disk. Then the machine returns, and its server must rejoin
-* stall: the machine hangs for 3 to 5.8 s, and may lose its packets. There must be no failover
+* stall: the machine hangs for 5 or 5.8 s, and may lose its packets. There must be no failover
 * idle, semi-sync-wait, backup-lock, operator-lock, slow-disk (syncs of up to 4 s), huge-transaction (32 MB whose writes
   to the binary log are slowed down): each lasts 40 s, and there must be no failover
 

@@ -20,7 +20,7 @@ _VARIANTS = {
     SEMI_SYNC: (SECOND_ACKNOWLEDGER, NO_MAJORITY),
     LOCK: (TABLE, GLOBAL, ROWS),
 }
-_SECONDS = {STALL: (3.0, 5.0, 5.8, 5.8), SLOW_DISK: (0.5, 2.0, 4.0)}
+_SECONDS = {STALL: (5.8, 5.0, 5.8), SLOW_DISK: (0.5, 2.0, 4.0)}
 """The longest stall leaves the drill time to end it within 6 s."""
 
 
