@@ -1063,6 +1063,7 @@ class SyncerStatusData(TypedDict):
     given_up_gtid_set: NotRequired[str]
     problems: NotRequired[list[ProblemData]]
     commits_are_safe: NotRequired[bool | None]
+    safety_doubt: NotRequired[str]
     safety_is_stored: NotRequired[bool]
     source_semi_sync: NotRequired[dict[str, str] | None]
     known_loss: NotRequired[str]

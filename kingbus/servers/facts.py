@@ -91,6 +91,10 @@ class DatabaseServerFacts:
     loading: str = ""
     """A message if some session is importing a mysqldump file into the server, or "" if no import was detected."""
     is_applier_blocked: bool = False
+    applier_wait_seconds: int = 0
+    """The age of the transaction at which the applier is blocked."""
+    applier_blockers: tuple[str, ...] = ()
+    """The sessions that may block the applier, the likeliest first, each as `ID of USER@HOST`."""
     set_by_hand: frozenset[str] = frozenset()
     """The names of the read-only variables and the semi-sync `enabled` variable that are known to have been changed
     with SET since the server started.

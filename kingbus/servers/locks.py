@@ -12,7 +12,7 @@ from kingbus.servers.errors import ServerRefusedError
 
 _ER_LOCK_WAIT_TIMEOUT: Final = 1205
 _BACKUP_LOCK_ERROR_CODE: Final = 3857
-_LOCK_WAIT_THREAD_STATES: Final = frozenset(
+LOCK_WAIT_THREAD_STATES: Final = frozenset(
     f"Waiting for {kind} lock" for kind in ("table metadata", "table level", "global read", "commit", "backup")
 )
 _BACKUP_LOCK_PROBE_SQL: Final = "SQL_THREAD FOR CHANNEL 'kingbus_no_such_channel'"
@@ -50,7 +50,7 @@ def is_applier_waiting_for_lock(server: BlockingDatabaseClient, *, seconds: int 
     whose Time column is at least `seconds`.
     """
     return any(
-        row["User"] == "system user" and row["State"] in _LOCK_WAIT_THREAD_STATES and (row["Time"] or 0) >= seconds
+        row["User"] == "system user" and row["State"] in LOCK_WAIT_THREAD_STATES and (row["Time"] or 0) >= seconds
         for row in server.ask("SHOW PROCESSLIST")
     )
 

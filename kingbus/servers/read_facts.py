@@ -11,6 +11,7 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.servers import locks, sighting
+from kingbus.servers.blocked_applier import add_applier_wait
 from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.facts import READ_ONLY_VARIABLES, DatabaseServerFacts
@@ -96,7 +97,7 @@ def look(server: AdminServerConnection, *, is_brief: bool = False) -> DatabaseSe
     links = tuple(server.replica_status()) if sees_links else ()
     is_standby = bool(links or values["read_only"] != "OFF") and not (is_brief or is_stuck)
     is_loading = not (is_brief or is_stuck) and _is_importing_mysqldump(server)
-    return DatabaseServerFacts(
+    facts = DatabaseServerFacts(
         address=server.address,
         dialect=dialect,
         uuid=derive_server_identity(values.get("server_uuid", ""), server_id),
@@ -123,11 +124,11 @@ def look(server: AdminServerConnection, *, is_brief: bool = False) -> DatabaseSe
         skips=sighting.list_applier_skip_settings(values),
         lax_flushing=sighting.list_non_durable_settings(values),
         backup_lock=locks.find_active_backup_lock(server, dialect) if is_standby else "",
-        is_applier_blocked=any(link.has_backlog for link in links) and locks.is_applier_waiting_for_lock(server),
         loading="a session is loading a dump" if is_loading else "",
         set_by_hand=frozenset() if is_brief else _variables_set_at_runtime(server, dialect, semi_sync),
         is_full=int(status["threads_connected"]) >= int(values["max_connections"]),
     )
+    return add_applier_wait(server, facts)
 
 
 def add_grants_and_channels(server: AdminServerConnection, brief: DatabaseServerFacts) -> DatabaseServerFacts:

@@ -490,6 +490,10 @@ class SyncerStatusData(Data):
     """Whether semi-sync currently ensures that the relay has stored every transaction before the source acknowledges
     its commit to the client. Null without semi-sync, or if unknown.
     """
+    safety_doubt: str = ""
+    """Why nobody could tell whether the relay has all confirmed commits, if the source were lost now. Empty if that is
+    known, and without semi-sync.
+    """
     safety_is_stored: bool = False
     """Whether the Raft log records that semi-sync protects the source's commits, so that the relay has every commit
     acknowledged to a client. Automatic failover relies on this record once the source is dead.

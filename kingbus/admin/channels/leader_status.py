@@ -62,6 +62,8 @@ class LeaderSourceStatusReporter:
         found.known_loss = self.commit_loss_reason()
         if found.mysql_addr:
             found.failover = readiness
+            if found.semi_sync and found.keeps_promotions and not found.known_loss:
+                found.safety_doubt = self.guards.doubt_safety(is_stored=found.safety_is_stored)
             found.failover.has_source_restarted = self._has_restarted(status.address)
             if state.choice and is_maintenance_in_effect(state.choice, time.time()):
                 found.failover.maintenance_until = time_text(state.choice.maintenance_until)

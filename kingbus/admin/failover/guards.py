@@ -190,6 +190,16 @@ class GuardOperations:
         found = describe_readiness(candidate, obstacle, guards=names, is_guarded=choice.is_guarded, silence=silence)
         return found, obstacle
 
+    def doubt_safety(self, *, is_stored: bool) -> str:
+        """Return why it is unknown whether the source's commits have waited for the relay, or ""."""
+        if not is_stored:
+            return "the relay has not seen semi-sync protect them"
+        # A guard names a candidate only if it has watched the source through the outage.
+        is_witnessed = any(report.candidate for _, report in self._recent_guard_reports().values())
+        if is_witnessed or self._reach.is_checked_since_outage():
+            return ""
+        return "the relay was down and has not caught up with the source since, so semi-sync may have been off"
+
     def _explain_silence(self, choice: SourceChoice) -> str:
         since, promotion = self._outages.leading_since(), get_unfinished_promotion(choice)
         return explain_silence(

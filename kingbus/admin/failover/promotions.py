@@ -30,7 +30,7 @@ SOURCE_PROBE_WAIT_SECONDS: Final = 4.0
 """Before a replica is promoted, how long the leader waits for the nodes to confirm that the old source is dead. This
 allows for one round of login attempts to a frozen source.
 """
-STUCK_PROMOTION_GRACE_SECONDS: Final = 10
+STUCK_PROMOTION_GRACE_SECONDS: Final = 2
 PRIMARY_PROBE_WAIT_SECONDS: Final = 1.0
 WRITABILITY_UNKNOWN_TEXT: Final = "may or may not take writes"
 """The reason that the leader gives other nodes when it does not know whether the source accepts writes. It must not be

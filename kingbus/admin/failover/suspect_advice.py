@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from kingbus.health.checks.addresses import promote_command
 from kingbus.problems import Effect, Problem
 from kingbus.source.choice.fitness import format_reseed_command
 from kingbus.state.instances import ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance
@@ -115,7 +116,7 @@ def _advise_repair(
     if sound.role != ROLE_SOURCE:
         verify += f" --against {word}"
     if entry.role == ROLE_SOURCE:
-        verb, repair = "promote the replica", f"kingbus source failover --to {word} --promote USER"
+        verb, repair = "promote the replica", promote_command(sound.address)
     else:
         verb, repair = "rebuild it", format_reseed_command(entry, version)
     erases = entry.role != ROLE_SOURCE

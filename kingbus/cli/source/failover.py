@@ -1,6 +1,7 @@
 """`kingbus source candidates` and `failover`: compare the possible next sources, and switch to one of them."""
 
 import re
+import sys
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -275,6 +276,7 @@ def _build_promotion_options(
         timeout_seconds=seconds,
         relay_addresses=[parse_address_option("--listener", each) for each in listeners],
         attach_hook=(lambda: _run_attach_command(attach, to)) if attach else None,
+        accepts_unknown_safety=False,
     )
 
 
@@ -307,12 +309,19 @@ def _run_promotion(
 ) -> FailoverData:
     from kingbus.procedures.loop import SourceSwitchTimeoutError
     from kingbus.procedures.promotion.runner import Promotion
+    from kingbus.procedures.shared.observations import UnknownSafetyError
 
     promotion = Promotion(member, options, print_stderr if as_json else print_stdout)
     channel = options.failover_request.channel
     try:
         with interruptible():
             promotion.run()
+    except UnknownSafetyError as error:
+        print_stderr(f"kingbus: warning: {error}. The promotion gives up any commits that only that server has")
+        is_terminal = sys.stdin is not None and sys.stdin.isatty()
+        if is_terminal and not typer.confirm("Promote anyway?", err=True):
+            raise KingbusError("nothing was changed", hint="bring the old source or its disk back") from error
+        return _run_promotion(member, replace(options, accepts_unknown_safety=True), given, as_json=as_json)
     except (KingbusError, KeyboardInterrupt) as error:
         why = error.explain() if isinstance(error, KingbusError) else "interrupted"
         why = _carry_options_into_advice(add_channel_option_to_commands(why, channel), options, given)

@@ -8,7 +8,7 @@ import time
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kingbus.servers import locks
+from kingbus.servers.blocked_applier import add_applier_wait
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.read_facts import SERVER_STATE_VARIABLES, look, read_executed_and_purged_gtids
@@ -60,14 +60,7 @@ class Glancer:
     def _glance(self, facts: DatabaseServerFacts) -> DatabaseServerFacts:
         executed, purged = read_executed_and_purged_gtids(self._server, facts.dialect)
         links = tuple(self._server.replica_status()) if facts.links else ()
-        has_backlog = any(link.has_backlog for link in links)
-        return replace(
-            facts,
-            executed=executed,
-            purged=purged,
-            links=links,
-            is_applier_blocked=has_backlog and locks.is_applier_waiting_for_lock(self._server),
-        )
+        return add_applier_wait(self._server, replace(facts, executed=executed, purged=purged, links=links))
 
     def _prepare_query(self, facts: DatabaseServerFacts) -> None:
         """Build a SELECT of the variables that exist. It costs far less than SHOW VARIABLES."""

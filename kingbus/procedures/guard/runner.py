@@ -2,26 +2,30 @@
 module `rule` whether to promote a replica, and runs the promotion.
 """
 
+import math
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass, replace
+from functools import partial
 from http import HTTPStatus
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.admin.api.codes import NO_SUCH_OPERATION
+from kingbus.admin.api.codes import NO_SUCH_OPERATION, OTHER_PROMOTION
 from kingbus.api_types import ExplainChoice, GuardReport, GuardViewData
 from kingbus.errors import KingbusError
 from kingbus.net import resolver
 from kingbus.procedures.guard import readiness, rule, takeover
 from kingbus.procedures.guard.explanation import keep_reporting_candidate_choice
+from kingbus.procedures.guard.other_promoter import OtherPromoter
 from kingbus.procedures.guard.rule import Action, GuardAction
+from kingbus.procedures.guard.setbacks import RETRY_SECONDS, Setbacks, find_trouble
 from kingbus.procedures.guard.steps import GuardStepExecutor, is_server_recorded
 from kingbus.procedures.guard.testimony_file import SemiSyncEvidenceFile
-from kingbus.procedures.guard.watcher import POLL_INTERVAL_SECONDS, ServerWatcher
+from kingbus.procedures.guard.watcher import POLL_INTERVAL_SECONDS, POLL_RESULT_VALID_SECONDS, ServerWatcher
 from kingbus.procedures.guard.witness import CommitSafety
 from kingbus.procedures.member import ClusterConnection, prepare_retry_of_failed_request
 from kingbus.procedures.promotion.call_off import call_off
@@ -40,16 +44,12 @@ from kingbus.state.failover_obstacles import (
     unsafe_commits_obstacle,
 )
 from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_SOURCE, DatabaseInstance
-from kingbus.state.promotion import OPEN, PROMOTION_CALLING_OFF
+from kingbus.state.promotion import OPEN, PROMOTION_BEGUN, PROMOTION_CALLING_OFF
 from kingbus.texts import escape_and_truncate, format_instance_add_command, quote_shell_word, remove_backticks
 
 LEADER_REPORT_INTERVAL_SECONDS: Final = 0.2
 BUSY_REPORT_INTERVAL_SECONDS: Final = 1.0
 ADMIN_API_TIMEOUT_SECONDS: Final = 3.0
-PROMOTION_RETRY_SECONDS: Final = 5.0
-"""After the promotion of a replica to source has failed, the guard waits this many seconds before it tries that replica
-again.
-"""
 _LOOKUP_NOTE_PAUSE_SECONDS: Final = 30.0
 _KIND_RETRY_SECONDS: Final = 600.0
 _REJECTED_HTTP_STATUSES: Final = frozenset({400, 401, 403, 404, 405})
@@ -118,10 +118,8 @@ class Guard:
         """The address of the source that has become unreachable, and the monotonic time at which the guard first
         noticed that. None while no outage is being timed.
         """
-        self._failed: dict[str, float] = {}
-        """For each replica whose promotion has failed, the monotonic time after which the promotion may be
-        tried again.
-        """
+        self._setbacks = Setbacks()
+        self._other_promoter = OtherPromoter(self._account, report)
         self._early_login: takeover.EarlyLogin | None = None
         self._said: dict[str, str] = {}
         self._lookup_note_due_at = 0.0
@@ -178,8 +176,9 @@ class Guard:
                 # same cause as an obstacle to failover.
                 with suppress(AdminApiError):
                     self._set_auto_failover_expected(is_guarded=True)
-            failed = [each for each, until in self._failed.items() if time.monotonic() < until]
+            self._setbacks.note_view(view, time.monotonic())
             judgements = self._assess_promotion_candidates(view)
+            failed = self._setbacks.list_passed_over(self._keep_allowed(view, judgements), time.monotonic())
             action = rule.decide_failover(
                 view,
                 judgements,
@@ -232,8 +231,36 @@ class Guard:
             self._idle_until = 0.0
         elif action.action is not GuardAction.CALL_OFF:
             return
-        if takeover.wait_for_other_promoter(self._account, candidate):
-            raise ConcurrentPromotionError(f"another command or a guard is promoting {candidate}")
+        if not takeover.wait_for_other_promoter(self._account, candidate):
+            return
+        is_begun = record["state"] == PROMOTION_BEGUN
+        are_writes_stopped = view["reach"] == "lost" or record["fenced"] or not is_begun
+        if are_writes_stopped and self._other_promoter.check(record) and self._stall_limit(candidate, view) < math.inf:
+            self._setbacks.note_failure(candidate, time.monotonic())
+            if is_begun and view["reach"] == "lost":
+                self._call_off(view, only_if_abandoned=False)
+            raise ConcurrentPromotionError(f"a statement of the promotion hangs at {candidate}")
+        raise ConcurrentPromotionError(f"another command or a guard is promoting {candidate}")
+
+    def _stall_limit(self, candidate: str, view: GuardViewData) -> float:
+        """Return how long `candidate` may make no progress, by the latest polls. Any thread may call this."""
+        allowed = self._keep_allowed(view, self._assess_promotion_candidates(view))
+        return self._setbacks.stall_limit(candidate, allowed, time.monotonic())
+
+    def _keep_allowed(self, view: GuardViewData, judged: Sequence[PromotionAssessment]) -> list[PromotionAssessment]:
+        fit, _ = rule.rank_promotable_replicas(view, judged, cool_down=self._options.cool_down_seconds)
+        return [each for each in judged if each.address in fit]
+
+    def _call_off(self, view: GuardViewData, *, only_if_abandoned: bool) -> None:
+        notes = call_off(
+            self._member,
+            self._channel,
+            self._account,
+            self._report,
+            only_if_abandoned=only_if_abandoned,
+            is_urgent=view["reach"] == "lost",
+        )
+        self._report_operator_notes(notes)
 
     def _collect_findings(self, candidate: str, view: GuardViewData) -> GuardFindings | None:
         """Return what a new promotion may rely on. One that follows another asks for itself."""
@@ -483,7 +510,14 @@ class Guard:
         found += [replace(each, may_promote=False) if named else each for each in entries.values()]
         judged = [self._watchers[each.address].sight.judge_as_candidate(each) for each in found]
         unknown = {row["address"]: row.get("unknown_to_proxies", 0) for row in view.get("instances", ())}
-        return [replace(each, unknown_to_proxies=unknown.get(each.address, 0)) for each in judged]
+        return [
+            replace(each, unknown_to_proxies=unknown.get(each.address, 0), trouble=self._find_trouble(each, view))
+            for each in judged
+        ]
+
+    def _find_trouble(self, found: PromotionAssessment, view: GuardViewData) -> str:
+        polled_at = self._watchers[found.address].sight.valid_until - POLL_RESULT_VALID_SECONDS
+        return found.trouble or find_trouble(found.address, view, silent_seconds=time.monotonic() - polled_at)
 
     def _exchange_state_with_leader(self, *, is_leaving: bool = False) -> GuardViewData:
         body: GuardReport = {"name": self._options.name, "is_leaving": is_leaving}
@@ -553,8 +587,7 @@ class Guard:
             case GuardAction.PROMOTE:
                 self._promote_replica(action.candidate_address, view)
             case GuardAction.CALL_OFF:
-                notes = call_off(self._member, self._channel, self._account, self._report, only_if_abandoned=True)
-                self._report_operator_notes(notes)
+                self._call_off(view, only_if_abandoned=True)
             case GuardAction.WATCH:
                 self._report_if_changed("loss", "")
                 self._report_if_changed("action", self._explain_kept_source(view["source"], action.obstacle))
@@ -580,6 +613,7 @@ class Guard:
             self._report_if_changed("loss", f"{lost}; promoting {address}")
         options = self._options.promotion_options
         options = replace(options, failover_request=replace(options.failover_request, candidate_address=address))
+        options = replace(options, stall_limit=partial(self._stall_limit, address, view))
         findings = self._collect_findings(address, view)
         promotion = Promotion(self._member, options, self._report, findings)
         try:
@@ -590,13 +624,16 @@ class Guard:
             # seconds. The lock is probably held by some slow operation, so try another replica.
             if (
                 not is_begun
-                and self._seconds_since_source_lost(view)
-                > self._options.failover_delay_seconds + PROMOTION_RETRY_SECONDS
+                and self._seconds_since_source_lost(view) > self._options.failover_delay_seconds + RETRY_SECONDS
             ):
-                self._failed[address] = time.monotonic() + POLL_INTERVAL_SECONDS
+                self._setbacks.note_failure(address, time.monotonic(), pause=POLL_INTERVAL_SECONDS)
             raise
         except KingbusError as error:
-            self._failed[address] = time.monotonic() + PROMOTION_RETRY_SECONDS
+            if isinstance(error, AdminApiError) and error.code == OTHER_PROMOTION:
+                # That says nothing against this candidate.
+                self._report_operator_notes(promotion.notes)
+                raise ConcurrentPromotionError(str(error)) from error
+            self._setbacks.note_failure(address, time.monotonic())
             self._watchers[address].is_doubted = True
             self._report(f"{address} is not promoted: {error.explain()}")
             self._report_operator_notes(promotion.notes)

@@ -12,6 +12,7 @@ from typing import Final
 
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.shared import statements
+from kingbus.procedures.shared.lock_holder import disconnect, find_lock_holder
 from kingbus.procedures.shared.next_source import FailoverRequest
 from kingbus.procedures.shared.observations import (
     PROMOTION_LOCK_NAME,
@@ -45,6 +46,10 @@ from kingbus.texts import quote_shell_word
 _CALL_OFF_LOCK_NAME: Final = "kingbus_call_off"
 _CALL_OFF_LOCK_WAIT_SECONDS: Final = 8
 LOGIN_TIMEOUT_SECONDS: Final = 2.0
+_ANSWER_SECONDS_MAX: Final = 10.0
+_URGENT_ANSWER_SECONDS_MAX: Final = 1.5
+"""How long the candidate may take while the next promotion waits. A probe for locks takes a second."""
+_STUCK_CALL_OFF_SECONDS: Final = 3
 
 
 def call_off(
@@ -54,6 +59,7 @@ def call_off(
     report: Callable[[str], None],
     *,
     only_if_abandoned: bool = False,
+    is_urgent: bool = False,
 ) -> list[str]:
     """Call off the unfinished promotion of a replica, restore the servers' earlier settings, and return notes for the
     operator. Raises KingbusError on failure.
@@ -70,7 +76,7 @@ def call_off(
             "of that server cannot be called off",
             hint=f"finish it instead, by running: kingbus source failover --to {to} --as {user}",
         )
-    with closing(account.create_server_connection(record.candidate, login_seconds=LOGIN_TIMEOUT_SECONDS)) as candidate:
+    with closing(_connect_to_candidate(account, record, is_urgent=is_urgent)) as candidate:
         relay = PromotionRelayClient(member, FailoverRequest(candidate_address=record.candidate, channel=channel))
         if only_if_abandoned and record.state == PROMOTION_BEGUN and _may_promotion_still_be_running(candidate, relay):
             raise ConcurrentPromotionError(f"another command or guard may be promoting {record.candidate} right now")
@@ -83,8 +89,8 @@ def call_off(
             record,
             state,
             account,
-            candidate,
             report,
+            is_urgent=is_urgent,
             confirm=confirm,
             reopened=reopened,
             suspect=relay.report_start_and_check_row_loss,
@@ -108,9 +114,9 @@ def restore_servers(
     record: PromotionRecord,
     relay: RelayState,
     account: OperatorAccount,
-    candidate: AdminServerConnection,
     report: Callable[[str], None],
     *,
+    is_urgent: bool,
     confirm: Callable[[], None],
     reopened: Callable[[str], None],
     suspect: Callable[[AdminServerConnection, DatabaseServerFacts], str],
@@ -122,7 +128,7 @@ def restore_servers(
     The callback `confirm` raises if another promotion has begun since. `reopened` receives the address of each server
     that is writable again, and `suspect` returns why a server may have lost rows. Raises ServerError if a server
     refuses, so that the promotion stays unfinished for another attempt. `links_before` are the replica's channels from
-    before the promotion, if known.
+    before the promotion, if known. `is_urgent` says that no server takes writes until another promotion begins.
     """
     notes = []
     for before in record.fenced:
@@ -143,14 +149,37 @@ def restore_servers(
             reopened(before.address)
         notes += obstacles
     try:
-        _acquire_call_off_lock(candidate, confirm)
-        _resume_candidate_replication(candidate, record, relay, report, links_before)
+        with closing(_connect_to_candidate(account, record, is_urgent=is_urgent)) as candidate:
+            if is_urgent:
+                _take_call_off_lock_at_once(candidate)
+            _acquire_call_off_lock(candidate, confirm)
+            _resume_candidate_replication(candidate, record, relay, report, links_before)
     except ServerError as error:
         rejoin = account.command("rejoin", record.candidate)
         notes.append(
             f"{error}; semi-sync may be on at that replica, which would stop its applier. To repair that, run: {rejoin}"
         )
     return notes
+
+
+def _connect_to_candidate(
+    account: OperatorAccount, record: PromotionRecord, *, is_urgent: bool
+) -> AdminServerConnection:
+    seconds = _URGENT_ANSWER_SECONDS_MAX if is_urgent else _ANSWER_SECONDS_MAX
+    return account.create_server_connection(
+        record.candidate, login_seconds=min(seconds, LOGIN_TIMEOUT_SECONDS), seconds=seconds
+    )
+
+
+def _take_call_off_lock_at_once(candidate: AdminServerConnection) -> None:
+    """Take the lock, also from a holder that is stuck. Raises ServerError if a hanging statement keeps it."""
+    if candidate.acquire_named_lock(_CALL_OFF_LOCK_NAME, seconds=1):
+        return
+    holder = find_lock_holder(candidate, _CALL_OFF_LOCK_NAME)
+    if holder is None or holder.seconds < _STUCK_CALL_OFF_SECONDS or not disconnect(candidate, holder):
+        raise ConcurrentPromotionError(f"another command or guard is calling the promotion off at {candidate.address}")
+    if not candidate.acquire_named_lock(_CALL_OFF_LOCK_NAME, seconds=1):
+        raise ServerError(f"an earlier call-off hangs at {candidate.address}")
 
 
 def _acquire_call_off_lock(server: AdminServerConnection, confirm: Callable[[], None]) -> None:

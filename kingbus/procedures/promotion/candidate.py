@@ -34,6 +34,15 @@ def predict_facts(observed: PromotionObservations, done: PromotionStepKind) -> D
     return new if done is PromotionStepKind.CHANGE else None
 
 
+def count_changed_rows(server: AdminServerConnection, facts: DatabaseServerFacts) -> int:
+    """Read how many rows the server has changed since its start, including those of open transactions."""
+    # MySQL's handler counters include the temporary table of this very statement.
+    names = ("Innodb_rows_inserted", "Innodb_rows_updated", "Innodb_rows_deleted")
+    if facts.dialect.is_mariadb:
+        names = ("Handler_write", "Handler_update", "Handler_delete")
+    return sum(int(value) for name in names for value in server.show_global_values(f"STATUS LIKE '{name}'").values())
+
+
 class CandidateReader:
     """Reads the candidate's facts for each step of a promotion. All methods raise ServerError."""
 

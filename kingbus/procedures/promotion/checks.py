@@ -17,7 +17,7 @@ from kingbus.procedures.promotion.observations import (
     semi_sync_settings_for_candidate,
 )
 from kingbus.procedures.shared import rights
-from kingbus.procedures.shared.observations import OldSourceReachability, PromotionError
+from kingbus.procedures.shared.observations import OldSourceReachability, PromotionError, UnknownSafetyError
 from kingbus.procedures.shared.read_only import has_started_read_only
 from kingbus.servers.privileges import SEE_REPLICATION
 from kingbus.source.choice.fitness import (
@@ -82,6 +82,15 @@ def check(observed: PromotionObservations) -> None:
             "missing commits; or add --accept-loss to promote without them",
         )
     _reject_unfenceable_upstreams(observed)
+
+
+def require_known_safety(observed: PromotionObservations) -> None:
+    """Raise UnknownSafetyError if the old source is lost, and its commits may or may not have been safe."""
+    relay = observed.relay
+    if relay.safety_doubt and observed.old.state is None and not (relay.is_changed or observed.accepts_data_loss):
+        raise UnknownSafetyError(
+            f"it is unknown whether the relay has all commits that {relay.source} has confirmed: {relay.safety_doubt}"
+        )
 
 
 def _must_old_source_stay_read_only(observed: PromotionObservations) -> bool:

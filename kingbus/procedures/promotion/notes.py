@@ -73,3 +73,21 @@ def _operator_notes_on_old_source(
             f"read_only does not stop users with administrator privileges from writing at the old source {old.address}"
         )
     return notes if state.links else [*notes, rejoin]
+
+
+def candidate_cleanup_notes(new: DatabaseServerFacts, reverting: list[str], user: str) -> list[str]:
+    """Tell how to undo what a called-off promotion has left at its candidate, and its temporary `user`."""
+    found = []
+    if reverting:
+        undo = "; ".join(dict.fromkeys(reverting))
+        found.append(f"to undo the changes at {new.address}, run there: {undo}")
+    if user and new.has_one_channel:
+        found.append(
+            f"then point {new.address} at its previous source again, because its only channel "
+            "was replaced by a channel to the relay"
+        )
+    if user:
+        found.append(
+            f"unless you repeat the promotion, remove its temporary replication user: kingbus user drop {user}"
+        )
+    return found

@@ -59,6 +59,7 @@ class PromotionObservations:
     seconds_left: float = math.inf
     applied_transactions_per_second: float = math.inf
     """How many transactions per second the replica being promoted has recently applied."""
+    is_falling_behind: bool = False
     is_cut_off: bool = False
     """Whether the cluster has recorded that the old source became unreachable while semi-sync ensured that the relay
     had all its confirmed commits.

@@ -2,8 +2,8 @@
 next step, and executes that step.
 """
 
+import math
 import time
-from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
@@ -20,7 +20,9 @@ from kingbus.procedures.loop import DeadlinePassedError, PollingLoop, SourceSwit
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.promotion import notes, steps
 from kingbus.procedures.promotion.call_off import restore_servers
-from kingbus.procedures.promotion.candidate import CandidateReader, predict_facts
+from kingbus.procedures.promotion.candidate import CandidateReader, count_changed_rows, predict_facts
+from kingbus.procedures.promotion.checks import require_known_safety
+from kingbus.procedures.promotion.half_promoted import HalfPromotedSource
 from kingbus.procedures.promotion.observations import (
     PromotionObservations,
     PromotionStepKind,
@@ -33,8 +35,10 @@ from kingbus.procedures.promotion.observations import (
     may_have_lacked_semi_sync,
     semi_sync_settings_for_candidate,
 )
+from kingbus.procedures.promotion.progress import WRITE_PAUSE_SECONDS_MAX, ApplyRate, StallClock, WritePause
 from kingbus.procedures.promotion.rotation import rotate_large_binlog
 from kingbus.procedures.promotion.steps import PromotionStep
+from kingbus.procedures.promotion.watchdog import OverdueError, WatchedConnection, wait_unless_overdue
 from kingbus.procedures.shared import events, monitor, old_source, relay_users, rights, statements
 from kingbus.procedures.shared.next_source import HTTP_STATUS_CONFLICT, SOURCE_REFUSED_HTTP_STATUS, FailoverRequest
 from kingbus.procedures.shared.observations import (
@@ -81,15 +85,12 @@ FINISH_AFTER_SWITCH_SECONDS_MIN: Final = 30.0
 operator's timeout. No server accepts writes until the promotion has finished.
 """
 UNRESPONSIVE_CANDIDATE_WAIT_SECONDS: Final = 5.0
-"""How long an automatic failover waits for a candidate replica that no longer answers."""
-NO_PROGRESS_TIMEOUT_SECONDS: Final = 10.0
-"""How long an automatic failover waits for a candidate replica that answers but applies nothing."""
+"""How long a guard tries to reach its only candidate, before it attends to the other servers and begins anew."""
 RELAY_OUTAGE_WAIT_SECONDS: Final = 10.0
 """How long an automatic failover waits for an unreachable kingbus cluster before suspending the promotion. The time is
 longer than a Raft leader election.
 """
-APPLY_RATE_WINDOW_SECONDS: Final = 2.0
-"""The length of the window over which a promotion measures how many transactions per second the replica applies."""
+_COUNT_ROWS_AFTER_SECONDS: Final = 1.0
 _SESSION_START_SECONDS_MAX: Final = 0.5
 _SESSION_POLL_SECONDS: Final = 0.015
 
@@ -119,6 +120,9 @@ class PromotionOptions:
     attach_hook: Callable[[], None] | None = None
     kill_after_seconds: float | None = None
     by_guard: bool = False
+    stall_limit: Callable[[], float] = lambda: math.inf
+    """Returns the seconds for which the candidate may make no progress. Any thread may call it."""
+    accepts_unknown_safety: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -130,6 +134,11 @@ class GuardFindings:
     """Knows what the guard has reported about the candidate."""
     silent_source: str
     """The source's address if the guard's login hangs there, or ""."""
+
+
+def _seconds_for_name_servers() -> float:
+    """Return the time for which STOP REPLICA may wait for an I/O thread that asks a silent name server."""
+    return FIRST_WAIT_SECONDS_MAX if resolver.troubles(lasting=SLOW_SECONDS) else 0.0
 
 
 class Promotion:
@@ -159,7 +168,7 @@ class Promotion:
             findings.reporter if findings else ServerObservationReporter(member, options.failover_request.channel)
         )
         self._old_reporter = ServerObservationReporter(member, options.failover_request.channel)
-        self._new = options.account.create_server_connection(self._to, seconds=RESPONSE_TIMEOUT_SECONDS)
+        self._new = WatchedConnection(options.account, self._to, self._is_overdue, RESPONSE_TIMEOUT_SECONDS)
         self._reader = CandidateReader(self._new)
         self._predicted: DatabaseServerFacts | None = None
         self._session_due_at = 0.0
@@ -181,12 +190,9 @@ class Promotion:
         self._has_changed = False
         self._was_refused = False
         self._held_up_at: float | None = None
-        self._writes_stopped_at: float | None = None
         self._relay_lost_at: float | None = None
-        self._applied: deque[tuple[float, int]] = deque()
-        """Recent (time, executed transaction count) samples of the replica being promoted, for measuring how many
-        transactions per second it applies.
-        """
+        self._stall, self._pause, self._rate = StallClock(), WritePause(), ApplyRate()
+        self._is_open = False
         self._attachments = 0
         self._abandons = False
         self._was_unprotected: bool | None = None
@@ -206,8 +212,9 @@ class Promotion:
         After a KingbusError, `notes` tells the operator in which state the database servers were left.
         """
         try:
-            self._run_steps_until_deadline()
-        except _RelayOutageError:
+            with self._new.watching():
+                self._run_steps_until_deadline()
+        except ConcurrentPromotionError:
             raise
         except (KingbusError, KeyboardInterrupt):
             self.notes = self._call_off_after_failure()
@@ -224,11 +231,46 @@ class Promotion:
 
     def _run_steps_until_deadline(self) -> None:
         try:
-            self._loop.run(self._run_next_step)
+            self._loop.run(self._run_next_step_in_time)
         except DeadlinePassedError as error:
             kind = PromotionError if self._may_be_changed else SourceSwitchTimeoutError
             hint = "repeat the same command to continue from here" if self._may_be_changed else ""
             raise kind(f"the time is over, and the promotion was still waiting: {error}", hint=hint) from error
+
+    def _run_next_step_in_time(self) -> str | None:
+        try:
+            why = self._run_next_step()
+        except OverdueError as error:
+            return self._give_up(str(error))
+        except AdminApiError as error:
+            if self._is_overdue() and not self._may_be_changed:
+                self._give_up(error.explain())
+            raise
+        return self._give_up(why) if why and self._is_overdue() else why
+
+    def _is_overdue(self) -> bool:
+        return self._pause.is_too_long(time.monotonic()) or self._is_candidate_stuck()
+
+    def _is_candidate_stuck(self) -> bool:
+        seconds = self._stall.seconds - _seconds_for_name_servers()
+        return not self._is_open and seconds > _COUNT_ROWS_AFTER_SECONDS and seconds > self._options.stall_limit()
+
+    def _give_up(self, why: str) -> str:
+        """Raise the error for an overdue promotion, or return `why` if it has to go on."""
+        if self._is_candidate_stuck():
+            raise PromotionError(f"{self._to} has made no progress for {self._stall.seconds:.0f} s: {why}")
+        if self._record is None or not self._pause.is_too_long(time.monotonic()):
+            return why
+        if self._may_be_changed:
+            # The record decides between the call-off and a switch that is under way.
+            self._pause.suspend()
+            if not (self._record.id and self._records.try_to_call_off(self._record)):
+                return why
+            self._may_be_changed = False
+        raise SourceSwitchTimeoutError(
+            f"writes have paused for {WRITE_PAUSE_SECONDS_MAX:.0f} s, and the switchover still waits: {why}",
+            hint=f"repeat the command once {self._to} answers and has caught up",
+        )
 
     def _run_next_step(self) -> str | None:
         """Take one step of the promotion. Return None when finished, "" to continue at once, or a description of what
@@ -248,6 +290,7 @@ class Promotion:
                 return taken
             observed = self._observed = self._observe_relay_and_servers(predicted)
             self._observed_at, self._relay_lost_at = time.monotonic(), None
+            self._note_progress(observed)
             step = steps.next_promotion_step(observed)
             if self._record is None and self._record_promotion_start(observed).is_cut_off != observed.is_cut_off:
                 observed = self._observed = replace(observed, is_cut_off=not observed.is_cut_off)
@@ -256,46 +299,32 @@ class Promotion:
                 self._finish_promotion(observed)
                 return None
             if step.kind is not PromotionStepKind.WAIT:
-                return self._limit_write_pause(observed, self._perform_and_record_step(step, observed))
-            self._check_progress(observed, step.wait_reason)
-            return self._limit_write_pause(observed, step.wait_reason)
+                return self._perform_and_record_step(step, observed)
+            if step.old is not None:
+                self._stall.reset()  # Another candidate would wait for that server too.
         except AdminApiError:
             self._relay_lost_at = self._relay_lost_at or began
             # The kingbus cluster did not answer, perhaps because of a leader election. Reset the progress timer, so
             # that the outage is not mistaken for a stalled replica.
             self._progress_at = time.monotonic()
+            self._stall.reset()
             raise
         except ServerError as error:
             if self._observed is None or not (isinstance(error, ServerConnectionLostError) or error.is_full):
                 raise
             if self._options.by_guard and time.monotonic() - self._observed_at > UNRESPONSIVE_CANDIDATE_WAIT_SECONDS:
-                # The replica has not answered for too long. Give up, so that the guard can promote another replica.
                 raise
-            return self._limit_write_pause(self._observed, str(error))
+            return str(error)
+        return step.wait_reason
 
-    def _limit_write_pause(self, observed: PromotionObservations, why: str) -> str:
-        """Return the reason to wait, or raise SourceSwitchTimeoutError if applications have waited long enough."""
-        seconds = time.monotonic() - self._writes_stopped_at if self._writes_stopped_at else 0.0
-        if why and not self._may_be_changed and steps.has_paused_writes_too_long(observed, seconds):
-            raise SourceSwitchTimeoutError(
-                f"writes have paused for {seconds:.0f} s, and the switchover still waits: {why}",
-                hint=f"repeat the command once {self._to} has caught up",
-            )
-        return why
-
-    def _check_progress(self, observed: PromotionObservations, why: str) -> None:
-        """During an automatic failover, raise PromotionError if the replica being promoted has made no progress for too
-        long, so that the guard can try the next replica.
-        """
-        is_stuck = self._observed_at - self._progress_at > NO_PROGRESS_TIMEOUT_SECONDS
-        # Do not give up on a replica that is applying transactions from the temporary channel that this promotion
-        # added. Giving up would remove that channel, so a single long transaction would never finish.
-        has_backlog = not self._attachments and any(
-            link.has_backlog for link in list_relay_or_source_channels(observed)
-        )
-        is_its_turn = observed.relay.is_changed or has_backlog
-        if observed.by_guard and is_stuck and is_its_turn and not is_candidate_already_promoted(observed):
-            raise PromotionError(f"{self._to} has made no progress for {NO_PROGRESS_TIMEOUT_SECONDS:.0f} s: {why}")
+    def _note_progress(self, observed: PromotionObservations) -> None:
+        new, links = observed.new, list_relay_or_source_channels(observed)
+        self._pause.note(observed, self._observed_at)
+        self._is_open = is_candidate_already_promoted(observed)
+        self._stall.note_state((observed.verdict.missing, [(each.read_until, each.executed_until) for each in links]))
+        is_applying = any(each.applies and (each.has_backlog or observed.verdict.missing) for each in links)
+        if observed.by_guard and is_applying and self._stall.seconds > _COUNT_ROWS_AFTER_SECONDS:
+            self._stall.note_changed_rows(count_changed_rows(self._new, new))
 
     def _record_promotion_start(self, observed: PromotionObservations) -> PromotionRecord:
         """Record in the cluster's Raft log that the promotion has begun, before anything is changed on a database
@@ -307,6 +336,8 @@ class Promotion:
             # to deal with the old source.
             self._record = PromotionRecord(state=PROMOTION_DONE, replaces=relay.old_source_address, candidate=self._to)
             return self._record
+        if not self._options.accepts_unknown_safety:
+            require_known_safety(observed)
         self._instances = self._instances or self._relay.instances(relay)
         versions = {at: row.get("version") or "" for at, row in self._instances.items()}
         if observed.old.state is not None:
@@ -324,6 +355,7 @@ class Promotion:
             abandons=observed.abandons,
             has_semi_sync=semi_sync is not None and semi_sync.is_enabled,
         )
+        self._stall.reset()
         return self._record
 
     def _adopt_promotion_record(self, last: PromotionRecord | None) -> None:
@@ -352,13 +384,14 @@ class Promotion:
     def _observe_relay(self) -> RelayState:
         """Read the relay's state. After the detach, wait a moment for its session to begin."""
         while True:
-            relay = self._relay.state()
+            relay = wait_unless_overdue(self._relay.state, self._is_overdue, "the relay does not answer")
             if relay.status == "running" or time.monotonic() >= self._session_due_at:
                 return relay
             time.sleep(_SESSION_POLL_SECONDS)
 
     def _observe_relay_and_servers(self, predicted: DatabaseServerFacts | None) -> PromotionObservations:
-        relay = self._observe_relay()
+        with self._stall.excused():
+            relay = self._observe_relay()
         if self._observed is None and self._options.by_guard:
             self._start_polling_old_sources(relay)
         is_paused = self._options.by_guard or (PromotionStepKind.FENCE, self._former) in self._done
@@ -406,6 +439,7 @@ class Promotion:
         progress = (new.executed, [(link.read_until, link.applied_until) for link in new.links])
         if progress != self._progress or not (verdict.missing or relay.is_changed):
             self._progress, self._progress_at = progress, now
+        self._rate.note(now, applied=new.executed.count(), missing=verdict.missing)
         return PromotionObservations(
             relay=relay,
             verdict=verdict,
@@ -417,7 +451,8 @@ class Promotion:
             is_candidate_stalled=now - self._progress_at > REATTACH_AFTER_IDLE_SECONDS * 2**self._attachments,
             is_late=now >= self._late_at,
             seconds_left=self._loop.seconds_left,
-            applied_transactions_per_second=self._measure_apply_rate(now, new.executed.count()),
+            applied_transactions_per_second=self._rate.per_second,
+            is_falling_behind=self._rate.is_falling_behind,
             is_cut_off=self._was_source_lost_under_semi_sync(relay),
             by_guard=self._options.by_guard,
             abandons=self._abandons,
@@ -467,14 +502,6 @@ class Promotion:
         is_own = last is not None and last.state in OPEN and last.candidate == self._to
         return self._options.by_guard or (last is not None and is_own and last.is_cut_off)
 
-    def _measure_apply_rate(self, now: float, count: int) -> float:
-        applied = self._applied
-        applied.append((now, count))
-        while len(applied) > 2 and now - applied[1][0] >= APPLY_RATE_WINDOW_SECONDS:
-            applied.popleft()
-        since, had = applied[0]
-        return (count - had) / (now - since) if now > since else 0.0
-
     def _fetch_candidate_assessment(
         self, relay: RelayState, new: DatabaseServerFacts, old: OldSourceState
     ) -> PromotionAssessment:
@@ -490,7 +517,10 @@ class Promotion:
         )
         is_amiss = relay.status == "error" if relay.is_changed else self._was_refused
         if not is_judged or is_amiss or subtract_gtids_for_server_flavor(new, relay.executed, new.executed):
-            return self._relay.fetch_candidate_verdict(with_old_source=self._was_refused and not relay.is_changed)
+            ask = partial(
+                self._relay.fetch_candidate_verdict, with_old_source=self._was_refused and not relay.is_changed
+            )
+            return wait_unless_overdue(ask, self._is_overdue, f"the relay is still examining {self._to}")
         return PromotionAssessment(verdict="ready")
 
     def _start_polling_old_sources(self, relay: RelayState) -> None:
@@ -503,7 +533,10 @@ class Promotion:
         self._former = self._former or relay.old_source_address
         for address in filter(None, (self._former, *self._upstreams)):
             if address not in self._olds:
-                self._olds[address] = OldSourceController(
+                last = relay.promotion
+                is_stuck = last is not None and (last.state, last.candidate) == (PROMOTION_SOURCE_SWITCHED, address)
+                controller = HalfPromotedSource if is_stuck and self._options.by_guard else OldSourceController
+                self._olds[address] = controller(
                     self._options.account.create_server_connection(
                         address,
                         login_seconds=old_source.LOGIN_TIMEOUT_SECONDS,
@@ -520,7 +553,8 @@ class Promotion:
     def _observe_old_source(self, address: str, new: DatabaseServerFacts) -> OldSourceState:
         if not address:
             return OldSourceState(reach=OldSourceReachability.GONE)
-        old = self._olds[address].fetch_server_state(candidate=new.uuid)
+        with self._stall.excused():
+            old = self._olds[address].fetch_server_state(candidate=new.uuid)
         before = () if self._observed is None else (self._observed.old, *self._observed.upstreams)
         if old.unreachable_reason and (address, old.reach) not in {(e.address, e.reach) for e in before}:
             self._report(f"the old source cannot be asked for its state: {old.unreachable_reason}")
@@ -529,6 +563,7 @@ class Promotion:
     def _record_source_change(self) -> None:
         if not self._has_changed:
             self._has_changed = self._may_be_changed = True
+            self._pause.suspend()
             self._loop.grant(FINISH_AFTER_SWITCH_SECONDS_MIN)
 
     def _perform_and_record_step(self, step: PromotionStep, observed: PromotionObservations) -> str:
@@ -541,12 +576,15 @@ class Promotion:
             # This step has already run once. Pause before repeating it, which also checks the deadline, so that a step
             # without effect cannot loop forever.
             repeated = f"the step {step.kind.name.lower()} has to be repeated"
-            self._check_progress(observed, repeated)
+            if self._is_overdue():
+                raise OverdueError(repeated)
             self._loop.sleep_until_next_poll(repeated)
         why = self._dispatch_step(step, observed)
         if not why:
             if step.kind is PromotionStepKind.ATTACH or not marks <= self._done:
                 self._progress_at = time.monotonic()
+            if all(kind is not step.kind for kind, _ in self._done):
+                self._stall.reset()
             self._done |= marks
             self._predicted = predict_facts(observed, step.kind)
             self._loop.reset_backoff_after_progress()
@@ -556,7 +594,10 @@ class Promotion:
         new, to = observed.new, self._to
         match step.kind:
             case PromotionStepKind.FENCE | PromotionStepKind.EXPEL:
-                return self._stop_writes_on_old_source(step, observed)
+                try:
+                    return self._stop_writes_on_old_source(step, observed)
+                finally:
+                    self._stall.reset()
             case PromotionStepKind.CHANGE:
                 rotate_large_binlog(self._new, observed)
                 return self._switch_relay_to_candidate()
@@ -590,6 +631,7 @@ class Promotion:
             case _:
                 self._mark_promotion_irreversible()
                 self._execute_on_candidate(statements.make_writable_statements(new), f"{to} is writable")
+                self._is_open = True
                 # Warn that a restart would make the new source read-only, but only in a manual promotion. A running
                 # guard makes a restarted source writable by itself.
                 if not observed.by_guard:
@@ -607,12 +649,8 @@ class Promotion:
 
     def _execute_on_candidate(self, each: Iterable[str] | statements.StatementsWithUndo, message: str) -> None:
         # Allow a long timeout, because STOP REPLICA waits for the transaction that is being applied.
-        seconds = max(RESPONSE_TIMEOUT_SECONDS, self._loop.seconds_left)
-        if self._options.by_guard:
-            seconds = NO_PROGRESS_TIMEOUT_SECONDS
-        if resolver.troubles(lasting=SLOW_SECONDS):
-            # STOP REPLICA also waits for an I/O thread that is asking a silent name server.
-            seconds += FIRST_WAIT_SECONDS_MAX
+        seconds = max(RESPONSE_TIMEOUT_SECONDS, 0 if self._options.by_guard else self._loop.seconds_left)
+        seconds += _seconds_for_name_servers()
         for statement in each:
             # Note the SQL that reverts this statement before running the statement, because it may take effect even if
             # the server's reply is lost.
@@ -653,7 +691,7 @@ class Promotion:
         if why := source.try_make_read_only(old.state, kills=kills):
             return why if kills or kill_after is not None else f"{why} (--kill-after 1s ends them)"
         if old.state.is_writable:
-            self._writes_stopped_at = self._writes_stopped_at or time.monotonic()
+            self._pause.begin(time.monotonic())
         self._report(f"{old.address} is read-only")
         return ""
 
@@ -670,7 +708,8 @@ class Promotion:
         """
         assert self._record is not None, "it begins before the first step"
         is_first = all(before.address != state.address for before in self._record.fenced)
-        schedule = events.read_scheduled_events(source.server, state) if is_primary and is_first else None
+        has_events = is_primary and not observed.abandons
+        schedule = events.read_scheduled_events(source.server, state) if has_events and is_first else None
         # A source that is still read-only after a restart may have its event scheduler off only because of my.cnf. In
         # that case, rely on what a guard saw before the restart.
         saved = self._record.event_scheduler_state
@@ -728,13 +767,19 @@ class Promotion:
         if isinstance(tls, bool) or tls.get("SSL_VERIFY_SERVER_CERT", "0") == "0":
             direct = Address(host=resolver.name_or_address(node.host), port=node.port)
             node = direct if statements.can_add_channel_to_node(new, direct) else node
-        monitor.wait_for_idle_monitor(self._new)
+        monitor.wait_for_idle_monitor(self._new, self._excuse_busy_monitor)
         self._execute_on_candidate(
             statements.attach_to_relay_statements(
                 new, links, self._relay.sources, node, user=user, password=password, tls=tls
             ),
             f"attached {self._to} to the relay at {node}, as the temporary replication user {user}",
         )
+
+    def _excuse_busy_monitor(self) -> None:
+        """Keep a candidate whose monitor asks a silent node, because the others ask that node too."""
+        self._stall.reset()
+        if self._is_overdue():
+            raise OverdueError(f"{self._to} is waiting for a node's answer")
 
     def _enable_candidate_semi_sync(self, observed: PromotionObservations) -> None:
         new, required = observed.new, semi_sync_settings_for_candidate(observed)
@@ -766,7 +811,8 @@ class Promotion:
         was_unsure, self._may_be_changed = self._may_be_changed, True
         try:
             request = replace(self._options.failover_request, promotion_id=self._record.id)
-            request.switch_relay_to_candidate(self._member.api, is_repeatable=True)
+            switch = partial(request.switch_relay_to_candidate, self._member.api, is_repeatable=True)
+            wait_unless_overdue(switch, self._is_overdue, f"the relay has not switched to {self._to} yet")
         except AdminApiError as error:
             if not error.status or error.status > SOURCE_REFUSED_HTTP_STATUS:
                 raise
@@ -783,7 +829,7 @@ class Promotion:
 
     def _remove_candidate_channels(self, new: DatabaseServerFacts, links: Sequence[ReplicaStatus]) -> None:
         names = [link.name for link in links]
-        monitor.wait_for_idle_monitor(self._new)
+        monitor.wait_for_idle_monitor(self._new, self._excuse_busy_monitor)
         self._execute_on_candidate(statements.remove_channels_statements(new.dialect, names), f"detached {self._to}")
         if new.dialect.supports_connection_failover:
             for name in names:
@@ -856,7 +902,7 @@ class Promotion:
         is_recorded = False
         try:
             if record.id:
-                record, is_recorded = (self._records.record_promotion_state(record, PROMOTION_CALLING_OFF), True)
+                record, is_recorded = (self._records.begin_call_off(record), True)
         except AdminApiError as error:
             is_open = (
                 self._was_promotion_called_off_elsewhere(record) if error.status == HTTP_STATUS_CONFLICT else is_open
@@ -884,8 +930,8 @@ class Promotion:
                 record,
                 observed.relay,
                 account,
-                self._new,
                 self._report,
+                is_urgent=self._options.by_guard,
                 confirm=confirm,
                 reopened=reopened,
                 suspect=self._relay.report_start_and_check_row_loss,
@@ -900,7 +946,7 @@ class Promotion:
         found.append(f"the promotion is called off; the relay's source is {observed.relay.source}, as before")
         if record.id and not is_recorded:
             found.append(f"if `kingbus status` still shows the promotion as unfinished, run {call_off}")
-        return found + self._candidate_cleanup_notes(observed.new)
+        return found + notes.candidate_cleanup_notes(observed.new, self._undo, self._created)
 
     def _was_promotion_called_off_elsewhere(self, record: PromotionRecord) -> bool:
         """Return whether the cluster shows that another command has called off this promotion, and the relay still has
@@ -912,20 +958,3 @@ class Promotion:
             is_over = last is not None and (last.id, last.state) == (record.id, PROMOTION_CALLED_OFF)
             return is_over and relay.source == record.replaces
         return False
-
-    def _candidate_cleanup_notes(self, new: DatabaseServerFacts) -> list[str]:
-        found = []
-        if self._undo:
-            undo = "; ".join(dict.fromkeys(self._undo))
-            found.append(f"to undo the changes at {self._to}, run there: {undo}")
-        if self._created and new.has_one_channel:
-            found.append(
-                f"then point {self._to} at its previous source again, because its only channel "
-                "was replaced by a channel to the relay"
-            )
-        if self._created:
-            found.append(
-                "unless you repeat the promotion, remove its temporary replication user: "
-                f"kingbus user drop {self._created}"
-            )
-        return found

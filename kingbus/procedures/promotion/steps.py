@@ -33,19 +33,19 @@ from kingbus.procedures.shared.observations import (
 from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_gtids_for_server_flavor
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.source.choice.fitness import CAUGHT_UP_LAG_SECONDS_MAX
+from kingbus.source.choice.fitness import CAUGHT_UP_LAG_SECONDS_MAX, advise_on_blocked_applier
 from kingbus.texts import format_instance_seed_command, quote_shell_word
 
-WRITE_OUTAGE_SECONDS_MAX: Final = 10.0
-"""The longest write outage that a promotion accepts. The old source is not made read-only until the replica being
-promoted could catch up within this many seconds, and a switchover that still waits after that time is called off.
-"""
+CLOSE_BACKLOG_SECONDS_MAX: Final = 3.0
+"""The old source stays writable until the candidate could apply the rest within this time."""
+LAST_CHANCE_BACKLOG_SECONDS_MAX: Final = 8.0
+"""The same if waiting does not help. It leaves time for the switch, before the switchover would be called off."""
 
 
 @dataclass(frozen=True, slots=True)
 class PromotionStep:
     """One action in promoting a replica to source. `links` are the replication channels and `old` is the former source
-    on which the action works. For `PromotionStepKind.WAIT`, `wait_reason` tells the operator why the promotion waits.
+    on which the action works, or for which it waits. `wait_reason` tells the operator why the promotion waits.
     """
 
     kind: PromotionStepKind
@@ -67,22 +67,12 @@ def next_promotion_step(observed: PromotionObservations) -> PromotionStep:
         )
     for old in observed.upstreams if observed.abandons else (observed.old, *observed.upstreams):
         if old.reach is OldSourceReachability.FULL and not (observed.accepts_data_loss or observed.relay.is_changed):
-            return PromotionStep(PromotionStepKind.WAIT, old.unreachable_reason)
+            return PromotionStep(PromotionStepKind.WAIT, old.unreachable_reason, old=old)
     if semi_sync_settings_for_candidate(observed) is not None and observed.new.semi_sync is None:
         # Install the semi-sync plugin on the replica before the relay connects to it, because a replication connection
         # uses semi-sync only if the plugin was installed when the connection began.
         return PromotionStep(PromotionStepKind.INSTALL)
     return _next_step_after_switch(observed) if observed.relay.is_changed else _next_step_before_switch(observed)
-
-
-def has_paused_writes_too_long(observed: PromotionObservations, seconds: float) -> bool:
-    """Tell whether a switchover that has to wait should give the writes back to the old source instead.
-
-    That takes a source which still answers, and from which the relay still pulls.
-    """
-    relay = observed.relay
-    can_go_back = observed.old.state is not None and relay.status == "running" and not relay.is_changed
-    return can_go_back and not observed.is_cut_off and seconds >= WRITE_OUTAGE_SECONDS_MAX
 
 
 def _is_relay_replicating_candidate(observed: PromotionObservations) -> bool:
@@ -237,9 +227,9 @@ def _can_apply_within_outage_limit(observed: PromotionObservations, transactions
     """Return whether the replica being promoted, at its measured rate, could apply this many transactions within the
     time for which writes may be blocked.
     """
-    return transactions <= observed.applied_transactions_per_second * min(
-        WRITE_OUTAGE_SECONDS_MAX, max(0.1, observed.seconds_left / 2)
-    )
+    cannot_wait = observed.is_late or observed.is_falling_behind or observed.is_cut_off
+    seconds = LAST_CHANCE_BACKLOG_SECONDS_MAX if cannot_wait else CLOSE_BACKLOG_SECONDS_MAX
+    return transactions <= observed.applied_transactions_per_second * min(seconds, max(0.1, observed.seconds_left / 2))
 
 
 def _count_missing_transactions(server: DatabaseServerFacts, left: GtidSet, had: GtidSet) -> int:
@@ -275,7 +265,9 @@ def _wait_for_old_source_step(observed: PromotionObservations) -> PromotionStep 
     why = f"{observed.old.address} has transactions that the relay lacks: {abbreviate_gtid_set(left)}"
     if observed.relay.status != "running":
         why += f"; the receiver: {observed.relay.error or observed.relay.status}"
-    return PromotionStep(PromotionStepKind.WAIT, f"{why} (--accept-loss goes on without these transactions)")
+    return PromotionStep(
+        PromotionStepKind.WAIT, f"{why} (--accept-loss goes on without these transactions)", old=observed.old
+    )
 
 
 def _fetch_last_transactions_step(observed: PromotionObservations) -> PromotionStep | None:
@@ -370,7 +362,10 @@ def _candidate_catch_up_step(observed: PromotionObservations) -> PromotionStep |
             hint="promote another server. To use this server again, rebuild it from a replica: "
             + format_instance_seed_command(observed.new.address, can_clone=observed.new.dialect.has_clone_plugin),
         )
-    if link.receives == "No" or observed.is_candidate_stalled:
+    # Only MySQL 8 leaves a dead node by itself.
+    stays = not (observed.new.dialect.supports_connection_failover or is_temporary_kingbus_channel(link))
+    is_stranded = stays and link.receives != "Yes" and link.address in observed.relay.down
+    if link.receives == "No" or observed.is_candidate_stalled or is_stranded:
         return _attach_to_relay_step(observed)
     return None
 
@@ -395,8 +390,10 @@ def _wait_for_candidate_lag_step(observed: PromotionObservations) -> PromotionSt
             f"{address} applies what it has received from the old source, and is promoted once its relay log is empty",
         )
     parts = [f"{address} lacks {verdict.missing:,} transactions"]
-    if verdict.seconds_behind:
-        parts[0] += f", {verdict.seconds_behind} s behind the relay"
+    if seconds := max(verdict.seconds_behind or 0, observed.new.applier_wait_seconds):
+        parts[0] += f", {seconds} s behind the relay"
+    if observed.new.is_applier_blocked:
+        parts.append(f"its applier waits for a lock: {advise_on_blocked_applier(observed.new)}")
     for link in list_relay_or_source_channels(observed):
         parts += [f"it applies with a delay of {link.delay} s"] if link.delay else []
         parts += [str(link.receive_error)] if link.receive_error else []

@@ -6,6 +6,7 @@ one finishes its attempt and then sleeps for 5 s.
 """
 
 import time
+from collections.abc import Callable
 from typing import Final
 
 from kingbus.procedures.attachment import NET_TIMEOUT_SECONDS
@@ -29,8 +30,9 @@ def is_monitor_busy(server: AdminServerConnection) -> bool:
     )
 
 
-def wait_for_idle_monitor(server: AdminServerConnection) -> None:
+def wait_for_idle_monitor(server: AdminServerConnection, while_busy: Callable[[], None] = lambda: None) -> None:
     """Wait until the monitor sleeps, but only as long as one silent node should hold it."""
     deadline = time.monotonic() + _WAIT_SECONDS_MAX
     while is_monitor_busy(server) and time.monotonic() < deadline:
+        while_busy()
         time.sleep(_POLL_SECONDS)

@@ -32,6 +32,10 @@ class ConcurrentPromotionError(PromotionError):
     """Raised when another kingbus command or guard is already promoting or reconfiguring the database server."""
 
 
+class UnknownSafetyError(PromotionError):
+    """Raised before any change if nobody knows whether the relay has all commits of the lost source."""
+
+
 def is_temporary_kingbus_channel(link: ReplicaStatus) -> bool:
     """Return whether kingbus created this replication channel only temporarily, either to let a server catch up before
     its promotion or to test a login at the relay.
@@ -134,6 +138,8 @@ class RelayState:
     former_source_uuid: str = ""
     former_source_semi_sync_settings: Mapping[str, str] | None = None
     own: frozenset[str] = frozenset()
+    down: frozenset[str] = frozenset()
+    """The addresses of the listeners whose nodes are down."""
     upstream: frozenset[str] = frozenset()
     retired: frozenset[str] = frozenset()
     """The UUIDs of the relay's former sources."""
@@ -145,6 +151,8 @@ class RelayState:
     """Why the source may have confirmed commits to clients that the relay never received, for example because semi-sync
     was off. Empty if no such reason is known.
     """
+    safety_doubt: str = ""
+    """Why it is unknown whether the source has confirmed such commits, or ""."""
     has_source_lost_transactions: bool = False
     """Whether the former source has lost transactions that the relay has, or has different transactions under the same
     GTIDs.

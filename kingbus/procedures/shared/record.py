@@ -5,10 +5,12 @@ If any cluster node runs a version without this feature, the progress is kept on
 """
 
 from dataclasses import replace
-from typing import Any, cast
+from typing import Any, Final, cast
 
 from kingbus import api_types
-from kingbus.procedures.member import ClusterConnection
+from kingbus.admin.api.client import AdminApiError
+from kingbus.procedures.member import ClusterConnection, prepare_retry_of_failed_request
+from kingbus.procedures.shared.next_source import HTTP_STATUS_CONFLICT
 from kingbus.procedures.shared.observations import (
     ConcurrentPromotionError,
     EventSchedulerState,
@@ -16,8 +18,11 @@ from kingbus.procedures.shared.observations import (
     RelayState,
     SettingsBeforeFence,
 )
-from kingbus.state.promotion import PROMOTION_BEGUN
+from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF
 from kingbus.statements.statement import QualifiedTableName
+
+_REPLY_SECONDS_MAX: Final = 5.0
+"""Short, because writes wait meanwhile, and each request can be repeated at another node."""
 
 
 class PromotionRecordStore:
@@ -50,10 +55,31 @@ class PromotionRecordStore:
         }
         if abandons and relay.promotion is not None:
             body["abandons"] = relay.promotion.id
-        return parse_promotion_record(self._member.api.post_binlog_syncer_promotion(body, channel=self._channel))
+        return parse_promotion_record(
+            self._member.api.post_binlog_syncer_promotion(body, channel=self._channel, seconds=2 * _REPLY_SECONDS_MAX)
+        )
 
     def record_promotion_state(self, record: PromotionRecord, state: str) -> PromotionRecord:
         return self._send_record_update(record, {"state": state}) if record.id else replace(record, state=state)
+
+    def begin_call_off(self, record: PromotionRecord) -> PromotionRecord:
+        """Record that the promotion is being called off, at another node if the present one fails."""
+        try:
+            return self.record_promotion_state(record, PROMOTION_CALLING_OFF)
+        except AdminApiError as error:
+            if not prepare_retry_of_failed_request(self._member, error):
+                raise
+        return self.record_promotion_state(record, PROMOTION_CALLING_OFF)
+
+    def try_to_call_off(self, record: PromotionRecord) -> bool:
+        """Begin the call-off, or return False if it is too late for that."""
+        try:
+            self.begin_call_off(record)
+        except AdminApiError as error:
+            if error.status != HTTP_STATUS_CONFLICT:
+                raise
+            return False
+        return True
 
     def check_is_latest_promotion(self, record: PromotionRecord) -> None:
         """Raise ConcurrentPromotionError if another process has begun to promote a replica since the promotion `record`
@@ -61,7 +87,9 @@ class PromotionRecordStore:
         """
         if not record.id:
             return
-        last = self._member.api.get_binlog_syncer_status(channel=self._channel).get("promotion")
+        last = self._member.api.get_binlog_syncer_status(channel=self._channel, seconds=_REPLY_SECONDS_MAX).get(
+            "promotion"
+        )
         if last is not None and last["id"] != record.id:
             raise ConcurrentPromotionError(
                 f"another command or guard has begun the promotion of {last['candidate']} meanwhile"
@@ -84,7 +112,9 @@ class PromotionRecordStore:
 
     def _send_record_update(self, record: PromotionRecord, fields: dict[str, Any]) -> PromotionRecord:
         body = cast("api_types.AdvancePromotion", {"id": record.id, **fields})
-        return parse_promotion_record(self._member.api.put_binlog_syncer_promotion(body, channel=self._channel))
+        return parse_promotion_record(
+            self._member.api.put_binlog_syncer_promotion(body, channel=self._channel, seconds=_REPLY_SECONDS_MAX)
+        )
 
 
 def parse_promotion_record(data: api_types.PromotionData) -> PromotionRecord:

@@ -343,12 +343,14 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
             | {status["syncer_uuid"].lower(), derive_server_identity("", status["syncer_id"])}
         )
         - {"", derive_server_identity("", 0)},
+        down=frozenset(str(Address(host=e["host"], port=e["port"])) for e in nodes if not e.get("up", True)),
         upstream=frozenset(filter(None, (*upstream, *status["mysql_addrs"]))) - {to},
         retired=frozenset(each.get("server_uuid") or "" for each in retired),
         source=present,
         source_uuid=own["server_uuid"].lower(),
         user=status.get("mysql_user", ""),
         known_loss=status.get("known_loss", ""),
+        safety_doubt=status.get("safety_doubt", ""),
         has_source_lost_transactions=former.get("server_uuid") in status.get("differing", ()),
         keeps_instances=status.get("keeps_instances", False),
         keeps_promotions=status.get("keeps_promotions", False),

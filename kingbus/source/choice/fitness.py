@@ -113,6 +113,8 @@ class PromotionAssessment:
     priority: int = PROMOTION_PRIORITY_DEFAULT
     unknown_to_proxies: int = 0
     """How many proxies do not list the server."""
+    trouble: str = ""
+    """A sign that the promotion would get stuck, which is too weak to make the server unfit."""
 
     @property
     def is_promotable(self) -> bool:
@@ -166,6 +168,11 @@ def assess_promotion_fitness(
         ]
     if entry is not None and entry.role == ROLE_SOURCE:
         return replace(found, verdict="source")
+    if facts is not None:
+        found = replace(found, trouble="it has reached max_connections" if facts.is_full else "")
+        if facts.is_applier_blocked or any(link.applies and link.has_backlog for link in links):
+            lags = facts.applier_wait_seconds, *(link.seconds_behind for link in links)
+            found = replace(found, seconds_behind=max(lags))
     # Sort "may have lost rows" after the other reasons against promotion, because its cause, such as a replication
     # filter, must be fixed first.
     obstacles.sort(key=lambda each: each.obstacle_kind in _UNCERTAIN_DATA_OBSTACLE_KINDS)
@@ -185,13 +192,18 @@ def assess_promotion_fitness(
     if not is_fed:
         # Treat a lag of 0 as unknown, because a disconnected replica reports 0 however far behind it is.
         lag = lag or None
-    is_close = is_fed and lag is not None and lag <= CAUGHT_UP_LAG_SECONDS_MAX
+    if facts.is_applier_blocked:
+        lag = max(lag or 0, facts.applier_wait_seconds)
+    is_close = is_fed and not facts.is_applier_blocked and lag is not None and lag <= CAUGHT_UP_LAG_SECONDS_MAX
     if found.verdict == "behind":
         found = replace(found, reason="", hint="")
     if facts.is_writable and links:
         found = replace(found, reason=f"{address} is writable", hint=format_instance_add_command(address))
     if not is_fed and (stuck := [link.address for link in links if link.cannot_connect]):
         found = replace(found, reason=f"{address} cannot connect to {stuck[0]}")
+    if facts.is_applier_blocked:
+        blocked = _blocked_applier_obstacle(facts)
+        found = replace(found, reason=blocked.reason, hint=blocked.hint, trouble=blocked.reason)
     return replace(found, verdict="ready" if is_close else "behind", seconds_behind=lag)
 
 
@@ -203,26 +215,29 @@ def rank_for_failover(judgements: Iterable[PromotionAssessment]) -> list[Promoti
     replication to an older version is unsupported; such a server always gets a warning.
 
     Before all that comes a replica that more proxies list, but only if its lag is known to be short. Anybody can pose
-    as a proxy, and must not be able to make a failover wait for a long backlog.
+    as a proxy, and must not be able to make a failover wait for a long backlog. Under the same condition, a replica
+    without known trouble comes first of all.
     """
     found = list(judgements)
     versions = {each.address: each.version for each in found}
     lowest_ready = min((each.priority for each in found if each.verdict == "ready"), default=0)
     most_unknown = max((each.unknown_to_proxies for each in found if _has_short_lag(each)), default=0)
+    has_untroubled = any(_has_short_lag(each) and not each.trouble for each in found)
 
     def rank(each: PromotionAssessment) -> tuple[int, ...]:
         if not each.is_promotable:
             return (PROMOTION_VERDICTS.index(each.verdict),)
         group, older = (PROMOTION_VERDICTS.index("ready"), len(_list_older_version_servers(each.version, versions)))
         unknown = each.unknown_to_proxies if _has_short_lag(each) else most_unknown
+        is_put_back = has_untroubled and bool(each.trouble)
         if each.verdict == "ready":
-            return group, unknown, -each.priority, older
+            return group, is_put_back, unknown, -each.priority, older
         # An unknown lag ranks after every short one, and before a long one.
         seconds = each.seconds_behind
         if seconds is None:
             seconds = READY_BACKLOG_SECONDS_MAX + 1
         lag = max(seconds, CAUGHT_UP_LAG_SECONDS_MAX), each.unknown_to_proxies, -each.priority, seconds, each.missing
-        return group, unknown, -lowest_ready, older, *lag
+        return group, is_put_back, unknown, -lowest_ready, older, *lag
 
     def add_version_warning(each: PromotionAssessment) -> PromotionAssessment:
         warning = newer_version_warning(versions, each.address, each.version)
@@ -399,6 +414,24 @@ def _list_missing_data_obstacles(
         )
 
 
+def advise_on_blocked_applier(facts: DatabaseServerFacts) -> str:
+    """Name the sessions that may hold the lock for which the applier waits."""
+    match [escape_and_truncate(each, 120) for each in facts.applier_blockers]:
+        case []:
+            return "run SHOW PROCESSLIST on that server to find the session that holds the lock"
+        case [only]:
+            return f"session {only} seems to hold the lock; let it finish, or run there: KILL {only.partition(' ')[0]}"
+        case several:
+            return (
+                f"these are the likeliest to hold the lock, so check them there: session {', session '.join(several)}"
+            )
+
+
+def _blocked_applier_obstacle(facts: DatabaseServerFacts) -> PromotionObstacle:
+    reason = f"the applier of {facts.address} waits for a lock of another session"
+    return PromotionObstacle(PromotionObstacleKind.BLOCKED, reason, advise_on_blocked_applier(facts))
+
+
 def _list_replication_obstacles(
     facts: DatabaseServerFacts, links: Sequence[ReplicaStatus]
 ) -> Iterator[PromotionObstacle]:
@@ -418,16 +451,12 @@ def _list_replication_obstacles(
         )
     if facts.backup_lock:
         reason = f"a session at {address} holds a backup's lock: {facts.backup_lock}"
-        yield PromotionObstacle(
-            PromotionObstacleKind.LOCKED, reason, "promote another server, or end the backup that holds the lock"
-        )
+        hint = "promote another server, or end the backup that holds the lock"
+        if facts.applier_blockers:
+            hint += f"; {advise_on_blocked_applier(facts)}"
+        yield PromotionObstacle(PromotionObstacleKind.LOCKED, reason, hint)
     if facts.is_applier_blocked:
-        reason = f"the applier of {address} waits for a lock of another session"
-        yield PromotionObstacle(
-            PromotionObstacleKind.BLOCKED,
-            reason,
-            "run SHOW PROCESSLIST on that server to find the session that holds the lock",
-        )
+        yield _blocked_applier_obstacle(facts)
     if not links:
         reason = f"{address} replicates neither from the relay nor from the source"
         yield PromotionObstacle(PromotionObstacleKind.STOPPED, reason, format_instance_add_command(address))

@@ -69,6 +69,8 @@ def _explain_why_not_promoted(
         return f"it cannot be asked for its replication state: {reason}" if other.verdict == "unreachable" else reason
     if winner is None:
         return f"it is fit too, and {_describe_replication_lag(other)}"
+    if other.trouble and not winner.trouble:
+        return other.trouble
     is_lagging = other.verdict == "behind" and (
         winner.verdict == "ready" or (other.seconds_behind or 0) > (winner.seconds_behind or 0)
     )

@@ -1,0 +1,39 @@
+"""Bounds a guard's wait for a promotion that another guard or a command holds."""
+
+from collections.abc import Callable
+from contextlib import closing, suppress
+from typing import Final
+
+from kingbus.api_types import PromotionData
+from kingbus.errors import KingbusError
+from kingbus.procedures.promotion.progress import WRITE_PAUSE_SECONDS_MAX
+from kingbus.procedures.shared.lock_holder import disconnect, find_lock_holder
+from kingbus.procedures.shared.observations import PROMOTION_LOCK_NAME
+from kingbus.servers.server import OperatorAccount
+
+SILENT_GUARD_SECONDS_MAX: Final = 6
+_ANSWER_SECONDS_MAX: Final = 1.0
+
+
+class OtherPromoter:
+    """Watches the session with which somebody else promotes a server."""
+
+    def __init__(self, account: OperatorAccount, report: Callable[[str], None]) -> None:
+        self._account = account
+        self._report = report
+        self._ended_for = 0
+        """The last promotion whose session was ended. Once is enough, or slow guards would take turns for ever."""
+
+    def check(self, record: PromotionData) -> bool:
+        """End the session if its owner is silent. Return whether it hangs in a statement instead."""
+        limit = SILENT_GUARD_SECONDS_MAX if record["by_guard"] else WRITE_PAUSE_SECONDS_MAX
+        server = self._account.create_server_connection(record["candidate"], seconds=_ANSWER_SECONDS_MAX)
+        with closing(server), suppress(KingbusError):
+            holder = find_lock_holder(server, PROMOTION_LOCK_NAME)
+            if holder is None or holder.seconds < limit:
+                return False
+            if holder.is_idle and self._ended_for != record["id"] and disconnect(server, holder):
+                self._ended_for = record["id"]
+                self._report(f"whoever promotes {server.address} has been silent for {holder.seconds} s; taking over")
+            return not holder.is_idle
+        return False
