@@ -50,7 +50,7 @@ def _flow(
     written = [
         Transaction(n, frozenset({n}), "waiting" if mysql.holds_commits(server) else "confirmed")
         for n, server in enumerate(servers)
-        if mysql.is_writable(server) and not server.channel
+        if mysql.is_writable(server) and not (server.channel or server.is_stuck)
     ]
     appliers = {n for n in SERVERS if is_relay_up and _applies(servers[n])}
     after = set()
@@ -64,7 +64,7 @@ def _flow(
 
 def _applies(server: Server) -> bool:
     """Tell whether a replica keeps up. With semi-sync on, its applier would wait for ever."""
-    is_held_up = server.is_cut or server.lags or mysql.SEMI_SYNC in server.on
+    is_held_up = server.is_stuck or server.is_cut or server.lags or mysql.SEMI_SYNC in server.on
     return server.is_up and server.channel == "running" and not is_held_up
 
 

@@ -57,8 +57,8 @@ def steps(world: World, guard: int) -> Iterator[Step]:
         if outcome := _act(world, guard, action):
             yield Step(name, f"{name} {outcome[0]}", _noting_haste(world, action.action, outcome[1]))
     for server, sight in enumerate(sights):
-        is_lost = key[2] in {"lost", relay.CLOSED} and not key[3]
-        if sight is None or (is_lost and server == relay.source_of(world)):
+        is_lost = key[2] in relay.LOST and not key[3]
+        if sight is None or world.servers[server].is_stuck or (is_lost and server == relay.source_of(world)):
             continue
         actor, seen = f"{name} at {NAMES[server]}", sightings.report(world, server)
         if seen is not world:

@@ -20,7 +20,7 @@ def _confirming(world: World) -> list[int]:
         number
         for number, server in enumerate(world.servers)
         if mysql.is_writable(server)
-        and not server.channel
+        and not (server.channel or server.is_stuck)
         and (not mysql.holds_commits(server) or (number == source and world.is_pulling))
     ]
 

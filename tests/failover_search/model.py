@@ -23,7 +23,18 @@ from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.procedures.shared import statements
 from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
 from kingbus.state.instances import ROLE_REPLICA, ROLE_SOURCE
-from tests.failover_search import advice, background, faults, guards, mysql, operators, promotions, relay, sightings
+from tests.failover_search import (
+    advice,
+    background,
+    faults,
+    guards,
+    mysql,
+    operators,
+    promotions,
+    relay,
+    sightings,
+    stuck,
+)
 from tests.failover_search.world import (
     ADDRESSES,
     NAMES,
@@ -93,6 +104,7 @@ def steps(world: World) -> list[Step]:
         *faults.repairs(world, is_busy=bool(found)),
         *operators.deaths(world),
         *_catch_ups(world),
+        *stuck.awakenings(world),
         *sightings.by_the_relay(world),
     ]
     if world.scenario.choose_step:
@@ -133,7 +145,7 @@ def _timeouts(world: World) -> Iterator[Step]:
             candidate = agent.run.candidate
             is_quick = world.reaches(index, candidate) and not world.servers[candidate].lags
             is_short = index == OPERATOR or not world.reaches(index, candidate)
-            is_stuck = is_quick and candidate == relay.source_of(world)
+            is_stuck = (is_quick and candidate == relay.source_of(world)) or world.servers[candidate].is_stuck
             text, after = promotions.give_up(world, index, "the time is over")
             yield Step(name if is_short or is_stuck else LONG_TIMEOUT, f"{name} {text}", after)
         elif agent.failed:

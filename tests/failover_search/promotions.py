@@ -64,9 +64,11 @@ def take_step(world: World, agent: int) -> Outcome | None:
         relay.appearance(world, run.candidate),
         relay.comparison(world, run.candidate),
         former,
-        relay.appearance(world, former) if world.reaches(agent, former) else None,
+        relay.appearance(world, former)
+        if world.reaches(agent, former) and not world.servers[former].is_stuck
+        else None,
         old_start=relay.entries(world.record)[former].started,
-        is_old_heard=world.relay_reaches(former),
+        is_old_heard=world.relay_reaches(former) and world.servers[former].damage != "hung",
         is_old_locked=world.is_locked(former),
         by_guard=agent != OPERATOR,
         suspect=sightings.suspect(world, run.candidate),
@@ -79,9 +81,19 @@ def take_step(world: World, agent: int) -> Outcome | None:
     try:
         if run.record is None:
             return f"begins to promote {NAMES[run.candidate]}", _begin(world, agent, observed)
-        return _perform(world, agent, kind, observed)
+        return _unless_hanging(world, agent, _perform(world, agent, kind, observed))
     except ConflictError as error:
         return give_up(world, agent, str(error))
+
+
+def _unless_hanging(before: World, agent: int, outcome: Outcome | None) -> Outcome | None:
+    """Give a stuck candidate up at its first change, which takes effect when it wakes."""
+    number = _run_of(before, agent).candidate
+    server = before.servers[number]
+    if outcome is None or not server.is_stuck or outcome[1].servers[number] == server:
+        return outcome
+    hanging = before.with_server(number, wakes_as=server.wakes_as or outcome[1].servers[number])
+    return give_up(hanging, agent, f"it hangs when it {outcome[0]}")
 
 
 def give_up(world: World, agent: int, why: str) -> Outcome:
@@ -123,7 +135,7 @@ def restore(world: World, agent: int) -> World:
             if "read_only" not in before.were_on:
                 world = relay.edit(world, server, awaits_opening=False)
     is_on = mysql.SEMI_SYNC in world.servers[candidate].on
-    if world.reaches(agent, candidate) and is_on and not record.had_semi_sync:
+    if world.reaches(agent, candidate) and not world.servers[candidate].is_stuck and is_on and not record.had_semi_sync:
         sql = statements.disable_semi_sync_statements(relay.facts(world, candidate))
         world = mysql.execute(world, candidate, sql)
     return advance(world, PROMOTION_CALLED_OFF)
@@ -153,7 +165,7 @@ def _begin(world: World, agent: int, observed: PromotionObservations) -> World:
         had_semi_sync=mysql.SEMI_SYNC in world.servers[run.candidate].on,
         abandons=choice.promotion.id if observed.abandons else 0,
     )
-    is_gone = relay.reach(world) in {"lost", relay.CLOSED}
+    is_gone = relay.reach(world) in relay.LOST
     is_lost = promotion_record.needs_source_probe(choice, request) and is_gone
     config = relay.CONFIGS[world.asks_for_semi_sync]
     world = relay.amend(

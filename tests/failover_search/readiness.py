@@ -80,9 +80,9 @@ def _killed(world: World) -> World:
 def ready_means_that_a_kill_of_the_source_ends_with_a_primary(world: World) -> bool:
     """Check the failover.
 
-    In the model, patience never ends, and nothing shows beforehand that STOP REPLICA will hang.
+    In the model, patience never ends, and nothing shows beforehand that a statement will hang.
     """
-    is_exempt = world.scenario.is_patient or any(e.damage == "hanging" for e in world.servers)
+    is_exempt = world.scenario.is_patient or any(e.damage in {"hanging", "stuck"} for e in world.servers)
     return is_exempt or _ends_with_a_primary(_killed(world))
 
 
@@ -91,7 +91,7 @@ def ready_means_that_a_restart_of_the_source_ends_with_a_primary(world: World) -
 
     If that source restarts while it is cut off, nobody can tell what it has confirmed since.
     """
-    if relay.reach(world) == "lost":
+    if relay.reach(world) in {"lost", relay.HUNG}:
         return True
     source, world = relay.source_of(world), _killed(world)
     server = mysql.started(world.servers[source], world.scenario.option_file)

@@ -25,6 +25,10 @@ from tests.failover_search.world import ADDRESSES, NOW, RELAY, RELAY_ADDRESS, Ru
 CONFIGS: Final = {asks: SourceConfig(addresses=ADDRESSES, started=True, semi_sync=asks) for asks in (False, True)}
 CLOSED: Final = "closed"
 """The relay pulls from the source, which has restarted read-only and is suspect."""
+HUNG: Final = "hung"
+"""The source answers and sends heartbeats, but its commits hang at its disk."""
+LOST: Final = frozenset({"lost", CLOSED, HUNG})
+"""The states in which guards are told that the source is lost."""
 _NUMBER: Final = 10
 _FORGOTTEN_ID: Final = 3
 
@@ -131,8 +135,10 @@ def _stays_closed(rules: Rules, record: bytes) -> bool:
 
 
 def reach(world: World) -> str:
-    """Follow `admin.failover.reach`. Guards are told that a `CLOSED` source is lost."""
+    """Follow `admin.failover.reach`."""
     source = source_of(world)
+    if world.is_pulling and world.servers[source].damage == "hung":
+        return HUNG
     if world.is_pulling:
         may_be_closed = world.scenario.has_sightings and not mysql.is_writable(world.servers[source])
         is_closed = may_be_closed and _stays_closed(world.scenario.rules, world.record)
@@ -172,7 +178,7 @@ def view_of(key: ViewKey) -> Mapping[str, Any]:
     is_paused = instances.is_maintenance_in_effect(choice, NOW)
     return {
         "source": choice.address,
-        "reach": "lost" if state == CLOSED else state,
+        "reach": "lost" if state in LOST else state,
         **describe_obstacle(
             PAUSE_OBSTACLE if is_paused else safety.explain_no_automatic_failover(choice, CONFIGS[asks])
         ),
@@ -195,7 +201,7 @@ def state_for(world: World, candidate: int) -> RelayState:
 def state_of(key: ViewKey, candidate: int, gtids: mysql.Gtids, *, is_mariadb: bool) -> RelayState:
     record, asks, state, is_rolled_back = key
     choice = parsed(record)
-    is_running = state in {"heard", CLOSED}
+    is_running = state in {"heard", CLOSED, HUNG}
     status: Any = {
         "status": "running" if is_running else "error" if is_rolled_back else "connecting",
         "error": "",
@@ -214,6 +220,7 @@ def state_of(key: ViewKey, candidate: int, gtids: mysql.Gtids, *, is_mariadb: bo
         "syncer_id": 0,
         "known_loss": safety.known_loss(choice, CONFIGS[asks], unseen_seconds=60),
         "differing": [choice.server_uuid] if is_rolled_back else [],
+        "hung_source": choice.address if state == HUNG else "",
         "keeps_instances": True,
         "keeps_promotions": True,
         "promotion": view_of(key)["promotion"],

@@ -4,7 +4,7 @@ from functools import partial
 from typing import Final
 
 from kingbus.health.next_step import choose_next_step
-from tests.failover_search import advice, faults, invariants, rare_faults, sightings
+from tests.failover_search import advice, faults, invariants, rare_faults, sightings, stuck
 from tests.failover_search.mysql import SEMI_SYNC, SHORT_TIMEOUT
 from tests.failover_search.world import Scenario
 
@@ -22,6 +22,8 @@ _USUAL: Final = (
 _WITH_SEMI_SYNC: Final = frozenset({"read_only", SEMI_SYNC})
 
 _RESTARTS: Final = faults.crash, faults.operators_read_only
+_STUCK: Final = stuck.first_promotion, stuck.stuck_candidate
+_HUNG: Final = stuck.hanging_disk, stuck.stuck_candidate, faults.guard_death, faults.operators_promotion
 _LOSSES: Final = faults.crash, faults.rollback, faults.wipe
 _main: Final = partial(Scenario, faults_in_drill=3)
 _variant: Final = partial(Scenario, faults_in_test=1, is_relay_slow=True)
@@ -109,6 +111,10 @@ SCENARIOS: Final = (
     _variant(name="a patient guard", faults=_LOSSES, is_patient=True),
     Scenario(name="a guard with a cool-down", faults=(faults.crash,), cool_down=600),
     Scenario(name="the candidate hangs", faults=(faults.crash, rare_faults.hanging_candidate)),
+    Scenario(name="a MySQL candidate gets stuck at any step", faults=_STUCK),
+    Scenario(name="a MariaDB candidate gets stuck at any step", faults=_STUCK, is_mariadb=True),
+    Scenario(name="a MySQL source cannot commit", faults=_HUNG, faults_in_test=1),
+    Scenario(name="a MariaDB source cannot commit", faults=_HUNG, faults_in_test=1, is_mariadb=True),
     Scenario(name="a replica restarts and is stopped", faults=(rare_faults.restart_or_stop,)),
     Scenario(
         name="a replica is seeded", faults=(rare_faults.seeding,), invariants=_UNDISTURBED, option_file=frozenset()

@@ -106,6 +106,7 @@ class Server(NamedTuple):
     """Why the server is unfit: "" if it is not, or rolled-back, wiped or stranger.
 
     `rare_faults` adds reset, dumped, unsynced, loading, seeding, backup and hanging.
+    `stuck` adds stuck and frozen for a candidate, and hung for a source that cannot commit.
     """
     is_lax: bool = False
     has_filter: bool = False
@@ -114,6 +115,16 @@ class Server(NamedTuple):
     """Its GTIDs hide that it has crashed while it was lax, or has been seen with a filter."""
     has_unseen_crash: bool = False
     """It is lax, and its binary log shows a crash that nobody has reported yet."""
+    wakes_as: "Server | None" = None
+    """The server after the statement that hangs there."""
+
+    @property
+    def is_stuck(self) -> bool:
+        return self.damage in {"stuck", "frozen", "hung"}
+
+    @property
+    def answers(self) -> bool:
+        return self.is_up and self.damage != "frozen"
 
 
 class Transaction(NamedTuple):
@@ -182,10 +193,10 @@ class World(NamedTuple):
         return self._replace(agents=(*self.agents[:index], changed, *self.agents[index + 1 :]))
 
     def reaches(self, agent: int, server: int) -> bool:
-        return self.servers[server].is_up and server not in self.agents[agent].unreachable
+        return self.servers[server].answers and server not in self.agents[agent].unreachable
 
     def relay_reaches(self, server: int) -> bool:
-        return self.is_relay_up and self.servers[server].is_up and not self.servers[server].is_cut
+        return self.is_relay_up and self.servers[server].answers and not self.servers[server].is_cut
 
     def is_locked(self, server: int) -> bool:
         """Tell whether a running promotion holds its lock at this server."""

@@ -5,13 +5,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from kingbus.api_types import GuardViewData
+from kingbus.procedures.promotion.progress import STALL_SECONDS_MAX
 from kingbus.source.choice.fitness import READY_BACKLOG_SECONDS_MAX, PromotionAssessment
 from kingbus.state.promotion import PROMOTION_CALLED_OFF, PROMOTION_CALLING_OFF, PROMOTION_DONE
 
-STALL_SECONDS_MAX: Final = 5.0
-"""How long a candidate may make no progress while another is fit."""
 STALL_BEFORE_BACKLOG_SECONDS_MAX: Final = 15.0
-"""The same if all others have a long backlog, for which writes would have to wait."""
+"""How long a candidate may make no progress if all others have a long backlog, for which writes would have to wait."""
 RETRY_SECONDS: Final = 5.0
 """The shortest pause between two attempts at one candidate."""
 MEMORY_SECONDS: Final = 30.0

@@ -11,6 +11,8 @@ from kingbus.state.promotion import PROMOTION_BEGUN
 
 WRITE_PAUSE_SECONDS_MAX: Final = 10.0
 """How long a switchover may hold the source read-only without switching."""
+STALL_SECONDS_MAX: Final = 5.0
+"""How long a candidate may make no progress while another is fit."""
 APPLY_RATE_WINDOW_SECONDS: Final = 2.0
 _REMEMBERED_STATES_MAX: Final = 64
 

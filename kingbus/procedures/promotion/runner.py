@@ -35,7 +35,13 @@ from kingbus.procedures.promotion.observations import (
     may_have_lacked_semi_sync,
     semi_sync_settings_for_candidate,
 )
-from kingbus.procedures.promotion.progress import WRITE_PAUSE_SECONDS_MAX, ApplyRate, StallClock, WritePause
+from kingbus.procedures.promotion.progress import (
+    STALL_SECONDS_MAX,
+    WRITE_PAUSE_SECONDS_MAX,
+    ApplyRate,
+    StallClock,
+    WritePause,
+)
 from kingbus.procedures.promotion.rotation import rotate_large_binlog
 from kingbus.procedures.promotion.steps import PromotionStep
 from kingbus.procedures.promotion.watchdog import OverdueError, WatchedConnection, wait_unless_overdue
@@ -325,6 +331,10 @@ class Promotion:
         is_applying = any(each.applies and (each.has_backlog or observed.verdict.missing) for each in links)
         if observed.by_guard and is_applying and self._stall.seconds > _COUNT_ROWS_AFTER_SECONDS:
             self._stall.note_changed_rows(count_changed_rows(self._new, new))
+        is_working = observed.by_guard and is_applying and self._stall.seconds < STALL_SECONDS_MAX
+        if is_working and observed.is_late and self._options.stall_limit() > STALL_SECONDS_MAX:
+            # No other server has nearly caught up, so a new choice would gain nothing.
+            self._loop.grant(FINISH_AFTER_SWITCH_SECONDS_MIN)
 
     def _record_promotion_start(self, observed: PromotionObservations) -> PromotionRecord:
         """Record in the cluster's Raft log that the promotion has begun, before anything is changed on a database

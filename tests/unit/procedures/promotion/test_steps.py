@@ -17,6 +17,7 @@ from kingbus.procedures.promotion.observations import (
     has_old_source_lost_its_data,
     list_channels_to_other_primaries,
 )
+from kingbus.procedures.promotion.progress import StallClock, WritePause
 from kingbus.procedures.promotion.steps import next_promotion_step
 from kingbus.procedures.shared import statements
 from kingbus.procedures.shared.observations import (
@@ -508,3 +509,42 @@ def test_one_look_at_the_candidate_serves_until_it_is_detached() -> None:
 @pytest.mark.parametrize("facts", [new(), new(ELSEWHERE), new(RELAYED, guards=frozenset())])
 def test_a_detached_or_writable_candidate_is_always_asked(facts: DatabaseServerFacts) -> None:
     assert not any(predict_facts(scene(new=facts), kind) for kind in PromotionStepKind)
+
+
+def test_source_stays_writable_while_the_candidate_gains_on_a_backlog_of_seconds() -> None:
+    gaining = scene(old=old(), verdict=CLOSE, applied_transactions_per_second=CLOSE.missing / 7)
+    assert next_promotion_step(gaining).kind is PromotionStepKind.WAIT
+    assert next_promotion_step(replace(gaining, is_falling_behind=True)).kind is PromotionStepKind.FENCE
+
+
+def test_candidate_that_cannot_leave_a_dead_node_is_attached_at_once() -> None:
+    dialect = ReplicationSqlDialect.from_flavor_and_version("mysql", "5.7.44")
+    waiting = scene(verdict=LAGS, new=new(replace(RELAYED, receives="Connecting"), dialect=dialect))
+    assert next_promotion_step(waiting).kind is PromotionStepKind.WAIT
+    assert next_promotion_step(replace(waiting, relay=replace(RELAY, down=RELAY.own))).kind is PromotionStepKind.ATTACH
+
+
+def test_repeated_switchover_limits_the_pause_even_if_the_relay_stops_pulling() -> None:
+    fenced = (SettingsBeforeFence.from_server_facts(OLD),)
+    relay = replace(RELAY, promotion=PromotionRecord(state="begun", replaces="", candidate="", fenced=fenced))
+    resumed, pause = scene(relay=relay, old=replace(old(guards=READ_ONLY), address=OLD.address)), WritePause()
+    pause.note(resumed, 0)
+    pause.note(replace(resumed, relay=replace(relay, status="connecting")), 5)
+    assert (pause.is_too_long(9), pause.is_too_long(10)) == (False, True)
+    for no_way_back in (replace(resumed, old=LOST), replace(resumed, relay=CHANGED), replace(resumed, is_cut_off=True)):
+        pause.note(no_way_back, 11)
+        assert not pause.is_too_long(11)
+
+
+def test_stall_ignores_repeated_states_and_waits_for_others() -> None:
+    now = 0
+    stall = StallClock(lambda: now)
+    for state in "abab":
+        now += 1
+        stall.note_state(state)
+        stall.note_changed_rows(7)
+    with stall.excused():
+        now += 60
+    assert stall.seconds == 2
+    stall.note_changed_rows(8)
+    assert stall.seconds == 0

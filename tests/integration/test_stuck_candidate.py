@@ -1,0 +1,222 @@
+"""A promotion goes on to another server, or back to the source, whenever its candidate gets stuck.
+
+Guards and promotions run in the test's process, so that a line of their output can trigger a fault at an exact step.
+"""
+
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+
+import pymysql
+import pytest
+
+from kingbus.cli.common.any_member import ClusterConnection
+from kingbus.procedures.guard.runner import Guard, GuardOptions
+from kingbus.procedures.loop import SourceSwitchTimeoutError
+from kingbus.procedures.promotion.runner import Promotion, PromotionOptions
+from kingbus.procedures.rejoin.runner import RejoinOptions
+from kingbus.procedures.shared.next_source import FailoverRequest
+from kingbus.security.secrets import Secret
+from kingbus.servers.read_facts import look
+from kingbus.servers.server import OperatorAccount
+from tests.support import processes, servers
+from tests.support.promotions import APPLICATION, Estate, reconnect
+from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
+from tests.support.waiting import wait_for
+
+pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
+
+ACCOUNT = OperatorAccount(ADMIN_USER, Secret(ADMIN_PASSWORD))
+BOTH = pytest.mark.parametrize("find", [servers.mariadb, servers.modern], ids=["mariadb", "mysql"])
+
+
+def address(server: MySQLServer) -> str:
+    return f"{server.host}:{server.port}"
+
+
+@contextmanager
+def frozen(server: MySQLServer) -> Iterator[None]:
+    os.kill(server.pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(server.pid, signal.SIGCONT)
+
+
+class Output:
+    """Collects lines, and calls each trigger at the first line that has its words."""
+
+    def __init__(self, triggers: dict[str, Callable[[], object]]) -> None:
+        self.text = ""
+        self._triggers = triggers
+        self._began = time.monotonic()
+
+    def __call__(self, line: str) -> None:
+        sys.stdout.write(f"{time.monotonic() - self._began:5.1f} {line}\n")
+        self.text += f"{line}\n"
+        for words in [each for each in self._triggers if each in line]:
+            self._triggers.pop(words)()
+
+
+def options_for(server: MySQLServer) -> PromotionOptions:
+    request = FailoverRequest(candidate_address=address(server))
+    return PromotionOptions(failover_request=request, account=ACCOUNT, timeout_seconds=600)
+
+
+def connect(stack: ExitStack, estate: Estate) -> ClusterConnection:
+    return ClusterConnection(stack, estate.cluster.leader().admin_url, None)
+
+
+def stop() -> None:
+    raise KeyboardInterrupt
+
+
+def fail_over(estate: Estate, candidates: list[MySQLServer], triggers: dict[str, Callable[[], object]]) -> str:
+    """Run a guard, kill the source once it is ready, and return its output once it has promoted a server."""
+    directory = estate.cluster.leader().directory
+    options = GuardOptions(
+        name="guard",
+        candidates=[address(each) for each in candidates],
+        cool_down_seconds=600,
+        promotion_options=replace(options_for(candidates[0]), by_guard=True),
+        rejoin_options=RejoinOptions(address="", account=ACCOUNT, undone_changes_save_path=directory),
+    )
+    assert estate.write(estate.source)
+    ready = f"would promote {address(candidates[0])}"
+    output = Output({**triggers, ready: estate.source.kill9, "promoted 127.": stop})
+    with ExitStack() as stack:
+        guard = Guard(connect(stack, estate), options, output)
+        thread = threading.Thread(target=guard.run, daemon=True)
+        thread.start()
+        wait_for(lambda: not thread.is_alive(), what="a promotion", seconds=90)
+    return output.text
+
+
+@pytest.mark.parametrize("words", ["; promoting", "semi-sync is on", "the relay's source is", "detached"])
+def test_guard_leaves_a_frozen_candidate_which_confirms_nothing_later(world, words):
+    estate = Estate(world, servers.mariadb(), nodes=1)
+    first, second = estate.replicas
+    with ExitStack() as stack:
+        fail_over(estate, [first, second], {words: lambda: stack.enter_context(frozen(first))})
+    estate.replicas.remove(first)
+    estate.took_over(second)
+    assert not estate.write(first)
+    if words == "detached":
+        # This is the statement that would have hung next.
+        first.execute("SET GLOBAL read_only = OFF")
+        with pytest.raises(pymysql.err.OperationalError, match="timed out"):
+            first.connect(**APPLICATION, read_timeout=2).query("INSERT INTO shop.orders (id, item) VALUES (999, 'x')")
+
+
+def test_guard_waits_for_its_only_candidate(world):
+    estate = Estate(world, servers.mariadb(), nodes=1)
+    only = estate.replicas[0]
+    with ExitStack() as stack:
+
+        def stall() -> None:
+            stack.enter_context(frozen(only))
+            threading.Timer(7, stack.close).start()
+
+        assert "no progress" not in fail_over(estate, [only], {"the relay's source is": stall})
+    estate.took_over(only)
+
+
+@BOTH
+def test_guard_keeps_a_candidate_that_works_on_one_long_transaction(world, find):
+    estate = Estate(world, find(), nodes=1)
+    first, second = estate.replicas
+    estate.source.execute("CREATE TABLE shop.items (id INT PRIMARY KEY)")
+    estate.check()
+    rows = ", ".join(f"({n} + SLEEP(0.4 * (@@GLOBAL.port = {first.port})))" for n in range(30))
+    estate.source.execute("SET SESSION binlog_format = STATEMENT")
+    write = {f"promote {address(first)}": lambda: estate.source.execute(f"INSERT INTO shop.items VALUES {rows}")}
+    text = fail_over(estate, [first, second], write)
+    assert "is not promoted" not in text
+    estate.took_over(first if f"promoting {address(first)}" in text else second)
+
+
+def test_guard_takes_the_promotion_over_from_a_silent_guard(world):
+    estate = Estate(world, servers.mariadb(), nodes=1)
+    new, node = estate.replicas[0], estate.cluster.leader()
+    log = node.directory / "guard.log"
+    with ExitStack() as stack:
+
+        def hang() -> None:
+            words = ["source", "guard", "--as", ADMIN_USER, "--save-to", str(node.directory)]
+            stack.callback(processes.kill, processes.start_kingbus(words, log=log, environment=estate.environment()))
+            wait_for(lambda: estate.promotion_state() == "done", what="the takeover", seconds=60)
+            stop()
+
+        fail_over(estate, [new], {"the relay's source is": hang})
+    assert "taking over" in log.read_text()
+    estate.took_over(new)
+
+
+@pytest.mark.parametrize("words", ["is read-only", "semi-sync is on"])
+def test_switchover_is_called_off_while_a_request_hangs(world, words):
+    estate = Estate(world, servers.mariadb(), nodes=1)
+    old, new = estate.source, estate.replicas[0]
+    estate.check()
+    with ExitStack() as stack:
+        output = Output({words: lambda: stack.enter_context(frozen(new))})
+        with pytest.raises(SourceSwitchTimeoutError, match="writes have paused"):
+            Promotion(connect(stack, estate), options_for(new), output).run()
+        assert estate.write(old)
+    assert not estate.write(new)
+    reconnect(old)
+    again = estate.promote(new)
+    assert again.returncode == 0, again
+    estate.took_over(new)
+
+
+@BOTH
+def test_blocked_applier_shows_its_lag_and_the_session(world, find):
+    estate = Estate(world, find(), nodes=1)
+    replica = estate.replicas[0]
+    assert estate.write(estate.source)
+    server = ACCOUNT.create_server_connection(address(replica))
+    for lock, change in (
+        ("LOCK TABLES shop.orders READ", "UPDATE shop.orders SET item = 'y'"),
+        ("SELECT * FROM shop.orders LOCK IN SHARE MODE", "UPDATE shop.orders SET item = 'z'"),
+        ("SELECT * FROM shop.orders", "ALTER TABLE shop.orders ADD remark INT"),
+    ):
+        estate.check()
+        with replica.connect() as session:
+            session.begin()
+            session.cursor().execute(lock)
+            estate.source.execute(change)
+            # InnoDB refreshes its table of transactions only after 0.1 s without a reader.
+            wait_for(lambda: look(server).applier_wait_seconds >= 3, what=f"the wait for {lock}", every=0.3)
+            assert look(server).applier_blockers[0].startswith(f"{session.thread_id()} of ")
+    estate.check()
+    assert not look(server).is_applier_blocked
+    server.close()
+
+
+def test_promotion_by_hand_warns_and_asks_if_safety_is_unknown(world):
+    estate = Estate(world, servers.mariadb(), nodes=1)
+    new, node = estate.replicas[0], estate.cluster.leader()
+    estate.check()
+    wait_for(lambda: not node.receiver_status()["safety_doubt"], what="safe commits")
+    node.kill9()
+    estate.source.kill9()
+    node.launch()
+    node.wait_ready()
+    keyboard, terminal = os.openpty()
+    with os.fdopen(keyboard, "wb", buffering=0) as keys, os.fdopen(terminal) as stdin:
+        keys.write(b"n\n")
+        command, environment = [sys.executable, "-m", "kingbus", *estate.words(new)], os.environ | estate.environment()
+        asked = subprocess.run(
+            command, stdin=stdin, env=environment, capture_output=True, text=True, check=False, timeout=60
+        )
+    assert asked.returncode == 1 and "Promote anyway?" in asked.stderr, asked
+    assert node.receiver_status()["promotion"] is None
+    done = estate.promote(new)
+    assert done.returncode == 0 and "warning: it is unknown" in done.stderr, done
+    assert estate.write(new)
