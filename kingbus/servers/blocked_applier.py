@@ -12,16 +12,16 @@ from kingbus.servers.server import AdminServerConnection
 _WAIT_SECONDS_MIN: Final = 2
 _NAMED_SESSIONS_MAX: Final = 5
 _APPLIER_USER: Final = "system user"
-_OLD_ROW_LOCK_WAITS: Final = (
+_ROW_LOCK_WAITS: Final = (
     "SELECT w.trx_mysql_thread_id AS waiter, h.trx_mysql_thread_id AS holder FROM information_schema.innodb_lock_waits"
     " JOIN information_schema.innodb_trx AS w ON w.trx_id = requesting_trx_id"
     " JOIN information_schema.innodb_trx AS h ON h.trx_id = blocking_trx_id LIMIT 1000"
 )
-_ROW_LOCK_WAITS: Final = (
-    "SELECT w.processlist_id AS waiter, h.processlist_id AS holder FROM performance_schema.data_lock_waits"
-    " JOIN performance_schema.threads AS w ON w.thread_id = requesting_thread_id"
-    " JOIN performance_schema.threads AS h ON h.thread_id = blocking_thread_id LIMIT 1000"
+_LIKELY_ROW_LOCK_WAITS: Final = (
+    "SELECT w.trx_mysql_thread_id AS waiter, h.trx_mysql_thread_id AS holder FROM information_schema.innodb_trx AS w"
+    " JOIN information_schema.innodb_trx AS h ON h.trx_rows_locked AND h.trx_started <= w.trx_wait_started LIMIT 1000"
 )
+"""For MySQL 8, which tells the exact holder only if the Performance Schema is on."""
 _METADATA_LOCK_WAITS: Final = (
     "SELECT wt.processlist_id AS waiter, ht.processlist_id AS holder FROM performance_schema.metadata_locks AS w"
     " JOIN performance_schema.metadata_locks AS h ON h.object_type = w.object_type"
@@ -63,7 +63,7 @@ def _find_wait(server: AdminServerConnection, facts: DatabaseServerFacts) -> tup
     if not (working := [row for row in late if not _is_idle(str(row["State"]))]):
         return 0, []
     is_old = facts.dialect.is_mariadb or facts.dialect.version < (8,)
-    return _match_waits(server, _OLD_ROW_LOCK_WAITS if is_old else _ROW_LOCK_WAITS, working, clients)
+    return _match_waits(server, _ROW_LOCK_WAITS if is_old else _LIKELY_ROW_LOCK_WAITS, working, clients)
 
 
 def _is_idle(state: str) -> bool:

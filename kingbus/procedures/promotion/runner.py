@@ -96,6 +96,7 @@ RELAY_OUTAGE_WAIT_SECONDS: Final = 10.0
 """How long an automatic failover waits for an unreachable kingbus cluster before suspending the promotion. The time is
 longer than a Raft leader election.
 """
+_RELAY_STATE_SECONDS_MAX: Final = 4.0
 _COUNT_ROWS_AFTER_SECONDS: Final = 1.0
 _SESSION_START_SECONDS_MAX: Final = 0.5
 _SESSION_POLL_SECONDS: Final = 0.015
@@ -393,8 +394,9 @@ class Promotion:
 
     def _observe_relay(self) -> RelayState:
         """Read the relay's state. After the detach, wait a moment for its session to begin."""
+        ask = partial(self._relay.state, _RELAY_STATE_SECONDS_MAX)
         while True:
-            relay = wait_unless_overdue(self._relay.state, self._is_overdue, "the relay does not answer")
+            relay = wait_unless_overdue(ask, self._is_overdue, "the relay does not answer")
             if relay.status == "running" or time.monotonic() >= self._session_due_at:
                 return relay
             time.sleep(_SESSION_POLL_SECONDS)
@@ -491,6 +493,9 @@ class Promotion:
         last = relay.promotion
         if last is None or last.state != PROMOTION_SOURCE_SWITCHED or relay.is_changed or not relay.keeps_instances:
             return False
+        if self._findings is not None:
+            # That promotion has begun since this guard chose its candidate, and nothing says that it is stuck.
+            raise ConcurrentPromotionError(f"another command or a guard is promoting {last.candidate}")
         if old.state is None:
             return self._options.by_guard
         if old.state.is_writable and not any(channel_connects_to(e, relay.own) for e in old.state.links):

@@ -64,8 +64,8 @@ class PromotionRelayClient:
         self.group_name = self.sources["group_name"]
         resolver.keep("listeners", map(str, self.list_binlog_server_addresses()))
 
-    def state(self) -> RelayState:
-        status = self._member.api.get_binlog_syncer_status(channel=self._channel, seconds=API_REQUEST_SECONDS_MAX)
+    def state(self, seconds: float = API_REQUEST_SECONDS_MAX) -> RelayState:
+        status = self._member.api.get_binlog_syncer_status(channel=self._channel, seconds=seconds)
         return relay_state(status, self.sources["nodes"], to=self._request.candidate_address)
 
     def fetch_candidate_verdict(self, *, with_old_source: bool) -> PromotionAssessment:
