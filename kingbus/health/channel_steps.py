@@ -9,8 +9,10 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.api_types import FailoverReadinessData, SyncerStatusData
+from kingbus.health.checks.addresses import best_candidate, promote_command
 from kingbus.health.checks.finding import Finding
 from kingbus.health.released_texts import read_obstacle, read_obstacle_kind
+from kingbus.health.source_effects import blocks_commits_for_long, has_hung_disk
 from kingbus.health.subjects import SubjectKind
 from kingbus.problems import Effect
 from kingbus.state.failover_obstacles import END_MAINTENANCE_COMMAND, FailoverObstacleKind
@@ -74,6 +76,8 @@ class _Rules:
             return found
         if found := get("promotion-open"):
             return self._end_promotion(found)
+        if (found := get("commits-wait")) and has_hung_disk(self._source):
+            return self._replace_hung_source(found)
         if (found := get("source-unreachable")) and self._source["status"] != "running":
             return self._regain_source(found)
         if found := get("source-suspect"):
@@ -153,6 +157,20 @@ class _Rules:
         if self._guards_act and obstacle is not FailoverObstacleKind.COOL_DOWN:
             return self._step(found, f"{back}: no guard can replace it yet. {_SEE_MANUAL}")
         return found
+
+    def _replace_hung_source(self, found: Finding) -> Finding:
+        source, mend = self._source, f"mend the disk of {self._address}"
+        if self._guards_act and (chosen := self._failover["candidate"]):
+            wait = f"wait: a guard promotes {chosen} unless the disk returns. {_IF_STUCK}"
+            return self._step(found, wait, Effect.WAITS)
+        if source.get("known_loss") or self._obstacle_kind is FailoverObstacleKind.SAFETY_UNKNOWN:
+            return self._step(found, f"{mend}: it may have confirmed commits that the relay lacks. {_SEE_MANUAL}")
+        if not (candidate := best_candidate(source)):
+            return found
+        # Only semi-sync keeps the server from confirming commits when its disk returns.
+        first = "" if blocks_commits_for_long(source) else "power that machine off and "
+        action = f"{mend}, or {first}promote a replica: `{promote_command(candidate)}`"
+        return self._step(found, action, Effect.CHANGES_ROLE)
 
     def _reopen_source(self, found: Finding) -> Finding | None:
         if not found.awaits_guard:

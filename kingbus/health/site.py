@@ -12,7 +12,7 @@ from kingbus.health.checks.finding import LISTED_NAMES_MAX, Finding
 from kingbus.health.quorum import RaftQuorumStatus
 from kingbus.health.released_texts import get_receiver_error_code
 from kingbus.health.report import ClusterHealthReport, list_connected_replicas
-from kingbus.health.source_effects import blocks_commits_for_long, describe_waiting_commits
+from kingbus.health.source_effects import blocks_commits_for_long, describe_waiting_commits, has_hung_disk
 from kingbus.health.status_rows import describe_failover_readiness, receiver_status_by_channel
 from kingbus.health.subjects import Subject, SubjectKind
 from kingbus.health.summary import format_duration_rounded_down
@@ -201,6 +201,8 @@ def _primary_state_and_severity(source: SyncerStatusData) -> tuple[str, Severity
     """
     codes = _collect_problem_codes(source, _current_source_address(source))
     entries = [each for each in source.get("instances") or () if each["role"] == "source"]
+    if has_hung_disk(source):
+        return "down", "down"
     if source["status"] != "running":
         is_lost = get_receiver_error_code(source) == "source-unreachable" and source.get("error")
         return ("down", "down") if is_lost else ("unknown", "degraded")
@@ -219,9 +221,11 @@ def _describe_primary(source: SyncerStatusData) -> StatusSummaryLine:
     state, severity = _primary_state_and_severity(source)
     if state == "up" and "second-writer" in _collect_problem_codes(source):
         return _make_summary_line(f"{address}, but another server takes writes too (split brain)", "down")
+    if state == "up" and "source-unreachable" in _collect_problem_codes(source, address):
+        return _make_summary_line(f"{address}, but other machines cannot reach it", "degraded")
     remark = {
         "up": "",
-        "down": ", but the relay cannot reach it",
+        "down": ", but its disk hangs" if has_hung_disk(source) else ", but the relay cannot reach it",
         "unknown": ", as far as is known: the relay does not pull from it",
         "read-only": ", but it is read-only or a replica",
         "suspect": ", but its rows are suspect",

@@ -58,6 +58,11 @@ def blocks_commits_for_long(source: SyncerStatusData) -> bool:
     return is_long and bool(describe_waiting_commits(source))
 
 
+def has_hung_disk(source: SyncerStatusData) -> bool:
+    """Return whether commits hang at the current source's own disk."""
+    return bool(source.get("hung_source")) and source.get("hung_source") == source.get("current_addr")
+
+
 def find_refused_login_problem(source: SyncerStatusData) -> tuple[str, str] | None:
     """Return the description and the remedy if the source refuses new logins of the relay, so that a running
     replication could not reconnect. Otherwise return None.

@@ -35,6 +35,7 @@ from kingbus.mysql.versions import parse_server_version, server_flavor_of
 from kingbus.problems import Problem
 from kingbus.servers import expiry
 from kingbus.servers.dialect import ReplicationSqlDialect
+from kingbus.servers.disk_counters import read_disk_counters
 from kingbus.servers.errors import ServerError, ServerRefusedError, SourceBusyError, SourceRefusedError
 from kingbus.servers.group import ReplicationGroup, parse_replication_group
 from kingbus.servers.privileges import Grants
@@ -126,6 +127,7 @@ class SourceQueries(ServerQueries):
         self._address = address
         self._version = ""
         self._is_spare = False
+        self._polls = 0
         self._shown: dict[str, str] = {}
         """The server's global variables as SHOW VARIABLES last returned them, by name. A spare connection, which must
         avoid SHOW VARIABLES, selects only these names.
@@ -404,7 +406,9 @@ class SourceQueries(ServerQueries):
             )
             for domain, (server, last) in position.last.items():
                 logging.add(make_domain_server_key(domain, server), "", last, last)
-        return SourcePollResult(read_only=read_only, semi_sync=self.semi_sync(), logging=logging)
+        self._polls += 1
+        disk = None if self._polls % 2 else read_disk_counters(self)
+        return SourcePollResult(read_only=read_only, semi_sync=self.semi_sync(), logging=logging, disk=disk)
 
     def read_replication_state(self, files: Sequence[str]) -> ReplicationState:
         """Return whether this server is itself replicating from another server.

@@ -9,6 +9,7 @@ from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.mysql.versions import parse_server_version, server_flavor_of
 from kingbus.pb.command_pb2 import ReceiverSession
+from kingbus.servers.disk_counters import DiskCounters
 from kingbus.servers.group import ReplicationGroup
 from kingbus.servers.semi_sync import SemiSyncState
 
@@ -147,6 +148,8 @@ class SourcePollResult:
     """The state of semi-sync, or None if the source has no semi-sync plugin."""
     logging: GtidSet = field(default_factory=GtidSet)
     """The transactions that the source has assigned a GTID to, but may not have written to its binary log yet."""
+    disk: DiskCounters | None = None
+    """Only every other poll of a connection has these."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

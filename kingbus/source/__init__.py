@@ -10,6 +10,7 @@
 | `yielding` | keeps routine logins out of the last steps of a promotion |
 | `keeper` | records in the Raft log whether a failover would lose commits |
 | `choice/` | decides which database server is the source |
+| `disk/` | finds out whether commits hang at the source's own disk |
 | `stream/` | carries the binlog events from the socket into the Raft log |
 | `monitor/` | polls the database servers for changes during a session |
 """

@@ -56,6 +56,7 @@ from kingbus.source.choice.history import SourceHistoryDivergedError, divergence
 from kingbus.source.choice.inquiry import RelayIdentityProvider, ServerExamination, SourceConnector, SourceExaminer
 from kingbus.source.choice.records import SourceChoiceStore
 from kingbus.source.damage import SourceDamagedError
+from kingbus.source.disk.watch import SourceDiskWatch
 from kingbus.source.keeper import record_commit_loss_risk_after_error
 from kingbus.source.monitor.group_role import SwitchGroupMemberError
 from kingbus.source.monitor.lapses import AsyncCommitTracker
@@ -173,6 +174,9 @@ class BinlogReceiver:
             changed=lambda: self._pulling.cancel(),  # noqa: PLW0108 - the scope is replaced
             pace=timings.poll_intervals,
         )
+        self._disk = SourceDiskWatch(
+            relay=relay, inquiry=self.inquiry, monitor=self._monitor, link=self.get_session_state
+        )
         self._is_full = is_full
         self._gate = gate or ReceiverGate()
         self._changed = changed
@@ -235,7 +239,7 @@ class BinlogReceiver:
             channel=self._channel_name,
             choice=self.records.choice(config) if config is not None and config.addresses else None,
             is_semi_sync_configured=config is not None and config.semi_sync,
-            problems=(*self._monitor.problems(), *slowed),
+            problems=(*self._disk.problems(), *self._monitor.problems(), *slowed),
             server_rejection_reasons=tuple(self._monitor.list_server_rejection_reasons()),
         )
         return derive_receiver_status(self._outcome, self._sessions.get_session_snapshot(), around)
@@ -268,6 +272,7 @@ class BinlogReceiver:
             has_fatal_error=self._outcome.status == "error" and not self._unanswered,
             is_login_or_privilege_refused=self._outcome.status == "error"
             and self._outcome.problem_code in SOURCE_LOGIN_REFUSED_PROBLEM_CODES,
+            hung_source=self._disk.hung_source,
         )
 
     async def wait_for_change(self) -> None:
@@ -406,6 +411,7 @@ class BinlogReceiver:
                 self._sessions.lapses = AsyncCommitTracker()
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._run_while_leader)
+                    nursery.start_soon(self._disk.run)
                     await self._node.leadership.wait_lost(term)
                     nursery.cancel_scope.cancel()
                 self._set_status("stopped")

@@ -143,6 +143,12 @@ class SpareSourceConnectionPool:
         """
         return not self._held and trio.current_time() < self._lost_at + RECENT_DISCONNECT_WINDOW_SECONDS
 
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the source answers neither on a spare connection nor on a new one."""
+        is_unreachable = isinstance(self._failure, SourceUnreachableError) and not self._failure.code
+        return not self.is_ready and (bool(self._held) or is_unreachable)
+
     def first_unanswered_ping(self, *, after: float) -> float | None:
         """Return when the oldest pending health check was sent, among those sent after the time `after`."""
         sent = [each.ping_sent_at for each in self._held if each.ping_sent_at and each.ping_sent_at > after]

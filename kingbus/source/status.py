@@ -200,7 +200,7 @@ def derive_receiver_status(
         broken = find_too_few_ack_replicas_problem(session.address, session.recent_source_polls)
     stalled = (
         _find_waiting_commits_problem(session, around)
-        if is_running and not does_problem_block_commits(broken)
+        if is_running and not any(map(does_problem_block_commits, (broken, *around.problems)))
         else None
     )
     error = _explain_missing_binlog_events(outcome, session, around) or _format_running_warnings(outcome, session)

@@ -19,7 +19,7 @@ from tests.drills.guard.sites import GUARDS, Site
 from tests.support import skips
 from tests.support.journal import wait_for_story
 from tests.support.servers import REPLICATION_USER
-from tests.support.waiting import wait_for
+from tests.support.waiting import linger, wait_for
 
 pytestmark = pytest.mark.mysql
 
@@ -122,3 +122,25 @@ def test_first_candidate_is_promoted_although_its_node_freezes_with_the_source(f
         site.check_confirmed_commits(site.source())
         told = "".join(site.guard_log(name).read_text() for name in GUARDS)
         assert "is not promoted" not in told
+
+
+@pytest.mark.thorough
+def test_stalls_keep_the_source_and_one_that_only_the_leader_reaches_is_not_ready(tmp_path: Path) -> None:
+    with _site("mariadb", tmp_path) as site:
+        rounds.wait_ready(site)
+        source = site.source()
+        for _ in range(2):
+            site.cut(source, [each.name for each in site.cluster.nodes])
+            linger(lambda: False, 5.5)
+            site.mend_network()
+            linger(lambda: False, 1)
+        rounds.wait_ready(site)
+        assert not site.status()["promotion"]
+
+        alone, *others = (each.name for each in site.cluster.nodes)
+        site.cut(source, others)
+        wait_for(lambda: f"only {alone} can reach" in site.status()["failover"]["obstacle"], what="the obstacle")
+        assert "source-unreachable" in [each["code"] for each in site.status()["problems"]]
+        site.mend_network()
+        rounds.wait_ready(site)
+        assert site.source() == source

@@ -391,7 +391,7 @@ class GuardViewData(Data):
     `reach` is the leader's contact with the source: heard (events arrive), reached (it answers), lost or unknown.
     `reached_by` lists the nodes that reach a source which the leader cannot reach. `obstacle` is the relay's reason
     against a failover. `semi_sync` is true if commits should wait for the relay's acknowledgement. `lost_commits` names
-    the commits that a restarted source lacks.
+    the commits that a restarted source lacks. `hung_source` names a source that is lost because its disk hangs.
     """
 
     source: str
@@ -408,6 +408,7 @@ class GuardViewData(Data):
     instances: list[InstanceData] = []
     semi_sync: bool = False
     lost_commits: str = ""
+    hung_source: str = ""
     keeps_instances: bool = False
     maintenance_until: str | None = None
     primary_evidence: str = ""
@@ -500,6 +501,8 @@ class SyncerStatusData(Data):
     """
     source_semi_sync: dict[str, str] | None = None
     """The source's last known semi-sync settings."""
+    hung_source: str = ""
+    """The address of a source whose commits hang at its own disk, until its replacement has ended."""
     known_loss: str = ""
     """A known reason, such as a time without semi-sync, why the source may have acknowledged commits to clients that
     the relay never received. Empty if none is known.

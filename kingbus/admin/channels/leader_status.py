@@ -59,6 +59,7 @@ class LeaderSourceStatusReporter:
         found.keeps_instances = self.receiver.records.can_record_instances
         found.differing = sorted(self.receiver.records.differing())
         found.keeps_promotions = self.receiver.records.can_record_promotions
+        found.hung_source = self.receiver.get_session_state().hung_source
         found.known_loss = self.commit_loss_reason()
         if found.mysql_addr:
             found.failover = readiness

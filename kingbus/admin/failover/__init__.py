@@ -6,6 +6,7 @@ data. `promotions`, `promotion_record` and `promotion_evidence` record the promo
 `approvals` serve the guards.
 `reach` and `probe` check whether the source is alive, and `outages` tracks periods without a leader. `suspect_advice`
 says what to do about a marked server.
+`silence` tells a stall from a freeze, and `isolation` notices a source that only the leader reaches.
 `readiness` decides whether the status says that a failover is ready, and `obstacle_advice` what to do if it is not.
 `binlog_ends` bookmarks the binary logs of the candidates.
 """

@@ -24,7 +24,7 @@ from kingbus.admin.failover.promotions import check_promotions_supported
 from kingbus.admin.failover.reach import SOURCE_LACKS_TRANSACTIONS_REASON, SourceReachabilityMonitor
 from kingbus.admin.failover.readiness import combine_reports, describe_readiness, explain_silence
 from kingbus.pb.command_pb2 import SourceChoice
-from kingbus.problems import Problem
+from kingbus.problems import Effect, Problem
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.servers.group import list_stored_group_members
 from kingbus.servers.server_info import FILE_POSITION_MODE
@@ -95,6 +95,8 @@ class GuardOperations:
         self._reports = dict(list(self._recent_guard_reports().items())[:TRACKED_GUARDS_MAX])
         self._reports[request.name] = trio.current_time(), request
         self._instances.watch.store_guard_observations(request.facts)
+        if request.facts.get(request.source, {}) is None:
+            self._reach.note_failed_guard_login()
         if request.is_leaving:
             del self._reports[request.name]
         else:
@@ -122,6 +124,7 @@ class GuardOperations:
             instances=self._instances.describe_database_servers(),
             semi_sync=self._reach.is_semi_sync_configured and self._reach.is_replication_enabled,
             lost_commits=reach.lacks if reach.lacks == SOURCE_LACKS_TRANSACTIONS_REASON else "",
+            hung_source=choice.address if self._reach.has_hung_disk() else "",
             keeps_instances=self._records.can_record_instances,
             maintenance_until=schema.time_text(choice.maintenance_until) if is_paused else None,
             primary_evidence=primary_evidence(choice, self._relay.state.last_complete_gtid),
@@ -210,6 +213,9 @@ class GuardOperations:
     def problems(self, address: str, obstacle: FailoverObstacle | None) -> Iterator[Problem]:
         """Yield a problem, with its remedy, if automatic failover is expected but would not replace a dead source."""
         choice = self._relay.state.choice
+        if isolation := self._reach.isolation():
+            action = f"mend the firewall or the network of {address}; no guard replaces a source that the leader hears"
+            yield Problem(code="source-unreachable", subject=address, text=isolation, action=action, effect=Effect.NONE)
         if choice is not None and choice.is_guarded and obstacle is not None:
             yield from list_obstacle_problems(address, obstacle, failed_over_at=get_last_failover_time(choice))
 

@@ -13,6 +13,7 @@ from typing import Final, Literal, cast, get_args
 
 import trio
 
+from kingbus.admin.failover.isolation import ConnectionTest, describe_isolation
 from kingbus.admin.failover.outages import LeaderlessPeriodTracker
 from kingbus.admin.failover.probe import PROBE_LOGIN_TIMEOUT_SECONDS, SourceLivenessProbe, SourceProbeResult
 from kingbus.admin.failover.readiness import SourceContact
@@ -61,7 +62,10 @@ _ROLL_CALL_SECONDS: Final = 1.0
 _CALM_ROLL_CALLS: Final = 5
 """After this many roll calls without a change in the cluster, only one in as many is held."""
 _NO_LOGIN: Final = ""
-"""In place of the source's address, asks a node only whether it can resolve the source's name."""
+"""In place of the source's address, asks a node only whether it can resolve the source's name, and is connected."""
+_TEST_CONNECTION: Final = "?"
+"""The same, and has the node try a new connection for a later answer."""
+_GUARD_DOUBT_SECONDS: Final = 15.0
 REFUSED_LOGIN_PAUSE_SECONDS: Final = 60.0
 """How long to wait before the next test login after the source refused one, because repeated failures may lock the
 account.
@@ -78,6 +82,7 @@ may lock the account.
 """
 
 SOURCE_LACKS_TRANSACTIONS_REASON: Final = "does not have all transactions that the relay has received"
+SOURCE_DISK_HANGS_REASON: Final = "cannot commit, because its disk hangs"
 SOURCE_RESTARTED_READ_ONLY_REASON: Final = "has restarted read-only, and is suspect"
 _LOGGED_IN_PROBE_RESULTS: Final = frozenset({"writable", "read-only"})
 _SOURCE_LOSS_REASON_BY_RESULT: Final[Mapping[SourceProbeResult, str]] = {
@@ -186,6 +191,10 @@ class SourceReachabilityMonitor:
         self._led_source = 0, ""
         """The latest term in which this node led, and the source's address at that time."""
         self._unresolved: set[int] = set()
+        self._cut_off_since: dict[int, float] = {}
+        """Since when each voter has failed to reach the source while this leader heard it."""
+        self._connection_test = ConnectionTest(receiver.inquiry)
+        self._doubted_until = -math.inf
         self._wanted = trio.Event()
         self._found = BroadcastNotification()
         self._last: tuple[str, float, SourceReachability] | None = None
@@ -223,8 +232,24 @@ class SourceReachabilityMonitor:
             voters=len(voters),
             promoting=promotion.candidate if promotion else "",
             unresolved=[each.name for each in voters if each.id in self._unresolved],
+            isolation=self.isolation(),
             refusal=next((each.text for each in problems if each.code in SOURCE_LOGIN_REFUSED_PROBLEM_CODES), ""),
         )
+
+    def isolation(self) -> str:
+        """Say who cannot reach the source, if that is most voters although this leader hears it."""
+        if not (self._cut_off_since and self.is_source_sending()):
+            return ""
+        now, own_id = trio.current_time(), self._node.status().member_id
+        up = {own_id, *self._node.peers.active()}
+        names = {each.id: each.name for each in self._node.cluster if not each.learner and each.id in up}
+        seconds = {name: now - self._cut_off_since.get(id_, now) for id_, name in names.items()}
+        return describe_isolation(self._source_address(), seconds, leader=names.get(own_id, ""))
+
+    def note_failed_guard_login(self) -> None:
+        """Have the voters check for a while whether they can still open connections to the source."""
+        if self.is_source_sending():
+            self._doubted_until = trio.current_time() + _GUARD_DOUBT_SECONDS
 
     def is_checked_since_outage(self) -> bool:
         """Tell whether the log's record of safe commits also covers the relay's last outage."""
@@ -239,6 +264,11 @@ class SourceReachabilityMonitor:
             elif (at := self._receiver.records.found_safe_at) is not None:
                 self.outages.note_checked(at)
         return self.outages.is_checked()
+
+    def has_hung_disk(self) -> bool:
+        """Tell whether the source counts as lost although it answers, because commits hang at its disk."""
+        hung = self._receiver.get_session_state().hung_source
+        return bool(hung) and hung == self._source_address()
 
     def is_source_sending(self) -> bool:
         """Return whether the replication connection has recently delivered a binlog event or heartbeat from
@@ -288,7 +318,7 @@ class SourceReachabilityMonitor:
         if link.is_running or term != self._without_dump[0]:
             self._without_dump = term, now
         is_silent = link.unanswered_attempts > 0 or link.source_silence_seconds >= LEADER_LINK_SILENCE_SECONDS
-        if (link.is_running and not is_silent) or self._is_starting_dump():
+        if (link.is_running and not is_silent) or self._is_starting_dump() or self.has_hung_disk():
             return False
         if not (link.is_running or link.unanswered_attempts) and self._has_lost_commits():
             # The source has lost transactions, so no other node would replicate from it either. Keep this leader,
@@ -359,6 +389,8 @@ class SourceReachabilityMonitor:
         return found
 
     def _known_reachability(self) -> SourceReachability | None:
+        if self.has_hung_disk():
+            return SourceReachability(state="lost", lacks=SOURCE_DISK_HANGS_REASON)
         if self.is_source_sending():
             self._last, is_read_only = None, self._receiver.get_session_state().read_only
             if is_read_only and stays_closed(self._relay.state.choice):
@@ -393,7 +425,7 @@ class SourceReachabilityMonitor:
                 self._nursery = None
 
     async def _run_roll_calls(self) -> None:
-        """While leading, keep asking the voters whether they can resolve the source's name.
+        """While leading, keep asking the voters whether they can resolve the source's name, and reach it.
 
         Each question also passes `is_checked_since_outage` on, for a later leader.
         """
@@ -402,7 +434,15 @@ class SourceReachabilityMonitor:
             if member_id == self._node.status().member_id:
                 answer = await self.probe_source_liveness(_NO_LOGIN)
             else:
-                answer = await self._ask_member(member_id, _NO_LOGIN, _ROLL_CALL_SECONDS)
+                # A member of 0.6.0 does not say at a test whether it resolves the name.
+                is_tested = trio.current_time() < self._doubted_until and member_id not in self._unresolved
+                answer = await self._ask_member(
+                    member_id, _TEST_CONNECTION if is_tested else _NO_LOGIN, _ROLL_CALL_SECONDS
+                )
+                if answer == "none" and self.is_source_sending():
+                    self._cut_off_since.setdefault(member_id, trio.current_time())
+                else:
+                    self._cut_off_since.pop(member_id, None)
             self._unresolved.discard(member_id)
             if answer == "unresolved":
                 self._unresolved.add(member_id)
@@ -412,13 +452,14 @@ class SourceReachabilityMonitor:
             await trio.sleep_until(next_aligned_wakeup_time(_ROLL_CALL_SECONDS))
             if not (self.is_semi_sync_configured and self._node.leadership.is_ready):
                 self._unresolved.clear()
+                self._cut_off_since.clear()
                 before = None
                 continue
             status = self._node.status()
             peers = {id_: each.facts and each.facts.last_accepted for id_, each in status.peers.items()}
             heard = set(self._node.peers.active())
             now = status.term, peers, heard, self._source_address(), self.is_checked_since_outage()
-            before, calm = now, calm + 1 if now == before and not self._unresolved else 0
+            before, calm = now, calm + 1 if now == before and not (self._unresolved or self._cut_off_since) else 0
             if calm > _CALM_ROLL_CALLS and calm % _CALM_ROLL_CALLS:
                 continue
             async with trio.open_nursery() as nursery:
@@ -495,9 +536,8 @@ class SourceReachabilityMonitor:
         """Check from this node whether the MySQL source at `address` is alive. Return `unknown` if this node's
         configuration names a different source.
         """
-        if address == _NO_LOGIN:
-            is_known = await resolver.has_address(self._source_address(), seconds=0)
-            return "unknown" if is_known else "unresolved"
+        if address in {_NO_LOGIN, _TEST_CONNECTION}:
+            return await self._answer_roll_call(tests=address == _TEST_CONNECTION)
         probe = self._start_or_join_source_probe() if address == self._source_address() else None
         if probe is None:
             return "unknown"
@@ -505,6 +545,14 @@ class SourceReachabilityMonitor:
         if probe.answer in _LOGGED_IN_PROBE_RESULTS:
             self._receiver.reconnect_if_source_was_down()
         return answer
+
+    async def _answer_roll_call(self, *, tests: bool) -> SourceProbeResult:
+        address, config, test = self._source_address(), self._relay.state.source_config, self._connection_test
+        if not await resolver.has_address(address, seconds=0):
+            return "unresolved"
+        if (tests or test.has_failed(address)) and config is not None and self._nursery is not None:
+            self._nursery.start_soon(test.run_if_due, SourceLoginParameters(config=config, address=address))
+        return "none" if self._receiver.spare.is_cut_off or test.has_failed(address) else "unknown"
 
     def _last_probe(self) -> SourceLivenessProbe | None:
         """Return this node's latest check of the source, or None if the source or its configuration has

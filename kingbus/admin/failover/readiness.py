@@ -38,6 +38,8 @@ class SourceContact:
     """Why the relay's next login would fail, although its present connection works."""
     promoting: str = ""
     """The candidate of an open promotion, which must end before another one can begin."""
+    isolation: str = ""
+    """Says who cannot reach the source, if that is most voters although the leader pulls from it."""
 
     def obstacle(self, source: str) -> FailoverObstacle | None:
         if self.promoting:
@@ -51,6 +53,8 @@ class SourceContact:
                 f"{', '.join(self.unresolved)} cannot resolve the host name of {source}, so no "
                 "majority could confirm that the source is dead",
             )
+        if self.isolation:
+            return FailoverObstacle(FailoverObstacleKind.NO_CONTACT, self.isolation)
         if not self.is_pulling:
             text = f"the relay neither pulls from {source}, nor has found it dead"
             return FailoverObstacle(FailoverObstacleKind.NO_CONTACT, text)

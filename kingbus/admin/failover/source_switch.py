@@ -108,6 +108,9 @@ class SourceFailover:
         """Predict, without changing anything, whether a failover to each configured server would succeed. If
         `request.to` is set, check only that server.
         """
+        if request.to and request.to == self._receiver.get_session_state().hung_source:
+            # An older guard replaces only a source that the relay does not reach.
+            return [PromotionAssessment(address=request.to, verdict="unreachable", reason="its disk hangs")]
         context = _build_failover_context(request)
         addresses = candidate_source_addresses(stored, self._relay.state.source)
         logins = [
@@ -246,6 +249,9 @@ class SourceFailover:
         existing replication connection to it.
         """
         receiver, link = self._receiver, self._receiver.get_session_state()
+        if link.hung_source == login.address and (link.has_recent_idle_heartbeat or login.config.semi_sync):
+            # Its hanging commits have GTIDs, but will neither arrive nor be confirmed.
+            return OldSourceReport(address=login.address)
         seconds = SOURCE_LOST_AFTER_SECONDS
         if not (link.is_running or link.failures):
             # Allow more time for the login to the old source if the relay has not tried to replicate from it. This

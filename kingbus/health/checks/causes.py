@@ -139,7 +139,9 @@ def _find_effects_of_source_faults(
         alike = (
             each for each in findings if each is not unready and (each.subject, each.action) == (name, unready.action)
         )
-        cause = _find_problem_by_subject_and_code(findings, name, "cool-down") or next(alike, None)
+        is_isolated = kind is FailoverObstacleKind.NO_CONTACT and source["status"] == "running"
+        code = "source-unreachable" if is_isolated else "cool-down"
+        cause = _find_problem_by_subject_and_code(findings, name, code) or next(alike, None)
         yield (unready, cause, "a dead source would not be replaced by an automatic failover")
 
 

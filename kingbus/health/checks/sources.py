@@ -18,6 +18,7 @@ from kingbus.health.source_effects import (
     advise_semi_sync_off,
     blocks_commits_for_long,
     describe_waiting_commits,
+    has_hung_disk,
 )
 from kingbus.health.status_rows import receiver_status_by_channel, source_subject
 from kingbus.health.subjects import Subject, SubjectKind
@@ -110,6 +111,8 @@ def check_waiting_commits(report: ClusterHealthReport) -> Iterator[Finding]:
         is_passing = source["status"] == "connecting" and not source.get("error")
         if source["status"] == "running" or is_passing or not blocks_commits_for_long(source):
             continue
+        if has_hung_disk(source):
+            continue  # The leader reports the true cause.
         is_lost = get_receiver_error_code(source) == "source-unreachable"
         text = f"if it is up, {COMMITS_WAIT_TEXT}" if is_lost else COMMITS_WAIT_TEXT
         cause = _build_not_replicating_finding(source, source_subject(source, channel))

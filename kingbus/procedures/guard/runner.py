@@ -606,6 +606,8 @@ class Guard:
         lost = f"a majority of the members cannot reach {view['source']}"
         if view["reach"] != "lost" or view.get("lost_commits"):
             lost = f"{view['source']} {view.get('lost_commits') or 'cannot be made writable'}"
+        elif view.get("hung_source"):
+            lost = f"{view['source']} cannot commit, because its disk hangs"
         elif suspect := self._known_servers_by_address(view)[view["source"]].suspect:
             lost = f"{view['source']} takes no writes, and is suspect: {suspect}"
         self._idle_until = 0.0

@@ -161,6 +161,8 @@ class GuardStepExecutor:
         with self._session_with_promotion_lock() as server:
             if not self._is_action_confirmed_by_leader(view):
                 return
+            if entry.awaits_rejoin and facts.is_full and do in {GuardAction.FENCE, GuardAction.REJOIN}:
+                self._free_connections(server, facts)
             if do is GuardAction.NOTE_WIPE:
                 # Mark the server's data as wiped only if nobody holds the rejoin lock. Reattaching a former source
                 # resets its GTIDs too, which would look like a wipe.
@@ -177,6 +179,14 @@ class GuardStepExecutor:
                 _run_while_pinging_lock_session(server, lambda: self._make_server_read_only(facts))
             else:
                 _run_while_pinging_lock_session(server, lambda: self._rejoin_as_replica(view, entry, facts))
+
+    def _free_connections(self, server: AdminServerConnection, facts: DatabaseServerFacts) -> None:
+        """End the waiting commits that fill a former source. `server` has the only connection that is left there."""
+        now = look(server, is_brief=True)
+        if now.uuid == facts.uuid and now.is_writable and now.semi_sync is not None and now.semi_sync.waiting:
+            old = OldSourceController(server, report=self.report)
+            old.force_read_only()
+            old.release_global_read_lock()
 
     @contextmanager
     def _session_with_promotion_lock(self) -> Iterator[AdminServerConnection]:

@@ -563,6 +563,9 @@ class Promotion:
                 )
                 if self._findings is not None and self._findings.silent_source == address:
                     self._olds[address].note_silence()
+            # A new leader knows nothing of the disk of a source that is already replaced.
+            was_hung = self._olds[address].is_hung and relay.is_changed
+            self._olds[address].is_hung = was_hung or address == relay.hung_source
             self._olds[address].start_background_state_query()
 
     def _observe_old_source(self, address: str, new: DatabaseServerFacts) -> OldSourceState:

@@ -147,6 +147,8 @@ class RelayState:
     source_uuid: str = ""
     user: str = ""
     """The user with which the relay logs in at its source."""
+    hung_source: str = ""
+    """The address of a source whose commits hang at its own disk, or ""."""
     known_loss: str = ""
     """Why the source may have confirmed commits to clients that the relay never received, for example because semi-sync
     was off. Empty if no such reason is known.

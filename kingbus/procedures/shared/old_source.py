@@ -72,6 +72,8 @@ class OldSourceController:
         report: Callable[[str], None],
     ) -> None:
         self.address = server.address
+        self.is_hung = False
+        """Set while the server's disk hangs. It counts as lost then, because it cannot even be made read-only."""
         self._server = server
         self._uuid = uuid
         self._is_heard = is_heard
@@ -111,6 +113,8 @@ class OldSourceController:
 
         `candidate` is the UUID of the replica being promoted, to detect that the old source's address now leads there.
         """
+        if self.is_hung:
+            return self._describe_hang()
         asked = self.start_background_state_query()
         if self._silent is not None and not asked.done():
             return self._silent
@@ -131,7 +135,13 @@ class OldSourceController:
         if self._asked is None:
             self._server.close()
 
+    def _describe_hang(self) -> OldSourceState:
+        why = f"the disk of {self.address} hangs"
+        return OldSourceState(reach=OldSourceReachability.LOST, address=self.address, unreachable_reason=why)
+
     def _probe_server(self) -> OldSourceState:
+        if self.is_hung:
+            return self._describe_hang()
         answer = run_in_daemon_thread(lambda: self._read_server_state(otherwise=OldSourceReachability.LOST))
         # If the server is slow, ask the relay in parallel whether it reaches the server, so that a frozen server costs
         # one timeout instead of two.
@@ -339,7 +349,11 @@ class OldSourceController:
         # After KILL, MySQL keeps waiting for the semi-sync acknowledgement, so release the wait by switching semi-sync
         # off briefly. The clients are already disconnected, so none is told that its commit succeeded.
         now = other.semi_sync()
-        if now is not None and now.waiting and time.monotonic() < pending_until:
+        if now is None or not now.waiting:
+            return
+        # The switch writes to the error log. If that disk hangs, it would take effect when the fence has given up.
+        other.run_first_accepted_statement("FLUSH NO_WRITE_TO_BINLOG ERROR LOGS")
+        if time.monotonic() < pending_until:
             try:
                 other.ask(statements.set_semi_sync_statement(state.semi_sync, "OFF"))
                 wait([fenced], timeout=READ_ONLY_LOCK_WAIT_SECONDS)

@@ -349,6 +349,7 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
         source=present,
         source_uuid=own["server_uuid"].lower(),
         user=status.get("mysql_user", ""),
+        hung_source=status.get("hung_source", ""),
         known_loss=status.get("known_loss", ""),
         safety_doubt=status.get("safety_doubt", ""),
         has_source_lost_transactions=former.get("server_uuid") in status.get("differing", ()),

@@ -309,7 +309,7 @@ def _locate_event(event: bytes, rotate: bytes) -> tuple[str, int] | None:
 class _DumpPacketReader:
     """Reads the packets of a binlog dump. If an event spans several packets, only the first is returned."""
 
-    def __init__(self, connection: SourceConnection, expected: ComparableTransactionPrefix) -> None:
+    def __init__(self, connection: SourceConnection, expected: object) -> None:
         self._connection = connection
         self._wanted = expected
         self._data = bytearray()
@@ -368,15 +368,24 @@ def _is_file_unreadable(packet: bytes) -> bool:
 async def is_file_deleted(connection: SourceConnection, stored: StoredTransaction, *, server_id: int) -> bool:
     """Return whether the server lists the file of a stored transaction, but cannot open it."""
     sample, file = stored
-    await connection.start_dump(
-        *by_position(file.name, FIRST_EVENT_POSITION, server_id=server_id, flags=DumpFlag.NON_BLOCK)
-    )
-    packets = _DumpPacketReader(connection, sample)
-    payload = await packets.read_next_packet()
-    if payload[:1] == b"\0":
-        # The artificial ROTATE may be sent before the file is opened.
-        payload = await packets.read_next_packet()
+    command = by_position(file.name, FIRST_EVENT_POSITION, server_id=server_id, flags=DumpFlag.NON_BLOCK)
+    payload = await _open_file(connection, command, sample)
     return payload[:1] == b"\xff" and _is_file_unreadable(payload)
+
+
+async def has_binlog_position(connection: SourceConnection, file: str, position: int) -> bool:
+    """Return whether a dump can begin there, which it can up to the file's size on disk."""
+    command = by_position(file, position, server_id=0, flags=DumpFlag.NON_BLOCK)
+    return (await _open_file(connection, command, file))[:1] != b"\xff"
+
+
+async def _open_file(connection: SourceConnection, command: tuple[int, bytes], wanted: object) -> bytes:
+    """Begin a dump, and return the packet that shows whether the server has opened the file."""
+    await connection.start_dump(*command)
+    packets = _DumpPacketReader(connection, wanted)
+    payload = await packets.read_next_packet()
+    # The artificial ROTATE may be sent before the file is opened.
+    return await packets.read_next_packet() if payload[:1] == b"\0" else payload
 
 
 def _get_refusal_text_or_raise(packet: bytes, address: str, expected: ComparableTransactionPrefix) -> str:

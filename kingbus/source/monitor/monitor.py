@@ -88,6 +88,8 @@ class ReplicationConnectionState:
     """Whether replication from the source has stopped with an error that an operator must resolve."""
     is_login_or_privilege_refused: bool = False
     """Whether the source refuses this node's login or replication privilege."""
+    hung_source: str = ""
+    """See `SourceDiskWatch.hung_source`."""
 
 
 class SourceMonitor:

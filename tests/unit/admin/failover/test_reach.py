@@ -4,6 +4,7 @@ import itertools
 
 import pytest
 
+from kingbus.admin.failover.isolation import describe_isolation
 from kingbus.admin.failover.probe import classify_login_timeout
 from kingbus.admin.failover.reach import combine_source_probe_results
 from kingbus.servers.wire.driver import LoginProgress
@@ -88,3 +89,19 @@ def test_source_counts_as_hung_only_if_both_login_and_an_open_connection_fail(is
 def test_minority_of_voters_cannot_declare_a_verified_source_unreachable(answers, state, is_unverified):
     found = combine_source_probe_results(dict(zip("abc", answers, strict=False)), leader="a", voters=3)
     assert (found.state, found.is_restart_unverified) == (state, is_unverified)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "words"),
+    [
+        ((9, 9), "only a can"),
+        ((9,), "only a can"),
+        ((9, 9, 9, 0), "b, c, d cannot"),
+        ((9, 0), ""),
+        ((2, 2), ""),
+        ((), ""),
+    ],
+)
+def test_a_source_is_isolated_if_most_voters_cannot_reach_it_for_long(seconds, words):
+    found = describe_isolation("db:1", dict(zip("abcde", (0, *seconds), strict=False)), leader="a")
+    assert found.startswith(words) and bool(found) == bool(words)

@@ -1,0 +1,292 @@
+"""Watches the source's disk from the leader.
+
+The samples come from the session's polls. A hanging disk can keep a session from beginning, so this task logs in itself
+while there are none. The dump stays connected, and its first new event lifts the verdict.
+"""
+
+import math
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+import trio
+
+from kingbus import log
+from kingbus.beat import next_aligned_wakeup_time
+from kingbus.binlog.gtid import GtidSet
+from kingbus.errors import KingbusError
+from kingbus.problems import Effect, Problem
+from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.servers.connection import SourceConnection
+from kingbus.servers.errors import SourceBusyError, SourceRefusedError, SourceUnreachableError
+from kingbus.servers.server_info import FILE_POSITION_MODE, SourcePollResult
+from kingbus.source.choice.inquiry import SourceExaminer, SourceLoginParameters
+from kingbus.source.choice.samples import has_binlog_position
+from kingbus.source.disk.growth import measure_growth
+from kingbus.source.disk.rule import (
+    DISK_HANG_SECONDS,
+    SUSPICION_SECONDS,
+    DiskSample,
+    DiskVerdict,
+    DiskWaits,
+    Growth,
+    Unmeasured,
+    judge_growth,
+    seconds_allowed,
+)
+from kingbus.source.monitor.monitor import ReplicationConnectionState, SourceMonitor
+from kingbus.source.monitor.watch import POLL_SECONDS
+from kingbus.state.choice import select_gtids_written_by
+from kingbus.state.promotion import get_unfinished_promotion
+
+_log = log.get_logger("receiver")
+
+_POLL_OVERDUE_SECONDS: Final = 4.0
+_LOGIN_SECONDS: Final = 5.0
+_LOGIN_PAUSE_SECONDS: Final = 10.0
+_REFUSED_PAUSE_SECONDS: Final = 600.0
+_FIRST_DUMP_SECONDS: Final = 20.0
+"""How long a dump must fail to begin before that counts against the disk."""
+_RECHECK_SECONDS: Final = 2.0
+
+
+@dataclass(slots=True, kw_only=True)
+class _Watched:
+    """What is known about one source. The verdict holds while the relay's log ends at `log_end`."""
+
+    address: str = ""
+    waits: DiskWaits = field(default_factory=DiskWaits)
+    verdict: DiskVerdict = DiskVerdict.WORKS
+    log_end: tuple[str, int] = ("", 0)
+    polls: tuple[SourcePollResult, ...] = ()
+    polled_at: float = math.inf
+    blocked_at: float = math.inf
+    """Since when the source has sent heartbeats, but neither events nor an answer to a poll."""
+
+    @property
+    def seconds(self) -> float:
+        return max(self.waits.innodb_seconds, self.waits.binlog_seconds)
+
+
+class SourceDiskWatch:
+    """Keeps the verdict on the source's disk. The leader runs `run`."""
+
+    def __init__(
+        self,
+        *,
+        relay: ChannelBinlogReader,
+        inquiry: SourceExaminer,
+        monitor: SourceMonitor,
+        link: Callable[[], ReplicationConnectionState],
+    ) -> None:
+        self._relay = relay
+        self._inquiry = inquiry
+        self._monitor = monitor
+        self._link = link
+        self._now = _Watched()
+        self._replaced = ""
+        self._judging: trio.CancelScope | None = None
+        self._refused_until = 0.0
+
+    @property
+    def hung_source(self) -> str:
+        """The address of a source whose disk hangs, until the promotion that replaces it has ended; otherwise ""."""
+        now, choice = self._now, self._relay.state.choice
+        hung = now.address if now.verdict is DiskVerdict.HANGS else self._replaced
+        if not hung or choice is None:
+            return ""
+        if hung == choice.address:
+            return hung if now.verdict is DiskVerdict.HANGS and now.log_end == self._log_end() else ""
+        promotion = get_unfinished_promotion(choice)
+        return hung if promotion is not None and promotion.replaces == hung else ""
+
+    def problems(self) -> Iterator[Problem]:
+        now, address = self._now, self._address()
+        if not address or address != now.address:
+            return
+        is_blocked = trio.current_time() >= now.blocked_at + 2 * _LOGIN_PAUSE_SECONDS and self._link().is_running
+        if self.hung_source == address:
+            yield Problem(
+                code="commits-wait",
+                subject=address,
+                text=f"the source {address} cannot commit: its disk hangs, or is full",
+                action=f"mend or free space on the disk of {address}, or find a successor: kingbus source candidates",
+                effect=Effect.NONE,
+            )
+        elif now.log_end == self._log_end() and (now.verdict is DiskVerdict.UNKNOWN or is_blocked):
+            yield Problem(
+                code="source-unknown",
+                subject=address,
+                text=f"it is not known whether {address} can commit: it does not show whether its disk works",
+                action=f"check the disks of {address}; if one hangs, power that machine off, and run kingbus status",
+                effect=Effect.NONE,
+            )
+
+    async def run(self) -> None:
+        """Watch until cancelled, and then forget everything."""
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._poll_while_overdue)
+                while True:
+                    await trio.sleep_until(next_aligned_wakeup_time(POLL_SECONDS))
+                    self._take_session_polls()
+                    if self._judging is None and self._now.seconds >= SUSPICION_SECONDS:
+                        self._judging = trio.CancelScope()
+                        nursery.start_soon(self._judge, self._now, self._judging)
+        finally:
+            self._now, self._replaced, self._judging = _Watched(), "", None
+
+    def _address(self) -> str:
+        """Return the address to watch, or "" if the receiver is stopped or the source is down."""
+        state = self._relay.state
+        is_started = state.source_config is not None and state.source_config.started
+        return state.choice.address if state.choice and is_started and self._inquiry.down_since is None else ""
+
+    def _log_end(self) -> tuple[str, int]:
+        files = self._relay.state.files
+        return (files[-1].name, files[-1].end_position) if files else ("", 0)
+
+    def _take_session_polls(self) -> None:
+        address, self._replaced = self._address(), self.hung_source
+        if address != self._now.address:
+            self._acquit()
+            self._now = _Watched(address=address, polled_at=trio.current_time() if address else math.inf)
+        now = self._now
+        before, now.polls = now.polls, self._monitor.get_address_monitor(address).polls if address else ()
+        for poll in now.polls:
+            if not any(poll is each for each in before):
+                now.polled_at = trio.current_time()
+                self._record(poll)
+
+    def _record(self, poll: SourcePollResult) -> None:
+        now, semi_sync = self._now, poll.semi_sync
+        now.blocked_at = math.inf
+        if poll.disk is None:
+            return
+        now.log_end = self._log_end()
+        progress = now.log_end, semi_sync and semi_sync.acknowledged, poll.disk.committed_until
+        now.waits.record(
+            DiskSample(at=trio.current_time(), counters=poll.disk, progress=progress, unwritten=self._unwritten(poll))
+        )
+        if now.seconds < SUSPICION_SECONDS:
+            self._acquit()
+
+    def _unwritten(self, poll: SourcePollResult) -> GtidSet:
+        state = self._relay.state
+        if state.source is None or state.source.mode == FILE_POSITION_MODE or poll.read_only:
+            return GtidSet()
+        # MariaDB also names a transaction that is committed, and that the relay has merely not fetched.
+        committed, (file, size) = poll.disk and poll.disk.committed_until, self._log_end()
+        is_behind = committed and (committed[0] != file or committed[1] > size)
+        if (poll.semi_sync and poll.semi_sync.waiting) or (is_behind and not self._link().has_recent_idle_heartbeat):
+            return GtidSet()
+        return select_gtids_written_by(state.source.source_uuid, poll.logging).subtract(state.executed)
+
+    def _acquit(self) -> None:
+        if self._judging is not None:
+            self._judging.cancel()
+        self._judging, self._now.verdict = None, DiskVerdict.WORKS
+
+    async def _judge(self, now: _Watched, scope: trio.CancelScope) -> None:
+        """Follow one wait for the disk. Any progress cancels `scope`."""
+        with scope:
+            first = await self._measure(_FIRST_DUMP_SECONDS)
+            while True:
+                while now.seconds < seconds_allowed(first):  # noqa: ASYNC110 - no event
+                    await trio.sleep(POLL_SECONDS / 4)
+                is_stuck = now.waits.innodb_seconds >= DISK_HANG_SECONDS
+                is_excused = not is_stuck and await self._is_binlog_idle()
+                last = await self._measure(_RECHECK_SECONDS if first is Unmeasured.BLOCKED else _FIRST_DUMP_SECONDS)
+                has_sent_all = self._link().has_recent_idle_heartbeat
+                verdict = judge_growth(first, last, is_innodb_stuck=is_stuck, has_sent_all=has_sent_all)
+                if is_excused or verdict is DiskVerdict.WORKS:
+                    now.waits.restart()
+                    self._acquit()
+                    return
+                if verdict is DiskVerdict.HANGS and now.verdict is not verdict:
+                    _log.warning("commits hang at the source's disk", source=now.address)
+                now.verdict, first = verdict, first if last is Unmeasured.UNKNOWN else last
+                # Each check may leave a blocked session behind.
+                await trio.sleep(math.inf if verdict is DiskVerdict.HANGS else DISK_HANG_SECONDS)
+
+    async def _measure(self, seconds: float) -> Growth:
+        file, size = self._log_end()
+
+        async def has_position(position: int) -> bool:
+            with closing(await self._log_in()) as connection, trio.fail_after(seconds):
+                return await has_binlog_position(connection, file, position)
+
+        try:
+            return await measure_growth(has_position, size) if self._now.waits.binlog_seconds else 0
+        except trio.TooSlowError:
+            return Unmeasured.BLOCKED
+        except KingbusError:
+            return Unmeasured.UNKNOWN
+
+    async def _is_binlog_idle(self) -> bool:
+        """Tell whether the binary log is known to be free, as when a session merely holds a GTID by `gtid_next`."""
+        with suppress(KingbusError), closing(await self._log_in()) as connection, trio.move_on_after(_RECHECK_SECONDS):
+            # The statement waits for a hanging write, and must not keep the administrators' last connection.
+            if not await connection.exceeds_max_connections():
+                return await connection.newest_binlog_end() == self._log_end()
+        return False
+
+    async def _poll_while_overdue(self) -> None:
+        while True:
+            await trio.sleep_until(next_aligned_wakeup_time(POLL_SECONDS))
+            if self._is_overdue():
+                try:
+                    await self._poll_on_own_connection(self._now)
+                except SourceBusyError:
+                    await trio.sleep(POLL_SECONDS)
+                except KingbusError as error:
+                    if isinstance(error, SourceUnreachableError) and self._link().is_running and self._is_overdue():
+                        self._note_blocked()
+                    await trio.sleep(_LOGIN_PAUSE_SECONDS)
+
+    def _note_blocked(self) -> None:
+        now = self._now
+        if now.log_end != self._log_end():
+            now.waits.restart()
+            self._acquit()
+            now.log_end, now.blocked_at = self._log_end(), math.inf
+        now.blocked_at = min(now.blocked_at, trio.current_time())
+
+    def _is_overdue(self) -> bool:
+        now, config, link = self._now, self._relay.state.source_config, self._link()
+        is_hopeless = link.has_fatal_error or link.is_login_or_privilege_refused
+        if config is None or is_hopeless or trio.current_time() < now.polled_at + _POLL_OVERDUE_SECONDS:
+            return False
+        return config.semi_sync or now.seconds > 0
+
+    async def _poll_on_own_connection(self, now: _Watched) -> None:
+        with closing(await self._log_in()) as connection:
+            while now is self._now and self._is_overdue():
+                poll = await connection.pulse()
+                # Only every other poll has the counters.
+                poll = poll if poll.disk else await connection.pulse()
+                if now is self._now:
+                    self._record(poll)
+                if await connection.exceeds_max_connections():
+                    raise SourceBusyError(f"{now.address}: Too many connections")
+                await trio.sleep(POLL_SECONDS)
+
+    async def _log_in(self) -> SourceConnection:
+        """Log in at the source, if need be on the connection that a full server reserves."""
+        config, choice, address = self._relay.state.source_config, self._relay.state.choice, self._now.address
+        is_rejected = self._monitor.get_address_monitor(address).login_retry_state.is_password_rejected
+        if config is None or choice is None or is_rejected or trio.current_time() < self._refused_until:
+            raise SourceRefusedError(f"{address}: another refused login could lock the account")
+        login = SourceLoginParameters(config=config, address=address, is_for_dump=True)
+        with trio.move_on_after(max(_LOGIN_SECONDS, config.connect_timeout)):
+            try:
+                connection = await self._inquiry.connect(login)
+            except SourceRefusedError:
+                self._refused_until = trio.current_time() + _REFUSED_PAUSE_SECONDS
+                raise
+            _, info = await self._inquiry.ask(SourceLoginParameters(config=config, address=address), connection)
+            if info.server_uuid.lower() == choice.server_uuid:
+                return connection
+            connection.close()
+        raise SourceUnreachableError(f"{address}: the source does not answer")

@@ -1,0 +1,93 @@
+"""A source whose disk hangs is lost although it answers. One that is only busy is not."""
+
+import shutil
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+
+from kingbus.source.disk.rule import DISK_HANG_SECONDS
+from tests.support import installations, servers, skips
+from tests.support.cluster import run_kingbus
+from tests.support.promotions import PROMOTER, Estate
+from tests.support.scenes.failover import address
+from tests.support.volumes import Volume
+from tests.support.waiting import linger, wait_for
+from tests.support.world import World
+
+pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
+
+
+class Site(Estate):
+    """One node and one replica. The source has its folder `part` on `disk`."""
+
+    def __init__(self, world, flavor, disk=None, part=""):
+        self._moves = [(part, disk / part)] if disk else []
+        super().__init__(world, flavor(), nodes=1)
+        self.check()
+
+    def _set_up_source(self):
+        for part, target in self._moves:
+            self.source.stop()
+            shutil.move(self.source.directory / part, target)
+            (self.source.directory / part).symlink_to(target)
+            self.source.start()
+        super()._set_up_source()
+
+    def _add_replica(self):
+        if not self.replicas:
+            super()._add_replica()
+
+    def hangs(self):
+        return self.cluster.leader().receiver_status()["hung_source"]
+
+
+@pytest.mark.parametrize(("flavor", "part"), [(servers.mariadb, "data"), (servers.modern, "binlog")])
+def test_a_source_whose_disk_hangs_is_down_and_replaced_without_loss(world: World, flavor, part):
+    skips.require_success("losetup", "--find", reason="no loop devices")
+    with ExitStack() as stack:
+        volume = stack.push(Volume(world.directory / "disk.img", world.directory / "disk"))
+        site = Site(world, flavor, world.directory / "disk", part)
+        old, (new,) = site.source, site.replicas
+        with site.writing():
+            with volume.hanging():
+                wait_for(site.hangs, what="the verdict", seconds=120, explain=site.cluster.logs)
+            wait_for(lambda: not site.hangs() and site.write(old), what="the source to go on")
+
+            with volume.hanging():
+                wait_for(site.hangs, what="the second verdict", seconds=120, explain=site.cluster.logs)
+                status = run_kingbus("status", "--check", environment=site.environment())
+                promoted = site.promote(new)
+            fenced = run_kingbus("source", "fence", address(old), "--as", PROMOTER, environment=site.environment())
+            if fenced.returncode:
+                old.kill9()  # or the writers would never end
+        assert status.returncode == 2 and "its disk hangs" in status.stdout, status
+        assert (promoted.returncode, fenced.returncode) == (0, 0), (promoted, fenced)
+        site.took_over(new)
+
+
+@pytest.mark.parametrize("flavor", [servers.mariadb, servers.modern])
+def test_a_transaction_that_takes_long_to_reach_the_binary_log_is_no_hang(world: World, flavor):
+    site = Site(world, flavor)
+    source = site.source
+    source.execute("CREATE TABLE shop.wide (id SERIAL, words LONGTEXT)")
+    file = source.binlog_path(source.binlog_position()[0])
+    slowly = "-f", "-o", "/dev/null", "-P", str(file), "-e", "trace=write", "-e", "inject=write:delay_enter=500000"
+    command = [*installations.program("strace"), *slowly, "-p", str(source.pid)]
+    with source.connect() as client, ThreadPoolExecutor(1) as pool:
+        client.begin()
+        for _ in range(500):
+            client.query("INSERT INTO shop.wide (words) VALUES (REPEAT('x', 20000))")
+        with subprocess.Popen(command, stderr=subprocess.PIPE) as tracer:
+            try:
+                assert b"attached" in tracer.stderr.readline()
+                commit = pool.submit(client.commit)
+                assert not linger(site.hangs, DISK_HANG_SECONDS + 15)
+                assert not commit.done()
+                problems = site.cluster.leader().receiver_status()["problems"]
+                assert "source-unknown" not in {each["code"] for each in problems}, problems
+            finally:
+                tracer.terminate()
+        commit.result()
+    site.check()
