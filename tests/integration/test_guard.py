@@ -11,7 +11,7 @@ import pymysql
 import pytest
 
 from kingbus.servers.dialect import ReplicationSqlDialect, quoted
-from tests.drills.estate.estates import ViolationError
+from tests.drills.estate.estates import ViolationError, linger
 from tests.drills.guard import faults, rounds
 from tests.drills.guard.applications import Commit
 from tests.drills.guard.faults import Fault
@@ -19,7 +19,7 @@ from tests.drills.guard.sites import GUARDS, Site
 from tests.support import skips
 from tests.support.journal import wait_for_story
 from tests.support.servers import REPLICATION_USER
-from tests.support.waiting import linger, wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.mysql
 

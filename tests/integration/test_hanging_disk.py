@@ -8,12 +8,13 @@ from contextlib import ExitStack
 import pytest
 
 from kingbus.source.disk.rule import DISK_HANG_SECONDS
+from tests.drills.estate.estates import linger
 from tests.support import installations, servers, skips
 from tests.support.cluster import run_kingbus
 from tests.support.promotions import PROMOTER, Estate
 from tests.support.scenes.failover import address
 from tests.support.volumes import Volume
-from tests.support.waiting import linger, wait_for
+from tests.support.waiting import wait_for
 from tests.support.world import World
 
 pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
