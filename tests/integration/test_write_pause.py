@@ -31,6 +31,7 @@ def test_switchover_is_called_off_and_can_be_repeated(world, find):
         altering.result()
         done = command.result()
         assert done.returncode == 3 and "writes have paused" in done.stderr, done
+        assert estate.cluster.leader().request("GET", f"/primary/{old.host}:{old.port}").status == 200
         assert (estate.write(old), estate.write(new)) == (True, False)
     reconnect(old)
     estate.check()

@@ -144,7 +144,12 @@ class SourceOperations:
             evidence=PromotionObservations(relay=log, receiver=receiver, watch=self.watch),
         )
         self.instances = DatabaseServerOperations(
-            relay=log, records=receiver.records, stored=self.stored, watch=self.watch, failover=self._failover
+            relay=log,
+            records=receiver.records,
+            stored=self.stored,
+            watch=self.watch,
+            failover=self._failover,
+            note_made_writable=receiver.note_made_writable,
         )
         self.outages = self.reach.outages
         self.guards = GuardOperations(

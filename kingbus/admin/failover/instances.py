@@ -65,7 +65,9 @@ class DatabaseServerOperations:
         stored: StoredSourceSettings,
         watch: DatabaseServerMonitor,
         failover: SourceFailover,
+        note_made_writable: Callable[[str], None],
     ) -> None:
+        self._note_made_writable = note_made_writable
         self.watch = watch
         self._stored = stored
         self._failover = failover
@@ -147,6 +149,9 @@ class DatabaseServerOperations:
 
         self._require_server_records_supported()
         for each in self._records.list_recorded_servers():
+            if (each.address, each.role, request.awaits_opening) == (request.address, ROLE_SOURCE, False):
+                # A call-off has given the writes back. Proxies should not wait for the next poll.
+                self._note_made_writable(each.address)
             if (each.address, each.role, request.role) == (request.address, ROLE_SEEDING, ROLE_REPLICA):
                 # The server has just been rebuilt from a copy of another server. Clear any record that its transactions
                 # conflict with the relay's, because it keeps its UUID but no longer has those transactions.

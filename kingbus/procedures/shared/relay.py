@@ -139,7 +139,7 @@ class PromotionRelayClient:
         """
         with suppress(AdminApiError):
             row = self.instances(relay).get(address)
-            if row and row.get("awaits_opening"):
+            if row and "awaits_opening" in row:
                 body: EditInstance = {"address": address, "awaits_opening": False}
                 self._member.api.put_instances(body, channel=self._channel)
 

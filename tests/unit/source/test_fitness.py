@@ -94,3 +94,11 @@ def test_candidate_with_the_highest_failover_priority_ranks_first_unless_it_lags
     ready = PromotionAssessment(verdict="ready", version="8.4.2")
     candidates = [replace(ready, address="a", **first), replace(ready, address="b", **second)]
     assert rank_for_failover(candidates)[0].address == best
+
+
+def test_blocked_applier_shows_its_present_lag_and_the_blocking_session():
+    facts = replace(FACTS, is_applier_blocked=True, applier_wait_seconds=135, applier_blockers=("42 of report@desk",))
+    compared_earlier = PromotionAssessment(verdict="behind", seconds_behind=1)
+    found = assess_promotion_fitness(None, facts, compared_earlier, ours=frozenset(e.address for e in facts.links))
+    assert (found.code, found.seconds_behind) == ("blocked", 135)
+    assert "42 of report@desk" in found.hint and found.hint.endswith("KILL 42")
