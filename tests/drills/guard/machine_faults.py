@@ -15,7 +15,7 @@ KEEPS_PACKETS, DROPS_PACKETS = "packets are kept", "packets are lost"
 NO_MAJORITY, SECOND_ACKNOWLEDGER = "the other nodes hang", "a second acknowledger is missing"
 TABLE, ROWS, GLOBAL = "on a table", "on rows", "global"
 _VARIANTS = {
-    HANGING_DISK: (DATABASE_ONLY, WITH_NODE),
+    HANGING_DISK: (WITH_NODE, DATABASE_ONLY),
     STALL: (KEEPS_PACKETS, DROPS_PACKETS),
     SEMI_SYNC: (SECOND_ACKNOWLEDGER, NO_MAJORITY),
     LOCK: (TABLE, GLOBAL, ROWS),

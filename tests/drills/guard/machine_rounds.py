@@ -64,7 +64,7 @@ class MachineRound:
     def __str__(self) -> str:
         if not self._began:
             return "not begun"
-        errors = Counter(f"{each.text:.45}" for each in self._applications.failures if each.at > self._began)
+        errors = Counter(f"{each.text:.80}" for each in self._applications.failures if each.at > self._began)
         listed = ", ".join(f"{count} x {text}" for text, count in errors.most_common(3))
         outcome = "failover" if self._commits_elsewhere() else "no failover"
         return f"{outcome}, pause of {self._pause():.1f} s, {f'errors: {listed}' if errors else 'no errors'}"
