@@ -175,7 +175,7 @@ class BinlogReceiver:
             pace=timings.poll_intervals,
         )
         self._disk = SourceDiskWatch(
-            relay=relay, inquiry=self.inquiry, monitor=self._monitor, link=self.get_session_state
+            relay=relay, records=self.records, inquiry=self.inquiry, monitor=self._monitor, link=self.get_session_state
         )
         self._is_full = is_full
         self._gate = gate or ReceiverGate()

@@ -78,7 +78,7 @@ from kingbus.source.monitor.hangs import HangTracker
 from kingbus.source.monitor.lapses import AsyncCommitTracker
 from kingbus.source.monitor.monitor import SourceMonitor
 from kingbus.source.monitor.safety import should_keep_semi_sync_settings
-from kingbus.source.monitor.watch import SourceSettingsWatcher, run_with_background_task
+from kingbus.source.monitor.watch import SourceSettingsWatcher
 from kingbus.source.pausing import derive_pull_facts
 from kingbus.source.spare import SpareSourceConnectionPool
 from kingbus.source.status import DumpProgress, ReplicationSessionSnapshot, SemiSyncAckPosition
@@ -96,6 +96,7 @@ from kingbus.state.command import downgrade_session_to_version_1, version_needed
 from kingbus.state.promotion import get_unfinished_promotion
 from kingbus.state.records import MIN_VERSION_FOR_RECEIVE_TIMES
 from kingbus.state.restored_position import build_restored_variable
+from kingbus.tasks import race
 
 _log = log.get_logger("receiver")
 
@@ -642,7 +643,7 @@ class ReplicationSessionRunner:
             reported=lambda: self._identity.reported(info.address),
         )
         try:
-            await run_with_background_task(self._pump.run, watch.run)
+            await race(self._pump.run, watch.run)
         except SourceLostStoredEventsError as error:
             if not point.gtid_mode or not point.by_position:
                 raise

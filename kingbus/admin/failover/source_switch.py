@@ -23,6 +23,7 @@ from kingbus.admin.failover.probe import PROBE_LOGIN_TIMEOUT_SECONDS
 from kingbus.admin.failover.promotion_record import build_promotion_in_progress_error
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.errors import KingbusError
+from kingbus.health.checks.addresses import promote_command
 from kingbus.log import get_logger
 from kingbus.net import resolver
 from kingbus.pb.command_pb2 import Command, SourceChoice, SourceConfig
@@ -249,7 +250,9 @@ class SourceFailover:
         existing replication connection to it.
         """
         receiver, link = self._receiver, self._receiver.get_session_state()
-        if link.hung_source == login.address and (link.has_recent_idle_heartbeat or login.config.semi_sync):
+        record = receiver.records.choice(login.config).promotion
+        is_hung = link.hung_source == login.address and record.state == PROMOTION_BEGUN
+        if is_hung and (link.has_recent_idle_heartbeat or login.config.semi_sync):
             # Its hanging commits have GTIDs, but will neither arrive nor be confirmed.
             return OldSourceReport(address=login.address)
         seconds = SOURCE_LOST_AFTER_SECONDS
@@ -257,7 +260,6 @@ class SourceFailover:
             # Allow more time for the login to the old source if the relay has not tried to replicate from it. This
             # login is then the only evidence of whether the old source is alive.
             seconds = login_timeout_seconds(login.config, CANDIDATE_CHECK_SECONDS_MAX) / 2
-        record = receiver.records.choice(login.config).promotion
         is_lost = record.state == PROMOTION_BEGUN and record.is_cut_off
         # A guard acts on the votes of a majority. A command may only have failed to look it up.
         is_voted_lost = is_lost and record.by_guard
@@ -542,7 +544,7 @@ def _advice_for_unwritable_source(address: str, info: SourceInfo) -> list[str]:
         ]
     if not info.read_only or (info.group is not None and info.group.members):
         return []
-    promote = f"kingbus source failover --to {quote_shell_word(address)} --promote USER"
+    promote = promote_command(address)
     return [
         (
             f"{address} is read-only, but is now the relay's source. Promote it to accept writes, "

@@ -22,6 +22,7 @@ from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceBusyError, SourceRefusedError, SourceUnreachableError
 from kingbus.servers.server_info import FILE_POSITION_MODE, SourcePollResult
 from kingbus.source.choice.inquiry import SourceExaminer, SourceLoginParameters
+from kingbus.source.choice.records import SourceChoiceStore
 from kingbus.source.choice.samples import has_binlog_position
 from kingbus.source.disk.growth import measure_growth
 from kingbus.source.disk.rule import (
@@ -37,7 +38,7 @@ from kingbus.source.disk.rule import (
 )
 from kingbus.source.monitor.monitor import ReplicationConnectionState, SourceMonitor
 from kingbus.source.monitor.watch import POLL_SECONDS
-from kingbus.state.choice import select_gtids_written_by
+from kingbus.state.choice import copy_with_next_revision, select_gtids_written_by
 from kingbus.state.promotion import get_unfinished_promotion
 
 _log = log.get_logger("receiver")
@@ -76,11 +77,13 @@ class SourceDiskWatch:
         self,
         *,
         relay: ChannelBinlogReader,
+        records: SourceChoiceStore,
         inquiry: SourceExaminer,
         monitor: SourceMonitor,
         link: Callable[[], ReplicationConnectionState],
     ) -> None:
         self._relay = relay
+        self._records = records
         self._inquiry = inquiry
         self._monitor = monitor
         self._link = link
@@ -134,6 +137,7 @@ class SourceDiskWatch:
                     if self._judging is None and self._now.seconds >= SUSPICION_SECONDS:
                         self._judging = trio.CancelScope()
                         nursery.start_soon(self._judge, self._now, self._judging)
+                        nursery.start_soon(self._try_own_disk)
         finally:
             self._now, self._replaced, self._judging = _Watched(), "", None
 
@@ -187,6 +191,16 @@ class SourceDiskWatch:
         if self._judging is not None:
             self._judging.cancel()
         self._judging, self._now.verdict = None, DiskVerdict.WORKS
+
+    async def _try_own_disk(self) -> None:
+        """Store the source's record unchanged, so that a leader on the same disk gives way now.
+
+        Otherwise its first write would be the promotion, and its successor would only then begin to count.
+        """
+        choice = self._relay.state.choice
+        if choice is not None and get_unfinished_promotion(choice) is None:
+            with trio.move_on_after(DISK_HANG_SECONDS), suppress(KingbusError):
+                await self._records.store_source_choice(copy_with_next_revision(choice))
 
     async def _judge(self, now: _Watched, scope: trio.CancelScope) -> None:
         """Follow one wait for the disk. Any progress cancels `scope`."""

@@ -334,23 +334,3 @@ class SourceSettingsWatcher:
             return
         await propose_and_wait_until_applied(self._node, command)
         _log.info("the source's settings changed", gtid_mode=settings.gtid_mode)
-
-
-async def run_with_background_task(main: Callable[[], Awaitable[None]], other: Callable[[], Awaitable[None]]) -> None:
-    """Run the async functions `main` and `other` concurrently until either one ends, and then cancel the other. If
-    either raises, re-raise the first exception.
-    """
-    failures: list[Exception] = []
-
-    async def run(task: Callable[[], Awaitable[None]]) -> None:
-        try:
-            await task()
-        except Exception as error:  # noqa: BLE001 - raised again below, outside of the nursery
-            failures.append(error)
-        nursery.cancel_scope.cancel()
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(run, other)
-        await run(main)
-    if failures:
-        raise failures[0]
