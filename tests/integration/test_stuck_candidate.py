@@ -10,18 +10,22 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from typing import Any
 
 import pymysql
 import pytest
 
 from kingbus.cli.common.any_member import ClusterConnection
+from kingbus.procedures.guard.other_promoter import OtherPromoter
 from kingbus.procedures.guard.runner import Guard, GuardOptions
 from kingbus.procedures.loop import SourceSwitchTimeoutError
 from kingbus.procedures.promotion.runner import Promotion, PromotionOptions
 from kingbus.procedures.rejoin.runner import RejoinOptions
 from kingbus.procedures.shared.next_source import FailoverRequest
+from kingbus.procedures.shared.observations import PROMOTION_LOCK_NAME
 from kingbus.security.secrets import Secret
 from kingbus.servers.read_facts import look
 from kingbus.servers.server import OperatorAccount
@@ -156,6 +160,18 @@ def test_guard_takes_the_promotion_over_from_a_silent_guard(world):
         fail_over(estate, [new], {"the relay's source is": hang})
     assert "taking over" in log.read_text()
     estate.took_over(new)
+
+
+def test_another_guards_statement_hangs_only_beyond_the_stall_limit(world):
+    new = Estate(world, servers.mariadb(), nodes=1).replicas[0]
+    record: Any = {"id": 1, "by_guard": True, "candidate": address(new)}
+    other, session = OtherPromoter(ACCOUNT, Output({})), ACCOUNT.create_server_connection(address(new), seconds=90)
+    assert session.acquire_named_lock(PROMOTION_LOCK_NAME)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(session.ask, "DO SLEEP(60)")
+        wait_for(lambda: other.check(record, stall_limit=5), what="the hang", every=0.5)
+        assert not other.check(record, stall_limit=60)
+        session.interrupt_running_statement()
 
 
 @pytest.mark.parametrize("words", ["is read-only", "semi-sync is on"])

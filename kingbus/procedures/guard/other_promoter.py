@@ -7,6 +7,7 @@ from typing import Final
 from kingbus.api_types import PromotionData
 from kingbus.errors import KingbusError
 from kingbus.procedures.promotion.progress import WRITE_PAUSE_SECONDS_MAX
+from kingbus.procedures.promotion.watchdog import seconds_for_name_servers
 from kingbus.procedures.shared.lock_holder import disconnect, find_lock_holder
 from kingbus.procedures.shared.observations import PROMOTION_LOCK_NAME
 from kingbus.servers.server import OperatorAccount
@@ -24,8 +25,11 @@ class OtherPromoter:
         self._ended_for = 0
         """The last promotion whose session was ended. Once is enough, or slow guards would take turns for ever."""
 
-    def check(self, record: PromotionData) -> bool:
-        """End the session if its owner is silent. Return whether it hangs in a statement instead."""
+    def check(self, record: PromotionData, *, stall_limit: float) -> bool:
+        """End the session if its owner is silent. Return whether it hangs in a statement instead.
+
+        A statement gets as much time as a promoting guard would give it, which is `stall_limit`.
+        """
         limit = SILENT_GUARD_SECONDS_MAX if record["by_guard"] else WRITE_PAUSE_SECONDS_MAX
         server = self._account.create_server_connection(record["candidate"], seconds=_ANSWER_SECONDS_MAX)
         with closing(server), suppress(KingbusError):
@@ -35,5 +39,5 @@ class OtherPromoter:
             if holder.is_idle and self._ended_for != record["id"] and disconnect(server, holder):
                 self._ended_for = record["id"]
                 self._report(f"whoever promotes {server.address} has been silent for {holder.seconds} s; taking over")
-            return not holder.is_idle
+            return not holder.is_idle and holder.seconds > stall_limit + seconds_for_name_servers()
         return False

@@ -2,7 +2,6 @@
 module `rule` whether to promote a replica, and runs the promotion.
 """
 
-import math
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -235,7 +234,7 @@ class Guard:
             return
         is_begun = record["state"] == PROMOTION_BEGUN
         are_writes_stopped = view["reach"] == "lost" or record["fenced"] or not is_begun
-        if are_writes_stopped and self._other_promoter.check(record) and self._stall_limit(candidate, view) < math.inf:
+        if are_writes_stopped and self._other_promoter.check(record, stall_limit=self._stall_limit(candidate, view)):
             self._setbacks.note_failure(candidate, time.monotonic())
             if is_begun and view["reach"] == "lost":
                 self._call_off(view, only_if_abandoned=False)
@@ -628,7 +627,7 @@ class Guard:
                 not is_begun
                 and self._seconds_since_source_lost(view) > self._options.failover_delay_seconds + RETRY_SECONDS
             ):
-                self._setbacks.note_failure(address, time.monotonic(), pause=POLL_INTERVAL_SECONDS)
+                self._setbacks.note_taken_lock(address, time.monotonic())
             raise
         except KingbusError as error:
             if isinstance(error, AdminApiError) and error.code == OTHER_PROMOTION:

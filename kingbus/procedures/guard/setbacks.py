@@ -7,7 +7,13 @@ from typing import Final
 from kingbus.api_types import GuardViewData
 from kingbus.procedures.promotion.progress import STALL_SECONDS_MAX
 from kingbus.source.choice.fitness import READY_BACKLOG_SECONDS_MAX, PromotionAssessment
-from kingbus.state.promotion import PROMOTION_CALLED_OFF, PROMOTION_CALLING_OFF, PROMOTION_DONE
+from kingbus.state.promotion import (
+    PROMOTION_BEGUN,
+    PROMOTION_CALLED_OFF,
+    PROMOTION_CALLING_OFF,
+    PROMOTION_DONE,
+    PROMOTION_SOURCE_SWITCHED,
+)
 
 STALL_BEFORE_BACKLOG_SECONDS_MAX: Final = 15.0
 """How long a candidate may make no progress if all others have a long backlog, for which writes would have to wait."""
@@ -15,6 +21,7 @@ RETRY_SECONDS: Final = 5.0
 """The shortest pause between two attempts at one candidate."""
 MEMORY_SECONDS: Final = 30.0
 """How long a candidate that has failed comes after the others."""
+_LOCK_RETRY_SECONDS: Final = 1.0
 _LATE_POLL_SECONDS: Final = 3.0
 
 
@@ -33,16 +40,27 @@ class Setbacks:
     def __init__(self) -> None:
         self._failed_at: dict[str, float] = {}
         self._retry_at: dict[str, float] = {}
+        self._locked: set[str] = set()
         self._last: tuple[int, str] | None = None
 
-    def note_failure(self, address: str, now: float, *, pause: float = RETRY_SECONDS) -> None:
-        self._failed_at[address], self._retry_at[address] = now, now + pause
+    def note_failure(self, address: str, now: float) -> None:
+        self._failed_at[address], self._retry_at[address] = now, now + RETRY_SECONDS
+        self._locked.discard(address)
+
+    def note_taken_lock(self, address: str, now: float) -> None:
+        """Count a taken promotion lock as a failure, until its holder turns out to promote that server."""
+        self._failed_at[address], self._retry_at[address] = now, now + _LOCK_RETRY_SECONDS
+        self._locked.add(address)
 
     def note_view(self, view: GuardViewData, now: float) -> None:
         """Learn from another guard's call-off, and forget all once the source is well."""
         record = view["promotion"]
         before, self._last = self._last, (record["id"], record["state"]) if record else (0, "")
         state = self._last[1]
+        if record and record["candidate"] in self._locked and state in {PROMOTION_BEGUN, PROMOTION_SOURCE_SWITCHED}:
+            self._locked.remove(record["candidate"])
+            self._failed_at.pop(record["candidate"], None)
+            del self._retry_at[record["candidate"]]
         if view["reach"] == "heard" and state in {"", PROMOTION_DONE, PROMOTION_CALLED_OFF}:
             self._failed_at = {}
         elif record is None or before in {None, self._last}:

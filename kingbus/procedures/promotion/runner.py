@@ -15,7 +15,6 @@ from kingbus.api_types import InstanceData
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.net import resolver
-from kingbus.net.lookups import FIRST_WAIT_SECONDS_MAX, SLOW_SECONDS
 from kingbus.procedures.loop import DeadlinePassedError, PollingLoop, SourceSwitchTimeoutError
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.promotion import notes, steps
@@ -39,12 +38,18 @@ from kingbus.procedures.promotion.progress import (
     STALL_SECONDS_MAX,
     WRITE_PAUSE_SECONDS_MAX,
     ApplyRate,
+    AwakeClock,
     StallClock,
     WritePause,
 )
 from kingbus.procedures.promotion.rotation import rotate_large_binlog
 from kingbus.procedures.promotion.steps import PromotionStep
-from kingbus.procedures.promotion.watchdog import OverdueError, WatchedConnection, wait_unless_overdue
+from kingbus.procedures.promotion.watchdog import (
+    OverdueError,
+    WatchedConnection,
+    seconds_for_name_servers,
+    wait_unless_overdue,
+)
 from kingbus.procedures.shared import events, monitor, old_source, relay_users, rights, statements
 from kingbus.procedures.shared.next_source import HTTP_STATUS_CONFLICT, SOURCE_REFUSED_HTTP_STATUS, FailoverRequest
 from kingbus.procedures.shared.observations import (
@@ -143,11 +148,6 @@ class GuardFindings:
     """The source's address if the guard's login hangs there, or ""."""
 
 
-def _seconds_for_name_servers() -> float:
-    """Return the time for which STOP REPLICA may wait for an I/O thread that asks a silent name server."""
-    return FIRST_WAIT_SECONDS_MAX if resolver.troubles(lasting=SLOW_SECONDS) else 0.0
-
-
 class Promotion:
     """Promotes one replica to source, step by step. All methods block. The callback `report` receives a line of text
     for each step.
@@ -198,7 +198,7 @@ class Promotion:
         self._was_refused = False
         self._held_up_at: float | None = None
         self._relay_lost_at: float | None = None
-        self._stall, self._pause, self._rate = StallClock(), WritePause(), ApplyRate()
+        self._stall, self._pause, self._rate = StallClock(AwakeClock()), WritePause(), ApplyRate()
         self._is_open = False
         self._attachments = 0
         self._abandons = False
@@ -259,7 +259,7 @@ class Promotion:
         return self._pause.is_too_long(time.monotonic()) or self._is_candidate_stuck()
 
     def _is_candidate_stuck(self) -> bool:
-        seconds = self._stall.seconds - _seconds_for_name_servers()
+        seconds = self._stall.seconds - seconds_for_name_servers()
         return not self._is_open and seconds > _COUNT_ROWS_AFTER_SECONDS and seconds > self._options.stall_limit()
 
     def _give_up(self, why: str) -> str:
@@ -668,7 +668,7 @@ class Promotion:
     def _execute_on_candidate(self, each: Iterable[str] | statements.StatementsWithUndo, message: str) -> None:
         # Allow a long timeout, because STOP REPLICA waits for the transaction that is being applied.
         seconds = max(RESPONSE_TIMEOUT_SECONDS, 0 if self._options.by_guard else self._loop.seconds_left)
-        seconds += _seconds_for_name_servers()
+        seconds += seconds_for_name_servers()
         for statement in each:
             # Note the SQL that reverts this statement before running the statement, because it may take effect even if
             # the server's reply is lost.

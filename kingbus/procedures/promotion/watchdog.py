@@ -12,6 +12,8 @@ from typing import Any, Final, TypeVar
 import pymysql
 
 from kingbus.errors import KingbusError
+from kingbus.net import resolver
+from kingbus.net.lookups import FIRST_WAIT_SECONDS_MAX, SLOW_SECONDS
 from kingbus.procedures.shared.old_source import run_in_daemon_thread
 from kingbus.servers.errors import ServerConnectionLostError
 from kingbus.servers.server import AdminServerConnection, OperatorAccount
@@ -22,6 +24,11 @@ _T = TypeVar("_T")
 
 class OverdueError(KingbusError):
     """A promotion has waited too long. The message says for what. An interrupted request may still take effect."""
+
+
+def seconds_for_name_servers() -> float:
+    """Return the time for which STOP REPLICA may wait for an I/O thread that asks a silent name server."""
+    return FIRST_WAIT_SECONDS_MAX if resolver.troubles(lasting=SLOW_SECONDS) else 0.0
 
 
 def wait_unless_overdue(work: Callable[[], _T], is_overdue: Callable[[], bool], what: str) -> _T:
@@ -52,13 +59,13 @@ class WatchedConnection(AdminServerConnection):
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Run the thread that interrupts statements."""
+        """Run the thread that interrupts statements. It calls `is_overdue` between them too, for `AwakeClock`."""
         ended = threading.Event()
 
         def watch() -> None:
             last = None
             while not ended.wait(_CHECK_SECONDS):
-                if last is not None and self._is_overdue() and last is self._statement:
+                if self._is_overdue() and last is not None and last is self._statement:
                     self._interrupted = last
                     self.interrupt_running_statement()
                 last = self._statement

@@ -42,3 +42,16 @@ def test_trouble_outweighs_priority_but_not_a_long_backlog():
     assert not find_trouble("a", view(1, "done"), silent_seconds=1.5)
     troubled = replace(A, priority=A.priority + 1, trouble=find_trouble("a", view(1, "done"), silent_seconds=4))
     assert [rank_for_failover([troubled, other])[0].address for other in (B, FAR)] == ["b", "a"]
+
+
+def test_guard_that_lost_the_race_for_the_lock_does_not_overtake_the_winner():
+    for state in ("begun", "switched"):
+        setbacks = Setbacks()
+        setbacks.note_view(view(1, "done"), 0)
+        setbacks.note_taken_lock("a", 0)
+        assert setbacks.list_passed_over([A, B], 0.1) == ["a"]
+        setbacks.note_view(view(2, state), 0.2)
+        assert setbacks.list_passed_over([A, B], 0.2) == []
+        setbacks.note_failure("a", 7)
+        setbacks.note_view(view(2, "switched"), 7)
+        assert setbacks.list_passed_over([A, B], 7) == ["a"]
