@@ -11,6 +11,7 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
+from kingbus.health.source_effects import BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS
 from kingbus.procedures.promotion.checks import check
 from kingbus.procedures.promotion.observations import (
     PromotionObservations,
@@ -33,6 +34,7 @@ from kingbus.procedures.shared.observations import (
 from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_gtids_for_server_flavor
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.servers.semi_sync import would_block_commits_for_seconds
 from kingbus.source.choice.fitness import CAUGHT_UP_LAG_SECONDS_MAX, advise_on_blocked_applier
 from kingbus.texts import format_instance_seed_command, quote_shell_word
 
@@ -68,11 +70,28 @@ def next_promotion_step(observed: PromotionObservations) -> PromotionStep:
     for old in observed.upstreams if observed.abandons else (observed.old, *observed.upstreams):
         if old.reach is OldSourceReachability.FULL and not (observed.accepts_data_loss or observed.relay.is_changed):
             return PromotionStep(PromotionStepKind.WAIT, old.unreachable_reason, old=old)
+    if _would_hung_source_confirm_commits(observed):
+        why = (
+            f"{observed.old.address} cannot be made read-only, and would confirm commits when its disk returns: power "
+            "its machine off (--accept-loss leaves it as it is)"
+        )
+        return PromotionStep(PromotionStepKind.WAIT, why, old=observed.old)
     if semi_sync_settings_for_candidate(observed) is not None and observed.new.semi_sync is None:
         # Install the semi-sync plugin on the replica before the relay connects to it, because a replication connection
         # uses semi-sync only if the plugin was installed when the connection began.
         return PromotionStep(PromotionStepKind.INSTALL)
     return _next_step_after_switch(observed) if observed.relay.is_changed else _next_step_before_switch(observed)
+
+
+def _would_hung_source_confirm_commits(observed: PromotionObservations) -> bool:
+    """Return whether a source whose disk hangs still runs, and semi-sync would not hold its commits back."""
+    relay = observed.relay
+    if not relay.hung_source or relay.status != "running":
+        return False
+    if relay.is_changed or observed.by_guard or observed.accepts_data_loss:
+        return False
+    settings = relay.former_source_semi_sync_settings or {}
+    return not would_block_commits_for_seconds(settings, BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS)
 
 
 def _is_relay_replicating_candidate(observed: PromotionObservations) -> bool:

@@ -556,3 +556,15 @@ def test_stall_of_the_guard_itself_is_not_held_against_the_candidate() -> None:
     for gap, counted in ((0.25, 0.25), (6, 0.75), (0.25, 1)):
         now += gap
         assert stall.seconds == counted
+
+
+@pytest.mark.parametrize("settings", [None, OFF.settings, {**ON.settings, "timeout": "10000"}])
+def test_hung_source_that_would_confirm_commits_must_be_powered_off_first(settings: Any) -> None:
+    hung = replace(RELAY, hung_source=OLD.address, former_source_semi_sync_settings=settings)
+    assert "power its machine off" in next_promotion_step(scene(relay=hung)).wait_reason
+    for goes_on in (
+        scene(relay=hung, accepts_data_loss=True),
+        scene(relay=replace(hung, status="connecting")),
+        scene(relay=replace(hung, former_source_semi_sync_settings=ON.settings)),
+    ):
+        assert next_promotion_step(goes_on).kind is not PromotionStepKind.WAIT
