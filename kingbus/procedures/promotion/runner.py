@@ -5,7 +5,6 @@ next step, and executes that step.
 import math
 import time
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
@@ -17,10 +16,10 @@ from kingbus.inputs.addresses import Address
 from kingbus.net import resolver
 from kingbus.procedures.loop import DeadlinePassedError, PollingLoop, SourceSwitchTimeoutError
 from kingbus.procedures.member import ClusterConnection
-from kingbus.procedures.promotion import notes, steps
-from kingbus.procedures.promotion.call_off import restore_servers
+from kingbus.procedures.promotion import notes, scheduled_events, steps
 from kingbus.procedures.promotion.candidate import CandidateReader, count_changed_rows, predict_facts
 from kingbus.procedures.promotion.checks import require_known_safety
+from kingbus.procedures.promotion.failure import FailedPromotion
 from kingbus.procedures.promotion.half_promoted import HalfPromotedSource
 from kingbus.procedures.promotion.observations import (
     PromotionObservations,
@@ -51,7 +50,7 @@ from kingbus.procedures.promotion.watchdog import (
     wait_unless_overdue,
 )
 from kingbus.procedures.shared import events, monitor, old_source, relay_users, rights, statements
-from kingbus.procedures.shared.next_source import HTTP_STATUS_CONFLICT, SOURCE_REFUSED_HTTP_STATUS, FailoverRequest
+from kingbus.procedures.shared.next_source import SOURCE_REFUSED_HTTP_STATUS, FailoverRequest
 from kingbus.procedures.shared.observations import (
     PROMOTION_LOCK_NAME,
     ConcurrentPromotionError,
@@ -857,122 +856,35 @@ class Promotion:
         assert self._record is not None, "it begins before the first step"
         schedule = self._record.event_scheduler_state
         if schedule is not None and schedule.events:
-            failures = list(events.enable_scheduled_events(self._new, observed.new, schedule))
-            self.notes += failures
-            if not (schedule.is_scheduler_on or observed.new.runs_events):
-                self.notes.append(
-                    "no scheduled event runs, because the event scheduler is off, as it was at the old source. To "
-                    f"start it, run at {self._to}: {statements.set_event_scheduler_statement('ON')}"
-                )
-            elif not failures:
-                self._report(f"scheduled events run at {self._to}: {events.format_event_names(schedule.events)}")
+            self.notes += scheduled_events.start_at_new_source(self._new, observed.new, schedule, self._report)
         is_new = self._record.state != PROMOTION_DONE
         self._mark_promotion_irreversible()
         self._set_promotion_state(PROMOTION_DONE)
         self._relay.record_source_start_time(observed.relay, observed.new)
         if schedule is None and is_new:
-            self.notes += self._unmoved_scheduled_event_warnings(observed.new)
-        self._disable_old_source_scheduled_events(observed)
+            self.notes += scheduled_events.warn_of_unmoved_events(self._new, observed.new)
+        self.notes += scheduled_events.stop_at_old_sources(self._olds, self._record, observed)
         if user := self._relay.drop_replication_user(relay_users.PROMOTION_USER_PREFIX, observed.new.server_id):
             self._report(f"dropped the relay's user {user}")
         channel = self._options.failover_request.channel
         self.notes += grant_reserved_connection(self._member, channel, self._new, self._report)
         self.notes += notes.build_final_operator_notes(observed, self._options.account)
 
-    def _unmoved_scheduled_event_warnings(self, new: DatabaseServerFacts) -> list[str]:
-        if not new.grants.has_privilege("EVENT"):
-            return [
-                (
-                    "scheduled events, if there are any, were not moved to the new source: the MySQL user lacks EVENT, "
-                    "the privilege to see them"
-                )
-            ]
-        if not (found := events.list_replicated_events(self._new)):
-            return []
-        unknown = (
-            "only the old source knows which scheduled events "
-            f"ran, so these stay disabled: {events.format_event_names([e.name for e in found])}"
-        )
-        return [f"{unknown}. To enable them, {events.advise_on_enabling_events(found, new)}"]
-
-    def _disable_old_source_scheduled_events(self, observed: PromotionObservations) -> None:
-        assert self._record is not None, "it begins before the first step"
-        before = {each.address: each.were_on for each in self._record.fenced}
-        for old in (observed.old, *observed.upstreams):
-            if old.state is not None and old.state.dialect.is_mariadb and old.address in before:
-                source, was_on = self._olds[old.address], "event_scheduler" in before[old.address]
-                source.release_global_read_lock()
-                self.notes += events.stop_events_at_old_source(source.server, old.state, was_on=was_on)
-
     def _call_off_after_failure(self) -> list[str]:
-        """After a failed promotion, restore the old source's and the replica's earlier settings if the promotion can
-        still be called off. Return messages that tell the operator in which state the servers are.
-        """
         record, observed = self._record, self._observed
         if record is None or observed is None or record.state == PROMOTION_DONE:
             return []
         # Close all MySQL connections, because Ctrl-C may have left a connection in the middle of a statement.
         self._close_server_connections()
-        call_off = f"`{self._options.account.command('call-off')}`"
-        # Decide whether the promotion can still be called off. That is possible before the relay has switched to the
-        # new source, and even afterwards while that server still replicates from its own primary.
-        is_open = record.state == PROMOTION_BEGUN and (not self._may_be_changed or bool(self._upstreams))
-        is_recorded = False
-        try:
-            if record.id:
-                record, is_recorded = (self._records.begin_call_off(record), True)
-        except AdminApiError as error:
-            is_open = (
-                self._was_promotion_called_off_elsewhere(record) if error.status == HTTP_STATUS_CONFLICT else is_open
-            )
-        if not (is_open or is_recorded):
-            if not self._may_be_changed:
-                return []  # There is nothing to undo, because another server has become the source.
-            changed = f"the relay {'has' if self._has_changed else 'may have'} changed"
-            ways = "keep the old source read-only, and repeat this or promote another server"
-            return [f"{changed} to {self._to}: {ways}"]
-
-        def confirm() -> None:
-            # If the call-off could not be recorded in the cluster, the cluster is probably unreachable. Ignore API
-            # errors in that case, and rely on this process's own copy of the promotion's state.
-            with nullcontext() if is_recorded else suppress(AdminApiError):
-                self._records.check_is_latest_promotion(record)
-
-        def reopened(address: str) -> None:
-            if is_recorded:
-                self._relay.record_source_writable_again(observed.relay, address)
-
-        try:
-            account = self._options.account
-            found = restore_servers(
-                record,
-                observed.relay,
-                account,
-                self._report,
-                is_urgent=self._options.by_guard,
-                confirm=confirm,
-                reopened=reopened,
-                suspect=self._relay.report_start_and_check_row_loss,
-                links_before=self._links_before,
-            )
-            if is_recorded:
-                self._records.record_promotion_state(record, PROMOTION_CALLED_OFF)
-        except ConcurrentPromotionError as error:
-            return [f"{error}: kingbus source status"]
-        except KingbusError as error:
-            return [f"{error}; the old source may still be read-only. To restore it, run {call_off}"]
-        found.append(f"the promotion is called off; the relay's source is {observed.relay.source}, as before")
-        if record.id and not is_recorded:
-            found.append(f"if `kingbus status` still shows the promotion as unfinished, run {call_off}")
-        return found + notes.candidate_cleanup_notes(observed.new, self._undo, self._created)
-
-    def _was_promotion_called_off_elsewhere(self, record: PromotionRecord) -> bool:
-        """Return whether the cluster shows that another command has called off this promotion, and the relay still has
-        its old source. Return False if the cluster cannot be asked.
-        """
-        with suppress(KingbusError):
-            relay = self._relay.state()
-            last = relay.promotion
-            is_over = last is not None and (last.id, last.state) == (record.id, PROMOTION_CALLED_OFF)
-            return is_over and relay.source == record.replaces
-        return False
+        return FailedPromotion(
+            relay=self._relay,
+            records=self._records,
+            account=self._options.account,
+            report=self._report,
+            may_be_changed=self._may_be_changed,
+            has_changed=self._has_changed,
+            has_upstreams=bool(self._upstreams),
+            links_before=self._links_before,
+            undo=self._undo,
+            temporary_user=self._created,
+        ).call_off(record, observed)
