@@ -44,6 +44,8 @@ from kingbus.state.promotion import get_unfinished_promotion
 _log = log.get_logger("receiver")
 
 _POLL_OVERDUE_SECONDS: Final = 4.0
+_CALM_POLLS_MAX: Final = 3
+_SESSION_OVERDUE_SECONDS: Final = 1.5
 _LOGIN_SECONDS: Final = 5.0
 _LOGIN_PAUSE_SECONDS: Final = 10.0
 _REFUSED_PAUSE_SECONDS: Final = 600.0
@@ -128,16 +130,19 @@ class SourceDiskWatch:
 
     async def run(self) -> None:
         """Watch until cancelled, and then forget everything."""
+        is_waiting = False
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._poll_while_overdue)
                 while True:
                     await trio.sleep_until(next_aligned_wakeup_time(POLL_SECONDS))
                     self._take_session_polls()
+                    was_waiting, is_waiting = is_waiting, self._now.seconds > POLL_SECONDS
+                    if is_waiting and not was_waiting:
+                        nursery.start_soon(self._try_own_disk)
                     if self._judging is None and self._now.seconds >= SUSPICION_SECONDS:
                         self._judging = trio.CancelScope()
                         nursery.start_soon(self._judge, self._now, self._judging)
-                        nursery.start_soon(self._try_own_disk)
         finally:
             self._now, self._replaced, self._judging = _Watched(), "", None
 
@@ -252,6 +257,7 @@ class SourceDiskWatch:
             if self._is_overdue():
                 try:
                     await self._poll_on_own_connection(self._now)
+                    await trio.sleep(_LOGIN_PAUSE_SECONDS if self._is_overdue() else 0)
                 except SourceBusyError:
                     await trio.sleep(POLL_SECONDS)
                 except KingbusError as error:
@@ -270,13 +276,17 @@ class SourceDiskWatch:
     def _is_overdue(self) -> bool:
         now, config, link = self._now, self._relay.state.source_config, self._link()
         is_hopeless = link.has_fatal_error or link.is_login_or_privilege_refused
-        if config is None or is_hopeless or trio.current_time() < now.polled_at + _POLL_OVERDUE_SECONDS:
+        patience = _POLL_OVERDUE_SECONDS if link.is_running else _SESSION_OVERDUE_SECONDS
+        if config is None or is_hopeless or trio.current_time() < now.polled_at + patience:
             return False
         return config.semi_sync or now.seconds > 0
 
     async def _poll_on_own_connection(self, now: _Watched) -> None:
+        """Poll briefly, or while the disk is waited for. This may be the last connection, which the dump needs."""
+        polls = 0
         with closing(await self._log_in()) as connection:
-            while now is self._now and self._is_overdue():
+            while now is self._now and self._is_overdue() and (now.seconds or polls < _CALM_POLLS_MAX):
+                polls += 1
                 poll = await connection.pulse()
                 # Only every other poll has the counters.
                 poll = poll if poll.disk else await connection.pulse()
