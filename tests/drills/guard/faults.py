@@ -43,7 +43,7 @@ class Fault:
         cuts = {ONE_NODE: [(0,), (0,), (1,)], MAJORITY: [(0, 1), (0, 2), (0, 1, 2), (1, 2)]}
         kills_guard = seed % len(_TURNS) in {2, 4, 8, 9}
         may_race = kind in {KILL, FREEZE, MAJORITY} and not kills_guard
-        ends_after = draw.uniform(0, 0.6) if kind == KILL else draw.uniform(3.5, 7)
+        ends_after = draw.uniform(0, 0.6) if kind == KILL else draw.uniform(6.5, 10)
         is_race = may_race and draw.random() < 0.5
         return cls(
             flavor=cls.plain(seed, kind).flavor,
