@@ -38,9 +38,13 @@ class Writer(WritingThread):
         self._socket: socket.socket | None = None
 
     def abandon(self) -> None:
-        """Stop writing, and stop waiting for the answer of a machine that has no power."""
+        """Stop writing, and stop waiting for the answer of a machine that has no power.
+
+        A commit at its successor is awaited, or it would end while the servers are compared.
+        """
         self._stop.set()
-        if self._socket is not None:
+        has_moved = self.commits and self.commits[-1].port != self.server.port
+        if self._socket is not None and not has_moved:
             with contextlib.suppress(OSError):
                 self._socket.shutdown(socket.SHUT_RDWR)
 
