@@ -188,6 +188,8 @@ class Guard:
             self._idle_until = time.monotonic() + ADMIN_API_TIMEOUT_SECONDS
             self._yield_to_other_promoter(action, view)
             if action.action is GuardAction.PROMOTE and action.candidate_address != view["source"]:
+                if view.get("hung_source"):
+                    self._member.switch_member()  # A node on the same disk passes reports on, but can apply nothing.
                 reasons = self._explain_candidate_choice(action.candidate_address, view, judgements, failed)
                 with keep_reporting_candidate_choice(self._member, self._channel, reasons):
                     self._perform_failover_decision(action, view)
