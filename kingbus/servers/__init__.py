@@ -8,6 +8,8 @@
 | `reader` | the queries that commands and the receiver share |
 | `server` | that client with the operator's login |
 | `read_facts`, `locks` | reads the facts of a server |
+| `blocked_applier`, `disk_counters` | what an applier waits for; whether a disk makes progress |
+| `hung_polls` | whether another poll would hang |
 | `facts`, `json_form` | those facts, and their form in the admin API |
 | `sighting` | the signs that a server's rows may not match its GTIDs |
 | `replica_status` | a row of a server's replica status |

@@ -111,6 +111,16 @@ def test_ready_ends_when_the_candidates_disk_is_full(world: World, flavor):
         site.source.execute("CREATE TABLE shop.wide (words LONGTEXT)")
         site.source.execute("INSERT INTO shop.wide VALUES (REPEAT('x', 100000))")
         site.wait_obstacle("its disk is full")
+        if site.is_mariadb:
+            assert_polls_do_not_pile_up(site)
+
+
+def assert_polls_do_not_pile_up(site: Site) -> None:
+    site.wait_obstacle("still hangs")
+    hung = "FROM information_schema.processlist WHERE command = 'Query' AND time >= 5 AND user <> 'system user'"
+    wait_for(
+        lambda: site.candidate.value(f"SELECT MIN(time) {hung}") >= 20, what="20 s without a new hung poll", seconds=90
+    )
 
 
 def test_a_guard_is_missed_neither_by_a_new_leader_nor_in_a_slow_promotion(world: World):

@@ -25,6 +25,7 @@ from kingbus.procedures.shared.observations import RelayState
 from kingbus.procedures.shared.relay import PromotionRelayClient
 from kingbus.servers.errors import ServerConnectionLostError, ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
+from kingbus.servers.hung_polls import require_no_hung_poll
 from kingbus.servers.login_policy import CertificateRefusedError, UnapprovedServerAddressError
 from kingbus.servers.read_facts import add_grants_and_channels, look
 from kingbus.source.choice.fitness import PromotionAssessment, assess_promotion_fitness
@@ -322,6 +323,9 @@ class ServerWatcher:
         is_amiss = is_due and not self.sight.judge_as_candidate(entry).is_promotable
         if is_amiss or self._known.source != view["source"]:
             self._known = self._make_relay_client().state()
+        if self.sight.error:
+            self.server.get_sql_dialect()  # Log in first, so that a refusal is neither hidden nor repeated.
+            require_no_hung_poll(self.server, entry.address)
         facts = self._stalls.mark(self._glancer.read(), time.monotonic())
         # A promotion removes the channels, and the login stays as it is.
         self.login = Login(facts=replace(facts, links=()))
