@@ -10,7 +10,7 @@ import ssl
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final, TypeAlias, cast
 
 import pymysql
 import pymysql.cursors
@@ -41,6 +41,7 @@ from kingbus.servers.wire.driver_errors import is_tls_too_old
 from kingbus.statements.statement import QualifiedTableName
 
 RowByColumnName = dict[str, Any]
+DriverConnection: TypeAlias = "pymysql.Connection[Any]"
 
 _ER_ACCESS_DENIED: Final = 1045
 _MULTI_STATEMENTS_ON: Final = b"\0\0"
@@ -83,7 +84,7 @@ def open_mysql_connection(
     read_seconds: float,
     write_seconds: float,
     policy: LoginPolicy = PERMISSIVE_LOGIN_POLICY,
-) -> "pymysql.Connection[Any]":
+) -> DriverConnection:
     """Open a blocking PyMySQL connection and log in, with the TLS settings that `policy` requires.
     A `Path` as `address` means a Unix socket.
 
@@ -96,7 +97,7 @@ def open_mysql_connection(
         {"unix_socket": str(address)} if isinstance(address, Path) else {"host": address.host, "port": address.port}
     )
 
-    def log_in(context: ssl.SSLContext) -> "pymysql.Connection[Any]":
+    def log_in(context: ssl.SSLContext) -> DriverConnection:
         connection = PasswordWithholdingConnection(
             is_trusted=is_trusted,
             tls_mode=tls.mode,
@@ -306,7 +307,7 @@ class BlockingDatabaseClient:
             while not (packet := parts._read_packet()).is_eof_packet():  # noqa: SLF001
                 yield packet.get_all_data()[1:]
 
-    def _log_in(self) -> "pymysql.Connection[Any]":
+    def _log_in(self) -> DriverConnection:
         self._policy.check_address_approved(self.address)
         hint = "" if self._password.reveal() else self.no_password_hint
         with _translate_pymysql_errors(self.address, denied_hint=hint):
@@ -324,7 +325,7 @@ class BlockingDatabaseClient:
         cast("Parts", connection)._read_timeout = self._seconds  # noqa: SLF001
         return connection
 
-    def _ensure_connected(self, seconds: float) -> "pymysql.Connection[Any]":
+    def _ensure_connected(self, seconds: float) -> DriverConnection:
         if self._connection is None:
             if not self._may_connect:
                 raise ServerConnectionLostError(f"{self.address}: connection lost")

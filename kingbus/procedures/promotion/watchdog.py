@@ -7,14 +7,13 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import wait
 from contextlib import contextmanager
-from typing import Any, Final, TypeVar
-
-import pymysql
+from typing import Final, TypeVar
 
 from kingbus.errors import KingbusError
 from kingbus.net import resolver
 from kingbus.net.lookups import FIRST_WAIT_SECONDS_MAX, SLOW_SECONDS
 from kingbus.procedures.shared.old_source import run_in_daemon_thread
+from kingbus.servers.client import DriverConnection
 from kingbus.servers.errors import ServerConnectionLostError
 from kingbus.servers.server import AdminServerConnection, OperatorAccount
 
@@ -76,7 +75,7 @@ class WatchedConnection(AdminServerConnection):
         finally:
             ended.set()
 
-    def _log_in(self) -> "pymysql.Connection[Any]":
+    def _log_in(self) -> DriverConnection:
         return wait_unless_overdue(super()._log_in, self._is_overdue, f"the login at {self.address} hangs")
 
     @contextmanager
