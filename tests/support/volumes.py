@@ -7,6 +7,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Self
 
 _SPARSE_BYTES = 100 << 30
 _EXT4_IOC_SHUTDOWN = 0x8004587D
@@ -26,6 +27,9 @@ class Volume:
         small = "-N", "20000", "-J", "size=16", "-O", "^resize_inode", "-E", "lazy_itable_init"
         subprocess.run(["mkfs.ext4", "-q", *small, image], check=True)
         self._mount()
+
+    def __enter__(self) -> Self:
+        return self
 
     def __exit__(self, *_: object) -> None:
         subprocess.run(["umount", "--lazy", self._path], check=False)

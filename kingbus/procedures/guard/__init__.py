@@ -6,6 +6,8 @@
 | `readiness` | whether the guard could replace and reopen the source; pure |
 | `runner` | reports to the leader, and promotes |
 | `takeover` | waits for a silent source beside the nodes, and for somebody else's promotion |
+| `other_promoter` | bounds the wait for that promotion |
+| `setbacks` | the candidates' known trouble, and how long to wait for one; pure |
 | `explanation` | tells the leader why a candidate was chosen, for the journal |
 | `witness`, `testimony_file` | whether semi-sync can have been off while the relay was down |
 | `backlog` | how long a replica needs for its relay log, and whether it can write that log; pure |

@@ -6,7 +6,8 @@ and the relay.
 waits for a replica. `channels` and `upstreams` find the replication channels that deliver the source's transactions,
 and `threads` stops them again after a failure. `relay_accounts` finds the relay's accounts at a server, and
 `reserved_grant` gives them the reserved connection. `unlogged` changes accounts without writing to the binlog.
-`monitor` finds the moment at which a MySQL replica stops without delay.
+`monitor` finds the moment at which a MySQL replica stops without delay. `lock_holder` finds and ends the session that
+holds a named lock.
 
 `read_only` decides whether a read-only source may be made writable, and `exit_notice` warns the guards before semi-sync
 is switched off. `relay`, `next_source`, `record` and `sightings` send admin API requests, and `relay_users` names the

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from kingbus.procedures.setup.services import NODE_DATA
 from tests.support import networks, processes
@@ -80,6 +80,9 @@ class Machine:
         self._network = ExitStack()
         self.root.mkdir()
         self._make_network()
+
+    def __enter__(self) -> Self:
+        return self
 
     def __exit__(self, *_: object) -> None:
         self._network.close()
@@ -174,10 +177,10 @@ class MachineScene(SetupScene):
         )
         world.started.append(started := _Cleanup())
         started.callback(_ip, f"link delete bridge{subnet}")
-        self.machines = [started.push(Machine(world.directory, subnet, number)) for number in (1, 2, 3)]
+        self.machines = [started.enter_context(Machine(world.directory, subnet, number)) for number in (1, 2, 3)]
         for machine in self.machines if has_volumes else ():
             for image, path in (("database.img", "database"), ("node.img", NODE_DATA)):
-                machine.volumes.append(started.push(Volume(machine.root / image, machine.root / path)))
+                machine.volumes.append(started.enter_context(Volume(machine.root / image, machine.root / path)))
         # The servers' own defaults, because the tests' would hide what a silent node does to a replica.
         word = "slave" if installation.name == MARIADB else "replica"
         defaults = f"{word}_net_timeout=60", f"skip_{word}_start=OFF"

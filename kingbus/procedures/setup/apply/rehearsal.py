@@ -24,7 +24,7 @@ from kingbus.procedures.shared.catching_up import wait_for_replica_to_apply_gtid
 from kingbus.procedures.shared.channels import choose_channel_for_source
 from kingbus.procedures.shared.next_source import FailoverRequest
 from kingbus.procedures.shared.observations import RelayState
-from kingbus.procedures.shared.relay import PromotionRelayClient
+from kingbus.procedures.shared.relay import API_REQUEST_SECONDS_MAX, PromotionRelayClient
 from kingbus.servers.errors import ServerError
 from kingbus.servers.read_facts import look
 from kingbus.servers.server import AdminServerConnection, OperatorAccount
@@ -40,8 +40,8 @@ class _FutureRelay(PromotionRelayClient):
         self._operator = operator
         self._primary = primary
 
-    def state(self) -> RelayState:
-        now, primary = super().state(), with_fresh_gtids(self._operator, self._primary)
+    def state(self, seconds: float = API_REQUEST_SECONDS_MAX) -> RelayState:
+        now, primary = super().state(seconds), with_fresh_gtids(self._operator, self._primary)
         return replace(
             now,
             status="running",
