@@ -24,7 +24,7 @@ def back_off() -> None:
 def slowdown() -> float:
     """How many times as long things take because processes wait for a core; 1 on a quiet machine.
 
-    Deadlines are stretched by it: what a test waits for shares two cores with four other tests.
+    Deadlines are stretched by it: what a test waits for shares two cores with three other tests.
     """
     return min(max(1.0, os.getloadavg()[0] / len(os.sched_getaffinity(0))), _SLOWDOWN_MAX)
 
