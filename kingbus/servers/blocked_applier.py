@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from kingbus.servers.client import RowByColumnName
 from kingbus.servers.facts import DatabaseServerFacts
@@ -35,6 +35,12 @@ _OPEN_TRANSACTIONS: Final = (
 )
 
 
+class _Wait(NamedTuple):
+    seconds: int = 0
+    holders: Sequence[RowByColumnName] = ()
+    is_for_table: bool = False
+
+
 def add_applier_wait(server: AdminServerConnection, facts: DatabaseServerFacts) -> DatabaseServerFacts:
     """Return `facts` with the applier's present wait. A replica without a backlog is not asked."""
     # With parallel workers, the coordinator calls itself idle while a worker waits.
@@ -42,12 +48,14 @@ def add_applier_wait(server: AdminServerConnection, facts: DatabaseServerFacts) 
         link.has_backlog or (link.applies and link.received and facts.missing_gtids(link.received))
         for link in facts.links
     )
-    seconds, blockers = _find_wait(server, facts) if has_work else (0, [])
-    named = tuple(f"{row['Id']} of {row['User']}@{row['Host']}" for row in blockers[:_NAMED_SESSIONS_MAX])
-    return replace(facts, is_applier_blocked=seconds > 0, applier_wait_seconds=seconds, applier_blockers=named)
+    wait = _find_wait(server, facts) if has_work else _Wait()
+    named = tuple(f"{row['Id']} of {row['User']}@{row['Host']}" for row in wait.holders[:_NAMED_SESSIONS_MAX])
+    return replace(
+        facts, is_applier_blocked=wait.is_for_table, applier_wait_seconds=wait.seconds, applier_blockers=named
+    )
 
 
-def _find_wait(server: AdminServerConnection, facts: DatabaseServerFacts) -> tuple[int, list[RowByColumnName]]:
+def _find_wait(server: AdminServerConnection, facts: DatabaseServerFacts) -> _Wait:
     sessions = server.ask("SHOW PROCESSLIST")
     clients = {
         row["Id"]: row
@@ -57,11 +65,11 @@ def _find_wait(server: AdminServerConnection, facts: DatabaseServerFacts) -> tup
     late = [row for row in sessions if row["User"] == _APPLIER_USER and (row["Time"] or 0) >= _WAIT_SECONDS_MIN]
     if waiting := [row for row in late if row["State"] in LOCK_WAIT_THREAD_STATES]:
         seconds = max(int(row["Time"]) for row in waiting)
-        _, holders = _match_waits(server, _METADATA_LOCK_WAITS, waiting, clients)
-        return seconds, holders or _guess_holders(server, clients, seconds)
+        holders = _match_waits(server, _METADATA_LOCK_WAITS, waiting, clients).holders
+        return _Wait(seconds, holders or _guess_holders(server, clients, seconds), is_for_table=True)
     # A wait for a row has no state of its own.
     if not (working := [row for row in late if not _is_idle(str(row["State"]))]):
-        return 0, []
+        return _Wait()
     is_old = facts.dialect.is_mariadb or facts.dialect.version < (8,)
     return _match_waits(server, _ROW_LOCK_WAITS if is_old else _LIKELY_ROW_LOCK_WAITS, working, clients)
 
@@ -75,12 +83,12 @@ def _match_waits(
     query: str,
     appliers: Sequence[RowByColumnName],
     clients: Mapping[int, RowByColumnName],
-) -> tuple[int, list[RowByColumnName]]:
+) -> _Wait:
     """Return the longest wait of an applier for a client, and those clients."""
     ages = {row["Id"]: int(row["Time"]) for row in appliers}
     rows = server.run_first_accepted_statement(query) or []
     waits = {row["holder"]: ages[row["waiter"]] for row in rows if row["waiter"] in ages and row["holder"] in clients}
-    return max(waits.values(), default=0), [clients[each] for each in sorted(waits)]
+    return _Wait(max(waits.values(), default=0), [clients[each] for each in sorted(waits)])
 
 
 def _guess_holders(

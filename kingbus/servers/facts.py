@@ -92,7 +92,7 @@ class DatabaseServerFacts:
     """A message if some session is importing a mysqldump file into the server, or "" if no import was detected."""
     is_applier_blocked: bool = False
     applier_wait_seconds: int = 0
-    """The age of the transaction at which the applier is blocked."""
+    """The age of the transaction at which the applier waits for a lock."""
     applier_blockers: tuple[str, ...] = ()
     """The sessions that may block the applier, the likeliest first, each as `ID of USER@HOST`."""
     set_by_hand: frozenset[str] = frozenset()
@@ -103,6 +103,11 @@ class DatabaseServerFacts:
     """Whether the server had reached `max_connections`, so that the session that read this state may have used the
     extra connection for administrators.
     """
+
+    @property
+    def is_applier_waiting(self) -> bool:
+        """Whether the applier is blocked, or waits for a row. Most waits for rows end soon, so they refuse nothing."""
+        return self.is_applier_blocked or self.applier_wait_seconds > 0
 
     @property
     def is_writable(self) -> bool:

@@ -211,7 +211,7 @@ def test_blocked_applier_shows_its_lag_and_the_session(world, find):
             wait_for(lambda: look(server).applier_wait_seconds >= 3, what=f"the wait for {lock}", every=0.3)
             assert look(server).applier_blockers[0].startswith(f"{session.thread_id()} of ")
     estate.check()
-    assert not look(server).is_applier_blocked
+    assert not look(server).is_applier_waiting
     server.close()
 
 

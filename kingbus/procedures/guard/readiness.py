@@ -45,7 +45,7 @@ def assess_failover_readiness(
         return "", FailoverObstacle(
             FailoverObstacleKind.NO_CANDIDATE,
             f"{best.address} would first need over {READY_BACKLOG_SECONDS_MAX} s for its backlog "
-            "of unapplied transactions",
+            "of unapplied transactions" + (f"; {best.reason} ({best.hint})" if best.trouble and best.hint else ""),
         )
     return best.address, None
 

@@ -411,7 +411,7 @@ def _wait_for_candidate_lag_step(observed: PromotionObservations) -> PromotionSt
     parts = [f"{address} lacks {verdict.missing:,} transactions"]
     if seconds := max(verdict.seconds_behind or 0, observed.new.applier_wait_seconds):
         parts[0] += f", {seconds} s behind the relay"
-    if observed.new.is_applier_blocked:
+    if observed.new.is_applier_waiting:
         parts.append(f"its applier waits for a lock: {advise_on_blocked_applier(observed.new)}")
     for link in list_relay_or_source_channels(observed):
         parts += [f"it applies with a delay of {link.delay} s"] if link.delay else []

@@ -170,7 +170,7 @@ def assess_promotion_fitness(
         return replace(found, verdict="source")
     if facts is not None:
         found = replace(found, trouble="it has reached max_connections" if facts.is_full else "")
-        if facts.is_applier_blocked or any(link.applies and link.has_backlog for link in links):
+        if facts.is_applier_waiting or any(link.applies and link.has_backlog for link in links):
             lags = facts.applier_wait_seconds, *(link.seconds_behind for link in links)
             found = replace(found, seconds_behind=max(lags))
     # Sort "may have lost rows" after the other reasons against promotion, because its cause, such as a replication
@@ -192,16 +192,16 @@ def assess_promotion_fitness(
     if not is_fed:
         # Treat a lag of 0 as unknown, because a disconnected replica reports 0 however far behind it is.
         lag = lag or None
-    if facts.is_applier_blocked:
+    if facts.is_applier_waiting:
         lag = max(lag or 0, facts.applier_wait_seconds)
-    is_close = is_fed and not facts.is_applier_blocked and lag is not None and lag <= CAUGHT_UP_LAG_SECONDS_MAX
+    is_close = is_fed and not facts.is_applier_waiting and lag is not None and lag <= CAUGHT_UP_LAG_SECONDS_MAX
     if found.verdict == "behind":
         found = replace(found, reason="", hint="")
     if facts.is_writable and links:
         found = replace(found, reason=f"{address} is writable", hint=format_instance_add_command(address))
     if not is_fed and (stuck := [link.address for link in links if link.cannot_connect]):
         found = replace(found, reason=f"{address} cannot connect to {stuck[0]}")
-    if facts.is_applier_blocked:
+    if facts.is_applier_waiting:
         blocked = _blocked_applier_obstacle(facts)
         found = replace(found, reason=blocked.reason, hint=blocked.hint, trouble=blocked.reason)
     return replace(found, verdict="ready" if is_close else "behind", seconds_behind=lag)
