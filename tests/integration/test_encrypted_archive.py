@@ -141,6 +141,10 @@ def test_losing_an_old_archive_key_affects_only_files_encrypted_with_that_key(
     assert done.returncode == 1
     for entry in re.findall(rf"(catalogue/\S+): decrypting this object needs key {old.key_id}", done.stdout):
         (place / entry).unlink()
+    # The old key may have written a piece of these files. A leader that had kept running would have deleted it.
+    for name in (locked, readable):
+        for piece in place.glob(f"open/*-{name}-*"):
+            piece.unlink()
     for words in (("archive", "verify", *config), ("config", "check", str(node.config_file))):
         done = run_kingbus(*words)
         assert done.returncode == 0, done.stdout + done.stderr
