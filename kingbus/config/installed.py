@@ -1,5 +1,7 @@
 """What `setup install` and the node must agree on: the places of files below the root, and where the node listens."""
 
+import os
+from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -7,9 +9,16 @@ from kingbus.config.model import Config
 from kingbus.net import own_machine, resolver
 
 NODE_CONFIG: Final = "etc/kingbus/kingbus.yaml"
+CLUSTER_KEY: Final = "etc/kingbus/cluster.key"
 SOURCE_CA: Final = "etc/kingbus/source-ca.pem"
 RECEIPT: Final = "etc/kingbus/installed-from"
 """Names the bundle's cluster and host. The key cannot tell them, because it may be rotated."""
+
+
+def is_from_bundle(file: Path) -> bool:
+    """Tell whether `file` is the configuration or the key that `setup install` has put there."""
+    is_named_so = file.name in {Path(NODE_CONFIG).name, Path(CLUSTER_KEY).name}
+    return is_named_so and os.access(file.with_name(Path(RECEIPT).name), os.F_OK)
 
 
 def needs_all_addresses(config: Config, *, is_installed: bool) -> bool:

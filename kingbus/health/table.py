@@ -112,7 +112,8 @@ FAILED_ELECTION_ADVICE: Final = (
 )
 LIST_INSTANCES_COMMAND: Final = "kingbus instance list"
 ADD_VOTERS_ADVICE: Final = (
-    "add members until three vote. For each: `kingbus token create`, then on its machine, with an "
+    "add members until three vote. With a site's folder, follow 'Replacing a machine' in the manual. "
+    "Otherwise, for each: `kingbus token create`, then on its machine, with an "
     "empty data-dir: `kingbus join --config FILE --via {via} --token TOKEN`"
 )
 
@@ -195,7 +196,7 @@ _MEMBER_PROBLEM_KINDS: Final = {
         "degraded",
         PrometheusAlertRule("KingbusNoRedundancy", "15m"),
         "voters were removed or lost and not replaced, so any failure stops the cluster",
-        "add members until three vote, with kingbus token create and kingbus join",
+        "add members until three vote, with kingbus setup update, or with kingbus token create and kingbus join",
         ADD_VOTERS_ADVICE.format(via="URL"),
         "the recovery with --force-new-cluster removed all other members; one more failure stops the cluster",
         only_warning_if="the cluster has had two voters from the start",

@@ -12,12 +12,8 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import ClusterKeyFileOption, ConfigFileOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.output import print_stderr, print_stdout, report_change, show_fields, show_json
 from kingbus.cli.common.progress_bar import show_progress_bar
-from kingbus.cli.common.work_left import (
-    JOIN_OTHER_MEMBERS_STEP,
-    RUN_DOCTOR_STEP,
-    START_OTHER_LISTENERS_STEP,
-    print_remaining_steps,
-)
+from kingbus.cli.common.work_left import print_remaining_steps
+from kingbus.cli.storage import next_steps
 from kingbus.errors import KingbusError
 from kingbus.inputs.units import format_size
 from kingbus.storage.errors import CorruptRecordError, DamagedDatabaseError
@@ -193,6 +189,7 @@ def recover(
     as_json: JsonOutputOption = False,
 ) -> None:
     """After most voting members are lost for good, turn one stopped node into a new single-node cluster."""
+    from kingbus.config.installed import is_from_bundle
     from kingbus.offline.force_new_cluster import lock_and_inspect_member
 
     if not force_new_cluster:
@@ -207,22 +204,8 @@ def recover(
         _confirm_node_name(member.name, yes_i_am)
         cluster_id = member.create_new_cluster()
     print_stderr(f"{member.name} is the only voter of the new cluster {cluster_id:x}")
-    print_remaining_steps(
-        [
-            (
-                "never start an old member again: a majority of the old members would bring back the old cluster "
-                "beside the new one"
-            ),
-            (
-                f"start {member.name} with its existing configuration; the source, the users and the node's listeners "
-                "are kept"
-            ),
-            "where a login names a lost member, also a guard's, repeat `kingbus login`",
-            JOIN_OTHER_MEMBERS_STEP,
-            START_OTHER_LISTENERS_STEP,
-            RUN_DOCTOR_STEP,
-        ]
-    )
+    steps = next_steps.after_site_recovery if key_file and is_from_bundle(key_file) else next_steps.after_recovery
+    print_remaining_steps(steps(member.name))
 
 
 @storage_group.command()

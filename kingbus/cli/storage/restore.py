@@ -14,11 +14,10 @@ from pydantic import ValidationError
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.progress_bar import show_progress_bar
-from kingbus.cli.common.work_left import JOIN_OTHER_MEMBERS_STEP, RUN_DOCTOR_STEP, START_OTHER_LISTENERS_STEP
 from kingbus.cli.config.file import load_config_or_print_problems
-from kingbus.config import ArchiveSection, Config
+from kingbus.cli.storage import next_steps
+from kingbus.config import ArchiveSection, Config, installed
 from kingbus.errors import ConfigError
-from kingbus.texts import quote_shell_word
 
 PROGRESS_LINE_INTERVAL_SECONDS: Final = 10.0
 """The time between progress lines if there is no terminal."""
@@ -75,7 +74,8 @@ def restore_archive_to_data_dir(
             "the archive does not say whether any server has only some tables, from --tables or recover run --only: "
             "the cluster would accept such an incomplete server as the source, so never choose one"
         )
-    if not takes_over and normalize_archive_location(configured.archive) != normalize_archive_location(config.archive):
+    has_same_archive = normalize_archive_location(configured.archive) == normalize_archive_location(config.archive)
+    if not takes_over and not has_same_archive:
         notes.append(
             "unless archive.to names that archive (the one given with --from) at the node's "
             f"first start, {TRIAL_RESTORE_WARNING_TEXT}"
@@ -84,10 +84,15 @@ def restore_archive_to_data_dir(
         configured, config, left=len(plan.files_left_in_archive), is_growing=is_growing
     )
     last_source = plan.sources[newest.row.epoch].source_address
+    continues_site = installed.is_from_bundle(file) and not is_growing and (takes_over or has_same_archive)
     steps = [
         *changes,
         *_source_mismatch_instructions(config, last_source),
-        *_startup_instructions(config, file, last_source),
+        *(
+            next_steps.after_site_restore(config.name, last_source)
+            if continues_site
+            else next_steps.after_restore(config, file, last_source)
+        ),
     ]
     return summary, notes, steps
 
@@ -132,51 +137,6 @@ def _source_mismatch_instructions(config: Config, last_source: str) -> Iterator[
             f"the archive ends with the source {last_source}, which the configuration does not "
             "name: put the present source there before the start"
         )
-
-
-def _startup_instructions(config: Config, file: Path, last_source: str) -> Iterator[str]:
-    """Yield the operator's instructions after `kingbus storage restore`: start the node, and then recreate what the
-    archive does not store, such as users and other members.
-
-    The source and semi-sync come early in the list, because commits at the source may be blocked until those steps are
-    done.
-    """
-    own = f"--config {quote_shell_word(file)}"
-    yield f"start {config.name}: `kingbus run {own}`, or its service"
-    yield f"log in again, also on other machines: `kingbus login {own}`"
-    if config.source is None:
-        address = quote_shell_word(last_source or "HOST:PORT")
-        yield (
-            f"the configuration has no source: `kingbus source set --addr {address} --user USER`, "
-            "or the server that has replaced it, then `kingbus source start`"
-        )
-    if config.source is None or not config.source.semi_sync:
-        yield (
-            "semi-sync is off in the restored cluster. If the source waited for the lost cluster, its commits hang or "
-            "are unprotected until `kingbus source semi-sync on --as USER`. Skip this in a trial restore"
-        )
-    if config.server is None or config.server.addr is None:
-        yield (
-            "the configuration has no listener, so no replica can attach: "
-            "`kingbus server start --addr HOST:PORT --user USER`, with the old address and password"
-        )
-    yield (
-        "create the users of replicas, connectors, guards and people again, with their --tables "
-        "and --queries-as: `kingbus user create NAME --role ROLE --password-file FILE`"
-    )
-    yield JOIN_OTHER_MEMBERS_STEP
-    yield START_OTHER_LISTENERS_STEP
-    yield (
-        "replicas that kingbus seeded, added or rejoined cannot log in to the restored cluster, and guards do not know "
-        "them. For each replica: `kingbus instance add HOST:PORT --as USER`, with its former options. Skip this in a "
-        "trial restore"
-    )
-    yield "add named channels that the configuration lacks: `kingbus channel add NAME`"
-    yield (
-        "give guards, and all clients that verify the cluster's certificates, the new login and "
-        "authority (`kingbus ca show`); issue client certificates again"
-    )
-    yield RUN_DOCTOR_STEP
 
 
 @contextmanager

@@ -17,7 +17,7 @@ from kingbus.procedures.setup.site import SetupError
 
 MANIFEST: Final = "manifest.json"
 NODE_CONFIG: Final = installed.NODE_CONFIG
-CLUSTER_KEY: Final = "etc/kingbus/cluster.key"
+CLUSTER_KEY: Final = installed.CLUSTER_KEY
 ADMIN_PASSWORD: Final = "etc/kingbus/first-admin.password"
 ARCHIVE_ACCESS_KEY: Final = "etc/kingbus/archive.access"
 ARCHIVE_SECRET_KEY: Final = "etc/kingbus/archive.secret"

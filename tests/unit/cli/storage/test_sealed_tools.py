@@ -53,6 +53,20 @@ def test_recover_needs_the_cluster_key_to_open_an_encrypted_log(
     assert names(machine) == segments
 
 
+@pytest.mark.usefixtures("machine")
+@pytest.mark.parametrize("is_site", [True, False])
+def test_recover_lists_the_steps_that_fit_the_installation(
+    tmp_path: Path, secret: ClusterKeyring, capsys: Captured, is_site: bool
+) -> None:
+    secret.store(key := tmp_path / "cluster.key")
+    if is_site:
+        (tmp_path / "installed-from").touch()
+    words = ["storage", "recover", "--force-new-cluster", "--data-dir", str(tmp_path / "data"), "--yes-i-am", "a"]
+    assert run_cli_command([*words, "--cluster-key-file", str(key)]) == 0
+    told = capsys.readouterr().err
+    assert ("`kingbus setup update --replace" in told, "`kingbus join" in told) == (is_site, not is_site)
+
+
 def test_recover_says_whether_the_given_file_has_the_cluster_key(tmp_path: Path, secret: ClusterKeyring) -> None:
     data, key, other = tmp_path / "data", tmp_path / "key", tmp_path / "other"
     ClusterKeyring.generate_random_key().store(other)
