@@ -12,6 +12,8 @@ from kingbus.net.resolver import describe_attempt
 _ACCESS_DENIED_ERROR_CODES: Final = frozenset((1044, 1142, 1143, 1227))
 ER_TOO_MANY_CONNECTIONS: Final = 1040
 _UNSUPPORTED_FEATURE_ERROR_CODES: Final = frozenset((1193, 1146, 1109, 1064, 1682, 1049))
+CR_SSL_CONNECTION_ERROR: Final = 2026
+"""A client's error for a server whose TLS fails or is missing."""
 
 
 class ServerError(KingbusError):

@@ -11,11 +11,9 @@ from typing import Final
 
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.certificate_files import CertificateError, read_ca_bundle
-from kingbus.servers.errors import ServerRefusedError
+from kingbus.servers.errors import CR_SSL_CONNECTION_ERROR, ServerRefusedError
 from kingbus.servers.wire.driver import create_bare_tls_context
 
-_CR_SSL_CONNECTION_ERROR: Final = 2026
-"""PyMySQL's error for a server that does not offer TLS."""
 _TARGET_TLS_HINT: Final = (
     "Check the server's certificate, and --target-tls and --target-tls-ca (or KINGBUS_TARGET_TLS "
     "and KINGBUS_TARGET_TLS_CA)."
@@ -87,7 +85,7 @@ class LoginPolicy:
             why = f"its certificate is not trusted ({cause.verify_message.rstrip('.')})"
         elif isinstance(cause, ssl.SSLError):
             why = f"the TLS handshake has failed ({cause.reason or cause})"
-        elif error.args[:1] == (_CR_SSL_CONNECTION_ERROR,):
+        elif error.args[:1] == (CR_SSL_CONNECTION_ERROR,):
             why = "it does not offer TLS"
         else:
             return

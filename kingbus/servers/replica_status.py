@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.inputs.addresses import Address
+from kingbus.servers.errors import CR_SSL_CONNECTION_ERROR
 
 _FILTER_COLUMN_PREFIXES: Final = ("Replicate_Do", "Replicate_Ignore", "Replicate_Wild", "Replicate_Rewrite")
 _IGNORE_SERVER_IDS_COLUMN: Final = "Replicate_Ignore_Server_Ids"
@@ -29,7 +30,6 @@ The state has no numeric code.
 """
 _DISK_FULL_STATES: Final = frozenset(("Waiting for disk space", "Waiting for someone to free space"))
 _ER_ACCESS_DENIED: Final = 1045
-_CR_SSL_CONNECTION_ERROR: Final = 2026
 _ER_SECURE_TRANSPORT_REQUIRED: Final = 3159
 _FATAL_DUMP_ERRORS: Final = frozenset((1236, 13114))
 """The I/O thread's error codes for a source that refuses to send its binlog. MySQL 8 reports the source's error 1236 as
@@ -175,7 +175,7 @@ class ReplicaStatus:
 
     @property
     def has_tls_failed(self) -> bool:
-        return self.receive_error.number == _CR_SSL_CONNECTION_ERROR
+        return self.receive_error.number == CR_SSL_CONNECTION_ERROR
 
     @property
     def is_dump_refused(self) -> bool:

@@ -131,7 +131,12 @@ def _with_account_advice(
 
 
 def assess_channel_readiness(
-    member: ClusterConnection, channel: str, account: OperatorAccount, *, outage: str = ""
+    member: ClusterConnection,
+    channel: str,
+    account: OperatorAccount,
+    *,
+    outage: str = "",
+    compares_accounts: bool = True,
 ) -> ChannelReadiness:
     """Run the checks of `kingbus doctor` on the relay and all registered database servers of one replication channel.
     This function blocks, and raises AdminApiError.
@@ -202,7 +207,7 @@ def assess_channel_readiness(
     with ThreadPoolExecutor(PARALLEL_SERVER_INSPECTIONS_MAX) as threads:
         servers = list(threads.map(check_server, sorted(rows, key=lambda e: e["role"] != ROLE_SOURCE)))
         sources = [each for each in servers if each.role == ROLE_SOURCE]
-        if sources and sources[0].version:
+        if compares_accounts and sources and sources[0].version:
             advise = partial(_with_account_advice, account, sources[0].address, status["mysql_user"])
             servers = list(threads.map(advise, servers))
     of_source = [shortfall for each in sources for shortfall in each.unmet_requirements]

@@ -8,14 +8,14 @@ from typing import Final
 
 from kingbus.errors import KingbusError
 from kingbus.procedures import roles
-from kingbus.procedures.loop import DeadlinePassedError, PollingLoop
+from kingbus.procedures.loop import PollingLoop
 from kingbus.procedures.placement.move import move_replica
 from kingbus.procedures.placement.retire import retire_server
 from kingbus.procedures.rejoin.runner import RejoinOptions
 from kingbus.procedures.seeded_replica import SeededReplica
 from kingbus.procedures.setup import templates
 from kingbus.procedures.setup.apply import servers
-from kingbus.procedures.setup.apply.nodes import SiteNodes
+from kingbus.procedures.setup.apply.nodes import SiteNodes, wait_or_refuse
 from kingbus.procedures.setup.apply.plan import Plan, plan_spread
 from kingbus.procedures.setup.apply.state import SiteState, read_contents, read_members
 from kingbus.procedures.setup.apply.steps import Action
@@ -86,7 +86,7 @@ class Machines:
             return None
 
         if new or plan.addresses(Action.RETIRE_SERVER):
-            self._wait(turn)
+            wait_or_refuse(self._loop(), turn)
 
     def retire_server(self, address: str) -> list[str]:
         accounts = (self.site.relay.name, name_interim(self.site.relay.name), self.site.guard.name)
@@ -138,7 +138,7 @@ class Machines:
             elif found.id == self.site.changes.lost_members.get(name):
                 self.nodes.api.post_members_replace({"name": name})
 
-        self._wait(add)
+        wait_or_refuse(self._loop(), add)
         self.report(f"added the node {name}")
         self._await_node(name)
         self.report(f"the node {name} has caught up")
@@ -164,7 +164,7 @@ class Machines:
                 return f"the node {name} has no vote yet"
             return None if row["listener"] or row.get("stopped_listener") else f"the node {name} has no listener"
 
-        self._wait(turn, loop)
+        wait_or_refuse(loop, turn)
 
     def _promote(self, name: str) -> None:
         self._await_node(name)
@@ -191,16 +191,10 @@ class Machines:
         def turn() -> None:
             send()
 
-        self._wait(turn)
+        wait_or_refuse(self._loop(), turn)
 
     def _loop(self) -> PollingLoop:
         return PollingLoop(self.nodes, WAIT_SECONDS_MAX, self.report, pause=0.5, quiet=10.0)
-
-    def _wait(self, turn: Callable[[], str | None], loop: PollingLoop | None = None) -> None:
-        try:
-            (loop or self._loop()).run(turn)
-        except DeadlinePassedError as error:
-            raise SetupError(str(error), hint="mend that, and repeat this command") from error
 
 
 def _require_admitted(primary: AdminServerConnection, user: str, new: Sequence[str], present: Sequence[str]) -> None:

@@ -19,6 +19,7 @@ from kingbus.admin.api.client import (
 from kingbus.admin.api.client_tls import ClientTls
 from kingbus.archive.errors import ArchiveObjectConflictError
 from kingbus.inputs.addresses import Address
+from kingbus.procedures.loop import DeadlinePassedError, PollingLoop
 from kingbus.procedures.setup.site import Node, SetupError, Site
 from kingbus.security.secrets import Secret
 
@@ -31,6 +32,14 @@ NODE_HINT: Final = (
 
 class NotYetError(SetupError):
     """An obstacle that may pass within seconds, such as a node that is still starting."""
+
+
+def wait_or_refuse(loop: PollingLoop, turn: Callable[[], str | None]) -> None:
+    """Repeat `turn` until it returns None, or raise SetupError with what it was last waiting for."""
+    try:
+        loop.run(turn)
+    except DeadlinePassedError as error:
+        raise SetupError(str(error), hint="mend that, and repeat this command") from error
 
 
 class SiteNodes:

@@ -28,7 +28,7 @@ from kingbus.procedures.setup import revision
 from kingbus.procedures.setup.apply import accounts, checks
 from kingbus.procedures.setup.apply.accounts import AccountState
 from kingbus.procedures.setup.apply.machines import Machines
-from kingbus.procedures.setup.apply.nodes import NotYetError, SiteNodes
+from kingbus.procedures.setup.apply.nodes import NotYetError, SiteNodes, wait_or_refuse
 from kingbus.procedures.setup.apply.plan import Plan, Trial, make_plan
 from kingbus.procedures.setup.apply.rehearsal import Rehearsal
 from kingbus.procedures.setup.apply.state import SiteState, read_cluster, read_site
@@ -343,10 +343,7 @@ class Setup:
         return f"Automatic failover: ready{f', to {candidate}' if candidate else ''}"
 
     def _wait(self, turn: Callable[[], str | None], seconds: float, pause: float = 0.2) -> None:
-        try:
-            PollingLoop(self._nodes, seconds, self._report, pause=pause, quiet=10.0).run(turn)
-        except DeadlinePassedError as error:
-            raise SetupError(str(error), hint="mend that, and repeat this command") from error
+        wait_or_refuse(PollingLoop(self._nodes, seconds, self._report, pause=pause, quiet=10.0), turn)
 
     def _why_not_pulling(self) -> str | None:
         status = self._nodes.api.get_binlog_syncer_status()
@@ -383,7 +380,7 @@ class Setup:
 
     def _why_not_ready(self) -> str | None:
         """Ask the rules of `doctor`, which judge a step whether or not it is in use."""
-        found = assess_channel_readiness(self._nodes, "", self._operator)
+        found = assess_channel_readiness(self._nodes, "", self._operator, compares_accounts=False)
         verdict = next(each for each in found.feature_verdicts if each.feature is self._goal)
         if not verdict.is_ready:
             blocks = [
