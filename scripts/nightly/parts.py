@@ -92,6 +92,9 @@ def _drill(name: str, words: str, minutes: int, *needs: Need, fetches: tuple[Com
     return Part(name=name, command=command, minutes=minutes, needs=needs, fetches=fetches)
 
 
+# The guards' ten minutes of cool-down do not depend on the flavor, so only one flavor waits for them.
+_COOL_DOWNS = {"mariadb": "", "mysql": "--cool-down 20s"}
+
 # Drills that judge a time get one job.
 DRILLS = (
     _drill("wire", "wire", 10, _DIALOGS, fetches=()),
@@ -146,12 +149,12 @@ DRILLS = (
         for flavor in ("mariadb", "mysql")
     ),
     *(
-        _drill(f"site-year-{flavor}", f"site --year --flavor {flavor}", 120, _HISTORY, *_MACHINES)
-        for flavor in ("mariadb", "mysql")
+        _drill(f"site-year-{flavor}", f"site --year --flavor {flavor} {more}", 120, _HISTORY, *_MACHINES)
+        for flavor, more in _COOL_DOWNS.items()
     ),
     *(
-        _drill(f"site-emergencies-{flavor}", f"site --emergencies --flavor {flavor}", 120, *_MACHINES)
-        for flavor in ("mariadb", "mysql")
+        _drill(f"site-emergencies-{flavor}", f"site --emergencies --flavor {flavor} {more}", 120, *_MACHINES)
+        for flavor, more in _COOL_DOWNS.items()
     ),
     _drill("image", "image", 60, *_MACHINES, *_programs("buildah", "nsenter"), fetches=()),
 )
