@@ -13,6 +13,7 @@ from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusClust
 from tests.support.installations import MARIADB, MYSQL_9, Installation
 from tests.support.lost_cluster import configure, go_on, is_archived, lose, restore
 from tests.support.manual import statements
+from tests.support.processes import free_port
 from tests.support.rejoins import Pair, address
 from tests.support.relayed_files import assert_same_files, wait_for_end
 from tests.support.s3_server import BUCKET, S3Server
@@ -179,3 +180,22 @@ def test_steps_printed_by_cluster_restore_unblock_commits_and_reconnect_replicas
     promoted = pair.promote(verifying)
     assert promoted.returncode == 0, promoted
     assert pair.write(verifying)
+
+
+@pytest.mark.parametrize("name", [pytest.param(MYSQL_9, marks=pytest.mark.thorough), MARIADB])
+def test_a_replica_is_added_again_after_losing_both_its_node_and_its_user(world: World, name: str) -> None:
+    pair = Pair(world, name)
+    source, (node,) = pair.source, pair.cluster.nodes
+    replica = world.server(source.installation, "added", server_id=11)
+    pair.attach(replica)
+    pair.check()
+    replica.stop_replica()
+    replica.change_source(host="127.0.0.1", port=free_port(), user="replica_11", password="lost")
+    replica.start_replica()
+    assert pair.write(source)
+
+    done = run_kingbus("instance", "add", address(replica), "--as", ADMIN_USER, environment=pair.environment())
+
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert replica.replica_status()["Source_Port"] == node.listen_port
+    pair.check()

@@ -12,6 +12,7 @@ from enum import Enum, auto
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.procedures.shared import statements
+from kingbus.procedures.shared.relay_users import is_generated_replica_user
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.state.identity import derive_server_identity
@@ -147,16 +148,20 @@ def determine_channel_origin(
     return ChannelOrigin.OTHER if upstream and history.source_gtids else ChannelOrigin.UNKNOWN
 
 
-def must_sole_channel_be_from_source(channels: Sequence[ClassifiedReplicationChannel], foreign: GtidSet) -> bool:
+def must_sole_channel_be_from_source(
+    channels: Sequence[ClassifiedReplicationChannel], foreign: GtidSet, server_id: int
+) -> bool:
     """Return whether a server's only replication channel, whose origin is otherwise unknown, must have delivered the
     transactions of the relay's source.
 
     That is so if the channel has applied something, and the server has no GTIDs from unrelated servers (`foreign`).
-    This case arises when a replica has restarted after its upstream server went down.
+    This case arises when a replica has restarted after its upstream server went down. A change of address erases what
+    a channel has applied, so the user that kingbus generated for this server counts as well.
     """
     if len(channels) != 1 or channels[0].origin is not ChannelOrigin.UNKNOWN:
         return False
-    return bool(channels[0].replica_status.executed_until[0]) and not foreign
+    link = channels[0].replica_status
+    return (bool(link.executed_until[0]) or is_generated_replica_user(link.user, server_id)) and not foreign
 
 
 def choose_channel_for_source(

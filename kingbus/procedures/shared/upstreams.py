@@ -101,7 +101,8 @@ def classify_replication_channels(
             upstreams = tuple(_walk_upstream_servers(channel.replica_status, account, history))
             found[number] = classify_channel_origin(replace(channel, upstreams=upstreams))
     foreign = facts.executed.subtract(history.source_gtids)
-    if must_sole_channel_be_from_source(found, foreign.subtract(select_gtids_written_by(facts.uuid, foreign))):
+    foreign = foreign.subtract(select_gtids_written_by(facts.uuid, foreign))
+    if must_sole_channel_be_from_source(found, foreign, facts.server_id):
         return [replace(found[0], origin=ChannelOrigin.INDIRECT)]
     return found
 
