@@ -119,7 +119,8 @@ def test_first_candidate_is_promoted_although_its_node_freezes_with_the_source(f
             wait_for(lambda: replicas[0].checksums() == replicas[1].checksums(), what="equal tables")
         finally:
             os.kill(node.pid, signal.SIGCONT)
-        site.check_confirmed_commits(site.source())
+        source = wait_for(site.source, what="the woken node to find the leader", tolerate=(AssertionError,))
+        site.check_confirmed_commits(source)
         told = "".join(site.guard_log(name).read_text() for name in GUARDS)
         assert "is not promoted" not in told
 
