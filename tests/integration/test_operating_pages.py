@@ -56,6 +56,7 @@ ELSEWHERE = {
     "security-by-hand": "test_prompt.py",
     "quickstart": "test_quickstart.py",
     "readiness": "test_readiness.py",
+    "restored-source": "test_restored_source.py",
     "table-filters": "test_filter_drills.py",
     "tools": "test_tools.py",
     "trial": "test_trial.py",

@@ -65,6 +65,7 @@ SECTIONS = {
     "verify": ("verify.md", "Run a comparison"),
     "binlog-files": ("finding.md", "Searching, exporting and purging binlog files"),
     "undo": ("undo.md", "Undoing a mistake"),
+    "restored-source": ("recovery.md", "Making the restored server the source"),
     "recovery": ("recovery.md", "Point-in-time recovery"),
     "archive": ("archive.md", "Keeping an archive"),
     "import": ("by-hand.md", "Starting from binlog files"),
