@@ -33,6 +33,8 @@ def make_lax(operator: Operator, server: MySQLServer) -> None:
 
 
 def crash(server: MySQLServer) -> None:
+    """Kill and start the server. Start times are whole seconds, and a small MariaDB can start twice in one."""
+    wait_for(lambda: int(server.execute("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1]), what="the next second")
     server.kill9()
     server.start()
 
