@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.api.codes import NOT_PRIMARY
+from kingbus.admin.api.codes import NO_SUCH_OPERATION, NOT_PRIMARY
 from kingbus.admin.api.errors import UnavailableError, no_leader
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.channels.channel import Channel
@@ -34,6 +34,8 @@ class Verdict:
 
     address: str
     closed: str = ""
+    refusal: UnavailableError | None = None
+    """What a leader has said that is too old for a verdict."""
 
 
 def canonical_address(text: str) -> str:
@@ -110,7 +112,8 @@ class PrimaryReads:
     async def verdict(self, channel: str) -> Verdict | None:
         """Return the leader's verdict as of now, or None if this node cannot get it."""
         _, verdicts = self._reads_of(channel)
-        return await verdicts.fresh()
+        found = await verdicts.fresh()
+        return None if found and found.refusal else found
 
     def candidate(self, channel: str) -> str:
         """Return the address of the server that is being promoted, if any."""
@@ -138,6 +141,8 @@ class PrimaryReads:
                 found = await verdicts.fresh(gap)
         if found is None or limit.cancelled_caught:
             raise no_leader()
+        if refusal := found.refusal:
+            raise UnavailableError(str(refusal), hint=refusal.hint, code=refusal.code)
         # Do not reword these messages: the released haproxy.cfg files search them.
         if not found.address:
             raise UnavailableError("no source is stored")
@@ -180,8 +185,15 @@ class PrimaryReads:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(give_up)
             with suppress(KingbusError):
-                body = {"channel": channel} if channel else {}
-                reply = await self._forward("GET", PRIMARY_CHECK_PATH, body, wait=False)
-                found = Verdict(reply["address"].lower(), reply["closed"])
+                found = await self._ask_leader(channel)
             nursery.cancel_scope.cancel()
         return found
+
+    async def _ask_leader(self, channel: str) -> Verdict:
+        try:
+            reply = await self._forward("GET", PRIMARY_CHECK_PATH, {"channel": channel} if channel else {}, wait=False)
+        except UnavailableError as error:
+            if error.code != NO_SUCH_OPERATION:
+                raise
+            return Verdict("", refusal=error)
+        return Verdict(reply["address"].lower(), reply["closed"])

@@ -5,7 +5,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from kingbus.admin.api.errors import no_leader
+from kingbus.admin.api.codes import NO_SUCH_OPERATION
+from kingbus.admin.api.errors import UnavailableError, no_leader
 from kingbus.admin.channels.primary_reads import PrimaryReads
 from kingbus.admin.channels.primary_watch import NOBODY, PrimaryWatch, Question
 from kingbus.admin.failover.promotions import WRITABILITY_UNKNOWN_TEXT
@@ -18,7 +19,8 @@ class Node:
     def __init__(self):
         self.verdict = {"address": FIRST, "closed": ""}
         self.reads = 0
-        channel = SimpleNamespace(relay=SimpleNamespace(state=RelayState()))
+        source = SimpleNamespace(promotions=SimpleNamespace(read_current_source_address=self._read_address))
+        channel = SimpleNamespace(relay=SimpleNamespace(state=RelayState()), source=source)
         reads = PrimaryReads(
             channel=lambda _: channel,
             forward=self._forward,
@@ -27,6 +29,10 @@ class Node:
             changed=trio.Event,
         )
         self.watch = PrimaryWatch(reads)
+        self.check = reads.check
+
+    async def _read_address(self):
+        return FIRST
 
     async def _forward(self, *_, **__):
         self.reads += 1
@@ -34,6 +40,8 @@ class Node:
         await trio.sleep(0.02)
         if verdict is None:
             raise no_leader()
+        if isinstance(verdict, Exception):
+            raise verdict
         return verdict
 
     async def ask(self, known):
@@ -91,3 +99,10 @@ async def test_a_thousand_questions_share_one_read_a_second(node, autojump_clock
         for _ in range(1000):
             proxies.start_soon(node.ask, FIRST)
     assert node.reads < 30
+
+
+async def test_a_leader_that_is_too_old_is_not_reported_as_missing(node, autojump_clock):
+    node.verdict = UnavailableError("this needs a later version", code=NO_SUCH_OPERATION)
+    with pytest.raises(UnavailableError, match="later version"):
+        await node.check(FIRST, "")
+    assert await node.ask(FIRST) is None
