@@ -308,6 +308,8 @@ def listener_without_user(site: Site) -> str:
 
 def first_admin(site: Site) -> str:
     """Restart an upgraded member with the keys, and then again without them."""
+    if site.had_first_admin:
+        return "it has worked in an earlier round, and a cluster gets only one"
     node, is_mixed, login = site.asked, _is_mixed(site), ("first", "first-secret")
     file, waiting = site.directory / "first-admin.password", "auth.first-admin waits until every member"
     file.touch(mode=0o600)
@@ -331,6 +333,7 @@ def first_admin(site: Site) -> str:
         raise RefusedError(f"{waiting} is upgraded")
     assert holders == len(site.cluster.nodes)
     node.ask("DELETE", "/users", {"name": login[0]})
+    site.had_first_admin = True
     return "every member has the account"
 
 

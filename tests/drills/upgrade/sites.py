@@ -83,6 +83,7 @@ class Site:
         self.has_priorities = records_priorities(commit)
         """Whether it knows `kingbus instance set --priority`."""
         self.directory = world.directory
+        self.had_first_admin = False
         self.archive = world.directory / "archive"
         self.archive.mkdir()
         settings = {"archive": {"to": str(self.archive)}, "election-timeout": "3s"}
