@@ -326,9 +326,10 @@ def first_admin(site: Site) -> str:
     restart_with({"accounts": True, "first-admin": login[0], "first-admin-password-file": str(file)})
     wait_for(lambda: can_log_in() or (is_mixed and waiting in node.output()), what="the account", every=0.5)
     restart_with(None)
-    wait_for(lambda: all(each.request("GET", "/users").status == 200 for each in site.cluster), what="open access")
+    wait_for(lambda: all(each.request("GET", "/members").status == 200 for each in site.cluster), what="open access")
     site.wait_equal()
-    holders = sum(user["name"] == login[0] for each in site.cluster for user in each.get("/users"))
+    listing = [each for each in site.cluster if each.request("GET", "/users").status != 404]  # 0.1.0 has no such route
+    holders = sum(user["name"] == login[0] for each in listing for user in each.get("/users"))
     if not holders:
         raise RefusedError(f"{waiting} is upgraded")
     assert holders == len(site.cluster.nodes)
