@@ -15,6 +15,8 @@ from tests.support.world import World
 
 pytestmark = pytest.mark.mysql
 
+MEMBERS = "SELECT COUNT(*) FROM performance_schema.replication_group_members"
+
 
 def pulls_from(node: KingbusNode) -> str:
     """The address of the member; "" while there is none."""
@@ -70,8 +72,7 @@ def test_a_server_that_restarts_outside_the_group_is_not_chosen_as_source(world:
     node = follow(world, members)
     lost.kill9()
     wait_for(lambda: pulls_from(node) in map(address, others), what="another member", seconds=60)
-    everybody = "SELECT COUNT(*) FROM performance_schema.replication_group_members"
-    wait_for(lambda: others[0].value(everybody) == 2, what="it to be expelled", seconds=90)
+    wait_for(lambda: others[0].value(MEMBERS) == 2, what="it to be expelled", seconds=90)
     lost.start()
     for name in ("super_read_only", "read_only"):
         lost.execute(f"SET GLOBAL {name} = OFF")
@@ -209,7 +210,8 @@ def test_relay_loses_no_transaction_when_group_primaries_are_repeatedly_killed(
                 seconds=60,
                 explain=node.receiver_status,
             )
-            wait_for(lambda rest=rest: set(map(online, rest)) == {2}, what="a group of two")
+            # A member that returns before it is expelled is refused as an "old incarnation".
+            wait_for(lambda rest=rest: {each.value(MEMBERS) for each in rest} == {2}, what="a group of two", seconds=90)
             primary.start()
             primary.execute("START GROUP_REPLICATION")
             wait_for(lambda: set(map(online, members)) == {3}, what="three members", seconds=90)
