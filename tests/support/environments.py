@@ -22,9 +22,9 @@ _REQUIREMENT = re.compile(r"(?P<name>[\w.-]+(?:\[[\w,]+\])?)(?:>=|==)(?P<version
 _OF_TESTS = ("hypothesis", "pytest", "pytest-timeout", "pytest-trio", "pytest-xdist")
 
 
-def _project() -> dict[str, Any]:
+def _project(table: str = "project") -> dict[str, Any]:
     text = (installations.REPOSITORY / "pyproject.toml").read_text()
-    return dict(tomllib.loads(text)["project"])
+    return dict(tomllib.loads(text)[table])
 
 
 def supported_pythons() -> tuple[str, str]:
@@ -63,6 +63,7 @@ def python(name: str) -> Path:
         raise installations.MissingServerError("no ensurepip; install the package python3-venv")
     needed = _project()["dependencies"]
     packages = [*(map(_lowest, needed) if name == "oldest" else needed), *_OF_TESTS]
+    packages += _project("build-system")["requires"]  # A test builds the wheel without isolation.
     digest = hashlib.sha256("\n".join([version, *packages]).encode()).hexdigest()[:12]
     cache = installations.cache_directory()
     cache.mkdir(parents=True, exist_ok=True)
