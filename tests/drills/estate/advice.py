@@ -6,11 +6,17 @@ _UUID_OR_SET = r"mariadb-server-\d+|[0-9a-f]+-[0-9a-f]+-[-\w:.,]*\w"
 _VALUE = rf"(?:[\w.]+:\d+|HOST:PORT|SET|USER|\d+m?s|{_UUID_OR_SET})"
 _OPTION = rf"--[a-z-]*[a-z](?: {_VALUE}(?:,{_VALUE})*)?"
 _COMMAND = re.compile(rf"kingbus ((?:source|replica) [a-z-]*[a-z](?: (?:{_OPTION}|{_VALUE}))*)")
+_EXAMINATION = re.compile(rf"`kingbus ((?:doctor|instance verify {_VALUE})(?: {_OPTION})+)`")
 
 
 def commands_in(text: str) -> list[tuple[str, ...]]:
     """The words of each command about sources or replicas, once, in the order of the text."""
     return list(dict.fromkeys(tuple(each.split()) for each in _COMMAND.findall(text)))
+
+
+def examinations_in(text: str) -> list[tuple[str, ...]]:
+    """The words of each command that finds out whether a restarted server has lost rows."""
+    return list(dict.fromkeys(tuple(each.split()) for each in _EXAMINATION.findall(text)))
 
 
 def consents_in(text: str) -> list[tuple[str, ...]]:

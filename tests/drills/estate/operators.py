@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from kingbus.texts import format_instance_seed_command
-from tests.drills.estate.advice import commands_in, consents_in, size_of
+from tests.drills.estate.advice import commands_in, consents_in, examinations_in, size_of
 from tests.drills.estate.databases import Database
 from tests.drills.estate.estates import Estate, ViolationError, linger
 from tests.support.cluster import LISTENER_USER
@@ -142,6 +142,7 @@ class Operator:
         if is_off and "kingbus source semi-sync on --as USER" in text:
             switch = ("source", "semi-sync", "on", "--as", ADMIN_USER)
             yield _Way("source semi-sync on", "", functools.partial(self._run, switch))
+        yield from self._clear_suspects(text)
         replicas = estate.following("relay")
         refused = [each for each in replicas if _has_error(each, _REFUSED)]
         of_refused = "\n".join(line for line in text.splitlines() if _REFUSED in line)
@@ -163,6 +164,15 @@ class Operator:
                 lacks_set = "SET" in words or (name in _COSTLY and not words[2:])
                 if " ".join(words[:2]) == name and not lacks_set and not is_premature:
                     yield from self._by_command(name, words, text, leaves=leaves)
+
+    def _clear_suspects(self, text: str) -> Iterator[_Way]:
+        """The ways on after a restart without durable flushing, which is MariaDB's default."""
+        for line in (each for each in text.splitlines() if " suspect: " in each):
+            # Rows are accepted as they are only where no examination is offered.
+            acceptances = [words for words in commands_in(line) if words[1] == "reseeded"]
+            for words in examinations_in(line) or acceptances:
+                filled = tuple(ADMIN_USER if word == "USER" else word for word in words)
+                yield _Way(" ".join(words[:2]), " ".join(words), functools.partial(self._run, filled))
 
     def _by_command(self, name: str, words: tuple[str, ...], text: str, *, leaves: bool) -> Iterator[_Way]:
         estate = self._estate
