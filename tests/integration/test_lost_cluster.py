@@ -197,5 +197,6 @@ def test_a_replica_is_added_again_after_losing_both_its_node_and_its_user(world:
     done = run_kingbus("instance", "add", address(replica), "--as", ADMIN_USER, environment=pair.environment())
 
     assert done.returncode == 0, done.stdout + done.stderr
+    assert "If it is an intermediate primary" in " ".join((done.stdout + done.stderr).split())
     assert replica.replica_status()["Source_Port"] == node.listen_port
     pair.check()

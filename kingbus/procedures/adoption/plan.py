@@ -17,7 +17,6 @@ from kingbus.procedures.shared.channels import (
     choose_unused_channel_name,
     find_duplicate_channels,
 )
-from kingbus.procedures.shared.relay_users import is_generated_replica_user
 from kingbus.procedures.shared.sets import abbreviate_gtid_set
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
@@ -219,10 +218,8 @@ def _list_operator_notes(survey: AttachInspection, channel: ClassifiedReplicatio
             f"the {other.label} of {address} has received nothing so far, so its source is unknown and it was left "
             "unchanged. Remove that replication channel if it leads to a server that has the source's transactions"
         )
-    if channel is None or is_generated_replica_user(channel.replica_status.user, survey.server_state.server_id):
-        return
-    if channel.origin is ChannelOrigin.INDIRECT and not channel.upstreams:
+    if channel is not None and channel.origin is ChannelOrigin.INDIRECT and not channel.upstreams:
         yield (
-            f"the intermediate primary {channel.replica_status.address} could not be queried. If it has a replication "
-            f"delay or filters, configure the same on {address}, which bypasses it from now on"
+            f"{channel.replica_status.address} could not be queried. If it is an intermediate primary with a "
+            f"replication delay or filters, configure the same on {address}, which bypasses it from now on"
         )
