@@ -35,7 +35,7 @@ class Verdict:
     address: str
     closed: str = ""
     refusal: UnavailableError | None = None
-    """What a leader has said that is too old for a verdict."""
+    """The error to pass on if the leader runs a release that cannot give a verdict."""
 
 
 def canonical_address(text: str) -> str:

@@ -26,7 +26,7 @@ _START_OTHER_LISTENERS_STEP: Final = (
     f"start a listener on each new member, unless its configuration does: {START_LISTENER_COMMAND}"
 )
 _REPLACE_MACHINES_STEP: Final = (
-    "new commits are on this machine only, so replace the other nodes soon. Beside the site's folder, run "
+    "the relay has only this node now, so replace the others soon. Beside the site's folder, run "
     "`kingbus setup update --replace HOST --replace HOST --as USER`, and then the commands that it prints"
 )
 _RUN_DOCTOR_STEP: Final = "check the result: `kingbus doctor`"
