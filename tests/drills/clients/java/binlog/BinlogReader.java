@@ -45,8 +45,9 @@ final class BinlogReader {
     client.setServerId(Long.parseLong(options.getProperty("server-id")));
     client.setHeartbeatInterval(1000);
     client.setKeepAlive(true);
-    client.setKeepAliveInterval(1000);
-    client.setConnectTimeout(5000);
+    // The library reconnects if no whole event arrives in this time, and a large one is slow to decrypt.
+    client.setKeepAliveInterval(5000);
+    client.setConnectTimeout(30000);
     client.setSSLMode(options.getProperty("tls", "").isEmpty() ? SSLMode.DISABLED : SSLMode.REQUIRED);
     if (options.getProperty("mode").equals("position")) {
       client.setBinlogFilename(options.getProperty("file"));
