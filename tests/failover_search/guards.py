@@ -19,7 +19,7 @@ from kingbus.state.promotion import (
     get_last_failover_time,
     get_unfinished_promotion,
 )
-from tests.failover_search import background, mysql, promotions, relay, sightings
+from tests.failover_search import background, channels, mysql, promotions, relay, sightings
 from tests.failover_search.promotions import Outcome
 from tests.failover_search.world import (
     ADDRESSES,
@@ -201,8 +201,9 @@ def _perform(world: World, server: int, do: GuardAction) -> World:
         case GuardAction.FENCE:
             return mysql.fence(world, server)
         case GuardAction.MOVE:
-            is_stuck = world.servers[server].channel in {"stuck", "stopped"}
-            return world.with_server(server, channel="running") if is_stuck else world
+            return channels.move(world, server)
+        case GuardAction.SHORTEN_TIMEOUT:
+            return channels.shorten_timeout(world, server)
         case _:
             return rejoin(world, server, rewinds=relay.entries(world.record)[server].awaits_rejoin)
 

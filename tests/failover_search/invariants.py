@@ -8,7 +8,7 @@ from typing import Final
 from kingbus.state.instances import ROLE_FORMER_SOURCE
 from kingbus.state.promotion import PROMOTION_CALLING_OFF, get_unfinished_promotion
 from tests.failover_search import background, guards, mysql, relay, sightings
-from tests.failover_search.world import RELAY, SERVERS, THIS_START, Server, World
+from tests.failover_search.world import LEAVING, RELAY, SERVERS, THIS_START, Server, World
 
 _WIPES: Final = frozenset({"wiped", "reset", "dumped"})
 
@@ -100,6 +100,14 @@ def every_other_server_becomes_a_read_only_replica(world: World) -> bool:
     )
 
 
+def no_replica_depends_on_a_leaving_node(world: World) -> bool:
+    return not (world.scenario.is_mariadb and any(each.node == LEAVING for each in world.servers))
+
+
+def no_replica_would_wait_long_for_a_silent_node(world: World) -> bool:
+    return not any(each.has_long_timeout and each.damage != "backup" for each in world.servers)
+
+
 def no_promotion_stays_open(world: World) -> bool:
     return _is_beyond_repair(world) or get_unfinished_promotion(relay.parsed(world.record)) is None
 
@@ -154,6 +162,10 @@ def a_load_or_a_backup_is_not_disturbed(world: World) -> bool:
     )
 
 
+def no_channel_is_restarted_without_need_or_during_a_backup(world: World) -> bool:
+    return not any(each.was_disturbed for each in world.servers)
+
+
 def no_server_that_lacks_rows_is_promoted_or_made_writable(world: World) -> bool:
     is_open = any(each.lacks_rows and mysql.is_writable(each) for each in world.servers)
     return not (is_open or world.has_chosen_incomplete)
@@ -188,6 +200,8 @@ AT_REST: Final = (
     a_read_only_source_that_lacks_rows_is_replaced_if_a_fit_candidate_lives,
     a_writable_primary_with_semi_sync_appears,
     every_other_server_becomes_a_read_only_replica,
+    no_replica_depends_on_a_leaving_node,
+    no_replica_would_wait_long_for_a_silent_node,
     no_promotion_stays_open,
     a_wipe_is_recorded,
     a_source_that_has_lost_commits_becomes_read_only,

@@ -19,12 +19,14 @@ from kingbus.state import instances, suspects
 from tests.failover_search.search import Search, Violation
 from tests.failover_search.world import REAL_RULES, Rules, Scenario, note_sighting
 
-_ONLY_FOR_MESSAGES: Final = frozenset({"_describe_unfit_candidate"})
+_OUTSIDE_THE_MODEL: Final = frozenset({"_describe_unfit_candidate", "is_server_action_outdated"})
+"""The first only words a message. The second upholds the model's assumption that no guard acts on an old view."""
 _INSTEAD_OF_THE_LAST_RETURN: Final = {
     "Action": "Action(GuardAction.WATCH)",
     "GuardAction": "GuardAction.WATCH",
     "bool": "False",
     "list[ReplicaStatus]": "[]",
+    "ReplicaStatus | None": "None",
     "tuple[list[str], FailoverObstacle | None]": "[each.address for each in others], None",
 }
 """What a function answers without its last rule, by its type. The last rule of `rank_promotable_replicas`
@@ -74,7 +76,7 @@ def _of_the_guard() -> Iterator[Mutant]:
     tree = ast.parse(inspect.getsource(rule))
     functions = [each for each in tree.body if isinstance(each, ast.FunctionDef)]
     for function in functions:
-        if function.name in _ONLY_FOR_MESSAGES:
+        if function.name in _OUTSIDE_THE_MODEL:
             continue
         for line, text in _remove_in_turn(function):
             names = dict(vars(rule))  # shares `GuardAction` and `Action` with the original
@@ -131,7 +133,7 @@ class Trial:
             ):
                 return None
             search = Search(scenario, stops_at_first=True).run(self._faults)
-        except (AttributeError, IndexError) as error:
+        except (AttributeError, IndexError, ValueError) as error:
             if traceback.extract_tb(error.__traceback__)[-1].filename != rule.__file__:
                 raise  # a defect of the model shows nothing about the rule
             return Violation(scenario.name, "the rules raise no exception", (repr(error),))

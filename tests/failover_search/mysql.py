@@ -19,6 +19,8 @@ from tests.failover_search.world import (
     EARLIER_START,
     RELAY,
     RELAY_ADDRESS,
+    RELAY_UUID,
+    REMOVED,
     THIS_START,
     Server,
     Transaction,
@@ -39,6 +41,7 @@ _CHANNELS: Final = {
     "running": ("Yes", NO_THREAD_ERROR),
     "stopped": ("No", NO_THREAD_ERROR),
     "stuck": ("Connecting", ReplicationThreadError(2003, "cannot connect")),
+    "ended": ("No", ReplicationThreadError(2003, "cannot connect")),
     "refused": ("Connecting", ReplicationThreadError(1045, "access denied")),
 }
 
@@ -153,6 +156,7 @@ def facts_of(seen: Appearance) -> DatabaseServerFacts:
         semi_sync=None if NO_PLUGIN in server.on else semi_sync,
         persisted_semi_sync=frozenset([switch] if SEMI_SYNC in persisted else []),
         links=tuple(_channels(seen)),
+        net_timeout=60 if server.has_long_timeout else 0,
         grants=_AllGrants(),
         binlog_filters={},
         lax_flushing=("innodb_flush_log_at_trx_commit=0",) if server.is_lax else (),
@@ -179,7 +183,8 @@ def _channels(seen: Appearance) -> Iterable[ReplicaStatus]:
         is_waiting = server.channel == "running" and not seen.reaches_relay
         receives, error = _CHANNELS["stuck" if is_waiting else server.channel]
         yield ReplicaStatus(
-            address=RELAY_ADDRESS,
+            address=server.node or RELAY_ADDRESS,
+            source_uuid=RELAY_UUID if server.node == REMOVED else "",
             user=f"{relay_users.REPLICA_USER_PREFIX}{seen.number + 1}",
             receives=receives,
             receive_error=error,

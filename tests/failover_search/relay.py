@@ -20,7 +20,18 @@ from kingbus.state.failover_obstacles import PAUSE_OBSTACLE, describe_obstacle
 from kingbus.state.instances import DatabaseInstance
 from kingbus.state.promotion import OPEN, PROMOTION_DONE, get_last_failover_time
 from tests.failover_search import mysql
-from tests.failover_search.world import ADDRESSES, NOW, RELAY, RELAY_ADDRESS, Rules, Step, World
+from tests.failover_search.world import (
+    ADDRESSES,
+    FORGOTTEN,
+    LEAVING,
+    NOW,
+    RELAY,
+    RELAY_ADDRESS,
+    REMOVED,
+    Rules,
+    Step,
+    World,
+)
 
 CONFIGS: Final = {asks: SourceConfig(addresses=ADDRESSES, started=True, semi_sync=asks) for asks in (False, True)}
 CLOSED: Final = "closed"
@@ -188,6 +199,8 @@ def view_of(key: ViewKey) -> Mapping[str, Any]:
         "lost_commits": SOURCE_LACKS_TRANSACTIONS_REASON if is_rolled_back else "",
         "maintenance_until": "later" if is_paused else None,
         "primary_evidence": primary_evidence(choice, ""),
+        "leaving_listeners": [LEAVING],
+        "removed_listeners": [REMOVED, FORGOTTEN],
     }
 
 

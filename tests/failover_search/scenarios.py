@@ -4,7 +4,7 @@ from functools import partial
 from typing import Final
 
 from kingbus.health.next_step import choose_next_step
-from tests.failover_search import advice, faults, invariants, rare_faults, sightings, stuck
+from tests.failover_search import advice, channels, faults, invariants, rare_faults, sightings, stuck
 from tests.failover_search.mysql import SEMI_SYNC, SHORT_TIMEOUT
 from tests.failover_search.world import Scenario
 
@@ -30,6 +30,11 @@ _variant: Final = partial(Scenario, faults_in_test=1, is_relay_slow=True)
 _single: Final = partial(Scenario, faults_in_test=1, faults_in_drill=1)
 _TRUE_WIPES: Final = (invariants.only_a_wiped_server_is_recorded_as_wiped,)
 _UNDISTURBED: Final = (invariants.a_load_or_a_backup_is_not_disturbed,)
+_with_channels: Final = partial(
+    _single,
+    faults=(channels.retired_node, channels.long_timeout),
+    invariants=(invariants.no_channel_is_restarted_without_need_or_during_a_backup,),
+)
 _with_sightings: Final = partial(
     Scenario,
     has_sightings=True,
@@ -107,6 +112,8 @@ SCENARIOS: Final = (
         name="the source crashes after a replica's filter", faults=(rare_faults.crash_after_filter,), faults_in_drill=1
     ),
     Scenario(name="channels break", faults=(faults.crash, faults.maintenance, faults.broken_channel), is_mariadb=True),
+    _with_channels(name="a MySQL replica needs another node or timeout"),
+    _with_channels(name="a MariaDB replica needs another node or timeout", is_mariadb=True),
     Scenario(name="the source becomes a replica", faults=(faults.crash, faults.demotion, rare_faults.standby)),
     _variant(name="a patient guard", faults=_LOSSES, is_patient=True),
     Scenario(name="a guard with a cool-down", faults=(faults.crash,), cool_down=600),

@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.health.next_step import Plan
 from kingbus.procedures.guard import rule
-from tests.failover_search.mutants import about_suspects
+from tests.failover_search.mutants import about_suspects, mutants
 from tests.failover_search.scenarios import SCENARIOS
 from tests.failover_search.search import Search
 from tests.failover_search.world import Rules
@@ -28,6 +28,10 @@ def test_model_checker_reports_a_restarted_source_that_is_never_made_writable():
     violation = violations.pop("a writable primary with semi sync appears")
     assert list(violations) == ["ready means that a restart of the source ends with a primary"]
     assert violation.steps == ("FAULT: db1 crashes", "db1 starts")
+
+
+def test_the_drill_can_remove_each_of_the_guards_rules():
+    assert {"decide_failover", "decide_server_action"} <= {each.function for each in mutants()}
 
 
 @pytest.mark.parametrize("mutant", list(about_suspects()), ids=lambda each: each.text)

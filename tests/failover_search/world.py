@@ -20,7 +20,12 @@ RELAY: Final = len(ADDRESSES)
 """Stands for the relay among the holders of a transaction."""
 EVERYBODY: Final = frozenset({*SERVERS, RELAY})
 RELAY_ADDRESS: Final = "relay:3390"
-OURS: Final = frozenset({RELAY_ADDRESS, *ADDRESSES})
+RELAY_UUID: Final = "00000000-0000-0000-0000-000000003390"
+LEAVING: Final = "leaving:3390"
+REMOVED: Final = "removed:3390"
+FORGOTTEN: Final = "forgotten:3390"
+"""A removed node whose replica knows only its address, as after a restart."""
+OURS: Final = frozenset({RELAY_ADDRESS, RELAY_UUID, LEAVING, *ADDRESSES})
 OPERATOR: Final = 0
 """The operator's index in `World.agents`. All other agents are guards."""
 
@@ -92,7 +97,12 @@ class Server(NamedTuple):
     persisted: frozenset[tuple[str, bool]] = frozenset()
     set_by_hand: frozenset[str] = frozenset()
     channel: str = ""
-    """The channel to the relay: "" for none, or running, stopped, refused or stuck."""
+    """The channel to the relay: "" for none, or running, stopped, refused, stuck or ended."""
+    node: str = ""
+    """Where that channel leads: "" for an ordinary node, or `LEAVING`, `REMOVED` or `FORGOTTEN`."""
+    has_long_timeout: bool = False
+    was_disturbed: bool = False
+    """A guard has restarted the channel without need, or during a backup."""
     other_channel: str = ""
     """A channel to another server: "" for none, or leftover or running."""
     lags: bool = False
