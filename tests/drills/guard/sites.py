@@ -286,8 +286,10 @@ class Site:
         if self.flavor != "mariadb" and server.value("SELECT @@GLOBAL.super_read_only"):
             switch = "SET GLOBAL super_read_only"
             statements = [f"{switch} = OFF", *statements, f"{switch} = ON"]
-        for statement in statements:
-            server.execute(statement)
+        # The drill's shared session stays read-only if it began during a rejoin.
+        with server.connect() as session, session.cursor() as cursor:
+            for statement in statements:
+                cursor.execute(statement)
 
     def status(self) -> dict[str, Any]:
         return self.cluster.running[0].receiver_status()
