@@ -276,20 +276,19 @@ class Site:
             done = self.kingbus(*command)
             assert done.returncode == 0, done.stderr
         for at, advised in _ADVISED_AT.findall(done.stdout + done.stderr):
-            self.note(f"as an administrator at {at}: {advised}")
             is_for_all = "may later become the source" in done.stderr
             for name in (name_at(at), *(self._CANDIDATES if is_for_all else ())):
-                self._run_as_administrator(name, advised.split("; "))
+                self.administer(self.servers[name], advised)
 
-    def _run_as_administrator(self, name: str, statements: list[str]) -> None:
-        server = self.servers[name]
+    def administer(self, server: MySQLServer, statements: str) -> None:
+        """Run statements that are separated by `; ` in a new session, with `super_read_only` off meanwhile."""
+        self.note(f"as an administrator at {server.host}:{server.port}: {statements}")
         if self.flavor != "mariadb" and server.value("SELECT @@GLOBAL.super_read_only"):
-            switch = "SET GLOBAL super_read_only"
-            statements = [f"{switch} = OFF", *statements, f"{switch} = ON"]
-        # The drill's shared session stays read-only if it began during a rejoin.
-        with server.connect() as session, session.cursor() as cursor:
-            for statement in statements:
-                cursor.execute(statement)
+            statements = f"SET GLOBAL super_read_only = OFF; {statements}; SET GLOBAL super_read_only = ON"
+        # The shared session stays read-only if it began during a rejoin.
+        with server.connect() as session:
+            for statement in statements.split("; "):
+                session.cursor().execute(statement)
 
     def status(self) -> dict[str, Any]:
         return self.cluster.running[0].receiver_status()

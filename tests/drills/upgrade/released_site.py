@@ -95,15 +95,6 @@ class ReleasedSite(Site):
         reply = httpx.put(f"{url}/instances", json={"address": server_address}, auth=login, trust_env=False, timeout=30)
         assert reply.status_code == 200, reply.text
 
-    def administer(self, server: MySQLServer, statements: str) -> None:
-        """Run statements that are separated by `; ` in a new session, with `super_read_only` off meanwhile."""
-        self.note(f"as an administrator at {address(server)}: {statements}")
-        if self.flavor != "mariadb" and server.value("SELECT @@GLOBAL.super_read_only"):
-            statements = f"SET GLOBAL super_read_only = OFF; {statements}; SET GLOBAL super_read_only = ON"
-        with server.connect() as session:
-            for statement in statements.split("; "):
-                session.cursor().execute(statement)
-
     def released_kingbus(self, *words: str) -> "subprocess.CompletedProcess[str]":
         """Run a command of the release, however far the upgrade has come."""
         done = self._installed.run(*words, environment=self._environment())
