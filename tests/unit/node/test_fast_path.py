@@ -92,6 +92,17 @@ async def test_follower_acknowledges_an_append_without_yielding_to_the_event_loo
     assert (bench.disk.entries[1:], acknowledged(bench), bench.machine.data) == ([FIRST], [2], [b"x"])
 
 
+async def test_an_entry_that_is_sent_again_is_not_appended_again(nursery, mock_clock):
+    """That would cut off the acknowledged entry after it."""
+    bench = await follower(nursery, Writer())
+    bench.append(FIRST)
+    bench.append(SECOND)
+    writes = bench.log.writes
+    bench.append(FIRST)
+    await wait_all_tasks_blocked()
+    assert (bench.disk.entries[1:], bench.log.writes, acknowledged(bench)) == ([FIRST, SECOND], writes, [2, 3, 2])
+
+
 async def test_small_raft_append_is_not_written_before_a_preceding_large_append(nursery, mock_clock):
     """The large one goes to a thread, and what follows waits for it."""
     bench = await follower(nursery, Writer())
