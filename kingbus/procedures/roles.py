@@ -3,14 +3,12 @@ become replicas.
 """
 
 from contextlib import closing, suppress
-from http import HTTPStatus
 
-from kingbus.admin.api.client import AdminApiError
-from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.api_types import SyncerStatusData
 from kingbus.errors import KingbusError
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.semi_sync import get_source_address, is_relay_source
+from kingbus.procedures.shared.recorded_servers import fetch_recorded_rows
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.semi_sync import BEFORE_MOVING_REPLICA_ADVICE
@@ -22,15 +20,7 @@ from kingbus.texts import format_promotion_command, quote_shell_word
 
 
 def fetch_recorded_servers(member: ClusterConnection, channel: str) -> list[DatabaseInstance]:
-    """Fetch the source and replicas that are registered with the kingbus cluster for a replication channel. The list is
-    empty if the node or the cluster's leader runs a version too old to keep such a register.
-    """
-    try:
-        return [DatabaseInstance.from_api_row(e) for e in member.api.get_instances(channel=channel, compare=False)]
-    except AdminApiError as error:
-        if error.status != HTTPStatus.NOT_FOUND and error.code != NO_SUCH_OPERATION:
-            raise
-        return []
+    return [DatabaseInstance.from_api_row(each) for each in fetch_recorded_rows(member, channel)]
 
 
 def fetch_instance_by_address(member: ClusterConnection, channel: str, address: str) -> DatabaseInstance:

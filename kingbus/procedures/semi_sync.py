@@ -18,6 +18,7 @@ from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.semi_sync_trial import register_settings_rollback, verify_relay_ack_releases_commit
 from kingbus.procedures.shared import rights, statements
 from kingbus.procedures.shared.plugin import install_semi_sync_plugin
+from kingbus.procedures.shared.recorded_servers import fetch_recorded_rows
 from kingbus.procedures.shared.relay import is_commit_safety_unrecorded
 from kingbus.procedures.shared.reserved_grant import describe_unchecked_server, grant_reserved_connection
 from kingbus.procedures.shared.setup_site import has_option_files
@@ -110,6 +111,7 @@ def enable_semi_sync_replication(
             "enabling semi-sync needs a later version of kingbus than the leader runs",
             hint="upgrade every member first",
         )
+    others = _list_possible_sources(member, channel, before)
     with closing(account.create_server_connection(get_source_address(before))) as server:
         state = look(server)
         rights.check(
@@ -148,7 +150,6 @@ def enable_semi_sync_replication(
         if each["code"] == SOURCE_LOCKOUT_RISK_PROBLEM_CODE
         and not any(sql in each["action"] for note in notes for sql in note.split("`")[1::2])
     ]
-    others = _list_possible_sources(member, channel, before)
     if notes and not others:
         notes.append("a server that may later become the source needs that grant too")
     for row in others:
@@ -182,7 +183,7 @@ def _list_possible_sources(member: ClusterConnection, channel: str, status: Sync
     """List the candidates, and the other servers among the source's configured addresses."""
     return [
         row
-        for row in member.api.get_instances(channel=channel, compare=False)
+        for row in fetch_recorded_rows(member, channel)
         if row["role"] not in {ROLE_SOURCE, ROLE_SEEDING}
         and (row["may_promote"] or row["address"] in status["mysql_addrs"])
     ]
