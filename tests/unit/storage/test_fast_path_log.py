@@ -141,7 +141,8 @@ def calls_of_a_write(store, index):
     def note(frame, event, function):
         if event == "call":
             calls.append(frame.f_code.co_name)
-        elif event == "c_call" and function is not sys.setprofile:
+        # Python 3.14 reports a lock's `__enter__`, which 3.11 calls without a report.
+        elif event == "c_call" and function.__name__ not in {"setprofile", "__enter__"}:
             calls.append(function.__name__)
 
     sys.setprofile(note)
