@@ -27,7 +27,7 @@ pytestmark = pytest.mark.mysql
 def runs_in_ci(archive: Path, *, is_rebuild: bool) -> bool:
     """CI has the main kinds of directory from every version, and all kinds from the first version and a late one."""
     main_kinds = {"sealed"} if is_rebuild else {"sealed", "mariadb", "operated"}
-    return archive.name.partition(".")[0] in main_kinds or archive.parent.name in {"083203a", "2455590d"}
+    return archive.name.partition(".")[0] in main_kinds or archive.parent.name in {"083203a", "f6b12fd5"}
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
