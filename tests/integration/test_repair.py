@@ -32,6 +32,14 @@ def flip(path: Path, at: int) -> None:
         file.write(bytes([byte ^ 4]))
 
 
+def wait_for_summaries(node: KingbusNode) -> None:
+    """Wait until a restarted node has summarized its log, which would find and repair damage before a scrub does.
+
+    The gauge is 0 only until its first measurement, because the newest entry never has a summary.
+    """
+    wait_for(lambda: 0 < node.metric("kingbus_unnoted_bytes") < workload.MIB, what="the log's summaries")
+
+
 def test_log_corruption_is_found_by_scrub_and_fixed_by_storage_repair(world: World, modern: Installation) -> None:
     """`cluster scrub` on the running cluster, `storage verify` and `repair` on the stopped node."""
     source = world.server(modern, "source", server_id=1)
@@ -54,6 +62,7 @@ def test_log_corruption_is_found_by_scrub_and_fixed_by_storage_repair(world: Wor
     # A body of which the node itself has read nothing since: it is in no cache of its own.
     damaged.stop()
     damaged.start()
+    wait_for_summaries(damaged)
     flip(segment, 300_000)
     scrubbed = other.command("cluster", "scrub")
     assert scrubbed.returncode == 1, scrubbed
