@@ -188,8 +188,8 @@ async def test_peer_is_down_only_when_it_refuses_connections_and_has_none_open()
         raise PeerUnreachableError(f"{url}: refused", is_down=True)
 
     async with members("a", "b", dials={"a": refused}) as (cluster, a, b):
-        ida, idb = cluster.named("a").id, cluster.named("b").id
-        await eventually(lambda: b.transport.facts(ida).connected)
+        idb = cluster.named("b").id
+        await eventually(lambda: a.transport.facts(idb).last_accepted is not None)
         await eventually(lambda: "refused" in a.transport.facts(idb).last_error)
         assert not a.transport.facts(idb).is_down
 
