@@ -59,7 +59,7 @@ def test_log_corruption_is_found_by_scrub_and_fixed_by_storage_repair(world: Wor
 
     # Where a segment ends depends on the batches, so some are short.
     segment = next(each for each in segments(damaged)[1:-1] if each.stat().st_size > 400_000)
-    # A body of which the node itself has read nothing since: it is in no cache of its own.
+    # The restart empties the node's cache of entries.
     damaged.stop()
     damaged.start()
     wait_for_summaries(damaged)
