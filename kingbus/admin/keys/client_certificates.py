@@ -70,7 +70,10 @@ def record_issued_certificate(announced: ClusterKey, name: str, *, ttl: int) -> 
     Raises ConflictError if too many other names have valid certificates.
     """
     now = int(time.time())
-    others = [each for each in announced.issued if each.name != name and each.expires > now]
+    others = [each for each in announced.issued if each.name != name]
+    if len(others) >= CERTIFIED_CLIENT_NAMES_MAX:
+        # Expired records go only to make room, because this node's clock may be ahead.
+        others = [each for each in others if each.expires > now]
     if len(others) >= CERTIFIED_CLIENT_NAMES_MAX:
         raise ConflictError(
             f"{CERTIFIED_CLIENT_NAMES_MAX} other names have valid certificates, which is the limit",
