@@ -71,8 +71,8 @@ log-level: info
 
 ## What is kept while the reserve has space. The leader's values apply.
 # retain:
-#   ## Purge files that have received nothing for this long. Without it, they stay. If the clock
-#   ## jumps forward, purging by age ignores the jump for an hour, in case it is a mistake.
+#   ## Purge files that have received nothing for this long. Without it, they stay. A jump of the
+#   ## clock, or a time in which the node was off, counts once other clocks have confirmed it for an hour.
 #   for: 7d
 #   ## Keep at least this many files, whatever their age.
 #   files-min: 1

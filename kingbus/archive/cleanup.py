@@ -39,7 +39,6 @@ from kingbus.node.machine import ThreadRunner
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.state.recoveries import iter_files_needed_by_recoveries
-from kingbus.state.retention import RetentionClock
 
 CLEANUP_POLL_SECONDS: Final = 5.0
 OBJECT_DELETION_DELAY_SECONDS: Final = 2 * CATALOGUE_REFRESH_SECONDS + 5
@@ -106,7 +105,7 @@ class ArchiveCleaner:
 
     `refresh` reloads the archive's catalogue of files. `read` returns the names or object keys of the files that any
     cluster member is reading, or None if that is unknown at the moment. `require_own` raises an ArchiveError if the
-    archive lists backups that this cluster does not know.
+    archive lists backups that this cluster does not know. Files and uploads are old only by `proven_time`.
     """
 
     def __init__(
@@ -120,6 +119,7 @@ class ArchiveCleaner:
         read: Callable[[], Awaitable[set[str] | None]],
         require_own: Callable[[], Awaitable[None]],
         keep: RetentionLimits,
+        proven_time: Callable[[], float],
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._log = log
@@ -132,7 +132,7 @@ class ArchiveCleaner:
         self._require_own = require_own
         self._keep = keep
         self._clock = clock
-        self._calendar = RetentionClock()
+        self._proven_time = proven_time
         self._has_warned_of_unknown = False
         self._excess: RetentionLimitExceededReport | None = None
         self._excess_since = 0.0
@@ -170,7 +170,7 @@ class ArchiveCleaner:
         Return True if the deletion was blocked because a cluster member is reading, or may be reading, the files.
         Raises ArchiveError.
         """
-        now = self._calendar.now(self._clock(), trio.current_time())
+        now = self._proven_time()
         is_known = self._catalogue.read_at is not None and bool(self._log.state.files)
         if is_known and not self._keep.has_no_limits:
             # Raft followers also track how long ago files were removed from the archive's catalogue. A follower that
@@ -218,9 +218,10 @@ class ArchiveCleaner:
     async def _abort_abandoned_uploads(self) -> None:
         if trio.current_time() < self._next_abort_at:
             return
-        dropped = 0
+        # The store measures ages by this machine's clock.
+        dropped, seconds = 0, ABANDONED_UPLOAD_AGE_SECONDS + self._clock() - self._proven_time()
         for prefix in (BINLOG_FILES_OBJECT_KEY_PREFIX, PARTIAL_UPLOADS_KEY_PREFIX, CATALOGUE_OBJECT_KEY_PREFIX):
-            dropped += await self._runner(self._store.abort_stale_uploads, prefix, ABANDONED_UPLOAD_AGE_SECONDS)
+            dropped += await self._runner(self._store.abort_stale_uploads, prefix, seconds)
         self._next_abort_at = trio.current_time() + CLEANUP_INTERVAL_SECONDS
         if dropped:
             _log.info("aborted uploads that nobody finished", uploads=dropped)

@@ -19,6 +19,7 @@
 | `identity` | the log id, which is behind a cluster's server ids and uuids |
 | `trial` | whether a restored cluster replaces a lost one |
 | `recoveries`, `replica_memory` | the lifetime of recoveries; known replicas, over a restart |
+| `timekeeper` | the proven time, by which things expire |
 | `disk`, `full_disk`, `capacity` | use of the reserve, a full disk, and whether more fits |
 | `duties` | whether this node and the other voters have what a leader needs |
 | `packer` | when closed segments are packed |

@@ -45,6 +45,10 @@ class AllChannelsView:
         """
         return self._channels().default.receiver.last_idle_heartbeat_time
 
+    def read_source_clocks(self) -> list[float]:
+        """Return the present Unix time of each source that this node pulls from."""
+        return [time for each in self.list_channels() if (time := each.receiver.source_time) is not None]
+
     # --- listeners and their replicas -----------------------------------------------------------
 
     def list_binlog_servers(self) -> list[BinlogServer]:

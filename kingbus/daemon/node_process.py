@@ -144,6 +144,7 @@ class NodeProcess:
             control.operations.node_ended.set()
             stop.requested.set()
 
+        await retention.timekeeper.load()
         retention.purger.replicas.restore_saved_replica_positions(await self._runner(retention.replica_memory.read))
         async with trio.open_nursery() as nursery:
             await nursery.start(self._transport.run)
@@ -206,6 +207,7 @@ class NodeProcess:
             "freshness": self._parts.consensus.freshness.run,
             "span noter": retention.noter.run,
             "replica memory": partial(retention.replica_memory.run, retention.purger.replicas.list_replicas_to_save),
+            "timekeeper": retention.timekeeper.run,
             "neighbours": retention.neighbours.run,
             "measures": retention.measures.run,
             "invitations": self._invite_absent_members,

@@ -5,21 +5,18 @@ extends that time: by days if the server still lacks transactions, or by an hour
 removes expired recoveries, and every node then closes their connections.
 """
 
-import time
 from collections.abc import Callable, Mapping
 from typing import Final
-
-import trio
 
 from kingbus import log
 from kingbus.admin.recovery.recoveries import UNUSED_RECOVERY_EXPIRY_SECONDS, RecoveryOperations
 from kingbus.daemon.channel import Channel
+from kingbus.node.clocks import read_voters_time
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import User
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.replicas.dump.request import STATE_ALL_SENT
 from kingbus.state.recoveries import iter_recovery_users
-from kingbus.state.retention import RetentionClock
 
 FINISHED_RECOVERY_KEEP_SECONDS: Final = 3600
 """How long a point-in-time recovery is kept after the restored server has received all transactions, in case the server
@@ -33,7 +30,7 @@ class RecoveryExpiryManager:
     """Extends the expiry time of point-in-time recoveries that a restored server is still using, and removes the
     recoveries that have expired.
 
-    The callback `channels` returns this node's replication channels.
+    The callback `channels` returns this node's replication channels. A recovery expires only by `proven_time`.
     """
 
     def __init__(
@@ -43,12 +40,13 @@ class RecoveryExpiryManager:
         relays: RelayStateMachine,
         operations: RecoveryOperations,
         channels: Callable[[], Mapping[str, Channel]],
+        proven_time: Callable[[], float],
     ) -> None:
         self._node = node
         self._relays = relays
         self._operations = operations
         self._channels = channels
-        self._calendar = RetentionClock()
+        self._proven_time = proven_time
         # These are the connection ids of restored servers that have already received every transaction of their
         # point-in-time recovery.
         self._served: set[int] = set()
@@ -68,7 +66,6 @@ class RecoveryExpiryManager:
             if connection.user not in users:
                 connection.scope.cancel()
         left = set[str]().union(*(each.server.finished_recovery_users for each in self._channels().values()))
-        now = self._calendar.now(time.time(), trio.current_time())
         for user in list(iter_recovery_users(users)):
             dumps = {
                 connection.thread_id: connection.dump.progress.state == STATE_ALL_SENT
@@ -76,8 +73,8 @@ class RecoveryExpiryManager:
                 if connection.user == user.name and connection.dump is not None
             }
             if dumps or user.name in left:
-                await self._update_recovery_expiry(user, dumps, now)
-            elif user.expires <= now and self._node.leadership.is_ready:
+                await self._update_recovery_expiry(user, dumps, read_voters_time(self._node))
+            elif user.expires <= self._proven_time() and self._node.leadership.is_ready:
                 _log.info("a recovery has expired", name=user.name)
                 await self._operations.remove(user.name)
 

@@ -42,6 +42,10 @@ class KnownReplicasFile:
     """Saves the list of known replicas and their binlog positions to a file, and loads the list after a restart.
 
     The caller must run `run` as a background task. `clock` returns the wall-clock time.
+
+    A replica is waited for during `wait_seconds`. One that is overdue at a start by `clock`, but not by `proven_time`,
+    is *doubtful*. Its files are kept. But it stays out of the list that members exchange, where its age by the proven
+    time would override what the others have seen while this node was off.
     """
 
     def __init__(
@@ -50,12 +54,18 @@ class KnownReplicasFile:
         *,
         cluster_id: int,
         runner: BlockingCallRunner,
+        wait_seconds: float,
+        proven_time: Callable[[], float],
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._directory = directory
         self._cluster_id = cluster_id
         self._runner = runner
         self._clock = clock
+        self._wait_seconds = wait_seconds
+        self._proven_time = proven_time
+        self._doubtful: list[tuple[OldestBinlogNeededByReplica, float]] = []
+        """Each doubtful replica, with the Unix time at which it was last seen."""
         self._written: list[tuple[OldestBinlogNeededByReplica, float]] = []
 
     def read(self) -> list[OldestBinlogNeededByReplica]:
@@ -69,7 +79,7 @@ class KnownReplicasFile:
                 # Ignore a file that was written by another cluster, because the replica positions in it are indexes
                 # into that cluster's Raft log.
                 return []
-            passed = max(0.0, self._clock() - stored["time"])
+            saved_at = float(stored["time"])
             needs = decode_retention_needs(stored["replicas"])
         except FileNotFoundError:
             return []
@@ -78,7 +88,24 @@ class KnownReplicasFile:
                 "the file of known replicas cannot be read and will be replaced", file=str(path), reason=str(error)
             )
             return []
-        return [_copy_with_older_last_seen(each, passed) for each in needs]
+        loaded, passed = [], self._clock() - saved_at
+        for each in needs:
+            # An overdue replica was saved as doubtful, so its age holds the error of a clock that may be right again.
+            was_doubtful = each.seen_seconds_ago > self._wait_seconds
+            need = _copy_with_older_last_seen(each, passed if was_doubtful else max(0.0, passed))
+            if need.seen_seconds_ago <= self._wait_seconds:
+                loaded.append(need)
+            elif not is_forgotten_or_refused(each):
+                self._doubtful.append((each, saved_at - each.seen_seconds_ago))
+        return loaded
+
+    def list_doubtful_needs(self) -> list[OldestBinlogNeededByReplica]:
+        """List the doubtful replicas, with their ages by the proven time."""
+        now = self._proven_time()
+        return [
+            replace(need, seen_seconds_ago=max(now - seen_at, LOADED_LAST_SEEN_AGE_SECONDS_MIN))
+            for need, seen_at in self._doubtful
+        ]
 
     async def run(self, table: Callable[[], Sequence[OldestBinlogNeededByReplica]]) -> None:
         """Periodically save the known replicas and their binlog positions, which the callback `table` returns, to disk
@@ -93,6 +120,12 @@ class KnownReplicasFile:
         last save. A write error is only logged.
         """
         now = self._clock()
+        if self._doubtful:
+            known, oldest = {(each.replica, each.channel) for each in needs}, self._proven_time() - self._wait_seconds
+            self._doubtful = [
+                (each, at) for each, at in self._doubtful if at >= oldest and (each.replica, each.channel) not in known
+            ]
+            needs = [*needs, *(replace(each, seen_seconds_ago=now - at) for each, at in self._doubtful)]
         content = [
             (replace(each, seen_seconds_ago=0), (now - each.seen_seconds_ago) // LAST_SEEN_PRECISION_SECONDS)
             for each in needs

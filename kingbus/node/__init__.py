@@ -16,8 +16,8 @@ Use `raft_driver.RaftDriver`; `machine` says what it needs from other layers.
     start       `bootstrap` (start, join, restart), `dial_back`, `discovery` (what members ask),
                 `invitation` (how an empty node hears of its cluster), `inquiry` (what it asks),
                 `admission` (whether it may take part)
-    values      `status`, `errors`
+    values      `status`, `errors`, `clocks` (what time the voters have)
 
-Only `discovery` imports `raft_driver`. The other modules are given what they need, or declare it as a Protocol
-(`leader_retry.RaftLeaderInterface`).
+Only `discovery` and `clocks` import `raft_driver`. The other modules are given what they need, or declare it as a
+Protocol (`leader_retry.RaftLeaderInterface`).
 """

@@ -42,7 +42,6 @@ from kingbus.state.retention import (
     NodeDiskUsage,
     OldestBinlogNeededByReplica,
     PurgeDecision,
-    RetentionClock,
     RetentionPolicy,
     compute_rocksdb_disk_budget,
     decide_automatic_purge,
@@ -123,6 +122,9 @@ class BinlogPurger:
     `others` returns the other nodes' ids, and `clock` the Unix time. `hosts` returns the UUID and host of each replica
     on this node. `departures` returns the replicas that have disconnected since its last call, with their channel
     numbers.
+
+    Files are old only by `proven_time`. `doubtful_needs` returns the replicas that are overdue by `clock` alone, whose
+    files are kept too.
     """
 
     def __init__(
@@ -135,9 +137,11 @@ class BinlogPurger:
         others: Callable[[], Sequence[int]],
         channels: Callable[[], Iterable[PurgeableChannel]],
         policy: RetentionPolicy,
+        proven_time: Callable[[], float],
         clock: Callable[[], float] = time.time,
         hosts: Callable[[], Iterable[tuple[str, str]]] = tuple,
         departures: Callable[[], Iterable[tuple[int, ReplicaDisconnect]]] = tuple,
+        doubtful_needs: Callable[[], Iterable[OldestBinlogNeededByReplica]] = tuple,
     ) -> None:
         self.replicas = ReplicaTracker(
             transport=transport,
@@ -165,7 +169,8 @@ class BinlogPurger:
         self._others = others
         self._policy = policy
         self._clock = clock
-        self._calendar = RetentionClock()
+        self._proven_time = proven_time
+        self._doubtful_needs = doubtful_needs
         # Maps each other node's id to the oldest Raft log index that it can keep without exceeding its disk space.
         self._first_needed: dict[int, int] = {}
         # The disk space limit (`reserve-data-size`) that each other node has reported by RPC. It is used for a new node
@@ -421,7 +426,8 @@ class BinlogPurger:
                     await self._save_partial_purge_position(each)
 
     def _list_retention_needs(self, channel: PurgeableChannel) -> list[OldestBinlogNeededByReplica]:
-        seen = [each for each in self.replicas.list_retention_needs() if each.channel == channel.number]
+        needs = (*self.replicas.list_retention_needs(), *self._doubtful_needs())
+        seen = [each for each in needs if each.channel == channel.number]
         users, files = self._relay.state.users, channel.state.files
         return [*seen, *iter_files_needed_by_recoveries(users, files, channel.number)]
 
@@ -435,7 +441,7 @@ class BinlogPurger:
             # replicas still need.
             policy=self._policy if self._has_asked else replace(self._policy, file_age_seconds_max=None),
             needs=needs,
-            now=self._calendar.now(self._clock(), trio.current_time()),
+            now=self._proven_time(),
         )
 
     async def _purge_start_of_open_binlog(self, channel: PurgeableChannel) -> None:

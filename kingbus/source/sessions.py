@@ -380,6 +380,7 @@ class ReplicationSessionRunner:
                 self._facts,
                 is_encrypted=connection.is_encrypted,
                 clock_difference=clock_difference(info, self._clock()),
+                clock_offset=info.clock - trio.current_time(),
                 is_in_group=bool(info.group_name),
             )
             self._record_source_settings(info)

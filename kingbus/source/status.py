@@ -141,6 +141,8 @@ class ReplicationSessionSnapshot:
     is_encrypted: bool = False
     clock_difference: float = 0.0
     """The seconds by which the source's clock is ahead of this node's."""
+    clock_offset: float = 0.0
+    """The source's Unix time minus trio's time. Unlike `clock_difference`, it outlasts a jump of this node's clock."""
     source_keeps_seconds: int = 0
     """How long the source keeps closed binlog files. 0 means forever or unknown."""
     warnings: tuple[str, ...] = ()

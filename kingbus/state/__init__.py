@@ -21,6 +21,7 @@
 | `configuration`, `accounts` | members, listeners, users, channels and keys |
 | `authentication` | whether the cluster requires credentials |
 | `purges`, `retention` | dropping files, and deciding which ones |
+| `proven_time` | how late it is at least, if a clock may be wrong |
 | `records`, `start_lists`, `packed_sets` | the state as stored: checkpoints and starts of files |
 | `audit`, `journal`, `last_lines` | the newest lines of the audit log and the journal |
 | `backups`, `backup_notes` | registered backups, and the command that changes them |

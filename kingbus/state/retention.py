@@ -9,8 +9,8 @@ Clocks, disk usage and replica positions are all passed in, so that the decision
   from the source would have to stop.
 * Lack of space purges any file except the one still being received. Age purges further files, as
   long as `files_min` files remain and no replica that may return needs the file.
-* A file's age counts from when its last event was received. Event timestamps do not matter, because
-  a replayed backup has old timestamps.
+* A file's age counts from when its last event was received, because a replayed backup has old
+  timestamps. The event's own timestamp can only make the file younger.
 """
 
 from bisect import bisect_left, bisect_right
@@ -18,7 +18,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import accumulate
-from math import inf
 from typing import Final
 
 from kingbus.inputs.units import format_size
@@ -39,14 +38,6 @@ SEGMENTS_PER_DISK_BUDGET_MIN: Final = 4
 can never be purged.
 """
 SEGMENT_BYTES_MIN: Final = 1 << 20
-CLOCK_DRIFT_SECONDS_MAX: Final = 1.0
-"""Between two retention checks, the wall clock may run ahead of the monotonic clock by this many seconds. A larger
-difference counts as a clock jump, which must not make binlog files expire early.
-"""
-CLOCK_JUMP_SETTLE_SECONDS_MIN: Final = 3600.0
-"""After the wall clock jumps forward, the new time is used for the age of binlog files only once the jump has lasted
-this many seconds. A briefly wrong clock therefore purges nothing.
-"""
 BINLOGS_PER_DISK_BUDGET_MIN: Final = 3
 """The number of the source's binlog files that should fit into the configured disk space (`reserve-data-size`): one
 being received, one being read by replicas, and one that can be purged. A smaller space causes a warning.
@@ -239,45 +230,16 @@ def estimate_file_receive_times(files: Sequence[FileRow], now: float) -> list[fl
     """Estimate when each binlog file was completely received, in seconds since 1970.
 
     An estimate may be too early. A file without a recorded time (from an earlier version) or with a time in the future
-    counts as received before the next file, and before `now`. A file that seems older than its predecessor, because a
-    clock was behind, gets the predecessor's time.
+    counts as received before the next file, and before `now`. The leader's clock may also have been behind, so no file
+    is older than its predecessor or than its last event.
     """
     times: list[float] = []
     following = now
     for row in reversed(files):
         times.append(row.last_received if 0 < row.last_received <= now else following)
         following = row.first_received if 0 < row.first_received <= now else times[-1]
-    return list(accumulate(reversed(times), max))
-
-
-class RetentionClock:
-    """Supplies the current time for computing the age of binlog files, ignoring a forward jump of the system clock
-    until the jump has lasted an hour.
-
-    A clock that is briefly wrong must not cause a purge, because purged files cannot be brought back. A backward jump
-    is followed at once.
-    """
-
-    def __init__(self) -> None:
-        # The last trusted value of wall clock time minus monotonic time, in seconds. A sudden increase of this
-        # difference reveals a clock jump.
-        self._ahead = -inf
-        self._jumped_at: float | None = None
-
-    def now(self, clock: float, steady: float) -> float:
-        """Return the Unix time against which the age of binlog files is measured. That is the wall clock time `clock`,
-        unless a comparison with the monotonic time `steady` shows that the wall clock has recently jumped forward.
-        """
-        ahead = clock - steady
-        if self._ahead == -inf or ahead <= self._ahead + CLOCK_DRIFT_SECONDS_MAX:
-            self._jumped_at = None
-        else:
-            self._jumped_at = steady if self._jumped_at is None else self._jumped_at
-            if steady - self._jumped_at < CLOCK_JUMP_SETTLE_SECONDS_MIN:
-                return steady + self._ahead
-            self._jumped_at = None
-        self._ahead = ahead
-        return clock
+    logged = (row.last_time if row.last_time <= now else 0 for row in files)
+    return list(accumulate(map(max, reversed(times), logged), max))
 
 
 def decide_automatic_purge(
@@ -291,7 +253,7 @@ def decide_automatic_purge(
     """Decide which binlog files to purge automatically, from the nodes' disk space, the age limit in `policy`, and the
     files that replicas still need (`needs`).
 
-    `reserve_index` is the oldest Raft log index that every node has room to keep. `now` is a Unix time.
+    `reserve_index` is the oldest Raft log index that every node has room to keep. `now` is the proven time.
     """
     if not files:
         return PurgeDecision()

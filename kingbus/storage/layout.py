@@ -99,6 +99,8 @@ REPLICA_POSITIONS_FILE: Final = "replicas-seen"
 """The file with each replica's last known binlog position, so that the files which replicas still need are known even
 after all nodes have restarted.
 """
+PROVEN_TIME_FILE: Final = "proven-time"
+"""The file with the last Unix time that the node knew to have passed, against which it checks its clock at a start."""
 GUARD_DIRECTORY: Final = "guard"
 """The directory in which conf/kubernetes-guard.yaml lets the guard of the same pod keep its files.
 Kubernetes creates the directory, and a node never changes it.
@@ -119,6 +121,7 @@ FILES_CREATED_AS_MEMBER: Final = (
     PASSWORD_DIGESTS_FILE,
     LOG_DIFFERENCES_FILE,
     REPLICA_POSITIONS_FILE,
+    PROVEN_TIME_FILE,
     LOGIN_BARRIER_INDEX_FILE,
     NODE_REMOVED_MARKER_FILE,
     LOST_LOG_MARKER_FILE,

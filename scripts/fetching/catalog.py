@@ -20,7 +20,7 @@ Way = Callable[[], None]
 _RELEASES = (installations.MYSQL_57, installations.MYSQL_80, installations.MYSQL_84)
 DATABASES = ("modern", "mariadb")
 CORE = (*DATABASES, "haproxy", "strace")
-_TOOLS = ("rclone", "rsync", "chromium", "prometheus", "python")
+_TOOLS = ("rclone", "rsync", "faketime", "chromium", "prometheus", "python")
 USUAL = (*CORE, "old", *_RELEASES, *_TOOLS)
 
 _MYSQL = (
@@ -147,6 +147,7 @@ def items(apt: Apt, conda: Conda) -> dict[str, Item]:
             variable="KINGBUS_RCLONE",
         ),
         "rsync": tool("rsync", lambda: installations.program("rsync")[-1], "rsync"),
+        "faketime": tool("faketime", installations.faketime_library, "libfaketime"),
         "chromium": tool("chromium", lambda: installations.chromium()[-1], "chromium", "chromium-common"),
         "prometheus": tool("prometheus", _prometheus, "prometheus"),
         "python": Item(_pythons, [partial(_fetch_pythons, conda)]),

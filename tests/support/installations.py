@@ -270,6 +270,14 @@ def program(name: str, *, package: str = "", folder: str = "usr/bin") -> tuple[s
     return ("env", *map("=".join, tool_environment(package).items()), str(path))
 
 
+def faketime_library() -> Path:
+    """The library that gives a process a wrong clock: the installed one, or the cached one."""
+    for root in (Path("/"), tool_directory("faketime")):
+        for found in root.glob("usr/lib/*/faketime/libfaketimeMT.so.1"):
+            return found
+    raise MissingServerError("no libfaketime; run scripts/servers --only faketime")
+
+
 def chromium() -> tuple[str, ...]:
     """The command of the browser. Debian's script in usr/bin works only when it is installed."""
     return program("chromium", folder="usr/lib/chromium")

@@ -2,7 +2,6 @@
 The node that received the request adds the GTID sets in `source_status`.
 """
 
-import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, Final
@@ -40,6 +39,7 @@ class LeaderSourceStatusReporter:
     instance_operations: DatabaseServerOperations
     channel_name: Callable[[], str]
     unheard_founders: Callable[[], list[str]]
+    clock: Callable[[], float]
 
     @ForwardedLeaderOperation("GET", SOURCE_STATUS_PATH)
     async def status(self, body: object) -> dict[str, Any]:
@@ -66,7 +66,7 @@ class LeaderSourceStatusReporter:
             if found.semi_sync and found.keeps_promotions and not found.known_loss:
                 found.safety_doubt = self.guards.doubt_safety(is_stored=found.safety_is_stored)
             found.failover.has_source_restarted = self._has_restarted(status.address)
-            if state.choice and is_maintenance_in_effect(state.choice, time.time()):
+            if state.choice and is_maintenance_in_effect(state.choice, self.clock()):
                 found.failover.maintenance_until = time_text(state.choice.maintenance_until)
             elif self.instance_operations.watch.is_restart_recent():
                 found.failover.has_source_restarted = True

@@ -2,6 +2,7 @@
 
 import uuid
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final
 
 import trio
@@ -41,6 +42,7 @@ from kingbus.errors import KingbusError
 from kingbus.health.member_warnings import warn_if_reserve_size_too_small
 from kingbus.health.source_effects import semi_sync_off_command
 from kingbus.log import get_logger
+from kingbus.node.clocks import read_voters_time
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, SourceConfig, TlsOptions
 from kingbus.recovery.left_out import parse_compressed_gtid_text
@@ -129,11 +131,13 @@ class SourceOperations:
         self._gaps = GtidGapResolver(relay=log, receiver=receiver, propose=self.stored.propose)
         self.reach = SourceReachabilityMonitor(node=node, relay=log, receiver=receiver, ask_member=ask_member)
         self.suspects = PossibleRowLossOperations(relay=log, receiver=receiver, stored=self.stored)
+        clock = partial(read_voters_time, node)
         self.watch = DatabaseServerMonitor(
             relay=log,
             receiver=receiver,
             identity=identity,
             suspects=self.suspects,
+            clock=clock,
             count_proxies_lacking=count_proxies_lacking,
         )
         self.command_reports = CommandReports(log)
@@ -142,7 +146,7 @@ class SourceOperations:
             relay=log,
             receiver=receiver,
             reach=self.reach,
-            evidence=PromotionObservations(relay=log, receiver=receiver, watch=self.watch),
+            evidence=PromotionObservations(relay=log, receiver=receiver, watch=self.watch, clock=clock),
         )
         self.instances = DatabaseServerOperations(
             relay=log,
@@ -151,6 +155,7 @@ class SourceOperations:
             watch=self.watch,
             failover=self._failover,
             note_made_writable=receiver.note_made_writable,
+            clock=clock,
         )
         self.outages = self.reach.outages
         self.guards = GuardOperations(
@@ -160,6 +165,7 @@ class SourceOperations:
             reach=self.reach,
             outages=self.outages,
             departures=ListenerDepartures(node=node, relays=relays, relay=log, watch=self.watch),
+            clock=clock,
         )
         self.status = LeaderSourceStatusReporter(
             relay=log,
@@ -169,6 +175,7 @@ class SourceOperations:
             instance_operations=self.instances,
             channel_name=self.stored.channel_name,
             unheard_founders=self._unheard_founders,
+            clock=clock,
         )
 
     def receiver_status(self) -> ReceiverStatus:

@@ -5,8 +5,7 @@ guard should be running, which lets a new leader notice a missing guard.
 """
 
 import math
-import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final, Literal, TypeAlias
 
 import trio
@@ -72,7 +71,9 @@ class GuardOperations:
         instances: DatabaseServerOperations,
         outages: LeaderlessPeriodTracker,
         departures: ListenerDepartures,
+        clock: Callable[[], float],
     ) -> None:
+        self._clock = clock
         self.departures = departures
         self._outages = outages
         self._instances = instances
@@ -108,7 +109,7 @@ class GuardOperations:
                 await self._wait_for_source_change()
         reach = await self._reach.now(seconds=SOURCE_PROBE_WAIT_SECONDS)
         choice = self._relay.state.choice or SourceChoice()
-        is_paused = is_maintenance_in_effect(choice, time.time())
+        is_paused = is_maintenance_in_effect(choice, self._clock())
         last = choice.promotion
         failed_over_at = get_last_failover_time(choice)
         return replies.GuardViewData(
@@ -117,7 +118,7 @@ class GuardOperations:
             reached_by=list(reach.members_reaching_source),
             **describe_obstacle(self._why_failover_is_impossible()),
             promotion=views.describe_promotion(last) if last.id else None,
-            seconds_since_failover=max(0, int(time.time()) - failed_over_at) if failed_over_at else None,
+            seconds_since_failover=max(0, int(self._clock()) - failed_over_at) if failed_over_at else None,
             # During maintenance, list no former sources to turn into replicas. A guard of kingbus 0.3.0 does not know
             # maintenance mode, but outside a promotion it changes only the servers in this list.
             awaiting_rejoin=[] if is_paused else list_former_sources_to_rejoin(choice),
@@ -218,7 +219,7 @@ class GuardOperations:
         since, promotion = self._outages.leading_since(), get_unfinished_promotion(choice)
         return explain_silence(
             unheard_seconds=None if self._heard_since == since else trio.current_time() - since,
-            promoting_seconds=time.time() - promotion.time if promotion and promotion.by_guard else None,
+            promoting_seconds=self._clock() - promotion.time if promotion and promotion.by_guard else None,
         )
 
     def problems(self, address: str, obstacle: FailoverObstacle | None) -> Iterator[Problem]:
@@ -269,7 +270,7 @@ class GuardOperations:
                 "the relay has not replicated from a source yet, or a node's kingbus version is "
                 "too old for automatic failover"
             )
-        elif is_maintenance_in_effect(choice, time.time()):
+        elif is_maintenance_in_effect(choice, self._clock()):
             return PAUSE_OBSTACLE
         else:
             return explain_no_automatic_failover(choice, config)

@@ -6,7 +6,6 @@ replication account, to compare transactions and to notice a dead server when no
 
 import contextlib
 import math
-import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
@@ -138,8 +137,10 @@ class DatabaseServerMonitor:
         receiver: BinlogReceiver,
         identity: RelayIdentityProvider,
         suspects: PossibleRowLossOperations,
+        clock: Callable[[], float],
         count_proxies_lacking: Callable[[str], int] = lambda _address: 0,
     ) -> None:
+        self._clock = clock
         self.count_proxies_lacking = count_proxies_lacking
         self._suspects = suspects
         self._source_observed: tuple[object, float] = None, -math.inf
@@ -242,7 +243,7 @@ class DatabaseServerMonitor:
         if entry.role != ROLE_FORMER_SOURCE:
             return False
         choice = self._relay.state.choice or SourceChoice()
-        is_recent = time.time() - choice.promotion.time < FAILED_SOURCE_ASSUMED_DOWN_SECONDS
+        is_recent = self._clock() - choice.promotion.time < FAILED_SOURCE_ASSUMED_DOWN_SECONDS
         is_just_lost = (
             entry.awaits_rejoin
             and not entry.held
@@ -260,7 +261,7 @@ class DatabaseServerMonitor:
         """
         reported_at, _ = self._facts.get(entry.address, (-math.inf, None))
         age = trio.current_time() - reported_at
-        return age < GUARD_REPORT_VALID_SECONDS and time.time() - age > unix_time + GUARD_REPORT_VALID_SECONDS
+        return age < GUARD_REPORT_VALID_SECONDS and self._clock() - age > unix_time + GUARD_REPORT_VALID_SECONDS
 
     def _fill_in_last_seen_uuid(self, entry: DatabaseInstance) -> DatabaseInstance:
         """If a database server may have lost rows, return its record with the UUID of the server last seen at its
@@ -329,7 +330,7 @@ class DatabaseServerMonitor:
                     yield problem
         choice = self._relay.state.choice
         is_guarded, approved = (choice is not None and choice.is_guarded, self.approved_guard_addresses())
-        guards_act = is_guarded and not is_maintenance_in_effect(choice or SourceChoice(), time.time())
+        guards_act = is_guarded and not is_maintenance_in_effect(choice or SourceChoice(), self._clock())
         for entry in self._list_monitored_servers():
             seen, facts = (self._get_server_poll_state(entry), self.recent_guard_observation(entry.address))
             found = seen.last_result or PromotionAssessment(verdict="unchecked")

@@ -2,7 +2,6 @@
 tracks for failover.
 """
 
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict, replace
@@ -66,7 +65,9 @@ class DatabaseServerOperations:
         watch: DatabaseServerMonitor,
         failover: SourceFailover,
         note_made_writable: Callable[[str], None],
+        clock: Callable[[], float],
     ) -> None:
+        self._clock = clock
         self._note_made_writable = note_made_writable
         self.watch = watch
         self._stored = stored
@@ -240,7 +241,7 @@ class DatabaseServerOperations:
         description="Returns the time at which the maintenance period ends.",
     )
     async def maintain(self, request: schema.Maintenance) -> str:
-        until = int(time.time()) + request.seconds if request.seconds else 0
+        until = int(self._clock()) + request.seconds if request.seconds else 0
 
         def change(choice: SourceChoice) -> None:
             promotion = get_unfinished_promotion(choice)

@@ -5,9 +5,8 @@ The promotion routes only update this memory, so they never wait for the journal
 none of it, and relies on the promotion's stored record and the journal entries written so far.
 """
 
-import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -65,7 +64,15 @@ class PromotionObservations:
     journal. No method blocks.
     """
 
-    def __init__(self, *, relay: ChannelBinlogReader, receiver: BinlogReceiver, watch: DatabaseServerMonitor) -> None:
+    def __init__(
+        self,
+        *,
+        relay: ChannelBinlogReader,
+        receiver: BinlogReceiver,
+        watch: DatabaseServerMonitor,
+        clock: Callable[[], float],
+    ) -> None:
+        self._clock = clock
         self._relay = relay
         self._receiver = receiver
         self._watch = watch
@@ -81,14 +88,14 @@ class PromotionObservations:
         """Remember a report from `kingbus source rejoin --rewind`, which undid transactions on a former source, so that
         the event journal can record it.
         """
-        self._rewinds.append((time.time(), report))
+        self._rewinds.append((self._clock(), report))
 
     @property
     def recent_undo_reports(self) -> list[schema.Rewound]:
         """The recent reports of transactions that were undone on a former source, for the event journal. Old reports
         are omitted, or else the journal would record them a second time after its first entry has expired.
         """
-        return [report for at, report in self._rewinds if time.time() - at < UNDO_REPORT_RETENTION_SECONDS]
+        return [report for at, report in self._rewinds if self._clock() - at < UNDO_REPORT_RETENTION_SECONDS]
 
     def recent_promotions(self) -> Sequence[ObservedPromotion]:
         """Return the timings and reasons of the latest promotions of a replica to source, oldest first. Call this every
@@ -132,21 +139,21 @@ class PromotionObservations:
             # describe an earlier, unfinished promotion.
             found.promotion_record.state = request.state
             if request.fenced is not None and len(record.fenced) == 1:
-                found.old_source_fenced_at = found.old_source_fenced_at or time.time()
+                found.old_source_fenced_at = found.old_source_fenced_at or self._clock()
             if request.state in {PROMOTION_DONE, PROMOTION_CALLED_OFF}:
-                found.ended_at = found.ended_at or time.time()
+                found.ended_at = found.ended_at or self._clock()
 
     def record_candidate_explanation(self, request: schema.ExplainChoice) -> None:
         """Store the guard's explanation of why it chose a replica as the new source, for the event journal. The
         explanation may arrive before or after the promotion begins.
         """
-        self._explanations.append((time.time(), request))
+        self._explanations.append((self._clock(), request))
 
     def _get_observed_promotion(self, record: Promotion) -> ObservedPromotion:
         """Find or create the in-memory timings and reasons for the promotion of a replica that `record` describes, and
         refresh them from `record`.
         """
-        now = time.time()
+        now = self._clock()
         found = next((each for each in self._promotions if each.promotion_record.id == record.id), None)
         if found is None:
             found = ObservedPromotion(
@@ -169,7 +176,7 @@ class PromotionObservations:
     def _record_source_last_alive_time(self) -> None:
         link, choice = self._receiver.get_session_state(), self._relay.state.choice
         if link.is_running and choice is not None:
-            self._heard = choice.address, time.time() - link.source_silence_seconds
+            self._heard = choice.address, self._clock() - link.source_silence_seconds
 
     def _source_last_alive_time(self, address: str) -> float:
         if self._receiver.get_session_state().read_only:

@@ -17,6 +17,7 @@ from kingbus.admin.failover import promotion_record
 from kingbus.admin.failover.promotion_evidence import PromotionObservations
 from kingbus.admin.failover.reach import SourceReachability, SourceReachabilityMonitor
 from kingbus.errors import KingbusError
+from kingbus.node.clocks import read_voters_time
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Promotion, SourceChoice
 from kingbus.relay.channel_log import ChannelBinlogReader
@@ -96,7 +97,7 @@ class PromotionOperations:
         def change(choice: SourceChoice) -> None:
             is_gone = is_lost or self._may_abandon_promotion(choice.promotion, request)
             config = self._relay.state.source_config
-            promotion_record.begin_promotion(choice, config, request, is_lost=is_gone, now=time.time())
+            promotion_record.begin_promotion(choice, config, request, is_lost=is_gone, now=read_voters_time(self._node))
 
         stored = await self._receiver.records.update_source_choice(change)
         self.evidence.record_promotion_start(stored.promotion, reach, is_lost=request.is_lost)
@@ -128,7 +129,7 @@ class PromotionOperations:
     async def advance(self, request: schema.AdvancePromotion) -> dict[str, Any]:
         check_promotions_supported(self._receiver.records)
         stored = await self._receiver.records.update_source_choice(
-            lambda choice: promotion_record.advance(choice, request, now=time.time())
+            lambda choice: promotion_record.advance(choice, request, now=read_voters_time(self._node))
         )
         if request.state == PROMOTION_DONE:
             self._receiver.note_made_writable(stored.address)

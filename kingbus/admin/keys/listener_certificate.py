@@ -39,7 +39,7 @@ class ListenerCertificate:
     in the Raft log, and each node installs it from there.
 
     `announce` writes a certificate to the Raft log. `lowest_version` returns the newest log format that all nodes
-    understand.
+    understand. Clients may have pinned the certificate, so it is replaced only when it is due by `proven_time`.
     """
 
     def __init__(
@@ -52,7 +52,9 @@ class ListenerCertificate:
         announce: Callable[[ServerCertificate], Awaitable[None]],
         listeners: CertificateConsumer,
         runner: ThreadRunner,
+        proven_time: Callable[[], float],
     ) -> None:
+        self._proven_time = proven_time
         self._node = node
         self._keys = keys
         self._state = state
@@ -88,7 +90,7 @@ class ListenerCertificate:
             _log.info("the cluster has a certificate for its listeners")
         elif self._taken is not None and self._taken.key.key_id != secret.key_id:
             await self._announce(replace(shown, number=shown.number + 1).to_encrypted_record(secret))
-        elif self._taken is not None and shown.is_due_for_renewal(_utc_now()):
+        elif self._taken is not None and shown.is_due_for_renewal(datetime.fromtimestamp(self._proven_time(), UTC)):
             renewed = await self._runner(shown.generate_renewed_certificate, _utc_now())
             await self._announce(renewed.to_encrypted_record(secret))
             _log.info("the certificate of the listeners was renewed", number=renewed.number)

@@ -10,7 +10,6 @@ import contextlib
 import json
 import secrets
 import ssl
-import time
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -47,6 +46,7 @@ from kingbus.log import get_logger
 from kingbus.membership.cluster import ChangeKind, MemberChange
 from kingbus.membership.errors import JointConfigurationError
 from kingbus.membership.member import Member, normalize_url
+from kingbus.node.clocks import read_voters_time
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, JoinToken
 from kingbus.relay.relays import RelayStateMachine
@@ -95,7 +95,8 @@ class JoinTokenOperations:
         """List the join tokens, newest first."""
         tokens = self._relays.state.join_tokens.values()
         newest = sorted(tokens, key=lambda each: (-each.created, each.id))
-        return [views.describe_join_token(each, time.time()) for each in newest]
+        now = read_voters_time(self._node)
+        return [views.describe_join_token(each, now) for each in newest]
 
     @Route(
         "POST",
@@ -129,7 +130,7 @@ class JoinTokenOperations:
                 hint="join without a token: kingbus join --token-file",
             )
         authority = (await wait_for_current_and_former_cas(self._keys)).trusted_authorities.authority
-        now = int(time.time())
+        now = int(read_voters_time(self._node))
         token = JoinToken(
             id=id_of(request.secret_hash),
             secret_hash=bytes.fromhex(request.secret_hash),
@@ -257,7 +258,7 @@ class JoinTokenOperations:
             raise NotFoundError(f"the secret does not match join token {token.id}", hint=_CREATE_TOKEN_HINT)
         if token.used_by and not self._is_retry_by_same_node(token, request.member):
             raise GoneError(f"join token {token.id} was used by {token.used_by}", hint=_CREATE_TOKEN_HINT)
-        if token.expires <= time.time():
+        if token.expires <= read_voters_time(self._node):
             at = schema.time_text(token.expires)
             raise GoneError(f"join token {token.id} expired at {at}", hint=_CREATE_TOKEN_HINT)
         return token

@@ -40,6 +40,7 @@ from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.errors import KingbusError
 from kingbus.inputs.units import parse_time
 from kingbus.log import get_logger
+from kingbus.node.clocks import read_voters_time
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, User, UserChanges
 from kingbus.recovery.left_out import decode_gtids_from_request, format_gtids_as_list
@@ -234,7 +235,7 @@ class RecoveryOperations:
         user = await trio.to_thread.run_sync(build_user_record, name, password)
         user.channel = self._channel(request.channel).relay.state.channel
         user.end.CopyFrom(end.to_record())
-        user.expires = int(time.time()) + UNUSED_RECOVERY_EXPIRY_SECONDS
+        user.expires = int(read_voters_time(self._node)) + UNUSED_RECOVERY_EXPIRY_SECONDS
         user.left_out = left_out.encode() if left_out else b""
         user.empties = request.empties
         user.tables[:] = request.only or ()

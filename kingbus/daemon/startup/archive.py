@@ -101,6 +101,7 @@ class ArchiveComponents:
         transport: MemberRpcClient,
         quiet_at: Callable[[], float | None],
         dumped: Callable[[], Iterable[str]],
+        proven_time: Callable[[], float],
     ) -> None:
         """Build the objects that upload to, read, verify and clean up the binlog archive.
 
@@ -146,6 +147,7 @@ class ArchiveComponents:
             read=self.reads.fetch_files_read_in_cluster,
             require_own=self.backups.require_list_from_this_cluster,
             keep=self._keep,
+            proven_time=proven_time,
         )
         self.archiver.also["housekeeping"] = self._housekeeping.delete_expired_files_if_due
         self.checks = ArchiveVerifier(

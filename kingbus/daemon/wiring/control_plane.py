@@ -40,6 +40,7 @@ from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.daemon.wiring.consensus import ConsensusComponents
 from kingbus.daemon.wiring.retention import RetentionComponents
 from kingbus.daemon.wiring.security import SecurityComponents
+from kingbus.node.clocks import read_voters_time
 from kingbus.node.dial_back import dial_back
 from kingbus.threads import BlockingCallRunner
 from kingbus.transport.transport import Transport
@@ -132,6 +133,7 @@ class ControlPlane:
             seen=retention.purger.seen,
             repairs=retention.repairs.pop_reported_repairs,
             examiner=self.operations.examiner,
+            clock=partial(read_voters_time, node),
         )
         self.problem_gauge = HealthMetricsExporter(self.operations.examiner)
         self.gauges = ScrapeTimeGauges(
@@ -188,6 +190,7 @@ def _build_webhook(opened: OpenedNode, consensus: ConsensusComponents) -> Cluste
         cluster_id=member_id_text(opened.bootstrap_result.identity.cluster_id),
         leadership=consensus.node.leadership,
         state=consensus.view.state,
+        clock=partial(read_voters_time, consensus.node),
     )
 
 

@@ -56,7 +56,13 @@ class NodeComponents:
         node, view = self.consensus.node, self.consensus.view
         self.retention = RetentionComponents(opened, runner, self.consensus, channel_view)
         self.security = SecurityComponents(
-            opened, runner, sockets=sockets, consensus=self.consensus, channels=channel_view, operations=operations
+            opened,
+            runner,
+            sockets=sockets,
+            consensus=self.consensus,
+            channels=channel_view,
+            operations=operations,
+            proven_time=self.retention.timekeeper.now,
         )
         security.set_target_once(self.security)
 
@@ -118,6 +124,7 @@ class NodeComponents:
             relays=relays,
             operations=self.control.operations.recoveries,
             channels=channel_view.channels_by_name,
+            proven_time=self.retention.timekeeper.now,
         )
 
     def _build_attribute_publisher(self, opened: OpenedNode, channels: AllChannelsView) -> MemberAttributePublisher:

@@ -2,6 +2,7 @@
 disk usage.
 """
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from kingbus.admin.journal.repairs import RepairReporter
@@ -15,6 +16,7 @@ from kingbus.daemon.peer_entries import PeerRaftEntryExchange
 from kingbus.daemon.replay import CatchUpThrottle
 from kingbus.daemon.replica_memory import KnownReplicasFile
 from kingbus.daemon.startup.start import OpenedNode
+from kingbus.daemon.timekeeper import Timekeeper
 from kingbus.daemon.wiring.consensus import ConsensusComponents
 from kingbus.relay.noting import EntryGroupSummaryBuilder
 from kingbus.replicas.nodes.neighbours import DRAIN_RPC_METHOD, ReplicaLocationTracker
@@ -38,7 +40,21 @@ class RetentionComponents:
     ) -> None:
         config, identity = opened.options.config, opened.bootstrap_result.identity
         node, transport, view = consensus.node, consensus.transport, consensus.view
-        self.archiving = _build_archiving(opened, consensus, channels)
+        self.timekeeper = Timekeeper(
+            node=node,
+            relays=opened.relay_state_machine,
+            directory=opened.directory,
+            runner=runner,
+            sources=channels.read_source_clocks,
+        )
+        self.archiving = _build_archiving(opened, consensus, channels, self.timekeeper.now)
+        self.replica_memory = KnownReplicasFile(
+            opened.directory,
+            cluster_id=identity.cluster_id,
+            runner=runner,
+            wait_seconds=config.retain.replicas_for,
+            proven_time=self.timekeeper.now,
+        )
         disk = NodeDiskUsageTracker(
             store=opened.store, database=opened.database, runner=runner, exceeds=config.reserve_overflow == "exceed"
         )
@@ -54,8 +70,10 @@ class RetentionComponents:
                 files_min=config.retain.files_min,
                 absent_replica_wait_seconds=config.retain.replicas_for,
             ),
+            proven_time=self.timekeeper.now,
             hosts=channels.replica_uuids_and_hosts,
             departures=channels.pop_replica_disconnects,
+            doubtful_needs=self.replica_memory.list_doubtful_needs,
         )
         self.packer = PackingTask(opened.store, view)
         self.repairs = RepairReporter(node, transport)
@@ -74,7 +92,6 @@ class RetentionComponents:
             log=opened.store,
             may_write=lambda: not consensus.room.reason,
         )
-        self.replica_memory = KnownReplicasFile(opened.directory, cluster_id=identity.cluster_id, runner=runner)
         self.measures = MachineResourceSampler(
             directory=opened.directory.path,
             reserve_bytes=config.reserve_data_size,
@@ -101,7 +118,7 @@ class RetentionComponents:
 
 
 def _build_archiving(
-    opened: OpenedNode, consensus: ConsensusComponents, channels: AllChannelsView
+    opened: OpenedNode, consensus: ConsensusComponents, channels: AllChannelsView, proven_time: Callable[[], float]
 ) -> "ArchiveComponents | None":
     section = opened.options.config.archive
     if opened.archive is None or section is None:
@@ -117,6 +134,7 @@ def _build_archiving(
         transport=consensus.transport,
         quiet_at=channels.default_source_last_idle_at,
         dumped=channels.default_channel_files_in_use,
+        proven_time=proven_time,
     )
     consensus.transport.register(ARCHIVE_READS_RPC_METHOD, archiving.reads.report_files_being_read)
     return archiving

@@ -46,6 +46,7 @@ class SecurityComponents:
         consensus: ConsensusComponents,
         channels: AllChannelsView,
         operations: Callable[[], AdminOperationRegistry],
+        proven_time: Callable[[], float],
     ) -> None:
         options, path = opened.options, opened.directory.path
         node, transport, view = consensus.node, consensus.transport, consensus.view
@@ -85,6 +86,7 @@ class SecurityComponents:
         )
         self.listener_certificate = ListenerCertificate(
             node=node,
+            proven_time=proven_time,
             keys=self.cluster_key_distributor,
             state=view.state,
             lowest_version=view.common_log_version,

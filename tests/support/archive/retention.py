@@ -49,6 +49,7 @@ class Kept:
             read=self._reads,
             require_own=self.mirror.require_list_from_this_cluster,
             keep=keep,
+            proven_time=lambda: NOW,
             clock=lambda: NOW,
         )
 

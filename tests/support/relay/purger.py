@@ -137,6 +137,7 @@ class Rig:
             others=lambda: others,
             channels=self.channels,
             policy=policy,
+            proven_time=lambda: self.now,
             clock=lambda: self.now,
             departures=lambda: [(0, self.left.pop(0)) for _ in self.left.copy()],
         )

@@ -49,12 +49,14 @@ class Kept:
         self.node = pair.n1.node
         self.connections: list[Connection] = []
         self.recovered: set[str] = set()
+        self.unproven_seconds = 0
         server = SimpleNamespace(connections=self.connections, finished_recovery_users=self.recovered)
         self.keeper = RecoveryExpiryManager(
             node=member.node,  # type: ignore[arg-type]
             relays=member.node,  # type: ignore[arg-type]
             operations=member.operations.recoveries,
             channels=lambda: {"": SimpleNamespace(server=server)},  # type: ignore[dict-item]
+            proven_time=lambda: time.time() - self.unproven_seconds,
         )
 
     async def expire_in(self, seconds: int) -> None:
@@ -104,6 +106,15 @@ async def test_recovery_lease_is_shortened_once_all_binlog_data_has_been_sent() 
     assert "r" in leader.state.users, "removing it is for the leader"
     await leader.keeper.step()
     assert "r" not in leader.state.users
+
+
+async def test_a_recovery_does_not_expire_by_a_clock_that_is_ahead() -> None:
+    pair = Pair()
+    leader = Kept(pair, pair.n1)
+    await leader.expire_in(-60)
+    leader.unproven_seconds = 3600
+    await leader.keeper.step()
+    assert "r" in leader.state.users
 
 
 async def test_renewing_the_lease_of_a_removed_recovery_does_not_recreate_it() -> None:

@@ -13,20 +13,28 @@ from kingbus.storage.errors import StorageError
 from kingbus.storage.layout import REPLICA_POSITIONS_FILE
 from kingbus.threads import BlockingCallRunner
 
+DAY, YEAR = 86400, 365 * 86400
 AWAY = OldestBinlogNeededByReplica(
     replica="a", index=7, seen_seconds_ago=100, channel=2, host="db7", dump_refusal_reason="ahead"
 )
 ATTACHED = OldestBinlogNeededByReplica(replica="b", index=9, seen_seconds_ago=0)
 
 
-def memory(path: Path, *, now: float, cluster_id: int = 1) -> KnownReplicasFile:
+def memory(path: Path, *, now: float, cluster_id: int = 1, proven: float | None = None) -> KnownReplicasFile:
     def write_file(name: str, data: bytes) -> None:
         if not path.exists():
             raise StorageError("no room")
         (path / name).write_bytes(data)
 
     directory: Any = SimpleNamespace(path=path, write_file=write_file)
-    return KnownReplicasFile(directory, cluster_id=cluster_id, runner=BlockingCallRunner(1), clock=lambda: now)
+    return KnownReplicasFile(
+        directory,
+        cluster_id=cluster_id,
+        runner=BlockingCallRunner(1),
+        wait_seconds=DAY,
+        proven_time=lambda: proven or now,
+        clock=lambda: now,
+    )
 
 
 async def test_last_seen_age_of_saved_replicas_includes_the_nodes_downtime(tmp_path: Path) -> None:
@@ -38,6 +46,26 @@ async def test_last_seen_age_of_saved_replicas_includes_the_nodes_downtime(tmp_p
     ]
     assert memory(tmp_path, now=0).read()[0] == AWAY
     assert memory(tmp_path, now=1002, cluster_id=2).read() == []
+
+
+async def test_a_replica_outlasts_a_start_with_a_clock_that_is_ahead(tmp_path: Path) -> None:
+    """Its files are kept meanwhile, also over a second such start, and it is listed again with the right clock."""
+    await memory(tmp_path, now=1000).save_if_changed([AWAY, ATTACHED])
+    for now in (YEAR, YEAR + 50):
+        wrong = memory(tmp_path, now=now, proven=1100)
+        assert wrong.read() == []
+        assert wrong.list_doubtful_needs() == [replace(ATTACHED, seen_seconds_ago=100)]
+        await wrong.save_if_changed([])
+    assert memory(tmp_path, now=1200).read() == [replace(ATTACHED, seen_seconds_ago=200)]
+
+
+@pytest.mark.parametrize(("proven", "listed"), [(1001 + DAY, []), (1100, [replace(ATTACHED, index=20)])])
+async def test_a_doubt_ends_with_the_proven_time_or_with_news(tmp_path: Path, proven: float, listed: list) -> None:
+    await memory(tmp_path, now=1000).save_if_changed([ATTACHED])
+    returned = memory(tmp_path, now=YEAR, proven=proven)
+    returned.read()
+    await returned.save_if_changed(listed)
+    assert returned.list_doubtful_needs() == []
 
 
 async def test_replica_list_is_saved_only_when_changed_or_after_a_failed_write(tmp_path: Path) -> None:

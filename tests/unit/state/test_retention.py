@@ -8,7 +8,6 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.retention import (
     NodeDiskUsage,
     OldestBinlogNeededByReplica,
-    RetentionClock,
     RetentionPolicy,
     compute_rocksdb_disk_budget,
     decide_automatic_purge,
@@ -260,17 +259,11 @@ def test_file_age_ignores_event_timestamps():
     assert estimate_file_receive_times(files, 200) == [100, 110, 120, 130]
 
 
-def test_a_forward_clock_jump_is_accepted_only_once_it_persists():
-    """A clock that is wrong for a while makes no file old, and one that was behind recovers."""
-    calendar = RetentionClock()
-    assert calendar.now(1000.0, 0.0) == 1000.0
-    assert calendar.now(1010.0, 10.0) == 1010.0
-    assert calendar.now(90_000.0, 20.0) == 1020.0
-    assert calendar.now(1030.0, 30.0) == 1030.0
-    assert calendar.now(500.0, 40.0) == 500.0
-    assert calendar.now(1050.0, 50.0) == 510.0
-    assert calendar.now(4640.0, 3640.0) == 4100.0
-    assert calendar.now(4650.0, 3650.0) == 4650.0
+def test_a_file_that_arrived_under_a_clock_that_was_behind_is_as_young_as_its_last_event():
+    files = rows(1, 11, 21, times=(5, 6, 7))
+    for file, time in zip(files, (150, 0, 170), strict=True):
+        file.last_time = time
+    assert estimate_file_receive_times(files, 200) == [150, 150, 170]
 
 
 @pytest.mark.parametrize(

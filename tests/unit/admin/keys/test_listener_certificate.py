@@ -1,9 +1,10 @@
 """All members come to show one certificate."""
 
+import time
 from collections.abc import Callable
 
 from kingbus.admin.keys.listener_certificate import ListenerCertificate
-from kingbus.replicas.server.certificate import GeneratedCertificate
+from kingbus.replicas.server.certificate import CERTIFICATE_LIFETIME, GeneratedCertificate
 from tests.support.admin.fakes import FakeKeys, Member1, Pair
 
 
@@ -18,11 +19,13 @@ class Rig:
     def __init__(self) -> None:
         self.pair = Pair()
         self.lowest_version = 4
+        self.proven_time = time.time()
 
     def keeper(self, member: Member1, *, has_key: bool = True) -> tuple[ListenerCertificate, Shown]:
         shown = Shown()
         keeper = ListenerCertificate(
             node=member.node,
+            proven_time=lambda: self.proven_time,
             keys=FakeKeys(self.pair.secret if has_key else None),
             state=lambda: self.pair.shared.state,
             lowest_version=lambda: self.lowest_version,
@@ -52,6 +55,18 @@ async def test_all_members_adopt_the_leaders_listener_certificate() -> None:
         await follower.maintain_certificate()
     assert len(first) == 1
     assert second[1:] == first
+
+
+async def test_the_certificate_is_replaced_when_it_is_due_by_the_proven_time() -> None:
+    rig = Rig()
+    leader, shown = rig.keeper(rig.pair.n1)
+    await leader.install_or_generate_certificate()
+    for _ in range(2):
+        await leader.maintain_certificate()
+    assert [each.number for each in shown] == [1]
+    rig.proven_time += CERTIFICATE_LIFETIME.total_seconds()
+    await leader.maintain_certificate()
+    assert [each.number for each in shown] == [1, 2]
 
 
 async def test_a_restarted_member_presents_the_cluster_certificate_immediately() -> None:
