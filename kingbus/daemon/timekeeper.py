@@ -13,7 +13,7 @@ import trio
 
 from kingbus import log
 from kingbus.beat import next_aligned_wakeup_time
-from kingbus.node.clocks import list_clock_differences
+from kingbus.node.clocks import find_clock_correction, list_clock_differences
 from kingbus.node.machine import ThreadRunner
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.relay.relays import RelayStateMachine
@@ -78,8 +78,10 @@ class Timekeeper:
             self._resume(self._find_last_arrival())
         if not self._proven.is_known:
             return
-        clock = self._clock()
-        self._proven.confirm(self._find_witnessed_time(clock), clock, trio.current_time())
+        clock, steady, differences = self._clock(), trio.current_time(), list_clock_differences(self._node)
+        # The first time that this node knew may have come from its own wrong clock, by way of the log.
+        self._proven.limit(clock + find_clock_correction(differences), steady)
+        self._proven.confirm(self._find_witnessed_time(clock, differences), clock, steady)
         self._log_change_of_gap()
         if trio.current_time() >= self._saved_at + SAVE_INTERVAL_SECONDS:
             self._saved_at = trio.current_time()
@@ -94,12 +96,12 @@ class Timekeeper:
         if last_known:
             self._proven.resume(last_known, self._clock(), trio.current_time())
 
-    def _find_witnessed_time(self, clock: float) -> float | None:
+    def _find_witnessed_time(self, clock: float, differences: Iterable[float]) -> float | None:
         if not self._node.leadership.is_ready:
             return None
         return find_witnessed_time(
             clock,
-            voters=[clock + each for each in list_clock_differences(self._node)],
+            voters=[clock + each for each in differences],
             voter_count=len(self._node.cluster.voters),
             source=max(self._sources(), default=None),
         )

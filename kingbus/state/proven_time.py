@@ -64,9 +64,13 @@ class ProvenClock:
         """Return the proven Unix time, which is never later than `clock`."""
         if self._offset is None:
             return 0.0
-        if clock - steady < self._offset - CLOCK_NOISE_SECONDS:
-            self._offset = clock - steady
+        self.limit(clock, steady)
         return min(clock, steady + self._offset)
+
+    def limit(self, latest: float, steady: float) -> None:
+        """Go back to the Unix time `latest`, if the proven time is later."""
+        if self._offset is not None and latest - steady < self._offset - CLOCK_NOISE_SECONDS:
+            self._offset = latest - steady
 
     def confirm(self, witnessed: float | None, clock: float, steady: float) -> None:
         """Take a result of `find_witnessed_time`, and go on to the time that has been witnessed throughout an hour.

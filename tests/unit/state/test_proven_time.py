@@ -88,6 +88,13 @@ def test_a_clock_that_was_behind_is_followed_at_once_and_recovers():
     assert (process.ahead, process.run(HOUR + 60, witness=0)) == (-YEAR, 0)
 
 
+def test_a_first_time_that_was_wrong_goes_back_to_the_voters_time():
+    process = Process(error=YEAR, was_off=-YEAR)
+    assert process.ahead == YEAR
+    process.proven.limit(START, process.steady)
+    assert process.run(2 * HOUR, witness=0) == 0
+
+
 def test_small_steps_do_not_add_up():
     process = Process()
     for _ in range(1000):

@@ -30,6 +30,7 @@ async def test_other_servers_are_still_checked(autojump_clock):
         receiver=SimpleNamespace(records=records, candidates=SimpleNamespace(rank_failover_candidates=rank)),
         identity=SimpleNamespace(server_uuid_of=lambda _: "relay", server_id_of=lambda _: 9),
         suspects=SimpleNamespace(check_server_for_row_loss=check),
+        clock=trio.current_time,
     )
     await watch.record_server_settings([ODD.address, SOUND.address])
     await watch.compare_all_server_histories()
