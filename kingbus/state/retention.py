@@ -38,6 +38,8 @@ SEGMENTS_PER_DISK_BUDGET_MIN: Final = 4
 can never be purged.
 """
 SEGMENT_BYTES_MIN: Final = 1 << 20
+EVENT_LEAD_SECONDS_MAX: Final = 86400
+"""An event that is dated further ahead says nothing about its file's age, and must not hold up all later purges."""
 BINLOGS_PER_DISK_BUDGET_MIN: Final = 3
 """The number of the source's binlog files that should fit into the configured disk space (`reserve-data-size`): one
 being received, one being read by replicas, and one that can be purged. A smaller space causes a warning.
@@ -238,7 +240,7 @@ def estimate_file_receive_times(files: Sequence[FileRow], now: float) -> list[fl
     for row in reversed(files):
         times.append(row.last_received if 0 < row.last_received <= now else following)
         following = row.first_received if 0 < row.first_received <= now else times[-1]
-    logged = (row.last_time if row.last_time <= now else 0 for row in files)
+    logged = (min(row.last_time, now) if row.last_time <= now + EVENT_LEAD_SECONDS_MAX else 0 for row in files)
     return list(accumulate(map(max, reversed(times), logged), max))
 
 

@@ -261,9 +261,9 @@ def test_file_age_ignores_event_timestamps():
 
 def test_a_file_that_arrived_under_a_clock_that_was_behind_is_as_young_as_its_last_event():
     files = rows(1, 11, 21, times=(5, 6, 7))
-    for file, time in zip(files, (150, 0, 170), strict=True):
+    for file, time in zip(files, (150, 0, 230), strict=True):
         file.last_time = time
-    assert estimate_file_receive_times(files, 200) == [150, 150, 170]
+    assert estimate_file_receive_times(files, 200) == [150, 150, 200]
 
 
 @pytest.mark.parametrize(
