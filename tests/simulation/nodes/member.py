@@ -340,7 +340,7 @@ class Member:
             member_id=self.id,
             cluster=prepared.expected_membership or prepared.cluster,
             random=self._rng,
-            wall_ns=lambda: int(trio.current_time() * 1e9),
+            wall_ns=lambda: int(world.clocks.read(self.name) * 1e9),
             dial=dial,
         )
         self.transport.note = self._note_sent
@@ -402,7 +402,7 @@ class Member:
             identity=Identity(),
             secret=lambda: None,
             random=self._rng,
-            clock=trio.current_time,
+            clock=partial(self.world.clocks.read, self.name),
             connect=SourceDoor(self).connect,
             batch_bytes=self.world.options.batch_bytes,
         )
@@ -418,6 +418,8 @@ class Member:
             nursery.start_soon(receiver.run)
             nursery.start_soon(self._watch_leadership)
             nursery.start_soon(self._note_spans)
+            if self.world.clocks.is_drawn:
+                nursery.start_soon(self.world.clocks.keep_time, self, directory, self._runner)
             removed = await self.node.run()
             self.is_removed = True
             self.world.note("removed", self.name, f"told by {removed.told_by:x}")

@@ -43,11 +43,12 @@ FAULTS: Faults = {
 }
 COPY_FAULTS: Faults = {"change": (0.8, 500, 2000), "isolate": (0.6, 2000, 6000), "lose_index": (0.6, 2000, 6000)}
 """What puts members far behind."""
+CLOCK_FAULTS: Faults = {"wrong_clock": (0.4, 1000, 5000)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeOptions(DrawnOptions):
-    known = FAULTS | COPY_FAULTS
+    known = FAULTS | COPY_FAULTS | CLOCK_FAULTS
     voters: int = 3
     nodes_max: int = 6
     readers: int = 2
@@ -119,6 +120,7 @@ def draw(seed: int) -> NodeOptions:
         return values[0] if rng.random() >= chance else rng.choice(values[1:])
 
     faults = draw_faults(rng, FAULTS)
+    faults |= draw_faults(random.Random(f"clock faults of {seed}"), CLOCK_FAULTS)
     message_bytes_max = maybe(0.4, 1 << 20, 200, 2000)
     return NodeOptions(
         voters=rng.choice((1, 3, 3, 3, 3, 4, 5)),

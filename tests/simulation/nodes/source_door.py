@@ -76,7 +76,7 @@ class SourceLink:
 
     async def ask(self, *, replica_uuid: str, heartbeat_seconds: float) -> SourceInfo:
         await self.wait()
-        return replace(self._world.source.info(), clock=int(trio.current_time()))
+        return replace(self._world.source.info(), clock=int(self._world.clocks.true_time()))
 
     async def gtid_sets(self) -> tuple[GtidSet, GtidSet, GtidSet]:
         await self.wait()

@@ -23,6 +23,7 @@ from kingbus.raft.errors import ProposalDroppedError
 from kingbus.raft.types import ConfState, Entry, Message
 from kingbus.state.command import encode_command
 from tests.simulation.checks import Checks
+from tests.simulation.nodes.clocks import Clocks
 from tests.simulation.nodes.disks import RealDisk, VolatileDisk
 from tests.simulation.nodes.member import Member, first_of
 from tests.simulation.nodes.network import Network
@@ -80,6 +81,7 @@ class World:
         self._rngs: dict[str, random.Random] = {}
         self.source = Source(self.rng("source"))
         self.source_is_up = True
+        self.clocks = Clocks(self)
         self.members: dict[str, Member] = {}
         names = [f"n{number}" for number in range(1, options.voters + 1)]
         self._initial = [(name, (self.url(name),)) for name in names]
@@ -248,6 +250,7 @@ class World:
         while not self.is_calm:
             await trio.sleep(rng.expovariate(1000 / self.options.transaction_ms))
             if self.source_is_up and not self.is_calm:
+                self.clocks.date_events()
                 self.source.commit()
                 self.source_changed()
 
@@ -418,6 +421,9 @@ class World:
             await member.kill()
             if not member.is_up:
                 member.disk.lose_index()
+
+    async def _do_wrong_clock(self, rng: random.Random) -> None:
+        await self.clocks.happen(rng)
 
     def _do_slow_disk(self, rng: random.Random) -> None:
         member = self.some(rng)
@@ -607,6 +613,7 @@ class World:
             marker.missing(leader)
             or self._missing_members(leader)
             or self._missing_readers(wanted)
+            or self.clocks.missing(leader)
             or next((f"an answer to {call}" for call in self.calls.values()), "")
         )
 
