@@ -743,6 +743,7 @@ _REPLICA_PROBLEM_KINDS: Final = {
         "a replica is cut off: a binlog file that it needs has been purged",
         f"rebuild the replica: {format_instance_seed_command()}",
         cause="the relay has purged the binlog files that the replica still needs",
+        only_warning_if="the replica is a connector that polls",
         breaks_functionality=True,
         effect=Effect.ERASES,
         advice_erases=True,
