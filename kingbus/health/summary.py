@@ -35,6 +35,11 @@ def format_duration_rounded_down(seconds: float | None) -> str | None:
     return f"{int(seconds)} s"
 
 
+def list_missed_replicas(status: ClusterStatusData) -> list[SeenReplicaData]:
+    """List the replicas that are away, except the connectors that poll."""
+    return [each for each in status["away"] if not each.get("is_polling")]
+
+
 def is_replica_listener_missing(status: ClusterStatusData) -> bool:
     """Return whether known replicas are disconnected while no running member has an open port for replicas.
 

@@ -8,6 +8,7 @@ any program.
 
 import hashlib
 from collections.abc import Mapping
+from enum import Enum, auto
 from typing import Final
 
 from kingbus.mysql.errors import MySQLError, relay_has_no_tables_error
@@ -25,6 +26,26 @@ BACKUP_PROGRAM_NAMES: Final = frozenset(
         "xtrabackup",
     }
 )
+
+
+class ClientProgram(Enum):
+    """What the connection attributes say about a client that reads the log. UNNAMED has sent no name at all."""
+
+    KINGBUS = auto()
+    MYSQLBINLOG = auto()
+    OTHER = auto()
+    UNNAMED = auto()
+
+
+def classify_program(attributes: Mapping[str, str]) -> ClientProgram:
+    match _program_name(attributes):
+        case "kingbus":
+            return ClientProgram.KINGBUS
+        case "mysqlbinlog" | "mariadb-binlog":
+            return ClientProgram.MYSQLBINLOG
+        case "" if "_client_name" not in attributes:
+            return ClientProgram.UNNAMED
+    return ClientProgram.OTHER
 
 
 def _program_name(attributes: Mapping[str, str]) -> str:

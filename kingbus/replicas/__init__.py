@@ -7,6 +7,7 @@
 | `nodes/` | which relay node each replica should connect to |
 | `wire/` | socket I/O, TLS and compression |
 | `connections` | the list of open connections |
+| `recognition` | how a reader is recognized when it comes back |
 | `attempts` | whether each client address's last login was refused |
 | `replica_acks` | semi-sync acknowledgements from replicas |
 """

@@ -2,8 +2,8 @@
 run on them.
 
 The module assigns thread ids, implements KILL, and supplies the data for status pages. As in MySQL's
-kill_zombie_dump_threads, a replica's new dump ends its older dump. Replicas are identified by server UUID or, if they
-have none, by server id.
+kill_zombie_dump_threads, a replica's new dump ends its older dump. That goes by server UUID or, without one, by
+server id. `recognition` says who the replica is for the sake of its files.
 """
 
 import math
@@ -15,17 +15,18 @@ from typing import TypeAlias
 import trio
 
 from kingbus.accounts.users import OPERATE, RelayUserAccount, has_any_right
-from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.commands import RegisterReplicaCommand
 from kingbus.mysql.errors import MySQLError, kill_denied_error, unknown_thread_error
+from kingbus.mysql.programs import ClientProgram
 from kingbus.net.sockets import name_client
 from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.replicas.dump.request import DumpProgress, DumpRequest
+from kingbus.replicas.recognition import may_be_snapshot_dump, recognize_reader
 from kingbus.replicas.replica_acks import SemiSyncAckParser
+from kingbus.retention.connectors import AttachedConnector, Connector
 from kingbus.retention.departures import ReplicaDisconnect, classify_replica_refusal
 from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTlsProperties
 from kingbus.sql.queries import ProcessRow, RegisteredReplica, ServerProperties, Session
-from kingbus.state.identity import derive_server_identity
 from kingbus.texts import escape_and_truncate
 
 PROCESSLIST_INFO_CHARACTERS_MAX = 1024
@@ -52,6 +53,8 @@ class RunningDump:
 
     request: DumpRequest
     progress: DumpProgress
+    reader: Connector | str = ""
+    """What `recognize_reader` has returned."""
     semi_sync_acks: SemiSyncAckParser = field(default_factory=SemiSyncAckParser)
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     is_replaced_by_newer_dump: bool = False
@@ -91,6 +94,15 @@ class RunningDump:
         """
         names, acks = self.request.rising_names, self.semi_sync_acks
         return names().served_name(acks.file) if names else acks.file, acks.position
+
+    @property
+    def connector(self) -> Connector | None:
+        return self.reader if isinstance(self.reader, Connector) else None
+
+    @property
+    def reader_name(self) -> str:
+        """The name under which files are kept for this replica, or "" if none are."""
+        return self.reader.name if isinstance(self.reader, Connector) else self.reader
 
     @property
     def metrics_label(self) -> str:
@@ -139,7 +151,7 @@ class ReplicaStatus:
     """The connection's TLS version; empty without TLS."""
     seen_as: str = ""
     """The identifier under which the relay records the binlog files that this replica still needs, in order to delay
-    purging them. It is the replica's server UUID, or a substitute derived from its server id.
+    purging them. It is empty if no files are kept for the replica.
     """
 
 
@@ -158,6 +170,7 @@ class Connection:
     account_at_login: RelayUserAccount | None = None
     """The user's account as it was when the client logged in."""
     secured: ConnectionTlsProperties = NO_TLS_CONNECTION
+    program: ClientProgram = ClientProgram.UNNAMED
     replica_registration: RegisterReplicaCommand | None = None
     dump: RunningDump | None = None
     command: str = CONNECT
@@ -206,10 +219,11 @@ class ConnectionRegistry:
         self._clock = clock
         self._started_at = clock()
         self._connections: dict[int, Connection] = {}
-        # The recently disconnected replicas by UUID, each with the time of the disconnect, kept until
+        # The recently disconnected replicas by name, each with the time of the disconnect, kept until
         # `pop_replica_disconnects` collects them.
         self._left: dict[str, tuple[float, ReplicaDisconnect]] = {}
         self._last_thread_id = first_thread_id
+        self._last_dump_id = 0
         self._empty = trio.Event()
         self._empty.set()
 
@@ -269,40 +283,62 @@ class ConnectionRegistry:
             if other.dump.key == dump.key:
                 other.dump.is_replaced_by_newer_dump = True
                 other.dump.scope.cancel()
+                if other.dump.connector is not None:
+                    other.dump.connector.is_replaced = True
+        dump.reader = self._recognize_reader(connection, dump.request)
         connection.dump = dump
         kind = "Binlog Dump GTID" if dump.request.kind == "gtid" else "Binlog Dump"
         connection.set_current_command(kind, now=self._clock())
+
+    def _recognize_reader(self, connection: Connection, request: DumpRequest) -> Connector | str:
+        # A wrong clock can only change which of two connectors with one server id keeps the shorter name.
+        self._last_dump_id = max(self._last_dump_id + 1, int(self._clock() * 1e6))
+        return recognize_reader(
+            replace(request, end=connection.end),
+            user=escape_and_truncate(connection.session.user) if connection.session else "",
+            program=connection.program,
+            registered_host=_replica_host(connection) if connection.replica_registration else None,
+            dump_id=self._last_dump_id,
+        )
 
     def record_binlog_dump_ended(self, connection: Connection) -> None:
         """Record that the binlog stream to the replica on this connection has ended, and remember the binlog file that
         the replica had reached.
         """
         dump, connection.dump = connection.dump, None
-        if dump is not None:
-            self._record_replica_disconnect(connection, dump)
+        if dump is None:
+            return
+        seconds = self._clock() - connection.command_started_at
+        if dump.connector is not None and may_be_snapshot_dump(
+            dump.request, program=connection.program, flavor=self._properties.flavor, seconds=seconds
+        ):
+            dump.connector.dump = replace(dump.connector.dump, is_polling=True)
+        self._record_replica_disconnect(connection, dump)
 
     def record_refused_dump(self, connection: Connection, request: DumpRequest, error: MySQLError) -> None:
         """Record that a replica's request for the binlog was refused with `error` before any event was sent, so that
         the refusal can be shown to the operator.
         """
-        dump = RunningDump(request=request, progress=DumpProgress(), failure=error)
+        reader = self._recognize_reader(connection, request)
+        dump = RunningDump(request=request, progress=DumpProgress(), reader=reader, failure=error)
         self._record_replica_disconnect(connection, dump)
 
     def _record_replica_disconnect(self, connection: Connection, dump: RunningDump) -> None:
         request = dump.request
-        if connection.end is not None or request.non_blocking:
-            # Do not record the disconnect of a server in a point-in-time recovery, or of a client that stops at the end
-            # of the binlog, because neither is expected to reconnect.
+        if not dump.reader_name:
             return
         # Record a refusal only for a client that is a database server or sent a UUID, because `mysqlbinlog` runs cannot
-        # be told apart. Also ignore a stream that the same replica has replaced by reconnecting.
-        is_identified = (request.is_server or bool(request.replica_uuid)) and not dump.is_replaced_by_newer_dump
+        # be told apart. Also ignore a stream that the same replica has replaced by reconnecting, and a client that polls
+        # and so tries again.
+        is_identified = request.is_server or bool(request.replica_uuid)
+        has_stopped = is_identified and not dump.is_replaced_by_newer_dump and not request.non_blocking
         left = ReplicaDisconnect(
-            replica=self._replica_identity(dump),
+            replica=dump.reader_name,
             host=_replica_host(connection),
             file=dump.progress.file,
-            refusal=classify_replica_refusal(dump.failure) if dump.failure and is_identified else "",
+            refusal=classify_replica_refusal(dump.failure) if dump.failure and has_stopped else "",
             is_server=request.is_server,
+            connector=dump.connector,
         )
         if not left.file and not left.refusal:
             # The replica never reached a binlog file and was not refused, so record nothing.
@@ -467,11 +503,17 @@ class ConnectionRegistry:
         ]
 
     def iter_replica_files(self) -> Iterator[tuple[str, str]]:
-        """Yield the UUID of each connected replica and the binlog file that it is reading. This is cheaper than
+        """Yield the name of each connected replica and the binlog file that it is reading. This is cheaper than
         building the full status with `replicas`.
         """
-        for uuid, _, dump in self._iter_replica_dumps():
-            yield uuid, dump.progress.file
+        for name, _, dump in self._iter_replica_dumps():
+            yield name, dump.progress.file
+
+    def iter_connectors(self) -> Iterator[AttachedConnector]:
+        """Yield the attached replicas that are connectors, except those whose dump is being replaced."""
+        for _, connection, dump in self._iter_replica_dumps():
+            if (connector := dump.connector) is not None and not connector.is_replaced:
+                yield AttachedConnector(connector, _replica_host(connection), dump.progress.file)
 
     def iter_dump_positions(self) -> Iterator[tuple[str, str, DumpProgress]]:
         """Yield a name, a label and the progress of every dump, whatever kind of client has it."""
@@ -479,7 +521,7 @@ class ConnectionRegistry:
             if (dump := connection.dump) is None:
                 continue
             # A restored server may have the UUID of a live replica.
-            name = self._replica_identity(dump) if connection.end is None else connection.user
+            name = dump.reader_name if connection.end is None else connection.user
             client = dump.request.server_id or connection.port
             label = f"replica {_replica_host(connection)} (server id {dump.request.server_id})"
             yield name or f"{connection.host}/{client}", label, dump.progress
@@ -492,9 +534,9 @@ class ConnectionRegistry:
         return [replace(each, disconnected_seconds_ago=max(0.0, now - at)) for at, each in left.values()]
 
     def iter_replica_hosts(self) -> Iterator[tuple[str, str]]:
-        """Yield the UUID and host name of each replica that is currently receiving the binlog."""
-        for uuid, connection, _ in self._iter_replica_dumps():
-            yield uuid, _replica_host(connection)
+        """Yield the name and host of each replica that is currently receiving the binlog."""
+        for name, connection, _ in self._iter_replica_dumps():
+            yield name, _replica_host(connection)
 
     def iter_certificate_expiries(self) -> Iterator[tuple[int, str]]:
         """Yield the expiry time of each replica's verified TLS certificate, with the replica's host."""
@@ -503,24 +545,12 @@ class ConnectionRegistry:
                 yield connection.secured.valid_until, _replica_host(connection)
 
     def _iter_replica_dumps(self) -> Iterator[tuple[str, Connection, RunningDump]]:
-        """Yield the UUID, connection and binlog stream of each connected replica, except restored servers that are
+        """Yield the name, connection and binlog stream of each connected replica, except restored servers that are
         replaying the binlog for a point-in-time recovery.
         """
         for connection in self:
             if connection.dump is not None and connection.end is None:
-                yield self._replica_identity(connection.dump), connection, connection.dump
-
-    def _replica_identity(self, dump: RunningDump) -> str:
-        """Return the identifier under which the relay records the binlog files that this replica still needs, normally
-        its server UUID.
-
-        A MariaDB replica has no UUID, so one is derived from its server id, as for a MariaDB source. A client that is
-        not a database server gets the text `server id N` instead, so that it cannot be mistaken for the source.
-        """
-        request = dump.request
-        if request.replica_uuid or self._properties.flavor != MARIADB or not request.server_id:
-            return request.replica_uuid
-        return derive_server_identity("", request.server_id) if request.is_server else dump.metrics_label
+                yield connection.dump.reader_name, connection, connection.dump
 
     def iter_dumping_sessions(self) -> Iterator[Session]:
         """Yield the sessions that have a running binlog dump, except those of servers in a point-in-time recovery."""
@@ -572,9 +602,7 @@ class ConnectionRegistry:
             acknowledged_file=dump.acknowledged[0],
             acknowledged_position=dump.semi_sync_acks.position,
             tls=connection.secured.tls_version,
-            # Leave the identity empty during a point-in-time recovery, because the restored server may have the same
-            # uuid as the live server from which the backup was taken.
-            seen_as=self._replica_identity(dump) if connection.end is None else "",
+            seen_as=dump.reader_name,
         )
 
 

@@ -4,6 +4,7 @@
 | `purger`, `growth` | purging to stay within `reserve-data-size`, and the binlog's growth rate |
 | `backpressure`, `readers`, `allowance`, `gate` | pulling more slowly while a purge would overtake a reader |
 | `replica_tracker` | the exchange of replica positions between nodes |
+| `connectors` | which remembered connector a dump belongs to |
 | `protocols` | the interfaces that this package needs from other packages |
 | `replica_needs`, `departures` | each replica's last known binlog file, and why it disconnected |
 """

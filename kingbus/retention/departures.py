@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.mysql.errors import DumpStopReason, MySQLError
+from kingbus.retention.connectors import Connector
 
 REFUSAL_BINLOG_PURGED: Final = "purged"
 REFUSAL_REPLICA_AHEAD: Final = "ahead"
@@ -30,7 +31,8 @@ class ReplicaDisconnect:
     """Describes how a replica's last binlog stream from this node ended.
 
     `file` is empty if the replica was sent nothing, and `refusal` is empty unless it got error
-    1236. `is_server` says that the replica is a MySQL or MariaDB server, and not another program.
+    1236. `is_server` says that the replica is a MySQL or MariaDB server, and not another program. For a
+    `connector`, the tracker may choose another name than `replica`.
     """
 
     replica: str
@@ -39,6 +41,7 @@ class ReplicaDisconnect:
     disconnected_seconds_ago: float = 0.0
     refusal: str = ""
     is_server: bool = False
+    connector: Connector | None = None
 
 
 def classify_replica_refusal(error: MySQLError) -> str:

@@ -7,6 +7,7 @@ from typing import Protocol
 
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import ChannelRemovedError
+from kingbus.retention.connectors import AttachedConnector
 from kingbus.retention.gate import ReceiverGate
 from kingbus.retention.readers import Reader
 from kingbus.state.changes import VisibleEnd
@@ -39,7 +40,11 @@ class PurgeableChannel(Protocol):
         """Have the open file's new events archived without waiting for `archive.open-every`."""
 
     def attached(self) -> Iterable[tuple[str, str]]:
-        """Return the UUID and current binlog file of each replica that is attached to this node."""
+        """Return the name and current binlog file of each replica that is attached to this node."""
+        ...
+
+    def connectors(self) -> Iterable[AttachedConnector]:
+        """Return those of the attached replicas that are connectors."""
         ...
 
     def end_dumps_in_purged_files(self) -> None:

@@ -1,6 +1,6 @@
 """Tracks the oldest binlog file that each replica still needs, from where any relay node last saw it.
 
-Each node keeps a list by replica UUID, and when lists are merged, the newest observation wins. The Raft leader collects
+Each node keeps a list by replica name, and when lists are merged, the newest observation wins. The Raft leader collects
 and redistributes the lists, so a restart or a change of leader loses nothing. Each node also saves its list to a file,
 in case all nodes restart.
 
@@ -15,8 +15,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from kingbus.log import get_logger
+from kingbus.retention.connectors import Connector
 from kingbus.retention.departures import REFUSAL_OTHER, REPLICA_REFUSAL_REASONS
-from kingbus.state.retention import OldestBinlogNeededByReplica
+from kingbus.state.retention import ConnectorDump, OldestBinlogNeededByReplica
 from kingbus.texts import escape_and_truncate
 
 _log = get_logger("purger")
@@ -51,6 +52,7 @@ class _ReplicaObservation:
     is_no_longer_tracked: bool = False
     dump_refusal_reason: str = ""
     is_connector: bool = False
+    last_dump: ConnectorDump | None = None
 
 
 class ReplicaPositionTable:
@@ -60,14 +62,17 @@ class ReplicaPositionTable:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        # The latest known binlog file and state of each replica, keyed by its UUID and replication channel number.
+        # The latest known binlog file and state of each replica, keyed by its name and replication channel number.
         self._sights: dict[tuple[str, int], _ReplicaObservation] = {}
 
-    def record_attached_replica(self, replica: str, index: int, channel: int = 0, host: str = "") -> None:
+    def record_attached_replica(
+        self, replica: str, index: int, channel: int = 0, host: str = "", dump: ConnectorDump | None = None
+    ) -> None:
         """Record that a replica is connected to this node now, and is reading the binlog file that begins at the Raft
-        log index `index`.
+        log index `index`. `dump` is given for a connector.
         """
-        self._store_observation((replica, channel), _ReplicaObservation(index, self._clock(), _sanitize_host(host)))
+        sight = _ReplicaObservation(index, self._clock(), _sanitize_host(host), last_dump=dump)
+        self._store_observation((replica, channel), sight)
 
     def record_replica_disconnect(self, need: OldestBinlogNeededByReplica) -> None:
         """Record that a replica has disconnected from this node, with the binlog file that it still needs and any error
@@ -83,7 +88,11 @@ class ReplicaPositionTable:
             self._store_observation(
                 key,
                 _ReplicaObservation(
-                    need.index, seen_at, _sanitize_host(need.host), dump_refusal_reason=need.dump_refusal_reason
+                    need.index,
+                    seen_at,
+                    _sanitize_host(need.host),
+                    dump_refusal_reason=need.dump_refusal_reason,
+                    last_dump=need.last_dump,
                 ),
             )
         self._note_connector(need)
@@ -92,6 +101,16 @@ class ReplicaPositionTable:
         """Mark a connector however old the report is, because newer ones of older members lack the mark."""
         if need.is_connector and (known := self._sights.get((need.replica, need.channel))):
             known.is_connector = True
+            known.last_dump = known.last_dump or need.last_dump
+
+    def list_possible_records(self, connector: Connector, channel: int) -> list[OldestBinlogNeededByReplica]:
+        """List the unforgotten replicas that the connector may be."""
+        now = self._clock()
+        return [
+            _describe_observation(key, sight, now)
+            for key, sight in self._sights.items()
+            if key[1] == channel and not sight.is_no_longer_tracked and connector.may_own(key[0], sight.last_dump)
+        ]
 
     def get_needed_log_index(self, replica: str, channel: int) -> int | None:
         """Return the Raft log index at which the oldest binlog file that `replica` needs begins, or None if the replica
@@ -116,7 +135,12 @@ class ReplicaPositionTable:
             margin = STALE_REPORT_MARGIN_SECONDS if may_be_echo else 0
             if known is None or seen_at - margin > known.last_seen_time:
                 sight = _ReplicaObservation(
-                    need.index, seen_at, need.host, need.is_no_longer_tracked, need.dump_refusal_reason
+                    need.index,
+                    seen_at,
+                    need.host,
+                    need.is_no_longer_tracked,
+                    need.dump_refusal_reason,
+                    last_dump=need.last_dump,
                 )
                 self._store_observation(key, sight)
             self._note_connector(need)
@@ -131,7 +155,9 @@ class ReplicaPositionTable:
         self._store_observation((replica, channel), sight)
 
     def _store_observation(self, key: tuple[str, int], sight: _ReplicaObservation) -> None:
-        sight.is_connector = key in self._sights and self._sights[key].is_connector
+        if (known := self._sights.get(key)) is not None:
+            sight.is_connector, sight.last_dump = known.is_connector, sight.last_dump or known.last_dump
+        sight.is_connector |= sight.last_dump is not None
         self._sights[key] = sight
         if len(self._sights) > 2 * TRACKED_REPLICAS_MAX:
             self._drop_excess_replicas()
@@ -173,19 +199,21 @@ class ReplicaPositionTable:
         """
         self._drop_excess_replicas()
         now = self._clock()
-        return [
-            OldestBinlogNeededByReplica(
-                replica=replica,
-                index=sight.index,
-                seen_seconds_ago=now - sight.last_seen_time,
-                channel=channel,
-                host=sight.host,
-                is_no_longer_tracked=sight.is_no_longer_tracked,
-                dump_refusal_reason=sight.dump_refusal_reason,
-                is_connector=sight.is_connector,
-            )
-            for (replica, channel), sight in sorted(self._sights.items())
-        ]
+        return [_describe_observation(key, sight, now) for key, sight in sorted(self._sights.items())]
+
+
+def _describe_observation(key: tuple[str, int], sight: _ReplicaObservation, now: float) -> OldestBinlogNeededByReplica:
+    return OldestBinlogNeededByReplica(
+        replica=key[0],
+        index=sight.index,
+        seen_seconds_ago=now - sight.last_seen_time,
+        channel=key[1],
+        host=sight.host,
+        is_no_longer_tracked=sight.is_no_longer_tracked,
+        dump_refusal_reason=sight.dump_refusal_reason,
+        is_connector=sight.is_connector,
+        last_dump=sight.last_dump,
+    )
 
 
 def _sanitize_host(host: str) -> str:
@@ -204,19 +232,21 @@ def is_forgotten_or_refused(entry: OldestBinlogNeededByReplica | _ReplicaObserva
 
 def encode_retention_needs(needs: Sequence[OldestBinlogNeededByReplica]) -> list[list[Any]]:
     """Convert the list of replicas and the binlog files that they need into compact lists for JSON.
-    Trailing fields (channel, host, flags) are omitted if empty.
+    Trailing fields (channel, host, flags, last dump) are omitted if empty. Older versions ignore fields that they lack.
     """
     return [_encode_retention_need(each) for each in needs]
 
 
 def _encode_retention_need(need: OldestBinlogNeededByReplica) -> list[Any]:
     found = [need.replica, need.index, round(need.seen_seconds_ago, 3)]
+    dump = need.last_dump
     last = [
         need.channel,
         need.host,
         int(need.is_no_longer_tracked),
         REPLICA_REFUSAL_REASONS.index(need.dump_refusal_reason),
         int(need.is_connector),
+        dump and [dump.id, dump.user, dump.uuid, int(dump.is_polling)],
     ]
     while last and not last[-1]:
         last.pop()
@@ -250,9 +280,19 @@ def _decode_retention_need(reported: Any) -> OldestBinlogNeededByReplica | None:
             is_no_longer_tracked=len(rest) > 2 and bool(rest[2]),
             dump_refusal_reason=_decode_dump_refusal_reason(int(rest[3])) if len(rest) > 3 else "",
             is_connector=len(rest) > 4 and bool(rest[4]),
+            last_dump=_decode_connector_dump(*rest[5][:4]) if len(rest) > 5 and rest[5] else None,
         )
-    except (TypeError, ValueError, OverflowError):
+    except (TypeError, ValueError, OverflowError, KeyError):
         return None
+
+
+def _decode_connector_dump(number: Any, user: Any, uuid: Any, is_polling: Any) -> ConnectorDump:
+    return ConnectorDump(
+        id=int(number),
+        user=escape_and_truncate(str(user)),
+        uuid=escape_and_truncate(str(uuid)),
+        is_polling=bool(is_polling),
+    )
 
 
 def _decode_dump_refusal_reason(number: int) -> str:

@@ -1,8 +1,8 @@
 """Tracks which binlog files the replicas of all relay nodes still need, and implements the RPC by which the nodes
 exchange that information.
 
-The Raft leader makes this RPC regularly, and any node makes it after a replica has disconnected. This module must not
-depend on purge decisions.
+The Raft leader makes this RPC regularly, and any node makes it after a replica has disconnected or a connector has
+attached. This module must not depend on purge decisions.
 """
 
 import json
@@ -14,10 +14,12 @@ import trio
 from kingbus import log
 from kingbus.beat import next_aligned_wakeup_time
 from kingbus.errors import KingbusError
+from kingbus.retention.connectors import Connector, choose_name
 from kingbus.retention.departures import REFUSAL_BINLOG_PURGED, ReplicaDisconnect
 from kingbus.retention.protocols import MemberRpcClient, PurgeableChannel, find_channel_by_number
 from kingbus.retention.replica_needs import (
     ARCHIVER_PSEUDO_REPLICA_NAME,
+    REPORT_NETWORK_DELAY_SECONDS,
     ReplicaPositionTable,
     decode_retention_needs,
     encode_retention_needs,
@@ -91,8 +93,8 @@ class ReplicaTracker:
         self._answered = answered
         self._announce = announce
         self._needs = ReplicaPositionTable(trio.current_time)
-        # This flag says whether replicas have disconnected that the other nodes have not been told about.
-        self._has_departures = False
+        # This flag says whether the other nodes have yet to be told of a disconnect, or of a connector's name.
+        self._has_news = False
         self._telling = trio.Lock()
 
     def list_retention_needs(self) -> Sequence[OldestBinlogNeededByReplica]:
@@ -110,12 +112,22 @@ class ReplicaTracker:
         return encode_retention_needs(self._needs.list_all_replicas())
 
     async def run(self) -> None:
-        """Keep telling the other nodes which replicas have disconnected from this node, until cancelled."""
+        """Keep telling the other nodes which replicas have left this node and which connectors have come."""
         while True:
             await trio.sleep_until(next_aligned_wakeup_time(MEMBER_RETENTION_POLL_SECONDS))
             self._record_disconnects()
-            if self._has_departures:
+            self._check_new_connectors()
+            if self._has_news:
                 await self.report_replica_disconnects()
+
+    def _check_new_connectors(self) -> None:
+        """Name the connectors that have just attached, and soon after have the other nodes asked about those names."""
+        now = trio.current_time()
+        attached = [each for channel in self._channels() for each in channel.connectors()]
+        due = [each for each in attached if each.connector.take_due_check(now)]
+        if due or any(each.connector.named_at is None for each in attached):
+            self.record_connected_replica_positions()
+        self._has_news |= bool(due)
 
     async def report_replica_disconnects(self) -> None:
         """Tell all other relay nodes which replicas have disconnected from this node, and at which binlog file. After a
@@ -123,8 +135,8 @@ class ReplicaTracker:
         """
         async with self._telling:
             self._record_disconnects()
-            if self._has_departures:
-                self._has_departures = False
+            if self._has_news:
+                self._has_news = False
                 await self.exchange_with_all_members()
 
     def prune_replicas_and_dumps(self) -> None:
@@ -201,7 +213,37 @@ class ReplicaTracker:
 
     def _merge_reported_retention_needs(self, needs: Any) -> None:
         numbers = {each.number for each in self._channels()}
-        self._needs.merge_reported_positions(need for need in decode_retention_needs(needs) if need.channel in numbers)
+        reported = [need for need in decode_retention_needs(needs) if need.channel in numbers]
+        self._needs.merge_reported_positions(reported)
+        for channel in self._channels():
+            self._give_back_names(channel, reported)
+
+    def _give_back_names(self, channel: PurgeableChannel, reported: Sequence[OldestBinlogNeededByReplica]) -> None:
+        """Rename the connectors of this node whose names turn out to belong to connectors at other nodes."""
+        now, delay = trio.current_time(), REPORT_NETWORK_DELAY_SECONDS
+        by_name = {each.replica: each for each in reported if each.last_dump and each.channel == channel.number}
+        attached = list(channel.connectors()) if by_name else []
+        for connector, host, file in attached:
+            other = by_name.get(connector.name)
+            if other is None or not connector.must_give_back(other, now=now, delay=delay):
+                continue
+            # Date the other's record now, so that it replaces what this node has reported under that name.
+            self._needs.record_attached_replica(other.replica, other.index, other.channel, other.host, other.last_dump)
+            running = {name for name, each in by_name.items() if connector.has_run_beside(each, now=now, delay=delay)}
+            row = channel.state.find_file_by_name(file)
+            index = row.first_index if row else 0
+            self._name_connector(channel, connector, _list_names_in_use(channel) | running, host, index)
+            if row is not None:
+                self._needs.record_attached_replica(connector.name, index, channel.number, host, connector.dump)
+            self._has_news = True
+
+    def _name_connector(
+        self, channel: PurgeableChannel, connector: Connector, in_use: set[str], host: str, index: int
+    ) -> None:
+        records = self._needs.list_possible_records(connector, channel.number)
+        connector.name = choose_name(connector, records, in_use=in_use, host=host, index=index)
+        if connector.named_at is None:
+            connector.named_at = trio.current_time()
 
     def record_connected_replica_positions(self) -> None:
         """Record which binlog file each replica connected to this node is reading now, so that the file is protected
@@ -210,10 +252,25 @@ class ReplicaTracker:
         self._record_disconnects()
         hosts = dict(self._hosts())
         for each in self._channels():
+            connectors = self._record_connector_positions(each)
             for replica, file in each.attached():
                 row = each.state.find_file_by_name(file)
-                if replica and row is not None:
+                if replica and replica not in connectors and row is not None:
                     self._needs.record_attached_replica(replica, row.first_index, each.number, hosts.get(replica, ""))
+
+    def _record_connector_positions(self, channel: PurgeableChannel) -> set[str]:
+        """Record where this node's connectors are, naming the new ones first. Return their names."""
+        in_use = _list_names_in_use(channel)
+        for connector, host, file in channel.connectors():
+            row = channel.state.find_file_by_name(file)
+            if file and connector.named_at is None:
+                self._name_connector(channel, connector, in_use, host, row.first_index if row else 0)
+                in_use.add(connector.name)
+            if row is not None:
+                self._needs.record_attached_replica(
+                    connector.name, row.first_index, channel.number, host, connector.dump
+                )
+        return in_use
 
     def _record_disconnects(self) -> None:
         for number, departure in self._departures():
@@ -223,8 +280,15 @@ class ReplicaTracker:
         state = channel.state
         row = state.find_file_by_name(left.file)
         index = None if row is None else row.first_index
+        connector = left.connector
+        if connector is not None and connector.named_at is None:
+            in_use = set() if connector.is_replaced else _list_names_in_use(channel)
+            self._name_connector(channel, connector, in_use, left.host, index or 0)
+        name = left.replica if connector is None else connector.name
+        if connector is not None and connector.is_replaced and name in _list_names_in_use(channel):
+            return  # The connector is back already, and this end of its old dump would look like a second connector.
         if left.refusal:
-            known = self._needs.get_needed_log_index(left.replica, channel.number)
+            known = self._needs.get_needed_log_index(name, channel.number)
             if known is None and index is None and not left.is_server:
                 # Do not track a refused client that is not a database server, because it may invent a UUID for each
                 # attempt and never return.
@@ -236,18 +300,19 @@ class ReplicaTracker:
             elif index is None:
                 newest = state.files[-1].first_index if state.files else 0
                 index = newest if known is None else known
-        if left.replica and index is not None:
+        if name and index is not None:
             need = OldestBinlogNeededByReplica(
-                replica=left.replica,
+                replica=name,
                 index=index,
                 seen_seconds_ago=left.disconnected_seconds_ago,
                 channel=channel.number,
                 host=left.host,
                 dump_refusal_reason=left.refusal,
                 is_connector=not left.is_server,
+                last_dump=connector and connector.dump,
             )
             self._needs.record_replica_disconnect(need)
-            self._has_departures = True
+            self._has_news = True
 
     async def forget_replica(self, replica: str, *, channel: int = 0) -> None:
         """Stop keeping binlog files for a replica that will not return.
@@ -256,8 +321,8 @@ class ReplicaTracker:
         """
         self.record_connected_replica_positions()
         await self.exchange_with_all_members()
-        known = (each for each in self._needs.list_unforgotten_replicas() if each.channel == channel)
-        need = next((each for each in known if each.replica == replica), None)
+        known = [each for each in self._needs.list_unforgotten_replicas() if each.channel == channel]
+        need = _find_replica(known, replica)
         if need is None or replica == ARCHIVER_PSEUDO_REPLICA_NAME:
             raise UnknownReplicaError(f"no replica {replica} has been seen by any node of the cluster")
         if need.seen_seconds_ago <= REPLICA_COUNTS_AS_CONNECTED_SECONDS and not need.dump_refusal_reason:
@@ -266,7 +331,7 @@ class ReplicaTracker:
                 hint="On the replica: STOP REPLICA; RESET REPLICA ALL",
             )
         files = find_channel_by_number(self._channels(), channel).state.files
-        self._needs.forget_replica(replica, files[-1].first_index if files else 0, channel)
+        self._needs.forget_replica(need.replica, files[-1].first_index if files else 0, channel)
         await self.exchange_with_all_members()
 
     def get_recently_connected_replicas(self, channel: int = 0) -> set[str]:
@@ -296,3 +361,15 @@ class ReplicaTracker:
             for need in needs
             if need.channel == channel and need.seen_seconds_ago <= seconds and not need.dump_refusal_reason
         ]
+
+
+def _list_names_in_use(channel: PurgeableChannel) -> set[str]:
+    return {each.connector.name for each in channel.connectors() if each.connector.named_at is not None}
+
+
+def _find_replica(known: Sequence[OldestBinlogNeededByReplica], name: str) -> OldestBinlogNeededByReplica | None:
+    """Find a replica by its name or UUID, or the only connector with a `server id N`."""
+    if named := [each for each in known if name in {each.replica, each.shown_name}]:
+        return max(named, key=lambda each: each.seen_seconds_ago)
+    with_id = [each for each in known if each.replica.startswith(f"{name} of ")]
+    return with_id[0] if len(with_id) == 1 else None

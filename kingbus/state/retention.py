@@ -193,6 +193,20 @@ class RetentionPolicy:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ConnectorDump:
+    """What a connector said about itself when it asked for the log.
+
+    Of two dumps, the later one normally has the larger `id`. `uuid` is empty if the connector has sent none, or is
+    named by it. A connector that `is_polling` reads a part of the log and leaves, so it is normal for it to be away.
+    """
+
+    id: int
+    user: str
+    uuid: str = ""
+    is_polling: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class OldestBinlogNeededByReplica:
     """The oldest binlog file that one replica still needs, so that a purge can spare the file.
 
@@ -211,6 +225,17 @@ class OldestBinlogNeededByReplica:
     dump_refusal_reason: str = ""
     is_connector: bool = False
     """Whether it is known to be another program than a database server."""
+    last_dump: ConnectorDump | None = None
+    """Set only for a connector, and not by versions up to 0.7.0."""
+
+    @property
+    def shown_name(self) -> str:
+        """The UUID that the replica has sent last, or else the name under which it is remembered."""
+        return (self.last_dump and self.last_dump.uuid) or self.replica
+
+    @property
+    def is_polling(self) -> bool:
+        return self.last_dump is not None and self.last_dump.is_polling
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

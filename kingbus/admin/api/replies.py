@@ -642,6 +642,8 @@ class SeenReplicaData(Data):
     refusal: str | None = None
     is_connector: bool = False
     """Whether it is known to be another program than a database server."""
+    is_polling: bool = False
+    """Whether it is a connector that reads a part of the log and leaves, so that it is normally away."""
 
 
 class MeasuresData(Data):

@@ -332,13 +332,14 @@ def describe_known_replica(replica: "ReplicaPurgeForecast", channel: str, now: f
     """Build the API reply for a replica that has connected to the cluster at some time, as of the Unix time `now`."""
     seconds = replica.seconds_until_file_purged
     return replies.SeenReplicaData(
-        uuid=replica.retention_need.replica,
+        uuid=replica.retention_need.shown_name,
         host=replica.retention_need.host,
         channel=channel,
         last_seen=schema.time_text(now - replica.retention_need.seen_seconds_ago),
         is_cut_off=replica.needs_purged_file,
         refusal=replica.retention_need.dump_refusal_reason or None,
         is_connector=replica.retention_need.is_connector,
+        is_polling=replica.retention_need.is_polling,
         bytes_until_cut_off=replica.bytes_until_file_purged,
         seconds_until_cut_off=None if seconds is None else round(seconds, 1),
     )

@@ -141,7 +141,7 @@ def replicas(
     identity.
     """
     shown = ReplicaDisplayNames(
-        {"host": each.retention_need.host, "uuid": each.retention_need.replica} for each in seen
+        {"host": each.retention_need.host, "uuid": each.retention_need.shown_name} for each in seen
     )
     for replica in seen:
         need = replica.retention_need
@@ -149,10 +149,10 @@ def replicas(
         if channel is None:
             continue
         host = addresses.get((channel, need.replica.lower()), need.host)
-        name = shown.build_subject(host, need.replica, channel).full_name
+        name = shown.build_subject(host, need.shown_name, channel).full_name
         is_purged = replica.needs_purged_file and not replica_states.does_archive_serve_channel(channel, archive)
         state = replica_states.state_from_disconnect_cause(need.dump_refusal_reason, is_purged=is_purged)
-        if state == "away" and need.seen_seconds_ago <= REPLICA_DISCONNECTED_AFTER_SECONDS:
+        if state == "away" and (need.is_polling or need.seen_seconds_ago <= REPLICA_DISCONNECTED_AFTER_SECONDS):
             state = "attached"
         yield JournalObservation(
             kind=JOURNAL_KIND_REPLICA,

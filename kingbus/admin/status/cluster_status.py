@@ -398,8 +398,11 @@ def _combine_member_status_reports(
 
     `known` lists every replica that the cluster remembers, each with the name of its replication channel.
     """
-    seen = [views.describe_known_replica(each, channel, now) for each, channel in known]
-    left = {(each.channel, each.uuid): each.seconds_until_cut_off for each in seen}
+    seen = {
+        (channel, each.retention_need.replica): views.describe_known_replica(each, channel, now)
+        for each, channel in known
+    }
+    left = {key: each.seconds_until_cut_off for key, each in seen.items()}
     replicas = [
         replies.ClusterReplicaData(
             **each.model_dump(exclude={"seen_as"}),
@@ -420,5 +423,5 @@ def _combine_member_status_reports(
             member.warnings.append(refusals[member.name].text)
             member.problems += views.describe_problems([refusals[member.name]], member.name)
     return replies.ClusterStatusData(
-        members=members, replicas=replicas, away=[each for each in seen if (each.channel, each.uuid) not in attached]
+        members=members, replicas=replicas, away=[each for key, each in seen.items() if key not in attached]
     )

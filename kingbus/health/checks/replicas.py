@@ -17,6 +17,7 @@ from kingbus.health.summary import (
     NEEDED_FILE_PURGE_WARNING_SECONDS,
     describe_time_until_cut_off,
     format_duration_rounded_down,
+    list_missed_replicas,
     soonest_purge_sort_key,
 )
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE
@@ -94,6 +95,8 @@ def check_cut_off_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
                 "replica-cut-off",
                 names.subject_of(replica),
                 "it is cut off: the file that it was reading is purged from the relay, so the replica cannot resume",
+                # A script that was run once looks like a connector that polls.
+                is_mild=replica.get("is_polling", False),
                 plural="are cut off",
                 cause=f"the replica was last attached at {replica['last_seen']}, and the "
                 "relay's binlog files no longer reach back that far",
@@ -125,15 +128,18 @@ def check_disconnected_replicas(report: ClusterHealthReport) -> Iterator[Finding
             continue
         name, left = names.subject_of(replica), replica["seconds_until_cut_off"]
         is_urgent = left is not None and left < NEEDED_FILE_PURGE_WARNING_SECONDS and not replica["is_cut_off"]
+        is_polling = replica.get("is_polling", False)
+        if is_polling and not is_urgent:
+            continue
         soon = f", and {describe_time_until_cut_off(left or 0)}" if is_urgent else ""
         code = "replica-cut-off-soon" if is_urgent else "replica-away"
         found = build_finding(
             code,
             name,
             f"it is away{soon}",
-            is_mild=not most,
+            is_mild=is_polling or not most,
             text=f"{name} is away{soon}",
-            headline=most,
+            headline="" if is_polling else most,
             plural="are away" + (f", and {_NEEDED_FILE_PURGED_SOON_TEXT}" if is_urgent else ""),
             cause=f"the replica was last attached at {replica['last_seen']}: it was stopped, "
             f"got an error, or cannot reach the members{unlisted}",
@@ -157,7 +163,7 @@ def _find_instance(report: ClusterHealthReport, replica: SeenReplicaData) -> Ins
 
 
 def _is_connector(report: ClusterHealthReport, replica: SeenReplicaData) -> bool:
-    # Of MariaDB's readers, only connectors are stored under such a name, also by older members.
+    # Only connectors are stored under such a name, also by older members.
     is_marked = replica.get("is_connector", False) or replica["uuid"].startswith("server id ")
     return is_marked and _find_instance(report, replica) is None
 
@@ -214,13 +220,14 @@ def _describe_most_replicas_away(report: ClusterHealthReport) -> str:
     status = report["cluster_status"]
     if status is None or any(each["code"] == "version-old" for _, each in list_self_reported_problems(report)):
         return ""
-    known = len(status["away"]) + len(status["replicas"])
-    count = len(status["away"]) - sum(each["replicas_left_out"] for each in status["members"])
+    missed = list_missed_replicas(status)
+    known = len(missed) + len(status["replicas"])
+    count = len(missed) - sum(each["replicas_left_out"] for each in status["members"])
     if count < 2 or 2 * count <= known:
         return ""
     # Replicas that stopped with error 1236 or whose binlog files are purged are reported separately. So leave them out
     # of the number in the text, although they counted towards the majority above.
-    count -= sum(_disconnected_replica_state(report, replica) != "away" for replica in status["away"])
+    count -= sum(_disconnected_replica_state(report, replica) != "away" for replica in missed)
     return f"{max(count, 1)} of {known} replicas {'are' if count > 1 else 'is'} away"
 
 

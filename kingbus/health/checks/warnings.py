@@ -9,6 +9,7 @@ from kingbus.api_types import ProblemData
 from kingbus.health.checks.finding import Finding, finding_from_member_problem, iter_member_measurements
 from kingbus.health.released_texts import iter_member_problems
 from kingbus.health.report import ClusterHealthReport
+from kingbus.health.summary import list_missed_replicas
 from kingbus.problems import LOGS_DIFFER_PROBLEM_CODE, NO_STANDBY_CONNECTION_PROBLEM_CODE
 
 _HEADLINE_BY_PROBLEM_CODE: Final = {
@@ -40,7 +41,7 @@ def convert_self_reported_problems(report: ClusterHealthReport) -> Iterator[Find
     status, found = report["cluster_status"], list_self_reported_problems(report)
     # If every known replica is connected, a failed replica login must come from some unknown client. That failure is
     # then reported only as a warning.
-    is_stranger = status is not None and bool(status["replicas"]) and not status["away"]
+    is_stranger = status is not None and bool(status["replicas"]) and not list_missed_replicas(status)
     sources = (report["source"], *report["named_sources"].values())
     is_source_away = any(each.get("status") in {"connecting", "error"} for each in sources)
     for name, problem in found:

@@ -95,6 +95,7 @@ class ClientAuthenticator:
                 case LoginRequest(user=user, attributes=attributes):
                     self.user = user
                     self.is_server = programs.is_server(attributes)
+                    connection.program = programs.classify_program(attributes)
                     self._is_prompt = programs.is_command_line_client(attributes)
                     self._replica = programs.replica_channel_fingerprint(attributes, self._connection.host)
                     self._tool_process = programs.percona_toolkit_process_id(attributes)

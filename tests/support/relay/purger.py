@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 import trio
 
 from kingbus.pb.record_pb2 import FileRow
+from kingbus.retention.connectors import AttachedConnector
 from kingbus.retention.departures import ReplicaDisconnect
 from kingbus.retention.gate import PullFacts, ReceiverGate
 from kingbus.retention.protocols import PurgeableChannel
@@ -77,11 +78,15 @@ class GatedChannel:
         self.gate = ReceiverGate()
         self.gate.facts = lambda: self.facts
         self.reading: list[Reader] = []
+        self.attached_connectors: list[AttachedConnector] = []
         self.is_archive_hurried = False
         self.is_served_from_archive = False
 
     def readers(self) -> list[Reader]:
         return self.reading
+
+    def connectors(self) -> list[AttachedConnector]:
+        return self.attached_connectors
 
     def archive_open_file_now(self) -> None:
         self.is_archive_hurried = True

@@ -148,3 +148,20 @@ def test_a_replica_is_moved_if_a_member_is_down(healthy: Facts, recorded: tuple[
     _, found = shown(healthy, away(None), dead("n3", of=3), site(replicas=recorded))
     (action,) = (each.action for each in found if each.code == "replica-away")
     assert wanted in action and "START REPLICA" not in action
+
+
+@pytest.mark.parametrize(
+    ("fault", "codes"),
+    [(away(None), []), (away(60.0), ["replica-cut-off-soon"]), (away(0.0, is_cut_off=True), ["replica-cut-off"])],
+)
+def test_connectors_that_poll_get_a_warning_only_for_their_files(
+    healthy: Facts, fault: Fault, codes: list[str]
+) -> None:
+    def poll(facts: Facts) -> None:
+        (gone,) = facts["cluster_status"]["away"]
+        marks = {"is_connector": True, "is_polling": True}
+        facts["cluster_status"]["away"] = [gone | marks | {"uuid": name, "host": name} for name in "xyz"]
+
+    found, displayed = shown(healthy, fault, poll)
+    assert found == codes * 3
+    assert all(each.severity == "warning" for each in displayed)
