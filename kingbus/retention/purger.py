@@ -678,6 +678,8 @@ class BinlogPurger:
                     metrics.REPLICA_SECONDS_UNTIL_CUT_OFF.labels(*labels).set(seconds)
                 if need.dump_refusal_reason:
                     metrics.REPLICA_LAST_DUMP_REFUSED.labels(*labels, need.dump_refusal_reason).set(1)
+            if need.is_polling:
+                continue  # The alert for absent replicas goes by the following metrics.
             if need.channel == 0:
                 metrics.REPLICA_BYTES_UNTIL_CUT_OFF.labels(need.replica).set(left)
             elif need.channel in named:
