@@ -946,6 +946,7 @@ class SeenReplicaData(TypedDict):
     seconds_until_cut_off: float | None
     refusal: NotRequired[str | None]
     is_connector: NotRequired[bool]
+    is_polling: NotRequired[bool]
 
 class SemiSyncOff(TypedDict):
     channel: NotRequired[str]
