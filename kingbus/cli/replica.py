@@ -111,7 +111,8 @@ def forget(
         str,
         typer.Argument(
             metavar="REPLICA",
-            help="The replica's server_uuid or its name in `kingbus status`, or its host if no other replica on that host is away (disconnected).",
+            help="The replica's server_uuid or its name in `kingbus status`, or its host if no other replica "
+            "on that host is away (disconnected).",
         ),
     ],
     channel: ChannelOption = "",

@@ -328,8 +328,8 @@ class ConnectionRegistry:
         if not dump.reader_name:
             return
         # Record a refusal only for a client that is a database server or sent a UUID, because `mysqlbinlog` runs cannot
-        # be told apart. Also ignore a stream that the same replica has replaced by reconnecting, and a client that polls
-        # and so tries again.
+        # be told apart. Also ignore a stream that the same replica has replaced by reconnecting, and a client that
+        # polls and so tries again.
         is_identified = request.is_server or bool(request.replica_uuid)
         has_stopped = is_identified and not dump.is_replaced_by_newer_dump and not request.non_blocking
         left = ReplicaDisconnect(

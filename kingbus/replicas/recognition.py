@@ -16,7 +16,7 @@ from kingbus.state.retention import ConnectorDump
 RANDOM_SERVER_ID_MIN: Final = 1 << 24
 """tap-mysql draws a 32-bit server id for each run unless it is given one. People choose smaller ids."""
 SNAPSHOT_DUMP_SECONDS_MAX: Final = 10.0
-"""Flink CDC's parallel readers each have a server id. They use it for short dumps during the snapshot, and never again."""
+"""Flink CDC's parallel readers use their server ids for short dumps during the snapshot, and never again."""
 
 _SERVER_UUID_VERSION: Final = 1
 _RELAY_UUID_VERSION: Final = 5
@@ -55,7 +55,7 @@ def recognize_reader(
 
 
 def may_be_snapshot_dump(request: DumpRequest, *, program: ClientProgram, flavor: str, seconds: float) -> bool:
-    """Return whether a dump that has lasted `seconds` looks like one of Flink CDC's snapshot, which nobody will miss."""
+    """Return whether a dump that has lasted `seconds` looks like one of Flink CDC's snapshot."""
     is_like_flink = flavor == MYSQL and program is ClientProgram.UNNAMED and not request.replica_uuid
     return is_like_flink and seconds < SNAPSHOT_DUMP_SECONDS_MAX
 

@@ -15,7 +15,7 @@ from tests.support.servers import mysqlbinlog
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
-pytestmark = [pytest.mark.mysql, pytest.mark.filterwarnings("ignore:'db' is deprecated:DeprecationWarning")]
+pytestmark = [pytest.mark.mysql, pytest.mark.filterwarnings("ignore:'db' is deprecated")]
 
 
 def attach(node: KingbusNode, server_id: int, file: str, **options: object) -> BinLogStreamReader:

@@ -35,52 +35,8 @@ from tests.support.world import World
 
 _began = time.monotonic()
 
-HEADER = """# Clients
-
-These clients were tested with real servers and a kingbus cluster as their source.
-`scripts/drill clients` writes this page, and its `--help` says how; only the notes are by hand.
-
-Flink CDC 3.6 (with MySQL 8.0 and 9.7) and Maxwell 1.22 (with MySQL 5.7 and 8.0) are tested
-by `scripts/drill cdc` instead.
-
-## How a reader is recognized
-
-The relay [keeps the files](operating/configuration.md#retention) of a reader that is away, and lists it in `kingbus status`.
-A reader that returns to any node, from any address, is the same reader. The source's flavor makes no difference, nor does it
-matter whether the reader asks by GTID or by position.
-
-| client | server id | UUID | recognized by |
-|---|---|---|---|
-| MySQL replica | fixed | fixed | its UUID |
-| MariaDB replica | fixed | none | its server id |
-| another kingbus cluster | fixed | fixed; none with MariaDB | its UUID, or else its server id |
-| Debezium, Maxwell | fixed | none | server id and user |
-| mysql-binlog-connector-java | 65535 unless set; 0 if it does not block | none | server id and user; not at all with 0 |
-| Flink CDC | **random unless set** | none | server id and user |
-| python-mysql-replication | fixed | none unless set | server id and user, or a UUID that it has sent before |
-| go-mysql syncer | fixed | new at each connection | server id and user |
-| go-mysql canal | **random unless set** | new at each connection | server id and user |
-| canal (Alibaba's) | **made from its IP address unless set** | new at each connection | server id and user |
-| zongji | 1 unless set | none | server id and user |
-| tap-mysql | random unless set | none | server id and user; with a random id, user and host name |
-| `mysqlbinlog` or `mariadb-binlog` with `--stop-never` | 1 unless set | none | server id and user |
-| the same without `--stop-never`, and kingbus's own checks | | | not at all: they hold no files |
-
-**Give every connector a fixed server id of its own.**
-
-* A connector that returns with another id is a new reader. Its old entry holds files until `retain.replicas-for` has passed, or
-  until you run `kingbus replica forget`.
-* Connectors with the same id and user are told apart once they have been attached together for a second. The later one gets a
-  suffix, as in `server id 1 of cdc #5f3a09c2`. Until then they count as one, so the one that is further behind can lose its files.
-* A connector also counts twice if it attaches again while its old connection still seems open, as after its machine has lost
-  power. Forget the entry that stays away.
-
-A connector *polls* if it asks for the log without waiting for more, as tap-mysql does, and python-mysql-replication by default.
-Its files are kept and it is listed, but there is a warning only when it is about to be cut off, or has been. Flink CDC's
-snapshot readers leave after a few seconds and never return, so a reader of MySQL that looks like them is treated in the same way.
-
-## What works
-"""
+HEADER = Path(__file__).with_name("page_header.txt").read_text()
+"""The part of docs/clients.md that is written by hand."""
 
 Trial = Callable[[Scene], Row]
 
