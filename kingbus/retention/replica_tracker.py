@@ -309,7 +309,7 @@ class ReplicaTracker:
                 host=left.host,
                 dump_refusal_reason=left.refusal,
                 is_connector=not left.is_server,
-                last_dump=connector and connector.dump,
+                last_dump=connector.dump if connector else None,
             )
             self._needs.record_replica_disconnect(need)
             self._has_news = True
