@@ -22,16 +22,29 @@ def is_from_bundle(file: Path) -> bool:
 
 
 def needs_all_addresses(config: Config, *, is_installed: bool) -> bool:
-    """Tell whether other machines must reach the node, although its name gives it no network address here.
+    """Tell whether other machines must reach the node at its machine's own name, which is a loopback address here.
 
-    They must if a member is elsewhere, or if this is the only node of a site. Anything else is a private trial.
+    They must if a member is elsewhere or has no address yet, or if this is the only node of a site. Anything else is a
+    private trial. Any other name with a loopback address was given that address on purpose.
     """
     host = config.peer_url.address.host.lower()
-    if own_machine.means_loopback(host) or not _stays_here(ips := resolver.list_ips(host)):
+    if own_machine.means_loopback(host) or not own_machine.hides_network_address(host, resolver.list_ips(host)):
         return False
-    if others := {urlsplit(url).hostname or "" for _, urls in config.initial_members for url in urls} - {host}:
+    if others := _other_hosts(config):
         return not all(_stays_here(resolver.list_ips(each)) for each in others)
-    return is_installed and own_machine.hides_network_address(host, ips)
+    return is_installed
+
+
+def is_closed_to_members(config: Config) -> bool:
+    """Tell whether `peer-url` is a loopback address, although another member has a network address."""
+    if not _stays_here(resolver.list_ips(config.peer_url.address.host)):
+        return False
+    return any(own_machine.is_routable(ip) for each in _other_hosts(config) for ip in resolver.list_ips(each))
+
+
+def _other_hosts(config: Config) -> set[str]:
+    hosts = {urlsplit(url).hostname or "" for _, urls in config.initial_members for url in urls}
+    return hosts - {config.peer_url.address.host.lower()}
 
 
 def _stays_here(ips: list[str]) -> bool:

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from kingbus import log
-from kingbus.config.installed import NODE_CONFIG, RECEIPT, SOURCE_CA, needs_all_addresses
+from kingbus.config.installed import NODE_CONFIG, RECEIPT, SOURCE_CA, is_closed_to_members, needs_all_addresses
 from kingbus.daemon.startup.options import NodeOptions
-from kingbus.net import sockets
+from kingbus.net import own_machine, sockets
 from kingbus.servers.wire.tls import relocate_ca
 
 _log = log.get_logger("daemon")
@@ -19,10 +19,16 @@ def fit_to_machine(options: NodeOptions) -> None:
     if root is not None and (root / SOURCE_CA).exists():
         # The cluster stores one path for all members, but each has a root of its own.
         relocate_ca(f"/{SOURCE_CA}", root / SOURCE_CA)
+    host = options.config.peer_url.address.host
     if needs_all_addresses(options.config, is_installed=root is not None):
-        host = options.config.peer_url.address.host
         sockets.widen_to_all_addresses(host)
         _log.info("listening at all addresses, because the node's name is a loopback address here", host=host)
+    elif not own_machine.means_loopback(host) and is_closed_to_members(options.config):
+        _log.warning(
+            "other machines cannot reach this node, because its name is a loopback address here",
+            host=host,
+            hint="unless a tunnel leads here, give the name this machine's network address, and restart the node",
+        )
 
 
 def _find_root(config_file: Path | None) -> Path | None:

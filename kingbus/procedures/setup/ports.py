@@ -3,12 +3,10 @@
 import errno
 import socket
 from dataclasses import replace
-from urllib.parse import urlsplit
 
 from kingbus.config import Config
-from kingbus.config.installed import needs_all_addresses
+from kingbus.config.installed import is_closed_to_members, needs_all_addresses
 from kingbus.inputs.addresses import Address
-from kingbus.net import own_machine, resolver
 from kingbus.net.sockets import ListenError, open_bound_socket
 from kingbus.procedures.setup.site import SetupError
 
@@ -46,12 +44,8 @@ def require_free_ports(config: Config) -> None:
 
 
 def _require_reachable(config: Config) -> None:
-    host = config.peer_url.address.host
-    if not all(map(own_machine.is_loopback, resolver.list_ips(host))):
-        return
-    peers = [urlsplit(url).hostname or "" for _, urls in config.initial_members for url in urls]
-    if any(own_machine.is_routable(ip) for peer in peers for ip in resolver.list_ips(peer)):
+    if is_closed_to_members(config):
         raise SetupError(
-            f"{host} is a loopback address, which the other nodes cannot reach",
+            f"{config.peer_url.address.host} is a loopback address, which the other nodes cannot reach",
             hint="prepare the site with the machine's name or network address in --nodes",
         )
