@@ -46,6 +46,8 @@ class WaitKind(Enum):
     """The cluster has no member with this node's name and peer URL."""
     LOST = auto()
     """This node's member has run before."""
+    ALL_EMPTY = auto()
+    """A cluster has existed, and all of its known members are empty. They may have booted without their volumes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,6 +100,7 @@ class Admission:
         """The ids under which this node's member has run, each with the name of a member that said so."""
         self._log_id = 0
         self._stance = Stance.UNSURE
+        self._finds_all_empty = False
         self.archive_obstacle: Wait | None = None
         """Set by the caller while the archive stands in the way of a founding."""
         self.has_unknown_callers = False
@@ -123,6 +126,7 @@ class Admission:
             key_id=self._config.key_id,
             stance=Stance.KNOWS_CLUSTER if self._knows_cluster else self._stance,
             log_id=self._log_id,
+            finds_all_empty=self._finds_all_empty,
         )
 
     def note_invitation(self, sender: str, url: str) -> None:
@@ -143,6 +147,9 @@ class Admission:
         founding = self._founding
         if founding is not None and self._has_agreed_to(founding, answers.members.values()):
             return prepare_founder(founding, log_id=self._log_id)
+        self._finds_all_empty = bool(self.urls) and all(url in answers.empty for url in self.urls)
+        if self._finds_all_empty and (wait := self._explain_deadlock(answers.empty.values())):
+            return wait
         if founding is None or self._knows_cluster:
             return self._decide_to_enter(answers.members)
         return self._decide_to_found(founding, answers, waited_seconds)
@@ -194,6 +201,22 @@ class Admission:
         founded = [each for each in members if self._log_id and each.log_id == self._log_id]
         is_removed = any(founding.member.id in each.cluster.removed for each in founded)
         return bool(founded) and not is_removed and not self._used_ids
+
+    def _explain_deadlock(self, others: Iterable[EmptyNodeReply]) -> Wait | None:
+        """Return the wait of nodes that are all empty, if only an operator can end it.
+
+        Another node may have heard of members that this one does not know, so each must find all of its own empty.
+        """
+        nodes = [self.reply, *others]
+        founders = [each for each in nodes if each.cluster_id]
+        if founders and not any(each.stance is Stance.KNOWS_CLUSTER for each in founders):
+            return None
+        if not all(each.finds_all_empty for each in nodes if each.stance is Stance.KNOWS_CLUSTER):
+            return None
+        is_configured = len({each.cluster_id for each in founders}) == 1 and (
+            self._founding is None or {each.name for each in self._founding.cluster} <= {each.name for each in founders}
+        )
+        return self.archive_obstacle or _wait_for_operator((each.name for each in nodes), is_configured=is_configured)
 
     # --- no cluster is known ---
 
@@ -328,6 +351,18 @@ def _wait_for_founders(missing: Mapping[str, str]) -> Wait:
         text=f"this node has an empty data directory, and waits for the other founders: {reasons}",
         action=f"Start all nodes of initial-cluster, and let them reach each other's peer-url. {_MOUNT_VOLUME}",
         awaited=names,
+    )
+
+
+def _wait_for_operator(empty: Iterable[str], *, is_configured: bool) -> Wait:
+    settings = "" if is_configured else "give all nodes the same initial-cluster and `initial-cluster-state: new`, and "
+    return Wait(
+        kind=WaitKind.ALL_EMPTY,
+        text=f"all known members ({', '.join(sorted(set(empty)))}) have empty data directories, and found no second "
+        "cluster, because they have heard of an earlier one",
+        action="Mount their data volumes, and start any other member that still has its data. If all data is lost and "
+        "there is an archive, follow 'Everything lost but the archive' in the manual. Only if every member was wiped "
+        f"on purpose, start afresh with an empty log: {settings}restart all nodes (in Kubernetes, delete their pods)",
     )
 
 

@@ -156,7 +156,8 @@ class EmptyNodeReply:
     """An empty node's description of itself.
 
     `nonce` identifies its process. `cluster_id` follows from its `initial-cluster`, and is 0 unless it is a founder.
-    `log_id` is the id with which it would begin the log, or 0 while it has none.
+    `log_id` is the id with which it would begin the log, or 0 while it has none. `finds_all_empty` says that every
+    member of which it has heard answers as an empty node. Version 0.7.0 does not say that.
     """
 
     name: str
@@ -165,6 +166,7 @@ class EmptyNodeReply:
     key_id: str
     stance: Stance
     log_id: int
+    finds_all_empty: bool = False
 
     def encode(self) -> bytes:
         return json.dumps(asdict(self)).encode()
@@ -181,6 +183,7 @@ class EmptyNodeReply:
                 key_id=str(found["key_id"]),
                 stance=Stance(found["stance"]),
                 log_id=_checked_log_id(int(found["log_id"])),
+                finds_all_empty=bool(found.get("finds_all_empty", False)),
             )
         except (KeyError, TypeError, ValueError, OverflowError, RecursionError) as error:
             raise ValueError(f"not a description of an empty node: {describe_json_error(error)}") from None

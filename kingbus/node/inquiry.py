@@ -53,7 +53,7 @@ class Inquiry:
 
         async def ask(url: str) -> None:
             with suppress(KingbusError):
-                if self._admission.may_found and (reply := await ask_if_empty(url, dial=self._dial)) is not None:
+                if (reply := await ask_if_empty(url, dial=self._dial)) is not None:
                     empty[url] = reply
                 else:
                     members[url] = await self._ask(url)

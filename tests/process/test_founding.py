@@ -96,3 +96,23 @@ def test_directories_with_the_markers_of_older_versions_open(cluster):
     cluster.leader().ask("POST", "/members/replace", {"name": node.name})
     node.start()
     assert cluster.wait_voter(node.name)["Id"] != member_id
+
+
+def test_nodes_that_were_wiped_one_by_one_found_a_cluster_after_the_advised_restart(cluster):
+    cluster.start()
+    wait_announced(cluster)
+    *early, last = cluster.nodes
+    for node in cluster:
+        assert not any("afresh" in each.output() for each in cluster)
+        node.kill9()
+        shutil.rmtree(node.data_dir)
+        node.launch()
+        if node is not last:
+            node.wait_output("has taken part in the cluster before")
+    for node in cluster:
+        node.wait_output("start afresh with an empty log: restart all nodes")
+    assert "restart all nodes" in last.command("status").stdout
+    for node in early:
+        node.kill9()
+        node.launch()
+    cluster.leader(seconds=60)

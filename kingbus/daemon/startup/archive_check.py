@@ -18,7 +18,7 @@ REPEAT_SECONDS = 5.0
 
 
 async def watch_archive(options: NodeOptions, admission: Admission, *, task_status: trio.TaskStatus[None]) -> None:
-    """Keep `admission.archive_obstacle` current while a founding is possible. Counts as started after the first look.
+    """Keep `admission.archive_obstacle` current until cancelled. Counts as started after the first look.
 
     An archive that cannot be read is treated like a silent founder: only `initial-cluster-quorum: all` waits for it.
     """
@@ -40,7 +40,7 @@ async def watch_archive(options: NodeOptions, admission: Admission, *, task_stat
     if failure := await look():
         _log.warning("it is unknown whether the archive holds the log of an earlier cluster", reason=failure)
     task_status.started()
-    while admission.may_found:
+    while True:
         await trio.sleep(REPEAT_SECONDS)
         await look()
 

@@ -130,7 +130,8 @@ class WaitingApi:
     def _members(self) -> list[replies.MemberData] | None:
         node = self._node
         # The founders say nothing about a cluster that has run, and a guard would take them for its members.
-        if node.founders is None or node.current_wait().kind in {WaitKind.LOST, WaitKind.UNLISTED}:
+        has_run = node.current_wait().kind in {WaitKind.LOST, WaitKind.UNLISTED, WaitKind.ALL_EMPTY}
+        if node.founders is None or has_run:
             return None
         return [
             replies.MemberData(

@@ -165,3 +165,46 @@ def test_a_founder_keeps_the_log_id_with_which_another_may_just_have_begun():
         if not isinstance(begun, Wait):
             second.decide(Answers(empty=on_its_way), waited_seconds=60)
             assert second.reply.log_id == begun.identity.log_id
+
+
+def wiped(names, founders="abc", cluster=CLUSTER, teller="c", **settings):
+    """Empty nodes that have heard of the cluster before `teller` fell silent."""
+    nodes = [empty(name, founders, **settings) for name in names]
+    for node in nodes:
+        hear(node, running(teller, cluster, knows=names))
+    return nodes
+
+
+@pytest.mark.parametrize("needs_all", [True, False])
+def test_nodes_that_were_all_wiped_wait_and_name_the_restart_that_founds_a_cluster(needs_all):
+    nodes = [*wiped("ab", needs_all_founders=needs_all), empty("c", needs_all_founders=needs_all)]
+    for restarted, name in enumerate("ab"):
+        for wait in meet(*nodes):
+            assert wait.kind is WaitKind.ALL_EMPTY
+            assert wait.action.startswith("Mount")
+            assert "empty log: restart all nodes" in wait.action
+        nodes[restarted] = empty(name, needs_all_founders=needs_all)
+    assert {each.path for each in meet(*nodes)} == {"start"}
+
+
+def test_no_fresh_start_is_advised_while_a_member_is_silent():
+    assert not any("afresh" in each.action for each in meet(*wiped("ab")))
+    # Only a and b have heard of the member that was added later.
+    nodes = *wiped("ab", cluster=founded("abcd")), empty("c")
+    assert not any("afresh" in each.action for each in meet(*nodes))
+
+
+def test_wiped_nodes_put_the_archive_before_a_fresh_start():
+    nodes = [*wiped("ab"), empty("c")]
+    for node in nodes:
+        node.archive_obstacle = Wait(kind=WaitKind.ARCHIVE, text="it has a log", action="restore it")
+    assert {each.action for each in meet(*nodes)} == {"restore it"}
+
+
+def test_wiped_nodes_that_may_not_found_a_cluster_name_the_setting():
+    assert all("initial-cluster-state: new" in each.action for each in meet(*(empty(n, is_new=False) for n in "abc")))
+
+
+def test_a_joiner_beside_new_founders_advises_no_fresh_start():
+    nodes = empty("a", "ab"), empty("b", "ab"), empty("c", is_new=False)
+    assert meet(*nodes)[-1].kind is WaitKind.MEMBERS
