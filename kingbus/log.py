@@ -17,6 +17,7 @@ from typing import Any, cast
 
 import structlog
 
+from kingbus.gtid_texts import shorten_gtid_sets
 from kingbus.texts import escape_and_truncate
 
 # These are the accepted values of the `log-level` setting. `fatal` exists for compatibility with configuration files of
@@ -35,7 +36,7 @@ when many reconnect after a failure.
 """
 _REPEAT_WINDOW_SECONDS = 60.0
 _TRACKED_MESSAGES_MAX = 1000
-# Logged values are cut at this length, so that a long GTID set cannot flood the log.
+# Logged values are cut at this length, so that a long reply of a server cannot flood the log.
 _LOG_VALUE_CHARACTERS_MAX = 8192
 
 Logger = structlog.stdlib.BoundLogger
@@ -67,8 +68,10 @@ def _is_secret_field(key: str) -> bool:
 
 def _truncate_long_values(_logger: object, _method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
     for key, found in event.items():
-        if isinstance(found, str) and len(found) > _LOG_VALUE_CHARACTERS_MAX:
-            event[key] = f"{found[:_LOG_VALUE_CHARACTERS_MAX]}... ({len(found)} characters)"
+        if isinstance(found, str):
+            text = shorten_gtid_sets(found, whole="kingbus source status --json", keeps_commands=False)
+            is_long = len(text) > _LOG_VALUE_CHARACTERS_MAX
+            event[key] = f"{text[:_LOG_VALUE_CHARACTERS_MAX]}... ({len(text)} characters)" if is_long else text
     return event
 
 

@@ -18,7 +18,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 
 BASE = (
-    "api_types background backoff beat broadcast crc durable_files errors inputs log metrics pb problems"
+    "api_types background backoff beat broadcast crc durable_files errors gtid_texts inputs log metrics pb problems"
     " syscalls tasks texts threads version zstd"
 )
 """What every layer uses. These may import each other."""

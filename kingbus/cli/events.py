@@ -14,7 +14,7 @@ from kingbus.api_types import JournalData
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
-from kingbus.cli.common.output import print_stderr, print_stdout, show_json
+from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_json
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -87,4 +87,4 @@ def _print_events(found: Sequence[JournalData]) -> None:
     for each in found:
         end = {"over": "(over) ", "obsolete": "(no longer applies) "}.get(each["state"], "")
         text = each["text"].removeprefix(f"{each['kind']} ")
-        print_stdout(f"{each['time']}  {each['kind']:<8}{end}{text}")
+        print_prose(f"{each['time']}  {each['kind']:<8}{end}{text}")

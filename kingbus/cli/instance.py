@@ -18,7 +18,7 @@ from kingbus.cli.common.options import (
     JsonOutputOption,
     TokenFileOption,
 )
-from kingbus.cli.common.output import print_stdout, show_json, show_table
+from kingbus.cli.common.output import print_prose, print_stdout, show_json, show_table
 from kingbus.cli.instance_accounts import copy_accounts
 from kingbus.cli.instance_setup import add, seed
 from kingbus.cli.instance_verify import verify
@@ -57,7 +57,7 @@ def list_instances(
         show_json(rows)
         return
     show_table(rows, _INSTANCE_TABLE_COLUMNS)
-    print_stdout(*(f"{each['address']}: {each['hint']}" for each in rows if each["hint"]))
+    print_prose(*(f"{each['address']}: {each['hint']}" for each in rows if each["hint"]))
 
 
 instance_group.command()(add)

@@ -26,9 +26,10 @@ from kingbus.cli.common.options import (
     StoredLoginUrl,
     TokenFileOption,
 )
-from kingbus.cli.common.output import print_stderr, print_stdout, show_fields, show_json, show_table
+from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_fields, show_json, show_table
 from kingbus.cli.recover.recoveries import RECOVERY_TABLE_COLUMNS as RECOVERY_COLUMNS
 from kingbus.errors import KingbusError
+from kingbus.gtid_texts import shorten_gtid_sets
 from kingbus.health import first_screen
 from kingbus.health.brief import summarize_relay
 from kingbus.health.checks.examination import find_problems
@@ -317,8 +318,8 @@ def _print_status_report(
 
 
 def _print_relay_summary(report: ClusterHealthReport, sites: Sequence[ChannelServersSummary]) -> None:
-    print_stdout("", *summarize_relay(report, time.time()))
-    print_stdout(*format_failover_readiness_lines(report, answered={site["channel"] for site in sites}))
+    print_prose("", *summarize_relay(report, time.time()))
+    print_prose(*format_failover_readiness_lines(report, answered={site["channel"] for site in sites}))
     replicas = build_replica_table_rows(report)
     # With a table of instances above, list only the replicas that need a look.
     if listed := [row for row in replicas if not sites or row["state"] != "attached"]:
@@ -335,7 +336,7 @@ def _print_relay_tables(report: ClusterHealthReport, sites: Sequence[ChannelServ
     print_stdout("", "SOURCE")
     if sources := build_source_table_rows(report):
         show_table(sources, SOURCE_COLUMNS)
-        print_stdout(*format_failover_readiness_lines(report, answered={site["channel"] for site in sites}))
+        print_prose(*format_failover_readiness_lines(report, answered={site["channel"] for site in sites}))
     else:
         print_stdout(report["source"]["error"] or "none: kingbus source set")
     print_stdout(*format_log_retention_lines(report, time.time()))
@@ -369,8 +370,8 @@ def _print_health_and_server_summary(
     """
     verdict = derive_cluster_verdict(report["cluster"], findings)
     above, later = first_screen.split_problems_for_screen(verdict, plan, sites)
-    print_stdout(
-        *first_screen.format_verdict_and_problems(
+    _print_problems(
+        first_screen.format_verdict_and_problems(
             verdict, above, len(later), is_site=bool(sites), cautions=plan.cautions
         )
     )
@@ -378,14 +379,20 @@ def _print_health_and_server_summary(
         if left_out := member["replicas_left_out"]:
             print_stdout(f"! {member['name']}: {left_out} more replicas")
     for site in sites:
-        print_stdout("", *first_screen.format_channel_summary(site, above if later else findings))
+        print_prose("", *first_screen.format_channel_summary(site, above if later else findings))
     if sites:
         print_stdout("", "INSTANCES")
         rows = first_screen.database_server_table_rows(sites, time.time())
         show_table(rows, first_screen.database_server_table_columns(sites))
-        print_stdout(*first_screen.format_unfit_server_reasons(sites, findings))
+        print_prose(*first_screen.format_unfit_server_reasons(sites, findings))
     if later:
-        print_stdout("", first_screen.MORE_PROBLEMS_HEADING, *first_screen.format_problems_with_remedies(later))
+        _print_problems(["", first_screen.MORE_PROBLEMS_HEADING, *first_screen.format_problems_with_remedies(later)])
+
+
+def _print_problems(lines: Sequence[str]) -> None:
+    """Print problems and remedies. Only a remedy keeps a command with a long GTID set, which errors repeat."""
+    is_remedy = (line.startswith(first_screen.REMEDY_INDENT) for line in lines)
+    print_stdout(*(shorten_gtid_sets(line, keeps_commands=keeps) for line, keeps in zip(lines, is_remedy, strict=True)))
 
 
 def _print_verbose_sections(report: ClusterHealthReport) -> None:
@@ -402,7 +409,8 @@ def _print_verbose_sections(report: ClusterHealthReport) -> None:
     print_stdout("", "ADDRESSES")
     show_members(report["cluster"], as_json=False)
     print_stdout("", "RECEIVER")
-    show_fields(format_source_status_fields(report["source"]))
+    error = shorten_gtid_sets(report["source"]["error"] or "", keeps_commands=False)
+    show_fields(format_source_status_fields({**report["source"], "error": error}))
     if len(report["channels"]) > 1:
         print_stdout("", "CHANNELS")
         show_channels(report["channels"], as_json=False)

@@ -20,6 +20,7 @@ PROBLEM_LIST_TERMINAL_ROWS_MAX: Final = 12
 screen is left for the summary of the database servers.
 """
 MORE_PROBLEMS_HEADING: Final = "MORE PROBLEMS"
+REMEDY_INDENT: Final = "  "
 
 _INSTANCE_COLUMNS: Final = {
     "address": "ADDRESS",
@@ -75,7 +76,7 @@ def format_verdict_and_problems(
     if is_site and findings and verdict.status == OK:
         headline += f". But note {format_count_with_noun(len(findings) + left_out, 'warning')}:"
     lines = list(format_problems_with_remedies(findings))
-    lines[2:2] = [f"  {each}" for each in cautions]
+    lines[2:2] = [f"{REMEDY_INDENT}{each}" for each in cautions]
     if findings and findings[0].text in verdict.reason:
         del lines[0]
     if left_out:
@@ -88,7 +89,7 @@ def format_problems_with_remedies(findings: Sequence[Finding]) -> Iterator[str]:
     for each in findings:
         yield f"! {each.text}"
         if each.action:
-            yield f"  to do: {each.action}"
+            yield f"{REMEDY_INDENT}to do: {each.action}"
 
 
 def sort_channels_worst_first(sites: Sequence[ChannelServersSummary]) -> list[ChannelServersSummary]:

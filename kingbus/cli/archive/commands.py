@@ -11,7 +11,7 @@ from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import format_archive_status_fields
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
-from kingbus.cli.common.output import print_stdout, show_fields, show_json, show_table
+from kingbus.cli.common.output import print_prose, print_stdout, show_fields, show_json, show_table
 from kingbus.errors import KingbusError
 from kingbus.inputs.units import format_size
 from kingbus.texts import format_count_with_noun
@@ -222,9 +222,9 @@ def verify(
         show_json(found)
     else:
         for fault in faults:
-            print_stdout(f"{fault['file']}: {fault['problem']}")
+            print_prose(f"{fault['file']}: {fault['problem']}")
         for gap in found["gaps"]:
-            print_stdout(
+            print_prose(
                 f"{gap['file']}: the transactions of an accepted gap are missing before this "
                 f"binlog file: {gap['missing_before']}"
             )

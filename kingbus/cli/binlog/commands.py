@@ -25,8 +25,8 @@ from kingbus.cli.common.options import (
 )
 from kingbus.cli.common.output import (
     format_channel_suffix,
+    print_prose,
     print_stderr,
-    print_stdout,
     report_change,
     show_json,
     show_table,
@@ -212,7 +212,7 @@ def events(
         show_json(found)
     elif rows:
         for event in found:
-            print_stdout("  ".join(str(event[field]) for field in _EVENT_COLUMNS).rstrip())
+            print_prose("  ".join(str(event[field]) for field in _EVENT_COLUMNS).rstrip())
             show_rows(event)
     else:
         show_table(found, _EVENT_COLUMNS)

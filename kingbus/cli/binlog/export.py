@@ -21,6 +21,7 @@ from kingbus.cli.common.options import (
 )
 from kingbus.cli.common.output import print_stderr, report_change, show_json, show_table
 from kingbus.cli.common.progress_bar import show_progress_bar
+from kingbus.gtid_texts import shorten_gtid_sets
 from kingbus.texts import format_count_with_noun
 
 if TYPE_CHECKING:
@@ -68,9 +69,9 @@ def export(
         if not file.has_all_events:
             print_stderr(f"kingbus: {file.name} is incomplete and has gaps")
     for file in gaps:
+        missing = shorten_gtid_sets(str(file.missing_gtids_before), whole="kingbus binlog list --json")
         print_stderr(
-            "kingbus: the transactions of an accepted gap are missing before binlog file "
-            f"{file.name}: {file.missing_gtids_before}"
+            f"kingbus: the transactions of an accepted gap are missing before binlog file {file.name}: {missing}"
         )
 
 

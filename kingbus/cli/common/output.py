@@ -4,12 +4,18 @@ import json
 import sys
 from collections.abc import Mapping, Sequence
 
+from kingbus.gtid_texts import shorten_gtid_sets
 from kingbus.texts import escape_to_one_line
 
 
 def print_stdout(*lines: str) -> None:
     """Print lines to stdout. A line break within a line is escaped, because it may come from an untrusted name."""
     sys.stdout.write("".join(f"{escape_to_one_line(line)}\n" for line in lines))
+
+
+def print_prose(*lines: str, whole: str = "--json") -> None:
+    """Print sentences for people, with long GTID sets shortened outside commands. `whole` says where they are whole."""
+    print_stdout(*(shorten_gtid_sets(line, whole=whole) for line in lines))
 
 
 def print_stderr(text: str) -> None:
@@ -55,20 +61,21 @@ def format_table_cell(value: object) -> str:
             return str(value) or "-"
 
 
+def _format_short_cell(value: object) -> str:
+    return escape_to_one_line(shorten_gtid_sets(format_table_cell(value))).replace("\t", "\\t")
+
+
 def show_table(rows: Sequence[Mapping[str, object]], columns: dict[str, str]) -> None:
-    """Print a table; `columns` maps each field to its heading."""
+    """Print a table, with long GTID sets shortened; `columns` maps each field to its heading."""
     lines = [list(columns.values())]
-    lines += [
-        [escape_to_one_line(format_table_cell(row.get(field))).replace("\t", "\\t") for field in columns]
-        for row in rows
-    ]
+    lines += [[_format_short_cell(row.get(field)) for field in columns] for row in rows]
     widths = [max(len(line[i]) for line in lines) for i in range(len(columns))]
     for line in lines:
         print_stdout("  ".join(text.ljust(width) for text, width in zip(line, widths, strict=True)).rstrip())
 
 
 def show_fields(fields: Mapping[str, object]) -> None:
-    """Print one name and its value per line, with the values aligned."""
+    """Print one name and its value per line, with the values aligned and long GTID sets shortened."""
     width = max((len(key) for key in fields), default=0)
     for key, value in fields.items():
-        print_stdout(f"{key.ljust(width)}  {format_table_cell(value)}")
+        print_prose(f"{key.ljust(width)}  {format_table_cell(value)}")

@@ -14,7 +14,7 @@ from kingbus.cli.common.options import (
     PasswordFileOption,
     TokenFileOption,
 )
-from kingbus.cli.common.output import print_stderr, print_stdout, show_json
+from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_json
 from kingbus.cli.source.logins import TargetPasswordFileOption, build_operator_account, iter_recorded_servers
 from kingbus.cli.status import (
     connection_options,
@@ -235,14 +235,14 @@ def _print_plan(plan: Plan, *, is_alone: bool, has_advice: bool) -> None:
         scope = " in the cluster, but see the advice for the database servers below" if has_advice else ""
         print_stdout(f"OK nothing found{scope}" + ("; a single member has no redundancy" if is_alone else ""))
     for finding in plan.problems:
-        print_stdout(f"{finding.severity.upper()} {finding.subject}: {finding.problem}")
+        print_prose(f"{finding.severity.upper()} {finding.subject}: {finding.problem}")
         if finding.cause:
-            print_stdout(f"  cause: {finding.cause}")
+            print_prose(f"  cause: {finding.cause}")
         if finding.action:
-            print_stdout(f"  to do: {finding.advice}")
+            print_prose(f"  to do: {finding.advice}")
         else:
             print_stdout("  not yet: take the first step above, then run this command again")
         for caution in plan.cautions if finding is plan.problems[0] else ():
             # The advice may name the same command, with connection options added.
             if caution.removesuffix("`") not in finding.advice:
-                print_stdout(f"  {caution}")
+                print_prose(f"  {caution}")

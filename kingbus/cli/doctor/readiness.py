@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.cli.common.any_member import LazyClusterConnection
-from kingbus.cli.common.output import print_stdout
+from kingbus.cli.common.output import print_prose
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.status_rows import receiver_status_by_channel
 from kingbus.procedures.readiness.runner import (
@@ -121,7 +121,7 @@ def readiness_as_json(site: ChannelReadiness) -> dict[str, Any]:
 
 
 def show_readiness(site: ChannelReadiness) -> None:
-    print_stdout(*(add_channel_option_to_commands(line, site.channel) for line in _format_readiness_lines(site)))
+    print_prose(*(add_channel_option_to_commands(line, site.channel) for line in _format_readiness_lines(site)))
 
 
 def _format_readiness_lines(site: ChannelReadiness) -> Iterator[str]:

@@ -19,7 +19,7 @@ from kingbus.cli.common.options import (
     JsonOutputOption,
     TokenFileOption,
 )
-from kingbus.cli.common.output import print_stderr, print_stdout, show_fields, show_json
+from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_fields, show_json
 from kingbus.cli.recover import recoveries
 from kingbus.cli.recover.options import (
     EndAfterGtidOption,
@@ -424,7 +424,7 @@ def _print_recovery_result(
 
     names = named(recovery.planner.left_out)
     part = f" for {escape_and_truncate(','.join(only), 500)} only" if only else ""
-    print_stdout(f"{server.address} {'has reached' if warnings else 'holds exactly'} {done['end']}{part}")
+    print_prose(f"{server.address} {'has reached' if warnings else 'holds exactly'} {done['end']}{part}")
     if names and not warnings:
         print_stdout(f"without the changes of {names} (left out by this recovery),")
     elif names and recovery.planner.is_left_out:
@@ -452,7 +452,7 @@ def _print_recovery_result(
     if copying:
         print_stdout(*copying)
     for warning in warnings:
-        print_stdout(f"Warning: {warning}")
+        print_prose(f"Warning: {warning}")
     print_stdout(format_exactness_verdict(warnings))
 
 

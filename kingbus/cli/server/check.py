@@ -12,7 +12,7 @@ from kingbus.admin.api.client import AdminClient
 from kingbus.api_types import MemberStatusData
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import reject_password_in_user_name
-from kingbus.cli.common.output import format_channel_suffix, print_stdout, show_table
+from kingbus.cli.common.output import format_channel_suffix, print_prose, show_table
 from kingbus.cli.server.probe import ListenerProbe, ProbeLogin
 from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import TlsOptions
@@ -158,4 +158,4 @@ def _build_listener_result(member: MemberStatusData, probe: ListenerProbe | None
 
 def show_report(report: ListenerCheckReport) -> None:
     show_table(report["members"], _LISTENER_RESULT_COLUMNS)
-    print_stdout(*report["errors"], *report["notes"])
+    print_prose(*report["errors"], *report["notes"])

@@ -22,7 +22,14 @@ from kingbus.cli.common.options import (
     PasswordFileOption,
     TokenFileOption,
 )
-from kingbus.cli.common.output import format_channel_suffix, print_stderr, print_stdout, show_fields, show_json
+from kingbus.cli.common.output import (
+    format_channel_suffix,
+    print_prose,
+    print_stderr,
+    print_stdout,
+    show_fields,
+    show_json,
+)
 from kingbus.cli.source.check import check
 from kingbus.cli.source.failover import candidates, failover
 from kingbus.cli.source.give_up import give_up
@@ -37,6 +44,7 @@ from kingbus.cli.source.options import (
 )
 from kingbus.cli.source.roles import call_off, fence, rejoin, semi_sync
 from kingbus.errors import KingbusError
+from kingbus.gtid_texts import join_arguments
 from kingbus.health.source_effects import advise_semi_sync_off, describe_waiting_commits
 from kingbus.inputs.values import parse_comma_separated_list
 from kingbus.texts import add_channel_option_to_commands
@@ -205,7 +213,7 @@ def stop(
 @source_group.command("accept-gap")
 def accept_gap(
     gtid_set: Annotated[
-        str,
+        list[str],
         typer.Argument(metavar="SET", help="The missing GTID set, as named by the error in `kingbus source status`."),
     ],
     channel: ChannelOption = "",
@@ -213,11 +221,13 @@ def accept_gap(
     token_file: TokenFileOption = None,
 ) -> None:
     """Continue after transactions that the source has purged or lost; replicas see the gap."""
+    gtids = join_arguments(gtid_set)
     with create_admin_client(admin, token_file) as api:
-        api.put_binlog_syncer_accept_gap({"gtid_set": gtid_set}, channel=channel)
-    print_stdout(
-        f"accepted the gap {gtid_set}{format_channel_suffix(channel)}; replicas that lack these "
-        "transactions cannot get them from the relay"
+        api.put_binlog_syncer_accept_gap({"gtid_set": gtids}, channel=channel)
+    print_prose(
+        f"accepted the gap {gtids}{format_channel_suffix(channel)}; replicas that lack these "
+        "transactions cannot get them from the relay",
+        whole="",
     )
 
 
@@ -283,7 +293,7 @@ def status(
         return
     show_fields(format_source_status_fields(reply))
     for each in reply.get("problems", ()):
-        print_stdout(f"! {each['text']} ({each['action']})")
+        print_prose(f"! {each['text']} ({each['action']})")
 
 
 source_group.command()(check)

@@ -21,7 +21,7 @@ from kingbus.cli.common.options import (
     JsonOutputOption,
     TokenFileOption,
 )
-from kingbus.cli.common.output import print_stderr, print_stdout, show_json, show_table
+from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_json, show_table
 from kingbus.cli.source.logins import (
     build_operator_account,
     interruptible,
@@ -88,7 +88,7 @@ def candidates(
         differences = [f"{what} {gtids}" for what, gtids in sets.items() if gtids]
         for text in (*differences, each["reason"], each["hint"]):
             if text:
-                print_stdout(f"{each['mysql_addr']}: {text.removeprefix(each['mysql_addr'] + ': ')}")
+                print_prose(f"{each['mysql_addr']}: {text.removeprefix(each['mysql_addr'] + ': ')}")
 
 
 def _mark_unfit_if_rows_may_differ(row: CandidateData) -> CandidateData:

@@ -12,6 +12,7 @@ from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
 from kingbus.cli.common.output import format_table_cell, print_stdout
+from kingbus.gtid_texts import join_arguments
 from kingbus.texts import escape_and_truncate, format_shell_arguments, quote_shell_word
 
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ _LINE_CHARS_MAX: Final = 300
 
 def give_up(
     gtid_set: Annotated[
-        str,
+        list[str],
         typer.Argument(
             metavar="SET", help="The GTID set that the source lacks, as named by the error in `kingbus source status`."
         ),
@@ -44,7 +45,8 @@ def give_up(
     The command first shows what the transactions changed, and asks for confirmation on a terminal. Replicas need not be
     rebuilt.
     """
-    searched = _rewrite_gtids_for_binlog_search(gtid_set)
+    gtids = join_arguments(gtid_set)
+    searched = _rewrite_gtids_for_binlog_search(gtids)
     with create_admin_client(admin, token_file) as api:
         _print_lost_transactions(api, channel, searched)
         if dry_run:
@@ -54,7 +56,7 @@ def give_up(
             typer.confirm(
                 "Give these transactions up, and continue with a source that lacks them?", abort=True, err=True
             )
-        api.put_binlog_syncer_give_up({"gtid_set": gtid_set}, channel=channel)
+        api.put_binlog_syncer_give_up({"gtid_set": gtids}, channel=channel)
     # Print the advice about `gtid_strict_mode` only for MariaDB. A `..` range identifies MariaDB, because it never
     # occurs in a MySQL GTID set.
     if ".." in searched:
@@ -64,7 +66,7 @@ def give_up(
             "SLAVE; SET GLOBAL gtid_strict_mode=OFF; START SLAVE`"
         )
     print_stdout(
-        f"gave up {escape_and_truncate(gtid_set, _LINE_CHARS_MAX)}: replicas that have applied these transactions keep "
+        f"gave up {escape_and_truncate(gtids, _LINE_CHARS_MAX)}: replicas that have applied these transactions keep "
         "their changes, which the source does not have"
     )
 

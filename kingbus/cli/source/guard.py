@@ -17,7 +17,7 @@ from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
-from kingbus.cli.common.output import print_stdout
+from kingbus.cli.common.output import print_prose
 from kingbus.cli.source.failover import DEFAULT_PROMOTE_WAIT_SECONDS
 from kingbus.cli.source.logins import (
     AdminUserOption,
@@ -90,7 +90,8 @@ def guard(
     from kingbus.security.login_files import read_login_file
 
     def report(line: str) -> None:
-        print_stdout(f"{time.strftime('%FT%TZ', time.gmtime())} {add_channel_option_to_commands(line, channel)}")
+        text = add_channel_option_to_commands(line, channel)
+        print_prose(f"{time.strftime('%FT%TZ', time.gmtime())} {text}", whole="kingbus source candidates --json")
         sys.stdout.flush()
 
     def promoted(address: str) -> None:

@@ -93,3 +93,10 @@ def test_repeated_log_messages_are_rate_limited_per_minute(
     now = 61.0
     logger.info("refused again", number=-1)
     assert "number=-1 left_out=5" in log_file.read_text()
+
+
+def test_a_long_gtid_set_is_shortened(tmp_path: Path, log_file: Path) -> None:
+    log.configure_logging(directory=tmp_path)
+    log.get_logger("test").info("pulling", gtids=",".join(f"{each}-1-7" for each in range(3000)))
+    assert 'gtids="0-1-7,1-1-7,' in log_file.read_text()
+    assert len(log_file.read_text()) < 400

@@ -14,6 +14,7 @@ from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.admin.status.examiner import HealthCheckResult
 from kingbus.admin.status.history import SAMPLE_INTERVAL_SECONDS, ThroughputAndLagSample
 from kingbus.api_types import ClusterStatusData
+from kingbus.gtid_texts import shorten_gtid_sets
 from kingbus.health.checks.finding import Finding, condense_findings_for_display
 from kingbus.health.next_step import choose_next_step
 from kingbus.health.report import SourceStatus
@@ -48,6 +49,18 @@ _LIVE_SOURCE_STATUS_FIELDS: Final = (
 """The fields of the replication status that the status page's data stream (`/live`) sends. The page itself ignores
 `tls` and `current_gtid`, which remain for scripts that read the stream.
 """
+_KEYS_WITH_SENTENCES: Final = (
+    "headline",
+    "sites",
+    "verdict",
+    "problems",
+    "shown_problems",
+    "next_step",
+    "sources",
+    "members",
+    "warnings",
+)
+_KEYS_WITH_COMMANDS: Final = frozenset({"action", "advice", "cautions", "hint"})
 
 
 class StatusPageDataCache:
@@ -125,7 +138,7 @@ def build_status_page_data(examination: HealthCheckResult, now: float) -> dict[s
     worst: dict[str, str] = {str(each.subject): each.severity for each in rising}
     sites, sources = (summarize_channels(report, examination.findings, now), receiver_status_by_channel(report))
     instances = {site["channel"]: sources[site["channel"]].get("instances") or () for site in sites}
-    return {
+    data = {
         "now": now,
         "headline": build_headline(verdict, sites),
         "sites": sites,
@@ -145,6 +158,16 @@ def build_status_page_data(examination: HealthCheckResult, now: float) -> dict[s
         "archive": archive and {"recoverable_until": archive["recoverable_until"]},
         **_build_legacy_json_fields(status, examination.findings),
     }
+    return data | {key: _shorten_texts(data[key]) for key in _KEYS_WITH_SENTENCES}
+
+
+def _shorten_texts(data: object, key: str = "") -> object:
+    """Return a copy with long GTID sets shortened. Only remedies keep the commands that have such a set."""
+    if isinstance(data, str):
+        return shorten_gtid_sets(data, whole="kingbus status --json", keeps_commands=key in _KEYS_WITH_COMMANDS)
+    if isinstance(data, dict):
+        return {name: _shorten_texts(each, name) for name, each in data.items()}
+    return [_shorten_texts(each, key) for each in data] if isinstance(data, list | tuple) else data
 
 
 def _problem_page_data(found: Finding) -> dict[str, str]:
