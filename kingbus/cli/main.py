@@ -20,7 +20,8 @@ from kingbus.cli.common.help_sections import add_help_sections
 from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.target_tls import add_target_tls_options
 from kingbus.cli.common.trust import add_https_options, reset_https_options
-from kingbus.errors import ConfigError, KingbusError
+from kingbus.errors import ERROR_MESSAGE_CHARACTERS_MAX, ConfigError, KingbusError
+from kingbus.gtid_texts import WHOLE_SET_CHARS_MAX, shorten_gtid_sets
 from kingbus.net import resolver
 from kingbus.net.lookups import SLOW_SECONDS
 
@@ -98,7 +99,26 @@ def command_tree(only: str | None = None) -> Any:
             app.add_typer(group)
         else:
             app.command()(defined[name])
-    return add_help_sections(add_https_options(add_target_tls_options(typer.main.get_command(app))))
+    command = _explain_failed_completion_install(typer.main.get_command(app))
+    return add_help_sections(add_https_options(add_target_tls_options(command)))
+
+
+def _explain_failed_completion_install(command: Any) -> Any:
+    """Give typer's --install-completion a clear error for a home directory that is unknown or cannot be written."""
+    option = next(each for each in command.params if each.name == "install_completion")
+    install = option.callback
+
+    def install_or_explain(*arguments: object) -> object:
+        try:
+            return install(*arguments)
+        except (typer.Exit, typer.Abort):
+            raise
+        except (RuntimeError, OSError) as error:
+            hint = "set HOME to a directory that this user can write, or use --show-completion"
+            raise UsageError(f"the completion cannot be installed: {error}", hint=hint) from None
+
+    option.callback = install_or_explain
+    return command
 
 
 def _build_needed_command_tree(words: list[str]) -> Any:
@@ -126,7 +146,8 @@ def run_cli_command(arguments: list[str] | None = None) -> int:
     except KingbusError as error:
         first, *others = error.explain_in_lines()
         for line in f"kingbus: {first}", *others:
-            print_stderr(line)
+            # An error has no --json, so shorten only the sets that its limit on length has cut anyway.
+            print_stderr(shorten_gtid_sets(line, whole="", longest=ERROR_MESSAGE_CHARACTERS_MAX - WHOLE_SET_CHARS_MAX))
         return 1
     except (KeyboardInterrupt, typer.Abort):
         return 1

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 LOGINS_FILE_NAME = "logins.json"
 LOGINS_PATH_ENV_VARIABLE = "KINGBUS_LOGINS"
+_OTHER_FILE_HINT = f"set {LOGINS_PATH_ENV_VARIABLE} to a file that this user can write, for this and later commands"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,19 +122,25 @@ class StoredClusterLogins:
         return replace(self, all=tuple(each for each in self.all if url not in each.urls))
 
 
-def logins_file_path() -> Path:
-    """Return the path of the logins file."""
+def logins_file_path() -> Path | None:
+    """Return the path of the logins file, or None if the user has no home directory, as in many containers."""
     if named := os.environ.get(LOGINS_PATH_ENV_VARIABLE):
         return Path(named)
     base = os.environ.get("XDG_CONFIG_HOME")
-    return (Path(base) if base else Path.home() / ".config") / "kingbus" / LOGINS_FILE_NAME
+    try:
+        return (Path(base) if base else Path.home() / ".config") / "kingbus" / LOGINS_FILE_NAME
+    except RuntimeError:
+        return None
 
 
 def load_stored_logins() -> StoredClusterLogins:
-    """Read the logins file; a missing file means no logins. Raises UsageError if the file is invalid or readable by
-    other users.
+    """Read the logins file. Raises UsageError if the file is invalid or readable by other users.
+
+    There are no logins if the file is missing, or if the home directory is unknown or closed to this user.
     """
     file = logins_file_path()
+    if file is None or not (os.environ.get(LOGINS_PATH_ENV_VARIABLE) or os.access(file.parent, os.F_OK)):
+        return StoredClusterLogins()
     try:
         is_private = is_private_file(file)
         text = file.read_text(encoding="utf-8")
@@ -180,6 +187,8 @@ def add_member_url_to_login(via: str, url: str) -> None:
 def write_logins_file(logins: StoredClusterLogins) -> Path:
     """Write the logins file atomically with mode 0600, and return its path. Raises UsageError."""
     file = logins_file_path()
+    if file is None:
+        raise UsageError("the login cannot be stored, because this user has no home directory", hint=_OTHER_FILE_HINT)
     temporary = file.with_name(f"{file.name}.{os.getpid()}")
     entries = [asdict(each) for each in logins.all]
     # Store the newer fields under separate top-level JSON keys, because older kingbus versions reject a login
@@ -194,6 +203,7 @@ def write_logins_file(logins: StoredClusterLogins) -> Path:
             opened.write(text + "\n")
         temporary.replace(file)
     except OSError as error:
-        temporary.unlink(missing_ok=True)
-        raise UsageError(f"{file}: {error.strerror}") from None
+        with suppress(OSError):
+            temporary.unlink()
+        raise UsageError(f"{file}: {error.strerror}", hint=_OTHER_FILE_HINT) from None
     return file
