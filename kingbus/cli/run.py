@@ -3,6 +3,7 @@
 import os
 import socket
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -12,6 +13,7 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import reject_password_in_user_name
 from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT, parse_server_url
 from kingbus.cli.config.file import load_config_or_print_problems
+from kingbus.cli.source.options import parse_mode_option
 
 DEFAULT_LISTEN_ADDRESS = "127.0.0.1:3390"
 
@@ -22,9 +24,19 @@ def run(
         str | None, typer.Option("--source", help=f"Run without a configuration file: {SERVER_URL_FORMAT_TEXT}.")
     ] = None,
     data_dir: Annotated[Path | None, typer.Option("--data-dir", help="Data directory (with --source).")] = None,
+    mode: Annotated[
+        str | None,
+        typer.Option(
+            "--mode",
+            help="With --source: gtid, or position for a source without GTIDs (default: as stored, at first gtid).",
+        ),
+    ] = None,
     listen: Annotated[
         str | None,
-        typer.Option("--listen", help=f"Where replicas connect, with --source (default: {DEFAULT_LISTEN_ADDRESS})."),
+        typer.Option(
+            "--listen",
+            help=f"Where replicas connect, with --source (default: as stored, at first {DEFAULT_LISTEN_ADDRESS}).",
+        ),
     ] = None,
     source_password_file: Annotated[
         Path | None,
@@ -48,12 +60,16 @@ def run(
         typer.Option("--token-file", help="File with the token that the admin API requires, with --source."),
     ] = None,
 ) -> None:
-    """Run one node in the foreground until SIGTERM or SIGINT."""
+    """Run one node in the foreground until SIGTERM or SIGINT.
+
+    With --source, what the command line names replaces the stored settings, and all others stay.
+    """
     if (config is None) == (source is None):
         raise UsageError("give --config FILE, or --source URL with --data-dir DIR")
     if config is not None:
         alone = {
             "--data-dir": data_dir,
+            "--mode": mode,
             "--listen": listen,
             "--server-user": server_user,
             "--source-password-file": source_password_file,
@@ -76,7 +92,7 @@ def run(
             "auth": {"token-file": str(token_file.absolute())} if token_file else None,
         }
         options = build_standalone_node_options(
-            source, data_dir, listen or DEFAULT_LISTEN_ADDRESS, source_password_file, server_user, settings
+            source, data_dir, listen, source_password_file, server_user, settings, mode=mode
         )
         from kingbus import daemon
     raise typer.Exit(daemon.main(options))
@@ -85,10 +101,12 @@ def run(
 def build_standalone_node_options(
     source: str,
     data_dir: Path | None,
-    listen: str,
+    listen: str | None,
     source_password_file: Path | None,
     server_user: str | None,
     settings: Mapping[str, object] | None = None,
+    *,
+    mode: str | None = None,
 ) -> Any:
     """Build the daemon options for a node that runs without a configuration file.
 
@@ -102,6 +120,8 @@ def build_standalone_node_options(
     scheme, user, address = parse_server_url(
         source, "--source", password="--source-password-file or KINGBUS_SOURCE_PASSWORD"
     )
+
+    named_mode = {} if mode is None else {"mode": parse_mode_option(mode)}
 
     from kingbus import config, daemon
 
@@ -119,9 +139,10 @@ def build_standalone_node_options(
                 # Detect the flavor for mysql://, because people also write that scheme for MariaDB.
                 "flavor": "mariadb" if scheme == "mariadb" else "auto",
                 "password-file": password_file,
+                **named_mode,
             },
-            "server": {"addr": listen, "user": server_user},
+            "server": {"addr": listen or DEFAULT_LISTEN_ADDRESS, "user": server_user},
             **(settings or {}),
         }
     )
-    return daemon.options_of(found, standalone=True)
+    return replace(daemon.options_of(found, standalone=True), names_listen_address=bool(listen))

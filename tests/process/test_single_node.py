@@ -7,7 +7,9 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import httpx
 import pytest
@@ -363,3 +365,46 @@ def test_signal_during_startup_exits_cleanly(node: KingbusNode) -> None:
         with member.accept()[0]:
             assert node.stop() == 0
     assert re.search(r"^ready ", node.output(), re.MULTILINE) is None
+
+
+def test_a_restart_changes_only_the_settings_that_the_command_line_names(tmp_path: Path) -> None:
+    admin_url, listen = f"http://127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"
+    first, second = (f"127.0.0.1:{free_port()}" for _ in range(2))
+    words = ["run", "--server-user", "r", "--data-dir", str(tmp_path / "data"), "--admin-url", admin_url]
+    stored: dict[str, object] = {}
+
+    def ask(method: str, path: str, **body: object) -> Any:
+        reply = httpx.request(method, f"{admin_url}/binlog/{path}", json=body or None, trust_env=False)
+        return reply.raise_for_status().json()["data"]
+
+    @contextmanager
+    def running(address: str, password: str, *options: str) -> Iterator[None]:
+        log = tmp_path / f"{password}.log"
+        secrets = {"KINGBUS_SERVER_PASSWORD": password, "KINGBUS_SOURCE_PASSWORD": password}
+        process = processes.start_kingbus(
+            [*words, "--source", f"mysql://u@{address}", *options], log=log, environment=secrets
+        )
+        try:
+            wait_for(
+                lambda: (stored | {"mysql_addr": address}).items() <= ask("GET", "syncer/status").items(),
+                what="the stored source",
+                tolerate=(httpx.HTTPError,),
+                explain=lambda: f"{ask('GET', 'syncer/status')} {processes.tail(log)}",
+            )
+            wait_for(lambda: listen in httpx.get(f"{admin_url}/cluster/status").text, what="the stored listener")
+            assert "differ" not in log.read_text()
+            yield
+        finally:
+            processes.stop(process)
+
+    with running(first, "one", "--mode", "position", "--listen", listen):
+        ask("PUT", "syncer/stop")
+        ask("PATCH", "syncer/config", semi_sync=True, syncer_id=77, tls={"mode": "required"})
+    stored |= {"status": "stopped", "semi_sync": True, "syncer_id": 77, "tls": "required"}
+    with running(second, "two"):
+        # Only a relay without GTIDs can start from a file.
+        ask("PATCH", "syncer/config", start_from="binlog.000002")
+    with running(second, "three", "--mode", "gtid"):
+        wait_for(lambda: "source stored" in (tmp_path / "three.log").read_text(), what="the new mode")
+        with pytest.raises(httpx.HTTPStatusError, match="400"):
+            ask("PATCH", "syncer/config", start_from="binlog.000002")

@@ -31,7 +31,7 @@ from kingbus.admin.failover.probe import SourceProbeResult
 from kingbus.admin.failover.promotion_evidence import PromotionObservations
 from kingbus.admin.failover.promotions import PromotionOperations
 from kingbus.admin.failover.reach import SourceReachabilityMonitor
-from kingbus.admin.failover.source_switch import SourceFailover, copy_with_addresses
+from kingbus.admin.failover.source_switch import SourceFailover
 from kingbus.admin.failover.stored_source import StoredSourceSettings
 from kingbus.admin.failover.suspects import PossibleRowLossOperations
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
@@ -509,22 +509,46 @@ class SourceOperations:
             config.semi_sync = config.semi_sync_awaits_founders = False
         return config
 
-    async def replace(self, config: SourceConfig, password: str) -> None:
-        """Replace the saved source settings with those from the node's command line, if they differ.
+    def find_command_line_changes(self, named: SourceConfig) -> dict[str, Any]:
+        """Return the fields of `ChangeStoredSource` for which a command line differs from the saved settings.
 
-        The saved password is kept if the user is the same; see `daemon.configured.given_password`. The saved addresses
-        are kept if the command line still names the source from before a failover, so that a restart does not undo the
-        failover.
+        `named` has only what the command line names. Its address is no change if it is one of the saved ones, or the
+        source from before a failover, so that a restart does not undo the failover.
+        """
+        stored = self._channel_log.state.source_config or SourceConfig()
+        retired = [each.address for each in self._receiver.records.choice(stored).retired] if stored.addresses else []
+        changes: dict[str, Any] = {}
+        if not set(named.addresses) <= {*stored.addresses, *retired}:
+            changes["mysql_addrs"] = list(named.addresses)
+        for field, wanted, saved in (
+            ("mysql_user", named.user, stored.user),
+            ("mode", named.mode, stored.mode or self._existing_replication_mode()),
+            ("flavor", named.flavor, stored.flavor or self._channel_log.state.flavor),
+        ):
+            if wanted not in {"", saved}:
+                changes[field] = wanted
+        return changes
+
+    async def apply_command_line(self, named: SourceConfig, password: str) -> None:
+        """Change the saved settings that a node's command line names, as `kingbus source set` does.
+
+        The saved password is kept if the user is the same; see `daemon.configured.given_password`. A receiver that was
+        stopped stays stopped. Raises BadRequestError or ConflictError if the change is refused.
         """
         async with self.stored.lock:
-            stored = self._channel_log.state.source_config
-            if stored is not None and stored.addresses:
-                retired = {each.address for each in self._receiver.records.choice(stored).retired}
-                if set(config.addresses) <= {*stored.addresses[1:], *retired}:
-                    config = copy_with_addresses(config, list(stored.addresses))
-            if not self.is_stored(config, None):
-                kept = self.stored.find_password_for_user(config.user)
-                await self._propose_source_config(config, password if kept is None else kept.reveal())
+            if not (changes := self.find_command_line_changes(named)):
+                return
+            stored = self._channel_log.state.source_config or SourceConfig()
+            change = schema.ChangeStoredSource.model_construct(set(changes), **changes)
+            config, _ = self._build_changed_config(
+                lambda before: merge_source_change(before, change), sets_semi_sync=False
+            )
+            config.started = stored.started or not stored.addresses
+            if "mysql_addrs" in changes:
+                # The former URL's scheme says nothing about another server.
+                config.flavor = named.flavor or self._channel_log.state.flavor
+            kept = self.stored.find_password_for_user(config.user)
+            await self._propose_source_config(config, password if kept is None else kept.reveal())
 
     def is_stored(self, config: SourceConfig, password: str | None) -> bool:
         """Return whether the source settings in the Raft log equal `config`, ignoring whether replication is started.

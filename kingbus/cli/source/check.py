@@ -8,7 +8,7 @@ from kingbus.cli.common import option_values
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import password
 from kingbus.cli.common.options import JsonOutputOption, PasswordFileOption
-from kingbus.cli.common.output import print_stdout, show_json
+from kingbus.cli.common.output import print_prose, print_stdout, show_json
 from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT, parse_server_url
 from kingbus.cli.source.options import (
     ReplicationModeOption,
@@ -16,8 +16,8 @@ from kingbus.cli.source.options import (
     TlsCaOption,
     TlsCertOption,
     TlsKeyOption,
+    parse_mode_option,
 )
-from kingbus.inputs.values import SOURCE_REPLICATION_MODES, parse_choice
 from kingbus.texts import format_count_with_noun
 
 if TYPE_CHECKING:
@@ -50,10 +50,7 @@ def check(
     --password-file or KINGBUS_SOURCE_PASSWORD.
     """
     scheme, user, address = parse_server_url(url, "URL", password="--password-file or KINGBUS_SOURCE_PASSWORD")
-    try:
-        mode = parse_choice(mode or "gtid", SOURCE_REPLICATION_MODES)
-    except ValueError as error:
-        raise UsageError(f"--mode {error}") from None
+    mode = parse_mode_option(mode or "gtid")
     import trio
 
     from kingbus.security.secrets import Secret
@@ -157,7 +154,7 @@ def _print_check_results(address: str, checks: "list[SettingCheckResult]", *, is
     print_stdout(f"{address} {'can' if is_fit else 'cannot'} be used as the source{attention}")
     width = max(len(each.name) for each in checks)
     for each in checks:
-        print_stdout(f"{each.verdict:<8} {each.name:<{width}}  {each.value}".rstrip())
+        print_prose(f"{each.verdict:<8} {each.name:<{width}}  {each.value}".rstrip())
         for text in (each.problem, each.hint):
             if text:
-                print_stdout(f"{'':<8} {'':<{width}}    {text}")
+                print_prose(f"{'':<8} {'':<{width}}    {text}")

@@ -1,7 +1,7 @@
 """Copies the source, the port for replicas and the channels from the configuration file into the Raft log.
 
 The file provides only initial values. Afterwards the Raft log has precedence, and differences are reported as warnings.
-There are two exceptions: a standalone node's command-line arguments override its log, and a changed password file is
+There are two exceptions: what a standalone node's command line names overrides its log, and a changed password file is
 always applied (see `given_password`). This module must not depend on how anything is replicated.
 """
 
@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from kingbus import log
 from kingbus.accounts.users import matches_stored_password, stored_fast_auth_digest
 from kingbus.admin.api import schema
+from kingbus.admin.api.errors import BadRequestError, ConflictError
 from kingbus.admin.channels.listener import ReplicaPortController
 from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.failover.stored_source import CHANGE_PASSWORD_PATH
@@ -58,8 +59,10 @@ class ChannelSettings:
     server_password_origin: str = ""
     overrides_stored_settings: bool = False
     """Whether these settings override the settings stored in the Raft log. That is the case for the command-line
-    arguments of a standalone node.
+    arguments of a standalone node. Settings that those do not name stay as they are stored.
     """
+    names_mode: bool = False
+    names_listen_address: bool = False
 
 
 def channel_settings(options: NodeOptions, name: str) -> ChannelSettings:
@@ -80,6 +83,8 @@ def channel_settings(options: NodeOptions, name: str) -> ChannelSettings:
             replica_login_password=credentials.server_password,
             server_password_origin=_password_file_or_variable_name(server, SERVER_PASSWORD_ENV_VARIABLE),
             overrides_stored_settings=options.is_standalone,
+            names_mode=source is not None and "mode" in source.model_fields_set,
+            names_listen_address=options.names_listen_address,
         )
     section = next((each for each in config.channels if each.name == name), None)
     advertise = config.server.advertise if config.server is not None else None
@@ -216,13 +221,14 @@ class SourceConfigInitializer:
         self._source = source
         self._keys = keys
         self._is_stored = False
+        self._refusal = ""
         self._difference_logged = ""
 
     async def store_initial_settings(self) -> None:
         """On the leader, write the configuration file's source settings to the Raft log if the log has never had a
         source.
 
-        A standalone node's command-line arguments also replace a source that is already stored.
+        A standalone node's command line also changes a source that is already stored, once for each start.
         """
         configured = self._settings.source
         if not self._node.leadership.is_ready:
@@ -238,7 +244,10 @@ class SourceConfigInitializer:
         if self._source.has_never_stored_source:
             await self._source.store_initial_source(configured, password)
         elif self._settings.overrides_stored_settings and not self._is_stored:
-            await self._source.replace(configured, password)
+            try:
+                await self._source.apply_command_line(self._named_settings(configured), password)
+            except (BadRequestError, ConflictError) as error:
+                self._refusal = error.explain()
         self._is_stored = True
         difference = self.describe_mismatch()
         if difference != self._difference_logged:
@@ -246,11 +255,25 @@ class SourceConfigInitializer:
             if difference:
                 _log.warning(difference)
 
+    def _named_settings(self, configured: SourceConfig) -> SourceConfig:
+        """Return the settings that a standalone node's command line names. All others are empty."""
+        mode = configured.mode if self._settings.names_mode else ""
+        return SourceConfig(addresses=configured.addresses, user=configured.user, flavor=configured.flavor, mode=mode)
+
+    def _describe_command_line_mismatch(self, configured: SourceConfig) -> str:
+        if not self._is_stored or not self._source.find_command_line_changes(self._named_settings(configured)):
+            return ""
+        if self._refusal:
+            return f"source: the stored settings stay, because those of the command line are refused: {self._refusal}"
+        return "source: the stored settings differ from the command line, which changes them at the next start"
+
     def describe_mismatch(self) -> str:
         """Return a warning if the source settings in the configuration file differ from the settings in the Raft log.
         Otherwise return an empty string.
         """
         configured, stored = self._settings.source, self._relay.state.source_config
+        if configured is not None and self._settings.overrides_stored_settings:
+            return self._describe_command_line_mismatch(configured)
         if configured is None or stored is None or self._source.is_stored(configured, None):
             return ""
         return (
@@ -373,15 +396,23 @@ class ReplicaPortInitializer:
         settings, stored = self._settings, self._listener.stored
         password = settings.replica_login_password
         lacks_password = bool(settings.listener_user) and password is None
-        if self._is_done or settings.listen_address is None or lacks_password:
+        address = self._wanted_address()
+        if self._is_done or address is None or lacks_password:
             return
         if stored is None or (settings.overrides_stored_settings and self._lacks_user()):
             await self._listener.open_port_at_startup(
-                settings.listen_address, settings.listener_user, password.reveal() if password is not None else ""
+                address, settings.listener_user, password.reveal() if password is not None else ""
             )
-        elif settings.overrides_stored_settings:
-            await self._listener.open_port_at_new_address(settings.listen_address)
+        elif settings.overrides_stored_settings and stored.address != str(address):
+            await self._listener.open_port_at_new_address(address)
         self._is_done = True
+
+    def _wanted_address(self) -> Address | None:
+        """Return the configured address, or the stored one for a standalone node without `--listen`."""
+        settings, stored = self._settings, self._listener.stored
+        if settings.overrides_stored_settings and not settings.names_listen_address and stored and stored.address:
+            return Address.parse(stored.address)
+        return settings.listen_address
 
     def _lacks_user(self) -> bool:
         """Tell whether the configuration names a user that the listener does not have."""
@@ -395,7 +426,7 @@ class ReplicaPortInitializer:
         settings, stored = self._settings, self._listener.stored
         if settings.listen_address is None or stored is None or not stored.started:
             return ""
-        is_there = stored.address == str(settings.listen_address)
+        is_there = Address.parse(stored.address) == self._wanted_address()
         if is_there and not self._lacks_user():
             return ""
         return (

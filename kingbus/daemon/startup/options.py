@@ -38,6 +38,8 @@ class NodeOptions:
     join_arguments: "JoinArguments | None" = None
     config_file: Path | None = None
     """The file that `config` was read from, for commands in advice."""
+    names_listen_address: bool = False
+    """Whether a standalone node has `--listen`. Otherwise `server.addr` is a default, and a stored address stays."""
 
 
 class StartRefusedError(KingbusError):

@@ -75,13 +75,13 @@ async def check_replica_port_is_free(options: NodeOptions) -> None:
     """Raise ListenError if the port on which this node will serve MySQL replicas cannot be opened.
 
     Without this early check, a new node would fail only after it had created its data directory and joined the cluster.
-    An existing cluster member is not checked, because it takes the address from its Raft log; a standalone node is
-    always checked.
+    An existing cluster member is not checked, because it takes the address from its Raft log, unless `--listen`
+    names one.
     """
     config = options.config
     if config.server is None or config.server.addr is None:
         return
-    if options.is_standalone or read_identity_file(config.data_dir) is None:
+    if options.names_listen_address or read_identity_file(config.data_dir) is None:
         try:
             listeners = await open_listeners(config.server.addr)
         except ListenError as error:

@@ -530,7 +530,7 @@ async def test_restarting_a_node_with_the_old_source_option_does_not_undo_a_fail
     arguments = stored(pair)
     estate(pair)
     await browser.data("PUT", FAILOVER, {"to": SECOND})
-    await pair.n1.channel.source.replace(arguments, "hunter2")
+    await pair.n1.channel.source.apply_command_line(arguments, "hunter2")
     assert pair.shared.state.choice.address == SECOND
 
 
