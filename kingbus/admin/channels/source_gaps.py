@@ -14,6 +14,7 @@ import trio
 
 from kingbus.admin.api.errors import ConflictError, SourceRefusedError, UnavailableError
 from kingbus.binlog.gtid import GtidSet
+from kingbus.gtid_texts import split_into_arguments
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import AcceptGap, Command, HistoryDiffers, SourceConfig
 from kingbus.relay.channel_log import ChannelBinlogReader
@@ -169,7 +170,8 @@ class GtidGapResolver:
                 continue
             if missing != gtids:
                 refusal = ConflictError(
-                    f"what {info.address} lacks is {missing}, and not {gtids}", hint=f"kingbus source give-up {missing}"
+                    f"what {info.address} lacks is {missing}, and not {gtids}",
+                    hint=f"kingbus source give-up {split_into_arguments(missing)}",
                 )
             elif examined.report.replicates_from_relay:
                 refusal = ConflictError(

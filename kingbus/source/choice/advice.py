@@ -94,7 +94,8 @@ def check_source_settings(
     """
     config = SourceConfig(mode=mode, flavor=flavor)
     known = RelaySourceState(config=config, choice=SourceChoice(address=info.address), relay_server_id=own_id)
-    refused = dict(iter_settings_blocking_replication(known, info))
+    # No relay is asked here, so its commands are not offered. The check's own hint names --mode.
+    refused = dict(iter_settings_blocking_replication(replace(known, is_empty=False), info))
     decision = decide_source_action(
         known, CandidateServerReport(address=info.address, info=info), SourceDecisionContext()
     )

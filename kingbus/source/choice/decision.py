@@ -15,6 +15,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.errors import KingbusError
+from kingbus.gtid_texts import split_into_arguments
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.problems import Effect
 from kingbus.servers.dialect import ReplicationSqlDialect
@@ -380,8 +381,13 @@ def iter_settings_blocking_replication(known: RelaySourceState, info: SourceInfo
     if not info.has_binlog:
         yield "log_bin", "the source writes no binary log; start it with log_bin"
     if known.config.mode != FILE_POSITION_MODE and info.gtid_mode.upper() != "ON":
-        text = f"the source has gtid_mode={info.gtid_mode or 'OFF'}"
-        yield "gtid_mode", f"{text}; it must be ON, or start the relay with source.mode: position"
+        text = f"the source has gtid_mode={info.gtid_mode or 'OFF'}; it must be ON"
+        if known.is_empty or (known.source is not None and known.source.mode == FILE_POSITION_MODE):
+            text += (
+                ". Or relay it without GTIDs: `kingbus source stop`, `kingbus source set --mode position`, "
+                "`kingbus source start`. For `kingbus run` with --source, add --mode position and restart it"
+            )
+        yield "gtid_mode", text
     if not info.server_uuid:
         yield "server_uuid", "the source has no server uuid"
     elif info.server_uuid.lower() == own_uuid.lower():
@@ -832,7 +838,7 @@ def _check_purged_gtid_gap(case: _CandidateSourceServer) -> SourceRuleExplanatio
     return SourceRuleExplanation(
         f"the source has purged transactions {text}",
         "Pull from a source that still has them, or accept that they are lost to every replica "
-        f"that lacks them: `kingbus source accept-gap {named}`",
+        f"that lacks them: `kingbus source accept-gap {split_into_arguments(named)}`",
     )
 
 
@@ -866,7 +872,7 @@ def _check_unrecoverable_gtids(case: _CandidateSourceServer) -> SourceRuleExplan
     return SourceRuleExplanation(
         f"the relay has transactions that the source lacks: {case.missing_gtids}",
         f"{case.address} {way} Or see what these transactions changed, and keep the changes only "
-        f"on the replicas: `kingbus source give-up {case.missing_gtids}`",
+        f"on the replicas: `kingbus source give-up {split_into_arguments(case.missing_gtids)}`",
         effect=effect,
     )
 
@@ -879,7 +885,8 @@ def _check_lagging_behind_relay(case: _CandidateSourceServer) -> SourceRuleExpla
         hint = f"Unless it only lags, let it replicate them from the relay (`{_ATTACH_REPLICA_COMMAND}`)."
         hint = _explain_why_cannot_catch_up(case) or hint + _semi_sync_off_advice(case)
         if case.has_sets and is_source_safe_without_gtids(case.info, case.missing_gtids):
-            hint += f" Or see what they changed, and do without: kingbus source give-up {case.missing_gtids}"
+            missing = split_into_arguments(case.missing_gtids)
+            hint += f" Or see what they changed, and do without: kingbus source give-up {missing}"
     return SourceRuleExplanation(
         f"the relay has transactions that the source lacks: {case.missing_gtids}",
         hint,

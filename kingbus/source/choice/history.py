@@ -6,6 +6,7 @@ from enum import StrEnum
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.gtid_texts import split_into_arguments
 from kingbus.health.released_texts import derive_divergence_kind
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession
 from kingbus.problems import Effect, Problem
@@ -84,12 +85,14 @@ def describe_divergence_remedies(differs: HistoryDiffers) -> str:
     )
     keep = (
         "Only to give those transactions up for good, even confirmed ones, keep what the source has now, once it has "
-        f"written more than the relay has, and rebuild every replica from it: `kingbus source accept-gap {lost}`"
+        "written more than the relay has, and rebuild every replica from it: "
+        f"`kingbus source accept-gap {split_into_arguments(lost)}`"
     )
     if only_lacks_other_servers_writes(differs):
         return (
             f"The server took over as the source without having received all transactions. {other} Or see what the "
-            f"missing transactions changed, and keep that only on the replicas: `kingbus source give-up {lost}`. {keep}"
+            "missing transactions changed, and keep that only on the replicas: "
+            f"`kingbus source give-up {split_into_arguments(lost)}`. {keep}"
         )
     return (
         "An older copy of the source was put back, its binary log was reset or lost its end, or it took over from "
