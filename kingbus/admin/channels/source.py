@@ -517,16 +517,14 @@ class SourceOperations:
         """
         stored = self._channel_log.state.source_config or SourceConfig()
         retired = [each.address for each in self._receiver.records.choice(stored).retired] if stored.addresses else []
-        changes: dict[str, Any] = {}
-        if not set(named.addresses) <= {*stored.addresses, *retired}:
-            changes["mysql_addrs"] = list(named.addresses)
-        for field, wanted, saved in (
+        compared = (
             ("mysql_user", named.user, stored.user),
             ("mode", named.mode, stored.mode or self._existing_replication_mode()),
             ("flavor", named.flavor, stored.flavor or self._channel_log.state.flavor),
-        ):
-            if wanted not in {"", saved}:
-                changes[field] = wanted
+        )
+        changes: dict[str, Any] = {field: wanted for field, wanted, saved in compared if wanted not in {"", saved}}
+        if not set(named.addresses) <= {*stored.addresses, *retired}:
+            changes["mysql_addrs"] = list(named.addresses)
         return changes
 
     async def apply_command_line(self, named: SourceConfig, password: str) -> None:
