@@ -11,17 +11,25 @@ BytesLike: TypeAlias = bytes | bytearray | memoryview
 EVENT_HEADER_BYTES: Final = 19
 EVENT_TYPE_OFFSET: Final = 4
 EVENT_SIZE_OFFSET: Final = 9
+EVENT_FLAGS_OFFSET: Final = 17
 FLAG_BINLOG_IN_USE: Final = 0x0001
 """The header flag that MySQL sets in a binlog file's FORMAT_DESCRIPTION event while the file is still being written.
 The event's CRC32 is computed as if the flag were clear.
 """
 FLAG_ARTIFICIAL_EVENT: Final = 0x0020
 """The header flag of an artificial event, which the source sends although it is in no file."""
+FLAG_IGNORABLE: Final = 0x0080
+"""The header flag that lets a reader pass over an event whose type it does not know, such as Aurora's type 100."""
 BINLOG_FILE_MAGIC: Final = b"\xfebin"
 FIRST_EVENT_POSITION: Final = 4
 """The position of a file's first event, after the magic number."""
 
 _HEADER_STRUCT: Final = Struct("<IBIIIH")
+
+
+def is_marked_ignorable(event: BytesLike) -> bool:
+    """Return whether the event's header has `FLAG_IGNORABLE`."""
+    return len(event) >= EVENT_HEADER_BYTES and bool(event[EVENT_FLAGS_OFFSET] & FLAG_IGNORABLE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -163,11 +163,12 @@ class EventFilter:
         For a very large event, `event` holds only the first part, and the caller passes the remaining bytes directly to
         the output buffer.
         """
-        kind = kinds.KIND_OF_EVENT_TYPE[event[EVENT_TYPE_OFFSET]]
+        kind = kinds.kind_of_event(event)
         if kind == kinds.ROWS:
             self._handle_row_event(event, size, end)
         elif kind == kinds.DROPPED:
-            pass
+            if not self.is_begun and self.is_between_statements:
+                self._out.pad_dropped_event(event, end)
         elif kind == kinds.CONTEXT:
             self._held_bytes += size if len(event) == size else BUFFERED_STATEMENT_BYTES_MAX + 1
             if self._held_bytes <= BUFFERED_STATEMENT_BYTES_MAX:
@@ -206,6 +207,7 @@ class EventFilter:
 
     def _handle_gtid(self, event: BytesLike, end: int) -> None:
         self._flush_and_reset_statement()
+        self._emit_buffered_gtid()  # Still buffered only if its transaction had nothing but dropped events.
         self._gtid, self.is_begun = (bytes(event), end), False
         is_mariadb = event[EVENT_TYPE_OFFSET] == EventType.GTID_MARIADB
         if is_mariadb and not MariaDBGtid.decode(event).flags & (FLAG_STANDALONE | FLAG_COMPLETED_XA):

@@ -1,12 +1,12 @@
 """Sorts binlog event types into the categories that the per-user table filter (`--tables`) handles alike. An event of
-an unlisted type stops the replica's binlog stream with an error.
+an unlisted type stops the replica's binlog stream with an error, unless it is marked as ignorable.
 """
 
 from typing import Final
 
 from kingbus.binlog.event_types import MYSQL_ROW_EVENT_TYPES, EventType
 from kingbus.binlog.events import TABLE_ID_BYTES
-from kingbus.binlog.header import EVENT_HEADER_BYTES
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET, BytesLike, is_marked_ignorable
 
 # These are the categories into which the table filter sorts binlog event types. They are plain integers, because numpy
 # compares integers several times as fast as enum members.
@@ -37,3 +37,9 @@ STATEMENT_END_FLAG: Final = 0x01
 """MySQL's STMT_END_F flag, which marks the last row event of a statement. A replica closes the statement's tables when
 it applies that event.
 """
+
+
+def kind_of_event(event: BytesLike) -> int:
+    """Return the event's category. An unknown ignorable event is dropped, because it may hold data of any table."""
+    kind = KIND_OF_EVENT_TYPE[event[EVENT_TYPE_OFFSET]]
+    return DROPPED if kind == UNKNOWN and is_marked_ignorable(event) else kind

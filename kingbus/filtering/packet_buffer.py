@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 from kingbus.binlog.artificial import build_event
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_SIZE_OFFSET, BytesLike
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_SIZE_OFFSET, FLAG_IGNORABLE, BytesLike
 from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX
 from kingbus.crc import crc32
 from kingbus.errors import KingbusError
@@ -25,7 +25,6 @@ from kingbus.errors import KingbusError
 OUTPUT_CHUNK_BYTES: Final = 512 << 10
 _UINT32_STRUCT: Final = Struct("<I")
 _SERVER_ID_AT, _LOG_POS_AT = 5, 13
-_FLAG_IGNORABLE: Final = 0x80
 
 
 class UnfilterableTransactionError(KingbusError):
@@ -80,7 +79,7 @@ def build_filler_event(size: int, end: int, *, server_id: int, crc: bool) -> byt
     The event is never smaller than a header and checksum.
     """
     body = bytes(max(0, size - EVENT_HEADER_BYTES - CRC_BYTES * crc))
-    return build_event(EventType.IGNORABLE, body, server_id=server_id, crc=crc, log_pos=end, flags=_FLAG_IGNORABLE)
+    return build_event(EventType.IGNORABLE, body, server_id=server_id, crc=crc, log_pos=end, flags=FLAG_IGNORABLE)
 
 
 class FilteredPacketBuffer:
@@ -185,6 +184,17 @@ class FilteredPacketBuffer:
             self._items.append(FilteredPackets(memoryview(packet), offsets, self.position, self._is_continued))
         else:
             self._items.append((packet, self.position))
+
+    def pad_dropped_event(self, event: BytesLike, end: int) -> None:
+        """Add the filler for an event that is dropped between two transactions, if the client needs fillers.
+
+        The filler cannot wait for the next event: a heartbeat may come first, and move the replica past the gap.
+        """
+        if self.pads and end > self.start:
+            self._server_id = _UINT32_STRUCT.unpack_from(event, _SERVER_ID_AT)[0]
+            self._pad_to_position(end)
+            self.position = end
+            self.mark_transaction_complete()
 
     def _pad_to_position(self, position: int) -> None:
         gap = range(max(self.position, self.start), position)

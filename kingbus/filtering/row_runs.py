@@ -14,7 +14,13 @@ from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import QUERY_SCHEMA_LENGTH_OFFSET
-from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_SIZE_OFFSET, EVENT_TYPE_OFFSET
+from kingbus.binlog.header import (
+    EVENT_FLAGS_OFFSET,
+    EVENT_HEADER_BYTES,
+    EVENT_SIZE_OFFSET,
+    EVENT_TYPE_OFFSET,
+    FLAG_IGNORABLE,
+)
 from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES
 from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET
 from kingbus.crc import crc32
@@ -57,6 +63,9 @@ class BulkRowFilter:
         self._sizes = np.diff(offsets)
         types = self._data[offsets[:-1] + (PACKET_EVENT_OFFSET + EVENT_TYPE_OFFSET)]
         self._kinds = kind = _KIND_BY_EVENT_TYPE.take(types)
+        if len(unknown := np.flatnonzero(kind == kinds.UNKNOWN)):
+            flags = self._data[offsets[unknown] + (PACKET_EVENT_OFFSET + EVENT_FLAGS_OFFSET)]
+            kind[unknown[flags & FLAG_IGNORABLE > 0]] = kinds.DROPPED
         is_odd = (kind == kinds.UNKNOWN) | (kind > kinds.DROPPED) | (kind == kinds.QUERY)
         is_odd |= (self._sizes <= PACKET_EVENT_OFFSET + ROW_EVENT_BODY_OFFSET + crc_bytes) & (kind != kinds.END)
         is_odd |= types == int(EventType.XA_PREPARE)

@@ -11,7 +11,7 @@ from kingbus.binlog.checksum import CRC32_RESIDUE, CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import EVENT_TYPE_OFFSET
+from kingbus.binlog.header import EVENT_TYPE_OFFSET, is_marked_ignorable
 from kingbus.crc import crc32
 from kingbus.procedures.recovery.dump_contents import SYSTEM_SCHEMAS
 from kingbus.rows.row_counts import TableRowCounter
@@ -39,7 +39,7 @@ def was_gtid_applied_not_skipped(server: BlockingDatabaseClient, gtid: GtidSet, 
         for event in server.stream_binlog_events(executed.subtract(gtid)):
             if event[EVENT_TYPE_OFFSET] in _GTID_EVENT_TYPES:
                 found = False
-            elif event[EVENT_TYPE_OFFSET] not in _NON_TRANSACTION_EVENT_TYPES and not _is_begin_or_commit(event):
+            elif not _changes_nothing(event):
                 return True
     except ServerError:
         return None
@@ -82,7 +82,7 @@ def gtids_only_emptied_memory_tables(
     try:
         for event in server.stream_binlog_events(executed.subtract(gtids)):
             kind = event[EVENT_TYPE_OFFSET]
-            if kind in _GTID_EVENT_TYPES or kind in _NON_TRANSACTION_EVENT_TYPES or _is_begin_or_commit(event):
+            if kind in _GTID_EVENT_TYPES or _changes_nothing(event):
                 continue
             if kind not in QUERY_EVENT_TYPES or not _statement_empties_table(_parse_query_event(event), in_memory):
                 return False
@@ -99,6 +99,11 @@ def _parse_query_event(event: bytes) -> ParsedBinlogStatement:
 def _statement_empties_table(statement: ParsedBinlogStatement, tables: Collection[QualifiedTableName]) -> bool:
     is_emptying = statement.verb in {"TRUNCATE", "DELETE"} and len(statement.tables) == 1
     return is_emptying and statement.tables[0] in tables
+
+
+def _changes_nothing(event: bytes) -> bool:
+    is_of_file = event[EVENT_TYPE_OFFSET] in _NON_TRANSACTION_EVENT_TYPES
+    return is_of_file or is_marked_ignorable(event) or _is_begin_or_commit(event)
 
 
 def _is_begin_or_commit(event: bytes) -> bool:

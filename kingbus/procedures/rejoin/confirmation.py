@@ -9,7 +9,7 @@ from typing import Final
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import GTID_NUMBER_OFFSET, FormatDescription
-from kingbus.binlog.header import EVENT_HEADER_BYTES, EventHeader
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EventHeader, is_marked_ignorable
 from kingbus.binlog.mariadb import read_group_commit_id
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.semi_sync import SAFE_TIMEOUT_SECONDS_MIN
@@ -82,7 +82,8 @@ class UnreplicatedCommitCollector:
             self.all[-1].was_shut_down = True
         elif is_own and not self.all[-1].kept_committing:
             self._add_unreplicated_event(self.all[-1], header, event)
-        self._previous_type = header.type
+        if not is_marked_ignorable(event):
+            self._previous_type = header.type
 
     def _add_unreplicated_event(self, run: UnreplicatedCommitsPerUptime, header: EventHeader, event: bytes) -> None:
         if header.type in GTID_EVENT_TYPES:

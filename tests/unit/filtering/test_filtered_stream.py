@@ -25,6 +25,12 @@ FULL = 0xFFFFFF
 TABLES = [(b"shop", b"a"), (b"crm", b"people"), (b"crm", b"secret"), (b"secret", b"a")]
 OWN, OTHER = 0, 3
 GTID, XID = (Type.GTID, bytes(25)), (Type.XID, bytes(8))
+MARKED = 100
+"""An unknown type whose events are marked as ignorable, as Aurora's are."""
+
+
+def encode(type_, body, **more):
+    return build_event(type_, body, server_id=1, flags=0x80 * (type_ == MARKED), **more)
 
 
 def query(text, database=b"", status=b""):
@@ -42,7 +48,7 @@ def rows(number, size, *, last):
 
 
 def payload(events):
-    plain = b"".join(build_event(*each, server_id=1, crc=False) for each in events)
+    plain = b"".join(encode(*each, crc=False) for each in events)
     return Type.TRANSACTION_PAYLOAD, b"\2\1\0\0" + zstandard.compress(plain)
 
 
@@ -61,14 +67,20 @@ def statement(tables, changes):
 
 @st.composite
 def transactions(draw, *, compresses=True):
+    def with_marked(events):
+        events = list(events)
+        for at, body in draw(st.lists(st.tuples(st.integers(0, len(events)), st.sampled_from([0, 20])), max_size=2)):
+            events.insert(at, (MARKED, b"secret" * body))
+        return events
+
     shape = draw(st.integers(0, 9))
     if shape == 9:
         ddl = query(b"CREATE TABLE a_table_with_a_long_name (id INT)", b"secret")
-        return [GTID, (Type.USER_VAR, b"secret"), ddl], [GTID, query(b"BEGIN"), XID]
+        return with_marked([GTID, (Type.USER_VAR, b"secret"), ddl]), [GTID, query(b"BEGIN"), XID]
     if shape == 8:
         text = b"CREATE TABLE shop.t (id INT)"
         stored = query(text, b"secret", b"\x0c\2shop\0secret\0")
-        return [GTID, stored], [GTID, query(text, b"", b"\x0c\xfe")]
+        return with_marked([GTID, stored]), [GTID, query(text, b"", b"\x0c\xfe")]
     database = draw(st.sampled_from([b"", b"secret", b"hidden"]))
     status = draw(st.sampled_from([b"", b"\5\3UTC"]))
     stored, sent = [query(b"BEGIN", database, status)], [query(b"BEGIN", b"", status)]
@@ -79,7 +91,10 @@ def transactions(draw, *, compresses=True):
         sent += kept
     stored.append(query(b"COMMIT", database) if shape == 7 else XID)
     sent.append(query(b"COMMIT") if shape == 7 else XID)
-    return [GTID, *([payload(stored)] if shape == 6 and compresses else stored)], [GTID, *sent]
+    return with_marked([GTID, *([payload(with_marked(stored))] if shape == 6 and compresses else stored)]), [
+        GTID,
+        *sent,
+    ]
 
 
 def filtered(events, *, crc=True, cuts=(), run=1, start=0, pads=False, mysql=False):
@@ -87,7 +102,7 @@ def filtered(events, *, crc=True, cuts=(), run=1, start=0, pads=False, mysql=Fal
     packets, position = [], 4
     for type_, body in events:
         position += 19 + len(body) + 4 * crc
-        event = b"\0" + build_event(type_, body, server_id=1, crc=crc, log_pos=position)
+        event = b"\0" + encode(type_, body, crc=crc, log_pos=position)
         parts = (event[at : at + FULL] for at in range(0, len(event) + 1, FULL))
         packets += [struct.pack("<I", len(part)) + part for part in parts]
     stream = TableFilteredBinlogStream(TablePatterns.parse("shop.*,crm.people"), run_events_min=run)
@@ -150,6 +165,16 @@ def test_filtered_dump_can_resume_after_any_event(log, pads):
         assert [4, *ends] == [*accumulate(map(len, sent), initial=4)]
     for count, end in enumerate(ends, 1):
         assert list(filtered(stored, start=end, pads=pads)) == sent[count:]
+
+
+def test_ignorable_event_at_the_end_of_the_log_is_replaced_at_once_for_a_replica_that_adds_up_lengths():
+    stored = [GTID, query(b"BEGIN"), XID, (MARKED, b"secret")]
+    assert contents(filtered(stored, pads=True))[-1] == (Type.IGNORABLE, bytes(6))
+
+
+def test_gtid_of_a_transaction_with_only_ignorable_events_is_sent():
+    whole = [GTID, query(b"BEGIN"), XID]
+    assert contents(filtered([GTID, (MARKED, b"secret"), *whole], run=10**6)) == [GTID, *whole]
 
 
 @pytest.mark.parametrize(
