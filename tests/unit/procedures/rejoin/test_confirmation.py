@@ -4,8 +4,15 @@ from dataclasses import replace
 
 import pytest
 
+from kingbus.binlog.artificial import build_event
+from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.rejoin.confirmation import UnreplicatedCommitsPerUptime, reasons_commits_may_be_confirmed
+from kingbus.binlog.header import FLAG_IGNORABLE, EventHeader
+from kingbus.procedures.rejoin.confirmation import (
+    UnreplicatedCommitCollector,
+    UnreplicatedCommitsPerUptime,
+    reasons_commits_may_be_confirmed,
+)
 from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS, SemiSyncState
@@ -52,3 +59,12 @@ def test_old_sources_commits_count_as_unacknowledged_only_if_semi_sync_was_surel
     why = next(reasons_commits_may_be_confirmed(runs, facts, lost_at=100), "")
     assert expected in why
     assert bool(why) == bool(expected)
+
+
+def test_second_commit_of_a_session_is_noticed_behind_an_ignorable_event():
+    reader = UnreplicatedCommitCollector()
+    reader.all.append(UnreplicatedCommitsPerUptime())
+    for type_, flags in [(EventType.GTID, 0), (100, FLAG_IGNORABLE), (EventType.QUERY, 0)] * 2:
+        event = build_event(type_, bytes(25), server_id=1, crc=False, flags=flags)
+        reader.process_event(EventHeader.decode(event), event, is_own=True)
+    assert reader.all[-1].kept_committing
