@@ -14,6 +14,7 @@ This package must not depend on HTTP routes, configuration files or Raft.
 | `piece_writer`, `pieces` | copying the open file |
 | `hangs` | noticing a store that neither works nor fails |
 | `file_stream`, `extended_log` | archived files as batches, before those of the node's own log |
+| `file_bytes` | reading the large events of an archived file again |
 | `dumper`, `reads` | dumps from both, and the files that are being read |
 | `cleanup`, `keep_policy`, `over_limit` | deleting old files, and why some stay beyond the limit |
 | `backup_lists`, `backup_mirror` | backups and filtered replicas, copied to the archive |

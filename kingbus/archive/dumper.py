@@ -128,12 +128,12 @@ class ArchiveAwareBinlogDumper:
             progress.needs_no_local_log_file = False
 
         progress.needs_no_local_log_file = True
-        log = self._open_log_with_archive(request, passed)
+        log = self._open_log_with_archive(request, passed, outlines=True)
         with self._translate_archive_errors():
             await run_binlog_dump(log, request, sink=sink, identity=self._identity, progress=progress)
 
     def _open_log_with_archive(
-        self, request: DumpRequest, passed: Callable[[], None] = lambda: None
+        self, request: DumpRequest, passed: Callable[[], None] = lambda: None, *, outlines: bool = False
     ) -> BinlogReaderWithArchive:
         return BinlogReaderWithArchive(
             self._log,
@@ -141,6 +141,7 @@ class ArchiveAwareBinlogDumper:
             refresh=partial(self._read_archive_with_retries, self._refresh, request),
             fetch=partial(self._fetch_archived_chunk, request),
             passed=passed,
+            outlines=outlines,
         )
 
     @contextmanager

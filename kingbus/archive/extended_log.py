@@ -15,6 +15,7 @@ from typing import Final, TypeVar
 from kingbus import metrics
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import ArchivedFileCatalogue
+from kingbus.archive.file_bytes import ArchivedFileBytes
 from kingbus.archive.file_stream import (
     ArchivedFileBatchParser,
     copy_with_synthetic_raft_indexes,
@@ -25,6 +26,8 @@ from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
+from kingbus.relay.large_events import LargeEventMemory
+from kingbus.relay.outlines import BatchOutline
 from kingbus.relay.pacing import BinlogReadThrottler
 from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import (
@@ -168,13 +171,16 @@ class BinlogReaderWithArchive:
         refresh: Callable[[], Awaitable[None]],
         fetch: Callable[[ArchivedFile, int], Awaitable[bytes]],
         passed: Callable[[], None] = lambda: None,
+        outlines: bool = False,
     ) -> None:
         """Set up the combined view of archived and local binlog files for one replica's stream.
 
         `refresh` reloads the list of archived files, and `fetch` returns one chunk of an archived file. Both retry for
         a while, and their errors end the stream. `passed` is called once the stream has left the archive and reached
-        the node's local files.
+        the node's local files. With `outlines`, all methods return large archived batches as outlines.
         """
+        self._outlines = outlines
+        self._bytes: ArchivedFileBytes | None = None
         self._passed = passed
         self._live = live
         self._catalogue = catalogue
@@ -196,6 +202,10 @@ class BinlogReaderWithArchive:
     @property
     def pacing(self) -> BinlogReadThrottler:
         return self._live.pacing
+
+    @property
+    def large_events(self) -> LargeEventMemory:
+        return self._live.large_events
 
     def guard_long_read(self) -> AbstractContextManager[None]:
         return self._live.guard_long_read()
@@ -315,6 +325,9 @@ class BinlogReaderWithArchive:
             found = await self._read_first_batch(row.index)
         return found
 
+    async def read_outline(self, row: IndexedBatchMetadata) -> DecodedEventBatch:
+        return await (self._live.read_outline if row.index < ARCHIVED_BATCH_INDEX_BASE else self.read_batch)(row)
+
     async def read_start(self, file: FileRow) -> DecodedEventBatch:
         if file.first_index < ARCHIVED_BATCH_INDEX_BASE:
             return await self._live.read_start(file)
@@ -341,7 +354,9 @@ class BinlogReaderWithArchive:
         self._switch_to_file(file)
 
     def _switch_to_file(self, file: ArchivedFile) -> None:
-        stream = ArchivedFileBatchParser(file, gtid_mode=all_transactions_have_gtids(self._live.state.source))
+        self._bytes = ArchivedFileBytes(file, self._fetch_chunk, self.large_events) if self._outlines else None
+        gtid_mode = all_transactions_have_gtids(self._live.state.source)
+        stream = ArchivedFileBatchParser(file, gtid_mode=gtid_mode, source=self._bytes)
         self._file, self._stream, self._next_chunk = file, stream, 0
 
     async def _load_batches_into_memory(self) -> None:
@@ -355,6 +370,11 @@ class BinlogReaderWithArchive:
         while self._window and self._window[0][0].index < index:
             self._window.popleft()
 
+    async def _fetch_chunk(self, file: ArchivedFile, number: int) -> bytes:
+        data = await self._fetch(file, number)
+        metrics.ARCHIVE_READ_BYTES.inc(len(data))
+        return data
+
     async def _load_next_archived_chunk(self) -> bool:
         """Fetch the next chunk of the current archived file and keep its events in memory. Return False at the end of
         the file.
@@ -364,10 +384,13 @@ class BinlogReaderWithArchive:
         if stream is None:
             return False
         if self._next_chunk < len(file.stored_chunk_sizes):
-            data = await self._fetch(file, self._next_chunk)
-            metrics.ARCHIVE_READ_BYTES.inc(len(data))
+            data = await self._fetch_chunk(file, self._next_chunk)
             self._next_chunk += 1
-            self._window += await self._live.in_thread(lambda: stream.feed(data))
+            batches = await self._live.in_thread(lambda: stream.feed(data))
+            self._window += batches
+            # A chunk that yields no ordinary batch belongs to a large event, whose bytes the dump reads again.
+            if self._bytes is not None and all(isinstance(batch, BatchOutline) for _, batch in batches):
+                self._bytes.keep_chunk(self._next_chunk - 1, data)
         else:
             self._stream = None
             self._window += await self._live.in_thread(stream.finish)

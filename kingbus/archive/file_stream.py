@@ -11,14 +11,17 @@ from typing import Final
 
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.errors import DamagedObjectError
+from kingbus.archive.file_bytes import ArchivedPackets
 from kingbus.binlog.artificial import build_fake_rotate_event, build_heartbeat_v2_event
 from kingbus.binlog.errors import SourceStreamError
+from kingbus.binlog.excerpts import LARGE_PACKET_BYTES, ByteSource
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import BINLOG_FILE_MAGIC, EVENT_HEADER_BYTES, EVENT_SIZE_OFFSET, FIRST_EVENT_POSITION
 from kingbus.binlog.ingest import BinlogStreamParser, IngestedBatch, ResumePoint
 from kingbus.binlog.mariadb_order import mariadb_position_at_end
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_batch import PACKET_PAYLOAD_MAX, DecodedEventBatch
+from kingbus.relay.outlines import WHOLE_BATCH_BYTES_MAX, BatchOutline
+from kingbus.relay.served_batch import PACKET_HEADER_BYTES, PACKET_PAYLOAD_MAX, DecodedEventBatch
 from kingbus.relay.served_rows import ARCHIVED_BATCH_INDEX_BASE, IndexedBatchMetadata
 from kingbus.state.batch_rows import build_batch_metadata_row
 
@@ -95,14 +98,17 @@ class ArchivedFileBatchParser:
     replicas. It does no I/O, so it may run in any thread.
 
     Each batch gets a synthetic index. Indexes rise from file to file, and a file's last batch gets the last index of
-    the file's range. They differ from the Raft log indexes that the same events once had.
+    the file's range. They differ from the Raft log indexes that the same events once had. With `source`, which
+    reads the file's bytes again, large batches are returned as outlines.
     """
 
-    def __init__(self, file: ArchivedFile, *, gtid_mode: bool = True) -> None:
+    def __init__(self, file: ArchivedFile, *, gtid_mode: bool = True, source: ByteSource | None = None) -> None:
+        self._source = source
+        self._offset = FIRST_EVENT_POSITION  # Where the next batch's events are in the file's bytes.
         self._file = file
         self._packets = BinlogFileToPacketConverter(file.row, f"{file.row.served_name} in the archive")
         self._count = 0
-        self._held: IngestedBatch | None = None
+        self._held: DecodedEventBatch | None = None
         self._stream = create_binlog_file_parser(file.row, file.gtids_before.copy(), gtid_mode=gtid_mode)
 
     def feed(self, data: bytes) -> list[tuple[IndexedBatchMetadata, DecodedEventBatch]]:
@@ -138,8 +144,18 @@ class ArchivedFileBatchParser:
     def _build_damaged_file_error(self, why: str) -> DamagedObjectError:
         return DamagedObjectError(f"{self._file.key}: {why}")
 
+    def _decode_batch(self, ingested: IngestedBatch) -> DecodedEventBatch:
+        batch = DecodedEventBatch.from_decoded_entry(ingested.packets, ingested.meta, memoryview(ingested.packets))
+        if self._source is None:
+            return batch
+        offset, size = self._offset, len(batch.packets)
+        self._offset += size - PACKET_HEADER_BYTES * batch.count - int(batch.event_start_mask.sum())
+        if size <= WHOLE_BATCH_BYTES_MAX:
+            return batch
+        return BatchOutline(batch, ArchivedPackets(batch, self._source, offset))
+
     def _assign_index_rows(
-        self, batches: list[IngestedBatch], *, is_last: bool
+        self, ingested: list[IngestedBatch], *, is_last: bool
     ) -> list[tuple[IndexedBatchMetadata, DecodedEventBatch]]:
         """Pair each batch of events from the archived file with an index row that holds the batch's synthetic index.
 
@@ -147,6 +163,7 @@ class ArchivedFileBatchParser:
         last index of the file's range.
         """
         found: list[tuple[IndexedBatchMetadata, DecodedEventBatch]] = []
+        batches = list(map(self._decode_batch, ingested))
         if self._held is not None:
             batches = [self._held, *batches]
         self._held = None if is_last or not batches else batches.pop()
@@ -157,9 +174,8 @@ class ArchivedFileBatchParser:
                 index = last
             assert index <= last
             self._count += 1
-            row = build_batch_metadata_row(batch.meta, self._file.row.ordinal, len(batch.packets))
-            served = DecodedEventBatch.from_decoded_entry(batch.packets, batch.meta, memoryview(batch.packets))
-            found.append((IndexedBatchMetadata(index, row), served))
+            row = build_batch_metadata_row(batch.batch_metadata, self._file.row.ordinal, len(batch.packets))
+            found.append((IndexedBatchMetadata(index, row), batch))
         return found
 
 
@@ -176,7 +192,7 @@ class BinlogFileToPacketConverter:
         self._unread = bytearray()
         self._position = -1  # The position is negative until the file's magic number has been read.
         self._sequence = 1
-        # These counters track an event that spans several packets: the bytes remaining in the event, and in the current
+        # These counters track a large event: the bytes remaining in the event, and in the current
         # packet.
         self._event_left = 0
         self._packet_left = 0
@@ -236,7 +252,7 @@ class BinlogFileToPacketConverter:
 
     def _packetize_whole_events(self, at: int, gathered: list[bytes]) -> int:
         """Append the packets of the events from offset `at` to `gathered`, and return the new offset. Stop at an event
-        that is incomplete or needs several packets.
+        that is incomplete, or so large that it is passed on piece by piece.
         """
         unread = self._unread
         while not self._packet_left and len(unread) - at >= EVENT_HEADER_BYTES:
@@ -245,7 +261,7 @@ class BinlogFileToPacketConverter:
                 raise self._build_damaged_file_error(
                     f"has an event with the impossible size of {size} bytes at position {self._position}"
                 )
-            is_large = size + 1 >= PACKET_PAYLOAD_MAX
+            is_large = size > LARGE_PACKET_BYTES
             if not is_large and len(unread) - at < size:
                 break
             if self._gaps and self._position == self._gaps[0][0]:

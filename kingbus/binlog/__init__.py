@@ -15,6 +15,7 @@
 | `table_map` | TABLE_MAP events, packed integers and MariaDB's compressed rows |
 | `payload` | MySQL's compressed transactions |
 | `checksum`, `large_event` | the CRC32 of events, and events of 16 MiB or more |
+| `excerpts` | references to the bytes of large events |
 | `artificial` | events that a source sends although they are in no file |
 | `gtid` | GTID sets |
 | `mariadb`, `mariadb_gtid`, `mariadb_compat` | MariaDB's events, GTIDs and older replicas |

@@ -3,14 +3,18 @@
 Layout: MySQL's `Transaction_payload_event` and its codecs. The events inside have no checksums.
 """
 
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
 import zstandard
 
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_SIZE_OFFSET
+from kingbus.binlog.excerpts import Excerpt
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_SIZE_OFFSET, BytesLike
 from kingbus.binlog.table_map import read_lenenc_int
 
 EVENT_BYTES_MAX: Final = 16 << 20
@@ -27,6 +31,10 @@ _ZSTD_WINDOW_BYTES_MAX: Final = 128 << 20
 """The largest zstd window that is accepted. The highest compression level needs this much; the default level needs 2
 MiB.
 """
+_ZSTD_FRAME_HEADER_BYTES_MAX: Final = 18
+_INPUT_MARGIN_BYTES: Final = 384 << 10
+"""Unpacking some bytes takes at most this many more of input: a zstd block of 128 KiB at each end, and headers."""
+_TOO_LARGE_MESSAGE: Final = "a compressed transaction is larger than it states"
 
 
 def is_event_untruncated(event: bytes) -> bool:
@@ -40,6 +48,123 @@ def _declared_event_size(event: bytes | bytearray) -> int:
     return int.from_bytes(event[EVENT_SIZE_OFFSET : EVENT_SIZE_OFFSET + 4], "little")
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PayloadHeader:
+    """The fields at the start of a TRANSACTION_PAYLOAD event, which take `size` bytes with the event's header."""
+
+    size: int
+    is_compressed: bool
+    unpacked_size: int | None
+    first_bytes: bytes
+
+    @classmethod
+    def decode(cls, start: BytesLike) -> "PayloadHeader | None":
+        """Decode the start of an event. Return None if the fields go on after it. Raises MalformedEventError."""
+        at, fields = EVENT_HEADER_BYTES, {_COMPRESSION: _ZSTD}
+        while at < len(start):
+            kind, at = read_lenenc_int(start, at)
+            if kind == _END:
+                if (compression := fields[_COMPRESSION]) not in {_ZSTD, _NONE}:
+                    raise MalformedEventError(f"a transaction with the unsupported compression type {compression}")
+                return cls(
+                    size=at,
+                    is_compressed=compression == _ZSTD,
+                    unpacked_size=fields.get(_UNPACKED_SIZE) if compression == _ZSTD else None,
+                    first_bytes=bytes(start[at : at + _ZSTD_FRAME_HEADER_BYTES_MAX]),
+                )
+            size, at = read_lenenc_int(start, at)
+            if kind in {_COMPRESSION, _UNPACKED_SIZE}:
+                fields[kind], _ = read_lenenc_int(start, at)
+            at += size
+            if at > _PAYLOAD_HEADER_BYTES_MAX:
+                raise MalformedEventError("the header of a compressed transaction has no end")
+        return None
+
+    @property
+    def window_bytes(self) -> int:
+        """The memory that zstd needs to unpack the transaction."""
+        with suppress(zstandard.ZstdError):  # Unpacking reports an invalid frame.
+            window = zstandard.get_frame_parameters(self.first_bytes).window_size
+            return min(window, self.unpacked_size or window, _ZSTD_WINDOW_BYTES_MAX)
+        return 0
+
+
+@dataclass(frozen=True, slots=True)
+class CompressedTransaction:
+    """A TRANSACTION_PAYLOAD event. `parts` are its bytes between header and checksum, one part for each packet."""
+
+    header: PayloadHeader
+    parts: Sequence[Excerpt]
+
+    def part_after(self, size: int) -> Excerpt | None:
+        """Return what follows the first `size` bytes within one part, or None at the end."""
+        for part in self.parts:
+            if size < len(part):
+                return part.after(size)
+            size -= len(part)
+        return None
+
+
+class _InputQueue:
+    """The file from which zstd reads. It must be empty only at the end of the transaction."""
+
+    def __init__(self) -> None:
+        self.pieces: deque[bytes] = deque()
+
+    def read(self, size: int) -> bytes:
+        piece = self.pieces.popleft() if self.pieces else b""
+        if len(piece) > size:
+            self.pieces.appendleft(piece[size:])
+        return piece[:size]
+
+
+class PayloadUnpacker:
+    """Unpacks a compressed transaction into blocks of a chosen size, however well it was compressed.
+
+    Before each `unpack`, `feed` it as long as it `needs_input` and the transaction has more.
+    """
+
+    def __init__(self, header: PayloadHeader) -> None:
+        self.fed_bytes = 0
+        self.has_ended = False
+        self._input = _InputQueue()
+        self._left = header.unpacked_size
+        self._error = ""
+        self._read = self._read_uncompressed
+        if header.is_compressed:
+            unpacker = zstandard.ZstdDecompressor(max_window_size=_ZSTD_WINDOW_BYTES_MAX)
+            self._read = unpacker.stream_reader(self._input, read_across_frames=True).read  # type: ignore[arg-type]
+
+    def needs_input(self, size: int) -> bool:
+        return sum(map(len, self._input.pieces)) < size + _INPUT_MARGIN_BYTES
+
+    def feed(self, piece: BytesLike) -> None:
+        self._input.pieces.append(bytes(piece))
+        self.fed_bytes += len(piece)
+
+    def unpack(self, size: int) -> bytes:
+        """Return the next `size` bytes, or fewer at the end. Once it has raised MalformedEventError, it always does."""
+        block = b""
+        try:
+            block = b"" if self.has_ended else self._read(size)
+        except zstandard.ZstdError as error:
+            self._error = f"a compressed transaction cannot be decompressed: {error}"
+        if self._left is not None:
+            self._left -= len(block)
+            if self._left < 0:
+                self._error = _TOO_LARGE_MESSAGE
+        self.has_ended = len(block) < size or bool(self._error)
+        if self._error:
+            raise MalformedEventError(self._error)
+        return block
+
+    def _read_uncompressed(self, size: int) -> bytes:
+        block = b""
+        while len(block) < size and (piece := self._input.read(size - len(block))):
+            block += piece
+        return block
+
+
 class TransactionPayloadDecompressor:
     """Decompresses one TRANSACTION_PAYLOAD event part by part, holding one inner event at a time."""
 
@@ -48,8 +173,7 @@ class TransactionPayloadDecompressor:
         # the first bytes of a zstd frame.
         self._kept = b""
         self._unpack: zstandard.ZstdDecompressionObj | None = None
-        # The compression type is None until the payload header has been read.
-        self._compression: int | None = None
+        self._header: PayloadHeader | None = None
         # This is the number of decompressed bytes still expected, according to the uncompressed size in the
         # TRANSACTION_PAYLOAD header; None if that size is unknown.
         self._left: int | None = None
@@ -64,7 +188,7 @@ class TransactionPayloadDecompressor:
         inner event.
         """
         is_in_event = bool(self._events or self._skipped)
-        return self._compression is not None and not (self._unpack or self._left or is_in_event)
+        return self._header is not None and not (self._unpack or self._left or is_in_event)
 
     def take(self, part: bytes) -> Iterator[bytes]:
         """Decompress the next bytes of a TRANSACTION_PAYLOAD event, and yield each inner event that is now complete.
@@ -79,37 +203,16 @@ class TransactionPayloadDecompressor:
         """Decompress the next bytes of a TRANSACTION_PAYLOAD event, and yield the output as raw chunks, without
         splitting it into events.
         """
-        if self._compression is None:
-            part = self._read_header(self._kept + part)
+        if self._header is None:
+            self._kept += part
+            self._header = PayloadHeader.decode(self._kept)
+            if self._header is None:
+                return
+            part, self._kept, self._left = self._kept[self._header.size :], b"", self._header.unpacked_size
         for at in range(0, len(part), _DECOMPRESS_STEP_BYTES):
             step = part[at : at + _DECOMPRESS_STEP_BYTES]
-            if data := step if self._compression == _NONE else self._decompress_next_bytes(step):
+            if data := self._decompress_next_bytes(step) if self._header.is_compressed else step:
                 yield data
-
-    def _read_header(self, start: bytes) -> bytes:
-        """Parse the header of a TRANSACTION_PAYLOAD event (compression type and uncompressed size), and return the
-        bytes that follow the header. Return b"" if the header has not fully arrived.
-        """
-        at, fields = EVENT_HEADER_BYTES, {_COMPRESSION: _ZSTD}
-        while at < len(start):
-            kind, at = read_lenenc_int(start, at)
-            if kind == _END:
-                self._kept, self._compression = b"", fields[_COMPRESSION]
-                if self._compression == _ZSTD:
-                    self._left = fields.get(_UNPACKED_SIZE)
-                elif self._compression != _NONE:
-                    raise MalformedEventError(
-                        f"a transaction with the unsupported compression type {self._compression}"
-                    )
-                return start[at:]
-            size, at = read_lenenc_int(start, at)
-            if kind in {_COMPRESSION, _UNPACKED_SIZE}:
-                fields[kind], _ = read_lenenc_int(start, at)
-            at += size
-            if at > _PAYLOAD_HEADER_BYTES_MAX:
-                raise MalformedEventError("the header of a compressed transaction has no end")
-        self._kept = start
-        return b""
 
     def _decompress_next_bytes(self, step: bytes) -> bytes:
         """Decompress the next few bytes of a TRANSACTION_PAYLOAD event, and return the output.
@@ -136,7 +239,7 @@ class TransactionPayloadDecompressor:
         if self._left is not None:
             self._left -= len(unpacked)
             if self._left < 0:
-                raise MalformedEventError("a compressed transaction is larger than it states")
+                raise MalformedEventError(_TOO_LARGE_MESSAGE)
         return unpacked
 
     def _split_into_events(self, data: bytes) -> Iterator[bytes]:

@@ -3,6 +3,7 @@
 | module | contains |
 |---|---|
 | `stream` | the filter of one dump: stored packets in, packets out |
+| `steps` | the output and the requests that a filter yields |
 | `kinds`, `event_filter` | the rules, for one event after another |
 | `row_runs` | the same rules for many row transactions at once |
 | `savepoints` | savepoints without the names that the user must not see |

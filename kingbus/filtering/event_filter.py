@@ -11,8 +11,10 @@ from typing import Final
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType, event_type_name
 from kingbus.binlog.events import table_id
+from kingbus.binlog.excerpts import Excerpt
 from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET, BytesLike
 from kingbus.binlog.mariadb import FLAG_COMPLETED_XA, FLAG_STANDALONE, MariaDBGtid, rewrite_gtid_as_plain_transaction
+from kingbus.binlog.receive_buffer import PACKET_LENGTH_MAX
 from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET, TRUNCATED_EVENT_MESSAGE, read_schema_and_table
 from kingbus.filtering import kinds
 from kingbus.filtering.kinds import ROW_EVENT_FLAGS_OFFSET, STATEMENT_END_FLAG
@@ -47,6 +49,8 @@ _BufferedEvent = tuple[bytes, int]
 """A binlog event that the table filter has buffered until it knows whether to send the event, as (event bytes, binlog
 position of the event's end).
 """
+_BufferedHead = tuple[bytes, int, int, Excerpt | None]
+"""A buffered event that may be large, as (event or its head, position of its end, size, what follows the head)."""
 
 
 class TriggerHistoryNeededError(Exception):
@@ -69,6 +73,11 @@ def is_table_allowed(patterns: TablePatterns, table_map: BytesLike) -> bool:
     if reason := patterns.describe_letter_case_mismatch(database, table):
         raise TableListMustChangeError(reason)
     return False
+
+
+def is_whole_event(head: BytesLike, size: int, rest: Excerpt | None) -> bool:
+    """Return whether `head` and `rest` are a whole event of less than 16 MiB, which the filter may buffer."""
+    return len(head) + len(rest or ()) == size <= PACKET_LENGTH_MAX
 
 
 def _decode_name(name: bytes) -> str:
@@ -108,15 +117,15 @@ class EventFilter:
         self._xa: list[_BufferedEvent] | None = None
         self._xid = b""
         self._gtid: _BufferedEvent | None = None
-        self._context: list[_BufferedEvent] = []
+        self._context: list[_BufferedHead] = []
         # This maps the table ids from the current statement's TABLE_MAP events to whether the user may see each table.
         # MySQL's table ids are only valid within one statement.
-        self._tables: dict[int, bool] = {}
+        self.is_table_id_allowed: dict[int, bool] = {}
         self._maps: list[_BufferedEvent] = []
         self._savepoints = SavepointRenamer()
         self._maps_sent = 0
         self._held_bytes = 0
-        self._rows: _BufferedEvent | None = None
+        self._rows: _BufferedHead | None = None
         self._ended_early = False
         self._payload: range | None = None
         self._payload_log_pos = 0
@@ -157,22 +166,22 @@ class EventFilter:
             raise FilterRequiresGtidsError("it is compressed")
         self._payload, self._payload_log_pos = range(start, end), 0
 
-    def filter_event(self, event: BytesLike, size: int, end: int) -> None:
+    def filter_event(self, event: BytesLike, size: int, end: int, rest: Excerpt | None = None) -> None:
         """Filter the next binlog event, which has `size` bytes and ends at the binlog position `end`.
 
-        For a very large event, `event` holds only the first part, and the caller passes the remaining bytes directly to
-        the output buffer.
+        Of a large event, `event` is the head and `rest` follows it. The caller passes the event's further packets
+        directly to the output buffer.
         """
         kind = kinds.kind_of_event(event)
         if kind == kinds.ROWS:
-            self._handle_row_event(event, size, end)
+            self._handle_row_event(event, size, end, rest)
         elif kind == kinds.DROPPED:
             if not self.is_begun and self.is_between_statements:
                 self._out.pad_dropped_event(event, end)
         elif kind == kinds.CONTEXT:
-            self._held_bytes += size if len(event) == size else BUFFERED_STATEMENT_BYTES_MAX + 1
+            self._held_bytes += size if is_whole_event(event, size, rest) else BUFFERED_STATEMENT_BYTES_MAX + 1
             if self._held_bytes <= BUFFERED_STATEMENT_BYTES_MAX:
-                self._context.append((bytes(event), end))
+                self._context.append((bytes(event), end, size, rest))
         elif len(event) < size:
             raise UnfilterableTransactionError("it has a statement of 16 MiB or more")
         elif kind == kinds.MAP:
@@ -193,7 +202,7 @@ class EventFilter:
                 "table filter cannot handle"
             )
 
-    def _add_event_to_output(self, event: BytesLike, end: int, size: int = 0) -> None:
+    def _add_event_to_output(self, event: BytesLike, end: int, size: int = 0, rest: Excerpt | None = None) -> None:
         log_pos = None
         if self._payload is not None:
             # Give each decompressed event a `log_pos` that lies inside the original TRANSACTION_PAYLOAD event. A client
@@ -201,7 +210,7 @@ class EventFilter:
             first_end = self._payload.start + len(event) + self._out.crc_bytes
             log_pos = self._payload_log_pos = self._payload_log_pos or min(first_end, end - 1)
             self._out.has_grown = True
-        self._out.add_event_start(event, size or len(event), end, log_pos)
+        self._out.add_event_start(event, size or len(event), end, log_pos, rest)
 
     # The following methods handle the events that begin and end a transaction.
 
@@ -275,14 +284,14 @@ class EventFilter:
             raise UnfilterableTransactionError(
                 "one of the transaction's statements has too many tables for the table filter"
             )
-        wanted = self._tables[table_id(event)] = is_table_allowed(self._patterns, event)
+        wanted = self.is_table_id_allowed[table_id(event)] = is_table_allowed(self._patterns, event)
         if wanted:
             self._maps.append((bytes(event), end))
 
-    def _handle_row_event(self, event: BytesLike, size: int, end: int) -> None:
+    def _handle_row_event(self, event: BytesLike, size: int, end: int, rest: Excerpt | None) -> None:
         if len(event) <= ROW_EVENT_BODY_OFFSET:
             raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
-        wanted = self._tables.get(table_id(event))
+        wanted = self.is_table_id_allowed.get(table_id(event))
         if wanted is None:
             raise UnfilterableTransactionError(
                 "the transaction has rows without the name of their table (no TABLE_MAP event)"
@@ -290,15 +299,14 @@ class EventFilter:
         is_last = event[ROW_EVENT_FLAGS_OFFSET] & STATEMENT_END_FLAG
         if wanted:
             self._emit_buffered_events()
-            if is_last or all(self._tables.values()):
-                self._add_event_to_output(event, end, size)
-            elif len(event) == size:
-                self._rows = bytes(event), end
+            if is_last or all(self.is_table_id_allowed.values()):
+                self._add_event_to_output(event, end, size, rest)
+            elif is_whole_event(event, size, rest):
+                self._rows = bytes(event), end, size, rest
             else:
                 # This row event is too large to buffer until it is known whether it is the statement's last allowed
                 # event. So set its STMT_END flag now, and send any further allowed rows as a new statement.
-                self._add_event_to_output(_copy_with_statement_end_flag(event[:ROW_EVENT_BODY_OFFSET]), end, size)
-                self._out.add_event_continuation(memoryview(event)[ROW_EVENT_BODY_OFFSET:])
+                self._add_event_to_output(_copy_with_statement_end_flag(event), end, size, rest)
                 self._ended_early = True
         if is_last:
             self._flush_and_reset_statement()
@@ -323,8 +331,8 @@ class EventFilter:
 
     def _flush_and_reset_statement(self) -> None:
         if self._rows is not None:
-            self._add_event_to_output(_copy_with_statement_end_flag(self._rows[0]), self._rows[1])
-        self._rows, self._tables, self._maps, self._context = None, {}, [], []
+            self._add_event_to_output(_copy_with_statement_end_flag(self._rows[0]), *self._rows[1:])
+        self._rows, self.is_table_id_allowed, self._maps, self._context = None, {}, [], []
         self._maps_sent, self._held_bytes, self._ended_early = 0, 0, False
 
     # The following methods filter QUERY events, which contain SQL statements.
@@ -361,9 +369,9 @@ class EventFilter:
             database=query.database if verdict.database is None else verdict.database.encode(),
             pads=pads,
         )
-        for held in self._context:
+        for variable in self._context:
             self._emit_buffered_gtid()
-            self._add_event_to_output(*held)
+            self._add_event_to_output(*variable)
         self._emit_boundary_event(
             changed, end, TransactionBoundary.INSIDE if self.is_begun else TransactionBoundary.ENDS
         )

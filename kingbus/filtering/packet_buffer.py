@@ -5,7 +5,9 @@ Each event keeps its original `log_pos`, from which most clients take their posi
 lengths instead, and may need filler events. See docs/decisions/0056-filtered-dumps.md.
 """
 
+from collections import deque
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import accumulate
 from struct import Struct
@@ -17,8 +19,9 @@ from numpy.typing import NDArray
 from kingbus.binlog.artificial import build_event
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import EventType
+from kingbus.binlog.excerpts import LARGE_PACKET_BYTES, BytesInMemory, Excerpt
 from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_SIZE_OFFSET, FLAG_IGNORABLE, BytesLike
-from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX
+from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES
 from kingbus.crc import crc32
 from kingbus.errors import KingbusError
 
@@ -60,7 +63,21 @@ class FilteredPackets:
     data: memoryview
     packet_offsets: NDArray[np.int64]
     end_position: int
-    continues_split_event: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LargeEventPart:
+    """A part of a large event in the filter's output, whose bytes are read only when they are sent.
+
+    The first part has the event's `head`, and its `size` without the checksum that the sender must compute. The last
+    part has `end_position`, the client's binlog position after the event.
+    """
+
+    head: bytes = b""
+    size: int = 0
+    needs_checksum: bool = False
+    rest: Excerpt
+    end_position: int | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,15 +125,13 @@ class FilteredPacketBuffer:
         """
         self.size = 0
         """The total size in bytes of the packets in this buffer, not counting filler events."""
-        self._items: list[tuple[bytearray, int] | range | FilteredPackets | LengthenedTransactionMarker] = []
+        self._items: list[tuple[bytearray, int] | range | LargeEventPart | LengthenedTransactionMarker] = []
         # This many buffered items belong to complete transactions, and are kept if the current transaction is refused.
         self._whole = 0
         self._server_id = 0
-        # The following fields hold the unfinished MySQL packet, remaining byte count, running checksum and end position
-        # of a binlog event that arrives in several parts.
-        self._packet = bytearray()
-        self._left = self._crc = self._end = 0
-        self._is_continued = False
+        # The bytes that a large event still lacks, and the position at which it ends.
+        self._left = self._end = 0
+        self._original: tuple[memoryview, Excerpt] | None = None
 
     def add(self, event: BytesLike, end: int, log_pos: int | None = None) -> None:
         """Add a binlog event to the output, and compute its checksum. `event` has no checksum, and `end` is the binlog
@@ -124,19 +139,20 @@ class FilteredPacketBuffer:
         """
         self.add_event_start(event, len(event), end, log_pos)
 
-    def add_unchanged_event(self, event: BytesLike, end: int) -> None:
+    def add_unchanged_event(self, event: BytesLike, size: int, end: int, rest: Excerpt | None) -> None:
         """Add a binlog event to the output as it is, keeping its original checksum and `log_pos`.
         `end` is the binlog position at which the event ends.
         """
         crc_bytes, self.crc_bytes = self.crc_bytes, 0
-        self.add(event, end, _UINT32_STRUCT.unpack_from(event, _LOG_POS_AT)[0])
+        self.add_event_start(event, size, end, _UINT32_STRUCT.unpack_from(event, _LOG_POS_AT)[0], rest)
         self.crc_bytes = crc_bytes
 
-    def add_event_start(self, part: BytesLike, size: int, end: int, log_pos: int | None = None) -> None:
-        """Add the first part of a binlog event of `size` bytes to the output. The caller passes the remaining bytes to
-        `add_event_continuation`.
+    def add_event_start(
+        self, part: BytesLike, size: int, end: int, log_pos: int | None = None, rest: Excerpt | None = None
+    ) -> None:
+        """Add an event of `size` bytes whose original ends at the binlog position `end`.
 
-        `end` is the binlog position at which the original event ends.
+        Of a large event, `part` is the head and `rest` follows it. Further packets go to `add_event_continuation`.
         """
         if end <= self.start:
             return
@@ -147,43 +163,48 @@ class FilteredPacketBuffer:
         _UINT32_STRUCT.pack_into(head, EVENT_SIZE_OFFSET, size + self.crc_bytes)
         if log_pos is not None or self.stamps:
             _UINT32_STRUCT.pack_into(head, _LOG_POS_AT, (end if log_pos is None else log_pos) & 0xFFFF_FFFF)
-        self._packet = bytearray(PACKET_HEADER_BYTES + 1) + head
-        self._left, self._crc, self._end = size - EVENT_HEADER_BYTES, crc32(head), end
-        self._is_continued = False
-        self.add_event_continuation(memoryview(part)[EVENT_HEADER_BYTES:])
-
-    def add_event_continuation(self, part: memoryview) -> None:
-        """Append the next bytes of the binlog event that `add_event_start` has started.
-
-        Do nothing if no event is in progress. Bytes beyond the event's size are ignored.
-        """
-        if not self._packet:
+        body = memoryview(part)[EVENT_HEADER_BYTES:]
+        if rest is None and size > LARGE_PACKET_BYTES:
+            body, rest = self._split_large_body(body)
+        if rest is not None:
+            self._left, self._end = size - EVENT_HEADER_BYTES - len(body), end
+            self._add_large_event_part(rest, bytes(head + body), size)
             return
-        part = part[: self._left]
-        self._left -= len(part)
-        self._crc = crc32(part, self._crc)
-        self._write(part)
-        if not self._left:
-            self._write(_UINT32_STRUCT.pack(self._crc)[: self.crc_bytes])
-            self.position = self._end
-            self._finish_current_packet()
+        packet = bytearray((size + self.crc_bytes + 1).to_bytes(PACKET_HEADER_BYTES + 1, "little")) + head
+        packet += body
+        if self.crc_bytes:
+            packet += _UINT32_STRUCT.pack(crc32(body, crc32(head)))
+        self.size, self.position = self.size + len(packet), end
+        self._items.append((packet, end))
 
-    def _write(self, part: bytes | memoryview) -> None:
-        while len(part) >= (room := PACKET_HEADER_BYTES + PACKET_LENGTH_MAX - len(self._packet)):
-            self._packet += part[:room]
-            self._finish_current_packet()
-            self._packet, self._is_continued, part = (bytearray(PACKET_HEADER_BYTES), True, part[room:])
-        self._packet += part
+    def add_event_continuation(self, part: Excerpt) -> None:
+        """Add the next packet's bytes of the large event in progress, if any, up to the event's size."""
+        if self._left:
+            self._add_large_event_part(part.first(self._left))
 
-    def _finish_current_packet(self) -> None:
-        packet, self._packet = self._packet, bytearray()
-        _UINT32_STRUCT.pack_into(packet, 0, len(packet) - PACKET_HEADER_BYTES)
-        self.size += len(packet)
-        if self._is_continued or len(packet) > OUTPUT_CHUNK_BYTES:
-            offsets = np.zeros(1, np.int64)
-            self._items.append(FilteredPackets(memoryview(packet), offsets, self.position, self._is_continued))
-        else:
-            self._items.append((packet, self.position))
+    def _add_large_event_part(self, rest: Excerpt, head: bytes = b"", size: int = 0) -> None:
+        self._left -= len(rest)
+        self.size += len(head) + len(rest)
+        end = None if self._left else self._end
+        self.position = end or self.position
+        self._items.append(
+            LargeEventPart(head=head, size=size, needs_checksum=bool(self.crc_bytes), rest=rest, end_position=end)
+        )
+
+    @contextmanager
+    def referring_to(self, data: memoryview, excerpt: Excerpt) -> Iterator[None]:
+        """Within the block, keep only `excerpt` of a large event that ends with its `data`, as most statements do."""
+        self._original = data, excerpt
+        try:
+            yield
+        finally:
+            self._original = None
+
+    def _split_large_body(self, body: memoryview) -> tuple[memoryview, Excerpt]:
+        whole = body.tobytes()
+        if self._original is not None and whole.endswith(self._original[0]):
+            return body[: len(body) - len(self._original[0])], self._original[1]
+        return body[:0], Excerpt(BytesInMemory(whole), 0, len(whole))
 
     def pad_dropped_event(self, event: BytesLike, end: int) -> None:
         """Add the filler for an event that is dropped between two transactions, if the client needs fillers.
@@ -221,9 +242,9 @@ class FilteredPacketBuffer:
         after the table filter has refused that transaction.
         """
         del self._items[self._whole :]
-        self._packet = bytearray()
+        self._left = 0
 
-    def drain_packets(self) -> Iterator[FilteredPackets | LengthenedTransactionMarker]:
+    def drain_packets(self) -> Iterator[FilteredPackets | LargeEventPart | LengthenedTransactionMarker]:
         """Empty the buffer, and yield its MySQL packets for sending to the replica, with small packets joined into
         larger chunks. `LengthenedTransactionMarker` markers are yielded in their place in the sequence.
         """
@@ -231,8 +252,8 @@ class FilteredPacketBuffer:
         size = end = 0
         for item in self._drain_output_with_filler_events():
             if run and (size > OUTPUT_CHUNK_BYTES or not isinstance(item, tuple)):
-                yield _join_packets(run, end)
-                run, size = [], 0
+                size = 0
+                yield _take_joined_packets(run, end)
             if isinstance(item, tuple):
                 packet, end = item
                 run.append(packet)
@@ -240,13 +261,14 @@ class FilteredPacketBuffer:
             else:
                 yield item
         if run:
-            yield _join_packets(run, end)
+            yield _take_joined_packets(run, end)
 
     def _drain_output_with_filler_events(
         self,
-    ) -> Iterator[tuple[bytearray, int] | FilteredPackets | LengthenedTransactionMarker]:
-        items, self._items, self._whole, self.size = self._items, [], 0, 0
-        for item in items:
+    ) -> Iterator[tuple[bytearray, int] | LargeEventPart | LengthenedTransactionMarker]:
+        items, self._items, self._whole, self.size = deque(self._items), [], 0, 0
+        while items:
+            item = items.popleft()  # What has been sent is freed, while the dump waits for its replica.
             if not isinstance(item, range):
                 yield item
                 continue
@@ -258,6 +280,8 @@ class FilteredPacketBuffer:
                 yield bytearray(_UINT32_STRUCT.pack(size + 1) + b"\0" + event), at
 
 
-def _join_packets(packets: list[bytearray], end: int) -> FilteredPackets:
+def _take_joined_packets(packets: list[bytearray], end: int) -> FilteredPackets:
     offsets = np.fromiter(accumulate(map(len, packets), initial=0), np.int64, len(packets))
-    return FilteredPackets(memoryview(b"".join(packets)), offsets, end)
+    joined = b"".join(packets)
+    packets.clear()
+    return FilteredPackets(memoryview(joined), offsets, end)

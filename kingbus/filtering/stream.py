@@ -2,13 +2,12 @@
 can run and memory use stays low.
 
 Long sequences of row-based transactions go to the numpy filter in `row_runs`, and all other events go to
-`event_filter`. Events that span several packets are never assembled in memory, and compressed transactions are
-decompressed incrementally.
+`event_filter`. Of a large event the filter holds only the head and an excerpt, and of a large compressed
+transaction one window of its events, so a filter that waits for its replica takes little memory.
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass
-from enum import Enum
+from struct import Struct
 from typing import Final
 
 import numpy as np
@@ -16,20 +15,27 @@ import numpy as np
 from kingbus.binlog.boundary import IndexArray
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
+from kingbus.binlog.excerpts import HEAD_BYTES, LARGE_PACKET_BYTES, BytesInMemory, ByteSource, Excerpt
 from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_SIZE_OFFSET, EVENT_TYPE_OFFSET, BytesLike
-from kingbus.binlog.payload import TransactionPayloadDecompressor
+from kingbus.binlog.payload import CompressedTransaction, PayloadHeader, PayloadUnpacker
 from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX
+from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET
 from kingbus.filtering import kinds
-from kingbus.filtering.event_filter import EventFilter, TriggerHistoryNeededError
+from kingbus.filtering.event_filter import EventFilter, TriggerHistoryNeededError, is_whole_event
 from kingbus.filtering.packet_buffer import (
     OUTPUT_CHUNK_BYTES,
     FilteredPacketBuffer,
-    FilteredPackets,
-    LengthenedTransactionMarker,
     UnfilterableTransactionError,
 )
 from kingbus.filtering.row_runs import PACKET_EVENT_OFFSET, BulkRowFilter
-from kingbus.filtering.statements import StatementFilter
+from kingbus.filtering.steps import (
+    FilterStep,
+    FilterYieldPoint,
+    ReadRequest,
+    UnpackRequest,
+    ViewAndTriggerLookupRequest,
+    XaTransactionLookupRequest,
+)
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.statements.query_events import QueryEvent, get_completed_xa_id
 
@@ -54,47 +60,15 @@ _YIELDS_WHILE_BUFFERING_MAX: Final = 16
 transaction is refused within that time, the replica has received none of it.
 """
 _LONG_STATEMENT_BYTES: Final = 8 << 10
-
-
-class FilterYieldPoint(Enum):
-    """A marker that the table filter's generator yields between packets, to ask its async caller to let other tasks
-    run. The value says whether the filter's next step may be slow.
-    """
-
-    SHORT = "the next step is short"
-    LONG = "the next step may take long"
-
-
-@dataclass(frozen=True, slots=True)
-class XaTransactionLookupRequest:
-    """The table filter's request to find out whether the earlier XA transaction `xid` was sent as an ordinary empty
-    transaction. If so, its XA COMMIT must be replaced too.
-
-    The caller searches the binlog before `position`, and stores the answer in
-    `TableFilteredBinlogStream.emptied_xa_transactions`.
-    """
-
-    xid: bytes
-    position: int
-
-
-@dataclass(frozen=True, slots=True)
-class ViewAndTriggerLookupRequest:
-    """The table filter's request to find the views and triggers that were created in the binlog before `position`. The
-    caller stores them in `statements.side_effects`.
-    """
-
-    statement_filter: StatementFilter
-    position: int
-
-
-FilterOutputItem = (
-    FilteredPackets
-    | LengthenedTransactionMarker
-    | FilterYieldPoint
-    | XaTransactionLookupRequest
-    | ViewAndTriggerLookupRequest
-)
+_WINDOW_BYTES: Final = 128 << 10
+"""The bytes of a compressed transaction that a filter holds at once, unpacked, and again as output. A transaction up to
+this size is unpacked by each filter, and a larger one by the node for all of them.
+"""
+_INCOMPLETE_PAYLOAD_MESSAGE: Final = "a compressed transaction (TRANSACTION_PAYLOAD event) is incomplete"
+_NO_BYTES: Final = BytesInMemory(b"")
+_KINDS_DECIDED_BY_HEAD: Final = frozenset((kinds.ROWS, kinds.DROPPED, kinds.CONTEXT, kinds.UNKNOWN))
+_ROW_EVENT_HEAD: Final = Struct("<4xB4xI6xIHB")
+"""A row event's type, size, table id in two parts, and flags."""
 
 
 class TableFilteredBinlogStream:
@@ -117,10 +91,9 @@ class TableFilteredBinlogStream:
         self._events = EventFilter(patterns, self.out)
         self._is_in_event = False
         self._work = self._pauses = 0
-        self._payload: TransactionPayloadDecompressor | None = None
-        self._unpacked = bytearray()
-        # This many bytes of a large event inside a compressed transaction have yet to be decompressed.
-        self._unpacked_left = 0
+        self._source: ByteSource = _NO_BYTES
+        # The header and the parts so far of a compressed transaction, which is filtered at its last packet.
+        self._payload: tuple[PayloadHeader, list[Excerpt]] | None = None
 
     @property
     def is_in_transaction(self) -> bool:
@@ -148,7 +121,6 @@ class TableFilteredBinlogStream:
         emptied, self._events = self.emptied_xa_transactions, EventFilter(self._patterns, self.out)
         self._events.emptied = emptied
         self._is_in_event, self._payload = False, None
-        self._unpacked, self._unpacked_left = bytearray(), 0
 
     def move_to(self, position: int) -> None:
         """Set the binlog position at which the next input event starts, for example after transactions were skipped.
@@ -161,20 +133,20 @@ class TableFilteredBinlogStream:
             self.emptied_xa_transactions.clear()
 
     def filter_packets(
-        self, data: memoryview, offsets: IndexArray, first: int, last: int
-    ) -> Iterator[FilterOutputItem]:
-        """Apply the user's table filter to the binlog packets with the indexes `first` to `last` -
-        1. Yield the packets to send, and requests that the caller let other tasks run or search
-        earlier binlog events.
+        self, source: ByteSource, data: memoryview, offsets: IndexArray, packets: range
+    ) -> Iterator[FilterStep]:
+        """Apply the user's table filter to some packets of a batch, and yield the output and requests to the caller.
+
+        `data` has the batch's packets, but needs only the heads of large ones. `source` can read all their bytes.
 
         Raises UnfilterableTransactionError for a transaction that cannot be filtered safely, after yielding all earlier
         transactions. Raises InvalidStartPositionError if the replica's start position is not an event boundary.
         """
-        self.packet = first
-        sizes = np.diff(offsets[first : last + 1])
-        full = first + np.flatnonzero(sizes == PACKET_HEADER_BYTES + PACKET_LENGTH_MAX)
+        first, last = packets.start, packets.stop
+        self.packet, self._source = first, source
+        large = first + np.flatnonzero(np.diff(offsets[first : last + 1]) > LARGE_PACKET_BYTES)
         try:
-            for stop in (*full.tolist(), last):
+            for stop in (*large.tolist(), last):
                 if self._is_in_event and self.packet < stop:
                     yield from self._filter_packet(data, offsets)
                 yield from self._filter_single_packet_events(data, offsets, stop)
@@ -187,10 +159,9 @@ class TableFilteredBinlogStream:
                 raise
             raise UnfilterableTransactionError(f"a binlog event cannot be read: {error}") from error
         yield from self.out.drain_packets()
+        self._source = _NO_BYTES
 
-    def _filter_single_packet_events(
-        self, data: memoryview, offsets: IndexArray, stop: int
-    ) -> Iterator[FilterOutputItem]:
+    def _filter_single_packet_events(self, data: memoryview, offsets: IndexArray, stop: int) -> Iterator[FilterStep]:
         """Filter the packets up to the index `stop`, each of which holds one complete binlog event.
         Long runs of row transactions are filtered in bulk, and other events one by one.
         """
@@ -221,29 +192,39 @@ class TableFilteredBinlogStream:
                     continue
             yield from self._filter_packet(data, offsets)
 
-    def _filter_packet(self, data: memoryview, offsets: IndexArray) -> Iterator[FilterOutputItem]:
-        part = data[offsets.item(self.packet) + PACKET_HEADER_BYTES : offsets.item(self.packet + 1)]
-        continues, self._is_in_event = self._is_in_event, len(part) == PACKET_LENGTH_MAX
+    def _filter_packet(self, data: memoryview, offsets: IndexArray) -> Iterator[FilterStep]:
+        start, stop = offsets.item(self.packet), offsets.item(self.packet + 1)
+        is_large, start = stop - start > LARGE_PACKET_BYTES, start + PACKET_HEADER_BYTES
+        continues, self._is_in_event = self._is_in_event, stop - start == PACKET_LENGTH_MAX
         if not continues:
-            part = part[1:]
+            start += 1
+            part = data[start : start + HEAD_BYTES if is_large else stop]
             size, kind = (_declared_event_size(part), kinds.KIND_OF_EVENT_TYPE[part[EVENT_TYPE_OFFSET]])
             self._start, self.position = self.position, self.position + size
+            if kind != kinds.FILE:
+                size -= self.out.crc_bytes
+            rest = Excerpt(self._source, start, stop).first(size).after(HEAD_BYTES) if is_large else None
             if kind == kinds.FILE:
-                self.out.add_unchanged_event(part, self.position)
+                self.out.add_unchanged_event(part, size, self.position, rest)
                 self.out.mark_transaction_complete()
             elif kind == kinds.PAYLOAD:
-                self._events.begin_compressed_payload(self._start, self.position)
-                self._payload = TransactionPayloadDecompressor()
+                yield from self._begin_payload(part[:size], Excerpt(self._source, start, stop).first(size))
             else:
-                size -= self.out.crc_bytes
-                yield from self._filter_event(part[:size], size)
+                yield from self._filter_event(part[:size], size, rest)
         elif self._payload is None:
-            self.out.add_event_continuation(part)
-        if self._payload is not None:
-            yield from self._filter_compressed_part(self._payload, part)
+            self.out.add_event_continuation(Excerpt(self._source, start, stop))
+        else:
+            header, parts = self._payload
+            left = self.position - self._start - self.out.crc_bytes - header.size - sum(map(len, parts))
+            parts.append(Excerpt(self._source, start, stop).first(left))
+        if self._payload is not None and not self._is_in_event:
+            request, self._payload = UnpackRequest(self._start, CompressedTransaction(*self._payload)), None
+            yield request
+            yield from self._filter_unpacked_events(b"", request.events)
         self.packet += 1
 
-    def _filter_event(self, event: BytesLike, size: int) -> Iterator[FilterOutputItem]:
+    def _filter_event(self, event: BytesLike, size: int, rest: Excerpt | None = None) -> Iterator[FilterStep]:
+        """Filter an event of `size` bytes. Of a large one, `event` is the head, and `rest` is what follows it."""
         type_ = event[EVENT_TYPE_OFFSET]
         if kinds.KIND_OF_EVENT_TYPE[type_] == kinds.QUERY:
             self._work += size // _SQL_BYTES_COUNTED_AS_ONE_EVENT
@@ -255,16 +236,33 @@ class TableFilteredBinlogStream:
                 if xid and xid not in self.emptied_xa_transactions:
                     yield from self.out.drain_packets()
                     yield XaTransactionLookupRequest(xid, self._start)
-        try:
-            self._events.filter_event(event, size, self.position)
-        except TriggerHistoryNeededError:
+        while True:
+            try:
+                if (
+                    rest is None
+                    or not is_whole_event(event, size, rest)
+                    or kinds.kind_of_event(event) in _KINDS_DECIDED_BY_HEAD
+                ):
+                    self._events.filter_event(event, size, self.position, rest)
+                else:
+                    yield from self._filter_large_statement(event, size, rest)
+                break
+            except TriggerHistoryNeededError:
+                pass  # Leave this block first: its traceback holds the statement.
             yield ViewAndTriggerLookupRequest(self._events.statements, self._start)
-            self._events.filter_event(event, size, self.position)
         self._work += 1
         if self._work >= EVENTS_BETWEEN_TASK_YIELDS:
             yield from self._yield_to_other_tasks()
 
-    def _yield_to_other_tasks(self) -> Iterator[FilterOutputItem]:
+    def _filter_large_statement(self, head: BytesLike, size: int, rest: Excerpt) -> Iterator[FilterStep]:
+        request = ReadRequest(rest, is_statement=True)
+        yield request
+        event = b"".join((head, request.take_answer()))
+        with self.out.referring_to(memoryview(event)[len(head) :], rest):
+            self._events.filter_event(event, size, self.position)
+        self._work = EVENTS_BETWEEN_TASK_YIELDS
+
+    def _yield_to_other_tasks(self) -> Iterator[FilterStep]:
         self._work, self._pauses = 0, self._pauses + 1
         if (
             self.out.size > OUTPUT_CHUNK_BYTES
@@ -275,35 +273,72 @@ class TableFilteredBinlogStream:
             yield from self.out.drain_packets()
         yield FilterYieldPoint.SHORT
 
-    def _filter_compressed_part(
-        self, payload: TransactionPayloadDecompressor, part: memoryview
-    ) -> Iterator[FilterOutputItem]:
-        unpacked = self._unpacked
-        for data in payload.decompress_raw_bytes(bytes(part)):
-            rest = min(self._unpacked_left, len(data))
-            if rest:
-                self._unpacked_left -= rest
-                self.out.add_event_continuation(memoryview(data)[:rest])
-            unpacked += memoryview(data)[rest:]
-            while len(unpacked) >= EVENT_HEADER_BYTES:
-                size = _declared_event_size(unpacked)
-                if len(unpacked) < min(size, PACKET_LENGTH_MAX):
+    def _begin_payload(self, head: memoryview, event: Excerpt) -> Iterator[FilterStep]:
+        """Filter a small compressed transaction, or begin to collect the parts of a large one."""
+        self._events.begin_compressed_payload(self._start, self.position)
+        header = PayloadHeader.decode(head)
+        if header is None:
+            raise MalformedEventError(_INCOMPLETE_PAYLOAD_MESSAGE)
+        if len(head) == len(event) and (header.unpacked_size or 0) <= _WINDOW_BYTES:
+            events = _unpack_if_small(header, head)
+            if events is not None:
+                yield from self._filter_unpacked_events(events, None)
+                return
+        self._payload = header, [event.after(header.size)]
+
+    def _filter_unpacked_events(self, window: BytesLike, source: ByteSource | None) -> Iterator[FilterStep]:
+        """Filter the events inside a compressed transaction, which are all in `window` or else read from `source`."""
+        base = at = 0  # The window's offset in the transaction, and the next event's offset in the window.
+        while True:
+            at = self._skip_excluded_rows(window, at)
+            size = _declared_event_size(window, at) if at + EVENT_HEADER_BYTES <= len(window) else EVENT_HEADER_BYTES
+            is_large = source is not None and size > _WINDOW_BYTES
+            stop = at + (HEAD_BYTES if is_large else size)
+            if stop <= len(window):
+                rest = Excerpt(source, base + stop, base + at + size) if source is not None and is_large else None
+                yield from self._filter_event(window[at:stop], size, rest)
+                at += size
+                if source is not None and self.out.size > _WINDOW_BYTES:
+                    yield from self.out.drain_packets()
+            elif source is None or 0 < len(window) < _WINDOW_BYTES:
+                break
+            else:
+                base, at, window = base + at, 0, b""
+                request = ReadRequest(Excerpt(source, base, base + _WINDOW_BYTES))
+                yield request
+                if not (window := request.take_answer()):
                     break
-                event = unpacked[:size]
-                del unpacked[:size]
-                self._unpacked_left = size - len(event)
-                yield from self._filter_event(event, size)
-            self._work += 1 + len(data) // _DECOMPRESSED_BYTES_PER_WORK_UNIT
-            if self._work >= EVENTS_BETWEEN_TASK_YIELDS:
-                yield from self._yield_to_other_tasks()
-        if not self._is_in_event:
-            self._payload = None
-            if unpacked or self._unpacked_left or self._events.is_begun:
-                raise MalformedEventError("a compressed transaction (TRANSACTION_PAYLOAD event) is incomplete")
+                self._work += len(window) // _DECOMPRESSED_BYTES_PER_WORK_UNIT
+                if self._work >= EVENTS_BETWEEN_TASK_YIELDS:
+                    yield from self._yield_to_other_tasks()
+        if at != len(window) or self._events.is_begun or self._events.is_holding_back_gtid:
+            raise MalformedEventError(_INCOMPLETE_PAYLOAD_MESSAGE)
+
+    def _skip_excluded_rows(self, window: BytesLike, at: int) -> int:
+        """Return the offset after the row events at `at` that belong to excluded tables and end no statement."""
+        tables, last = self._events.is_table_id_allowed, len(window) - _ROW_EVENT_HEAD.size
+        while at <= last:
+            type_, size, low, high, flags = _ROW_EVENT_HEAD.unpack_from(window, at)
+            if (
+                kinds.KIND_OF_EVENT_TYPE[type_] != kinds.ROWS
+                or flags & kinds.STATEMENT_END_FLAG
+                or tables.get(low | high << 32, True)
+                or size <= ROW_EVENT_BODY_OFFSET
+            ):
+                break
+            at += size
+        return at
 
 
-def _declared_event_size(event: BytesLike) -> int:
-    size = int.from_bytes(event[EVENT_SIZE_OFFSET : EVENT_SIZE_OFFSET + 4], "little")
+def _unpack_if_small(header: PayloadHeader, event: memoryview) -> bytes | None:
+    unpacker = PayloadUnpacker(header)
+    unpacker.feed(event[header.size :])
+    events = unpacker.unpack(_WINDOW_BYTES + 1 if header.unpacked_size is None else header.unpacked_size + 1)
+    return events if unpacker.has_ended else None
+
+
+def _declared_event_size(data: BytesLike, at: int = 0) -> int:
+    size = int.from_bytes(data[at + EVENT_SIZE_OFFSET : at + EVENT_SIZE_OFFSET + 4], "little")
     if size < EVENT_HEADER_BYTES:
         raise MalformedEventError(f"an event of {size} bytes is shorter than an event header")
     return size

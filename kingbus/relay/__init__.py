@@ -7,6 +7,8 @@ This package must not depend on the source connection, replicas or SQL.
 | `pending_write` | the changes that are stored in one database write |
 | `channel_log` | read access to the binlog of one replication channel |
 | `served_rows`, `served_batch`, `stored_packets` | batches of binlog events, and their metadata |
+| `large_events`, `outlines`, `unpacking` | large events and compressed transactions, in memory that all dumps share |
+| `shared_cache` | a cache that loads each item once for all readers |
 | `spans/`, `noting`, `contents` | merging and summarizing small entries for faster reads |
 | `walk`, `pacing` | binlog scans for searches and exports, and their throttling |
 | `ended_log`, `log_end` | the binlog up to the target of a point-in-time recovery |

@@ -15,6 +15,7 @@ from kingbus.binlog.gtid import GtidSet, ReplicaGtids
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
+from kingbus.relay.large_events import LargeEventMemory
 from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.relay.pacing import BinlogReadThrottler
 from kingbus.relay.served_batch import DecodedEventBatch
@@ -183,6 +184,10 @@ class PointInTimeLog:
     def pacing(self) -> BinlogReadThrottler:
         return self._log.pacing
 
+    @property
+    def large_events(self) -> LargeEventMemory:
+        return self._log.large_events
+
     def guard_long_read(self) -> AbstractContextManager[None]:
         return self._log.guard_long_read()
 
@@ -218,6 +223,9 @@ class PointInTimeLog:
     async def read_batch(self, row: IndexedBatchMetadata) -> DecodedEventBatch:
         return await self._log.read_batch(row)
 
+    async def read_outline(self, row: IndexedBatchMetadata) -> DecodedEventBatch:
+        return await self._log.read_outline(row)
+
     async def read_start(self, file: FileRow) -> DecodedEventBatch:
         return await self._log.read_start(file)
 
@@ -236,7 +244,7 @@ class PointInTimeLog:
         if kept and (kept[-1].batch_row.file, kept[-1].batch_row.end_position) >= end:
             row, last = kept[-1], self._last
             if last is None or (last.first, last.index) != (row.first, row.index):
-                batch = await self._log.read_batch(row)
+                batch = await self._log.read_outline(row)
                 last = self._last = truncate_batch_at_position(row, batch, self._end.position)
             kept[-1] = last
         return kept

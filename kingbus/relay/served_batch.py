@@ -5,7 +5,7 @@ Several readers share one immutable object. This module must not depend on reade
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import cached_property
 from typing import Final, NamedTuple
 
@@ -14,7 +14,7 @@ import numpy.typing as npt
 
 from kingbus.binlog.arrays import Int64Array
 from kingbus.binlog.gtid import GtidSet, SkippedGtids
-from kingbus.binlog.header import EVENT_SIZE_OFFSET, EVENT_TYPE_OFFSET
+from kingbus.binlog.header import EVENT_TYPE_OFFSET, BytesLike
 from kingbus.binlog.semi_sync import SEMI_SYNC_HEADER_BYTES, SEMI_SYNC_MAGIC
 from kingbus.pb.command_pb2 import EventBatch
 from kingbus.state.batch_rows import GtidRange, gtid_set_from_ranges
@@ -109,12 +109,9 @@ class DecodedEventBatch:
         continues[1:] = lengths[:-1] == PACKET_PAYLOAD_MAX
         return continues
 
-    def fits_semi_sync_header(self, packet: int) -> bool:
-        """Return whether the MySQL packet with index `packet` holds a whole binlog event, and would stay below the 16
-        MiB packet limit with the two-byte semi-sync header added.
-        """
-        length = int(self.packet_offsets[packet + 1] - self.packet_offsets[packet]) - PACKET_HEADER_BYTES
-        return not self._continuation_mask[packet] and length + SEMI_SYNC_HEADER_BYTES < PACKET_PAYLOAD_MAX
+    async def read(self, start: int, stop: int) -> BytesLike:
+        """Return a part of `packets`. This makes the batch a `ByteSource`."""
+        return self.packets[start:stop]
 
     def event_continues_after(self, packet: int) -> bool:
         """Return whether the MySQL packet with index `packet` has the maximum size of 16 MiB, which means that its
@@ -393,41 +390,3 @@ def renumber_packets(batch: DecodedEventBatch, first: int, last: int, sequence: 
     scratch = np.frombuffer(batch.packets[start:end], np.uint8).copy()
     scratch[offsets[first:last] - (start - 3)] = (sequence + np.arange(last - first)) & 0xFF
     return scratch
-
-
-class LargeSemiSyncEventSplitter:
-    """Splits a binlog event of 16 MiB or more into new MySQL packets for a semi-sync replica, because the two-byte
-    semi-sync header shifts all packet boundaries.
-
-    Each packet is completed before it is sent, so at most one packet is buffered, and a cancelled sender never leaves
-    half a packet.
-    """
-
-    def __init__(self, payload: memoryview) -> None:
-        """Start repacking a binlog event of 16 MiB or more for a semi-sync replica. `payload` is the event's first
-        MySQL packet payload, including the leading OK byte, and gives the event's size.
-        """
-        size_at = 1 + EVENT_SIZE_OFFSET
-        size = int.from_bytes(payload[size_at : size_at + 4], "little")
-        self.is_done = False
-        self._left = 1 + SEMI_SYNC_HEADER_BYTES + size
-        self._part = bytearray(PACKET_HEADER_BYTES) + bytes((0, SEMI_SYNC_MAGIC, 0))
-
-    def repack_stored_payload(self, payload: memoryview) -> Iterator[bytearray]:
-        """Add the next `payload` of a large binlog event, and yield each MySQL packet for the semi-sync replica that is
-        now complete. The caller must fill in the sequence ids.
-        """
-        while not self.is_done:
-            length = min(PACKET_PAYLOAD_MAX, self._left)
-            now = payload[: length + PACKET_HEADER_BYTES - len(self._part)]
-            self._part += now
-            payload = payload[len(now) :]
-            if len(self._part) < length + PACKET_HEADER_BYTES:
-                return
-            self._part[:3] = length.to_bytes(3, "little")
-            self._left -= length
-            # In the MySQL protocol, an event ends with the first packet that is shorter than the maximum size, even if
-            # that packet is empty.
-            self.is_done = length < PACKET_PAYLOAD_MAX
-            part, self._part = self._part, bytearray(PACKET_HEADER_BYTES)
-            yield part

@@ -5,14 +5,11 @@ node's disk.
 """
 
 from bisect import bisect_left
-from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import lru_cache
 from typing import Final, Protocol, TypeVar
-
-import trio
 
 from kingbus.binlog.gtid import GtidSet, ReplicaGtids
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
@@ -20,8 +17,10 @@ from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import BatchRow, FileRow
 from kingbus.relay.contents import BinlogContentSummary
+from kingbus.relay.large_events import LargeEventMemory
 from kingbus.relay.pacing import BinlogReadThrottler
 from kingbus.relay.served_batch import DecodedEventBatch
+from kingbus.relay.shared_cache import SharedCache
 from kingbus.state.batch_rows import clear_sendfile_fields
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.rising_names import MonotonicFileNames
@@ -164,6 +163,8 @@ class ReadableBinlog(Protocol):
     def state(self) -> ReadOnlyChannelState: ...
     @property
     def pacing(self) -> BinlogReadThrottler: ...
+    @property
+    def large_events(self) -> LargeEventMemory: ...
     def guard_long_read(self) -> AbstractContextManager[None]: ...
     async def wait_for_new_events(self, visible: VisibleEnd) -> None: ...
     async def read_rows(
@@ -171,6 +172,7 @@ class ReadableBinlog(Protocol):
     ) -> list[IndexedBatchMetadata]: ...
     async def find_row(self, file: FileRow, position: int, *, joined: bool = False) -> IndexedBatchMetadata | None: ...
     async def read_batch(self, row: IndexedBatchMetadata) -> DecodedEventBatch: ...
+    async def read_outline(self, row: IndexedBatchMetadata) -> DecodedEventBatch: ...
     async def read_start(self, file: FileRow) -> DecodedEventBatch: ...
     def get_file_summary(self, file: FileRow) -> FileSummaryLoader | None: ...
     def stored(self, row: IndexedBatchMetadata) -> OnDiskPacketRange | None: ...
@@ -260,57 +262,10 @@ class RecentBatchMetadataCache:
         return list(zip(self._indexes[at : at + limit], self._rows[at : at + limit], strict=True))
 
 
-BatchCacheKey = int | tuple[int, int]
-"""The cache key of a batch of binlog events: a Raft log entry's index, or the first and last index of several merged
-entries.
-"""
-
-
-class SharedBatchCache:
-    """A cache of decoded batches of binlog events, shared by all readers on a node. When it exceeds `bytes_max` bytes,
-    the least recently used batches are dropped.
+class SharedBatchCache(SharedCache[DecodedEventBatch]):
+    """The decoded batches that all readers on a node share. A key is an entry's index, the first and last index of
+    merged entries, or the key of an outline.
     """
 
     def __init__(self, bytes_max: int) -> None:
-        self._bytes_max = bytes_max
-        self._bytes = 0
-        self._batches: OrderedDict[BatchCacheKey, DecodedEventBatch] = OrderedDict()
-        self._reading: dict[BatchCacheKey, trio.Event] = {}
-
-    async def read(self, key: BatchCacheKey, load: Callable[[], Awaitable[DecodedEventBatch]]) -> DecodedEventBatch:
-        """Return a batch of binlog events from the cache, or else read it with `load` and cache it.
-
-        Other tasks that want the same batch wait for that read. They read the batch themselves only if the read failed
-        or the batch is too large to be cached.
-        """
-        while (batch := self.get(key)) is None:
-            if (reading := self._reading.get(key)) is not None:
-                await reading.wait()
-                continue
-            done = self._reading[key] = trio.Event()
-            try:
-                batch = await load()
-            finally:
-                del self._reading[key]
-                done.set()
-            self.put(key, batch)
-            return batch
-        await trio.lowlevel.checkpoint()
-        return batch
-
-    def get(self, key: BatchCacheKey) -> DecodedEventBatch | None:
-        batch = self._batches.get(key)
-        if batch is not None:
-            self._batches.move_to_end(key)
-        return batch
-
-    def put(self, key: BatchCacheKey, batch: DecodedEventBatch) -> None:
-        # Do not cache a batch of binlog events that exceeds a quarter of the cache, because it would evict many others.
-        # Such a batch consists of few large packets and is quick to decode again.
-        if key in self._batches or batch.size > self._bytes_max // 4:
-            return
-        self._batches[key] = batch
-        self._bytes += batch.size
-        while self._bytes > self._bytes_max:
-            _, oldest = self._batches.popitem(last=False)
-            self._bytes -= oldest.size
+        super().__init__(bytes_max, lambda batch: batch.size)

@@ -126,6 +126,11 @@ class BinlogFileBatchIterator:
             self._read = key, await self._log.read_batch(row)
         return self._read[1]
 
+    async def read_outline(self, row: IndexedBatchMetadata) -> DecodedEventBatch:
+        """Read a batch like `read_batch`, but return a large one as a `BatchOutline`."""
+        await self._pace.pause_for_semi_sync_commits(row.batch_row.bytes)
+        return await self._log.read_outline(row)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScanProgress:

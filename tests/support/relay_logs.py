@@ -108,6 +108,13 @@ class BinlogFile:
             self._add(ROWS, bytes((number & 255,)) * size, **inside)
         self._add(XID, number.to_bytes(8, "little"), ends=True, **inside)
 
+    def transaction_of(self, number: int, events: Sequence[tuple[int, bytes]]) -> None:
+        """GTID, and events of these types and bodies."""
+        body = b"\x01" + self.uuid + number.to_bytes(8, "little") + b"\x02" + bytes(16)
+        self._add(GTID, body, gtid=(self.uuid, "", number), in_transaction=True)
+        for at, event in enumerate(events, 1):
+            self._add(*event, in_transaction=True, ends=at == len(events))
+
     def rotate(self, name: str) -> None:
         self._add(ROTATE, (4).to_bytes(8, "little") + name.encode())
 

@@ -75,6 +75,7 @@ SLOW = (
     "tests/unit/recovery/test_dependents.py",
     "tests/unit/relay/test_spans.py",
     "tests/unit/replicas/test_dump_properties.py",
+    "tests/unit/replicas/test_large_events.py",
     "tests/unit/replicas/test_relay_of_relay.py",
     "tests/unit/replicas/test_stalled_readers.py",
     "tests/unit/search/test_search.py",

@@ -10,8 +10,8 @@ COM_BINLOG_DUMP_GTID.
 | `gap_stops` | the error for a replica that needs transactions the relay never received |
 | `made_events`, `adapter` | generated events, and replacement of unsupported events |
 | `emptier` | empty transactions in place of those that a MariaDB recovery skips |
-| `output` | writing MySQL packets to the socket |
-| `filtered_output`, `transaction_bounds` | streams that are limited to some tables (`--tables`) |
+| `output`, `large_event` | writing MySQL packets to the socket, and those of a large event piece by piece |
+| `filtered_output`, `filter_steps`, `transaction_bounds` | streams that are limited to some tables (`--tables`) |
 | `prepared_search`, `trigger_search` | the table filter's lookups in earlier binlog events |
 | `shared_sender`, `next_packets` | sending new events to all caught-up replicas together |
 """

@@ -3,7 +3,8 @@ heartbeats.
 
 `start_search` finds the start position, `session` chooses the events, and `output` writes the packets. Stored MySQL
 packets are sent unchanged except for their sequence ids, and straight from disk if those already fit. A slow replica
-delays only itself, and holds one batch of events (usually about 1 MiB) and one output buffer in memory.
+delays only itself, and holds one batch of events (usually about 1 MiB, or the outline of a large one) and one output
+buffer in memory.
 
 Only complete transactions are read. The metadata of the current batch is fetched again on each round, because the batch
 may have been extended or shortened for readers meanwhile.
@@ -23,6 +24,7 @@ from kingbus.mysql import errors
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.ended_log import PointInTimeLog
 from kingbus.relay.log_end import BinlogStopPosition
+from kingbus.relay.outlines import WHOLE_BATCH_BYTES_MAX
 from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import (
     ChannelRemovedError,
@@ -195,10 +197,7 @@ class _BinlogDumpSender:
         """
         file = begin.file
         self.session.update_gtid_positions_for_file(file, self._relay.state)
-        description: bytes | memoryview = file.description
-        if not description:
-            self._read = (file.first_index, file.first_index), await self._relay.read_start(file)
-            description = self._read[1].event(0)
+        description = file.description or await self._read_description(file)
         if begin.refusal is not None:
             name = self._request.file_name
             await self._out.send(self.session.build_events_for_waiting_client(name, begin.position, file, description))
@@ -218,6 +217,12 @@ class _BinlogDumpSender:
         elif self.session.needs_first_gtid_of_file:
             await self._record_first_gtid_of_file(file)
         self._progress.file, self._progress.position = file.served_name, begin.position
+
+    async def _read_description(self, file: FileRow) -> bytes:
+        batch = await self._relay.read_start(file)
+        if batch.size <= WHOLE_BATCH_BYTES_MAX:
+            self._read = (file.first_index, file.first_index), batch
+        return bytes(batch.event(0))
 
     async def _record_first_gtid_of_file(self, file: FileRow) -> None:
         """Pass the GTID of the binlog file's first transaction to `DumpSession`, which infers from it whether the
@@ -500,7 +505,7 @@ class _BinlogDumpSender:
         if self._read is None or not self._is_batch_cached(row):
             # Free the previous batch of binlog events before reading the next, to limit memory use.
             self._read = None
-            self._read = (row.first, row.index), await self._relay.read_batch(row)
+            self._read = (row.first, row.index), await self._relay.read_outline(row)
         return self._read[1]
 
     @property

@@ -1,13 +1,12 @@
 """Sends the binlog to a replica whose user account may see only some tables (`--tables`).
 
-Every event must pass through the table filter in `filtering`, so events are never sent straight from disk, nor shared
-with other replicas' streams.
+Every event must pass through the table filter in `filtering`, so events are never sent straight from disk, and the
+output is not shared with other replicas' streams.
 """
 
 from bisect import bisect_right
 from collections.abc import Sequence
 from copy import copy
-from functools import partial
 from typing import Final
 
 import numpy as np
@@ -16,18 +15,24 @@ import trio
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType
 from kingbus.binlog.header import EVENT_TYPE_OFFSET, FIRST_EVENT_POSITION, EventHeader
-from kingbus.filtering.packet_buffer import FilteredPackets, LengthenedTransactionMarker, build_filler_event
+from kingbus.filtering.packet_buffer import (
+    FilteredPackets,
+    LargeEventPart,
+    LengthenedTransactionMarker,
+    build_filler_event,
+)
 from kingbus.filtering.row_runs import PACKET_EVENT_OFFSET
-from kingbus.filtering.stream import (
+from kingbus.filtering.steps import (
     FilterYieldPoint,
-    TableFilteredBinlogStream,
     ViewAndTriggerLookupRequest,
     XaTransactionLookupRequest,
 )
+from kingbus.filtering.stream import TableFilteredBinlogStream
 from kingbus.pb.command_pb2 import EventBatch
 from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import ReadableBinlog
 from kingbus.replicas.dump.adapter import MariadbEventAdapter
+from kingbus.replicas.dump.filter_steps import FilterSteps
 from kingbus.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent, StoredPacketRange
 from kingbus.replicas.dump.output import DumpOutput, DumpSink
 from kingbus.replicas.dump.prepared_search import XaPrepareSearch
@@ -73,7 +78,6 @@ class TableFilteredDumpOutput(DumpOutput):
         self._relay = relay
         self._adapter = MariadbEventAdapter(request)
         self._position = FIRST_EVENT_POSITION  # This is the binlog position that the client has reached.
-        self._is_in_event = False
 
     @property
     def file_name(self) -> str:
@@ -148,21 +152,16 @@ class TableFilteredDumpOutput(DumpOutput):
         asked = None
         if ask:
             asked = batch.get_event_binlog_position(last) if last < batch.count else batch.batch_metadata.end_position
-        steps = stream.filter_packets(batch.packets, batch.packet_offsets, first, last)
-        advance = partial(next, steps, None)
-        step = advance()
-        while step is not None:
-            if isinstance(step, FilteredPackets):
-                await self._send_packets(step, ask=step.end_position == asked)
-            elif isinstance(step, LengthenedTransactionMarker):
-                self._reset_replica_position(step.position)
+        steps = FilterSteps(self._relay, self._file, stream, batch, range(first, last))
+        while (step := await steps.next()) is not None:
+            if isinstance(step, FilterYieldPoint):
+                await self._keep_alive_and_yield()
             elif isinstance(step, XaTransactionLookupRequest):
                 await self._look_up_xa_prepare(step)
             elif isinstance(step, ViewAndTriggerLookupRequest):
                 await self._look_up_triggers(step)
             else:
-                await self._keep_alive_and_yield()
-            step = await self._relay.in_thread(advance) if step is FilterYieldPoint.LONG else advance()
+                await self._send_output(step, asked=asked)
         if batch.event_type(last - 1) == EventType.ROTATE:
             stream.out.has_grown = False
         else:
@@ -170,7 +169,8 @@ class TableFilteredDumpOutput(DumpOutput):
 
     async def _keep_alive_and_yield(self) -> None:
         await self._send_keepalive_if_due()
-        await trio.lowlevel.checkpoint()
+        async with self._relay.large_events.budgets.filter_turns:
+            pass  # Acquiring yields to other tasks, and lets only a few filters go on in each turn.
 
     def _open_log_for_backward_search(self) -> ReadableBinlog:
         second = self._request.open_second_log_reader
@@ -184,10 +184,7 @@ class TableFilteredDumpOutput(DumpOutput):
             # replica needs heartbeats, and those must not overtake the events.
             if trio.current_time() > held_until:
                 for step in self.stream.out.drain_packets():
-                    if isinstance(step, FilteredPackets):
-                        await self._send_packets(step, ask=False)
-                    else:
-                        self._reset_replica_position(step.position)
+                    await self._send_output(step, asked=None)
             await self._keep_alive_and_yield()
 
         end = self._file, unknown.position
@@ -202,10 +199,28 @@ class TableFilteredDumpOutput(DumpOutput):
         emptied = await search.were_all_changes_filtered_out(self._session.file, unknown.position)
         self.stream.emptied_xa_transactions[unknown.xid] = emptied
 
+    async def _send_output(
+        self, output: FilteredPackets | LargeEventPart | LengthenedTransactionMarker, *, asked: int | None
+    ) -> None:
+        """Send an item of the filter's output, and request an acknowledgement if it ends at the position `asked`."""
+        if isinstance(output, FilteredPackets):
+            await self._send_packets(output, ask=output.end_position == asked)
+        elif isinstance(output, LargeEventPart):
+            await self._send_large_event_part(output, ask=asked is not None and output.end_position == asked)
+        else:
+            self._reset_replica_position(output.position)
+
+    async def _send_large_event_part(self, part: LargeEventPart, *, ask: bool) -> None:
+        if self.marks:
+            self.unasked_bytes += len(part.rest)
+        if part.head:
+            await self._begin_large_event(part.head, part.size, part.rest, ask=ask, adds_checksum=part.needs_checksum)
+        else:
+            await self._continue_large_event(part.rest)
+        self._position = part.end_position or self._position
+
     async def _send_packets(self, packets: FilteredPackets, *, ask: bool) -> None:
-        meta = EventBatch(
-            packet_offsets=packets.packet_offsets.astype("<u4").tobytes(), begins_in_event=packets.continues_split_event
-        )
+        meta = EventBatch(packet_offsets=packets.packet_offsets.astype("<u4").tobytes())
         batch = DecodedEventBatch.from_decoded_entry(b"", meta, packets.data)
         pieces: list[DumpOutputPiece] = [StoredPacketRange(first=0, last=batch.count)]
         if self._names.is_mariadb and self._adapter.client_needs_event_rewriting:
@@ -216,7 +231,7 @@ class TableFilteredDumpOutput(DumpOutput):
             else:
                 asks = ask and piece.last == batch.count
                 await super().send_stored_packets(batch, piece.first, piece.last, ask=asks)
-        self._position, self._is_in_event = (packets.end_position, batch.event_continues_after(batch.count - 1))
+        self._position = packets.end_position
 
     async def _send_keepalive_if_due(self) -> None:
         """Send the replica a heartbeat or a harmless filler event if its heartbeat period has passed, so that it does
@@ -224,7 +239,7 @@ class TableFilteredDumpOutput(DumpOutput):
         """
         request, made, out = self._request, self._names, self.stream.out
         period = request.heartbeat_period_s
-        if not period or self._is_in_event or trio.current_time() < self.sent_at + period:
+        if not period or self._large is not None or trio.current_time() < self.sent_at + period:
             return
         if request.is_server and not self._gathered and self.stream.is_in_transaction:
             if out.is_for_mysql and not out.stamps:

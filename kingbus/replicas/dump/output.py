@@ -12,24 +12,27 @@ import numpy as np
 import trio
 
 from kingbus import metrics
+from kingbus.binlog.checksum import CRC_BYTES
+from kingbus.binlog.excerpts import HEAD_BYTES, LARGE_PACKET_BYTES, Excerpt
+from kingbus.binlog.header import BytesLike, EventHeader
 from kingbus.binlog.semi_sync import SEMI_SYNC_HEADER_BYTES, SEMI_SYNC_MAGIC
 from kingbus.errors import KingbusError
 from kingbus.relay.served_batch import (
     PACKET_HEADER_BYTES,
     PACKET_PAYLOAD_MAX,
     DecodedEventBatch,
-    LargeSemiSyncEventSplitter,
     add_semi_sync_headers,
     renumber_packets,
 )
 from kingbus.relay.served_rows import OnDiskPacketRange
+from kingbus.replicas.dump.large_event import LargeEventPackets
 from kingbus.replicas.dump.made_events import GeneratedEvent
 from kingbus.replicas.dump.next_packets import SharedPackets
 from kingbus.replicas.dump.request import DumpProgress
-from kingbus.replicas.wire.streams import SendfileUnsupportedError, ThreadRunner
+from kingbus.replicas.wire.streams import ReplicaStreamWriter, SendfileUnsupportedError, ThreadRunner
 from kingbus.storage.errors import CorruptRecordError
 
-SEND_SLICE_BYTES: Final = 576 << 10
+SEND_SLICE_BYTES: Final = LARGE_PACKET_BYTES
 """Binlog events are copied and sent to a replica in slices of at most this many bytes. A typical 1 MiB batch then takes
 two sends, and a thousand stalled replicas hold only about half a gigabyte.
 """
@@ -44,8 +47,8 @@ these acknowledgements, and reading one costs the relay more than sending the ev
 class DumpSink(Protocol):
     """The destination of a binlog dump's packets, which are numbered from 1.
 
-    Each call to `send` has complete packets. Only a packet larger than SEND_SLICE_BYTES takes two calls, for header and
-    payload, and no cancellation comes between them.
+    Each call to `send` has complete packets. Only the packet of a large event takes several calls, and no cancellation
+    comes between them.
     """
 
     async def send(self, buffers: bytes | bytearray | memoryview) -> None: ...
@@ -114,7 +117,7 @@ class DumpOutput:
         # The size of the last non-blocking write if the socket took only part of it, or 0.
         self._unfinished = 0
         self.marks = marks
-        self._large: LargeSemiSyncEventSplitter | None = None
+        self._large: LargeEventPackets | None = None
         self._progress = progress
         self._sequence = progress.next_sequence
         self._gathered = bytearray()
@@ -219,13 +222,13 @@ class DumpOutput:
         """
         offsets = batch.packet_offsets
         while first < last:
-            if not batch.fits_semi_sync_header(first):
-                await self._send_large_semi_sync_event_part(batch, first)
+            start = int(offsets[first])
+            if offsets[first + 1] - start > LARGE_PACKET_BYTES or not batch.event_start_mask[first]:
+                await self._send_large_semi_sync_event_part(batch, first, ask=ask and first + 1 == last)
                 first += 1
                 continue
-            start = int(offsets[first])
             stop = int(np.searchsorted(offsets, start + SEND_SLICE_BYTES, side="right")) - 1
-            stop = min(max(stop, first + 1), last)
+            stop = min(stop, last)
             asks = ask and stop == last
             packets = add_semi_sync_headers(batch.packets, offsets[first : stop + 1], self._sequence, ask=asks)
             self._sequence += stop - first
@@ -238,39 +241,62 @@ class DumpOutput:
         if len(self._gathered) > self._gather_bytes:
             await self.flush()
 
-    async def _send_large_semi_sync_event_part(self, batch: DecodedEventBatch, packet: int) -> None:
-        """Send a semi-sync replica one stored packet's share of a binlog event that is too large for a single 16 MiB
-        MySQL packet.
-        """
-        await self.flush()
-        start, end = int(batch.packet_offsets[packet]), int(batch.packet_offsets[packet + 1])
-        payload = batch.packets[start + PACKET_HEADER_BYTES : end]
-        if self._large is None:
-            if not batch.event_start_mask[packet]:
-                # Skip the stored empty packet that terminates a large binlog event, because the replica has already
-                # received the whole event in repacked form.
-                return
-            self._large = LargeSemiSyncEventSplitter(payload)
-            payload = payload[1:]
-        for part in self._large.repack_stored_payload(payload):
-            part[3] = self._sequence & 0xFF
-            self._sequence += 1
-            await self._send_to_sink(part)
-        if self._large.is_done:
+    async def _send_large_semi_sync_event_part(self, batch: DecodedEventBatch, packet: int, *, ask: bool) -> None:
+        """Send one stored packet's share of a large event, whose packet boundaries the semi-sync header shifts."""
+        start, stop = int(batch.packet_offsets[packet]) + PACKET_HEADER_BYTES, int(batch.packet_offsets[packet + 1])
+        if batch.event_start_mask[packet]:
+            head = bytes(batch.packets[start + 1 : start + 1 + HEAD_BYTES])
+            rest = Excerpt(batch, start + 1 + HEAD_BYTES, stop)
+            await self._begin_large_event(head, EventHeader.decode(head).size, rest, ask=ask)
+        elif self._large is not None:  # Otherwise this is the empty packet after an event that was sent whole.
+            await self._continue_large_event(Excerpt(batch, start, stop))
+
+    async def _begin_large_event(
+        self, head: bytes, size: int, rest: Excerpt, *, ask: bool, adds_checksum: bool = False
+    ) -> None:
+        """Send the first bytes of an event of `size` bytes. `ask` counts only if the event fits into one packet."""
+        asks = self.marks and ask and 1 + SEMI_SYNC_HEADER_BYTES + size + CRC_BYTES * adds_checksum < PACKET_PAYLOAD_MAX
+        prefix = bytes((0, SEMI_SYNC_MAGIC, asks)) if self.marks else b"\0"
+        self._large = LargeEventPackets(prefix, head, size, adds_checksum=adds_checksum)
+        await self._continue_large_event(rest)
+        if asks:
+            self._record_ack_request()
+            self._progress.next_sequence = self.next_sequence
+
+    async def _continue_large_event(self, part: Excerpt) -> None:
+        large = self._large
+        assert large is not None
+        large.add(part)
+        while (length := large.begin_packet()) is not None:
+            await self._send_packet_in_pieces(large, length)
+        await large.keep_rest()
+        if large.is_done:
             self._large = None
 
     async def _send_large_packet(self, batch: DecodedEventBatch, packet: int) -> None:
-        """Send the replica one large MySQL packet of the batch. Only its header is copied, to set the sequence id,
-        because the payload may have 16 MiB.
-        """
+        """Send one large packet of the batch as it is stored, except for its sequence id."""
+        start, stop = int(batch.packet_offsets[packet]) + PACKET_HEADER_BYTES, int(batch.packet_offsets[packet + 1])
+        first = bytes(batch.packets[start : start + 1])  # The OK byte is in no archived file.
+        payload = LargeEventPackets(b"", first, stop - start)
+        payload.add(Excerpt(batch, start + 1, stop))
+        await self._send_packet_in_pieces(payload, stop - start)
+
+    async def _send_packet_in_pieces(self, payload: LargeEventPackets, length: int) -> None:
+        """Send a packet with the next `length` bytes of `payload`, holding only one piece of it at a time."""
         await self.flush()
-        start, end = int(batch.packet_offsets[packet]), int(batch.packet_offsets[packet + 1])
-        header = bytearray(batch.packets[start : start + PACKET_HEADER_BYTES])
-        header[3] = self._sequence & 0xFF
+        header = length.to_bytes(3, "little") + bytes((self.next_sequence,))
         self._sequence += 1
         with trio.CancelScope(shield=True):
-            await self._send_to_sink(header)
-            await self._send_to_sink(batch.packets[start + PACKET_HEADER_BYTES : end])
+            try:
+                await self._send_to_sink(header)
+                while length:
+                    piece = await payload.read(length)
+                    length -= len(piece)
+                    await self._send_to_sink(piece)
+            except BaseException:
+                if isinstance(self._sink, ReplicaStreamWriter):
+                    self._sink.is_broken = True  # An ERR packet would be taken for the event's next bytes.
+                raise
         await trio.lowlevel.checkpoint_if_cancelled()
 
     async def send_from_file(self, packets: OnDiskPacketRange, count: int, in_thread: ThreadRunner) -> bool:
@@ -359,7 +385,7 @@ class DumpOutput:
             await self._direct_sink.send_remaining_bytes()
             self._record_bytes_sent(size)
 
-    async def _send_to_sink(self, data: bytearray | memoryview) -> None:
+    async def _send_to_sink(self, data: BytesLike) -> None:
         # Record the next MySQL packet sequence id before sending, so that a final error packet is numbered correctly
         # after a cancellation. A cancelled send either completes or leaves the connection unusable.
         self._progress.next_sequence = self.next_sequence

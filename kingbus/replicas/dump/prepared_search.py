@@ -6,17 +6,17 @@ PREPARE is usually found in the first step. An archived binlog file is read from
 """
 
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Final
 
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.filtering.packet_buffer import UnfilterableTransactionError
-from kingbus.filtering.stream import FilterYieldPoint, TableFilteredBinlogStream
+from kingbus.filtering.stream import TableFilteredBinlogStream
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import ARCHIVED_BATCH_INDEX_BASE, ReadableBinlog
 from kingbus.relay.walk import BinlogFileBatchIterator
+from kingbus.replicas.dump.filter_steps import FilterSteps
 
 SEARCHED_ARCHIVE_FILES_MAX: Final = 8
 BACKWARD_SEARCH_STEP_BYTES: Final = 1 << 20
@@ -84,11 +84,13 @@ class XaPrepareSearch:
                     break
                 last = min(row.batch_row.first_transaction, last)
             if first < last:
-                is_open = await self._run_filter_on_packets(stream, await walk.read_batch(row), first, last)
+                is_open = await self._run_filter_on_packets(
+                    stream, walk.file, await walk.read_outline(row), first, last
+                )
         return stream.emptied_xa_transactions.get(self._xid)
 
     async def _run_filter_on_packets(
-        self, stream: TableFilteredBinlogStream, batch: DecodedEventBatch, first: int, last: int
+        self, stream: TableFilteredBinlogStream, file: FileRow, batch: DecodedEventBatch, first: int, last: int
     ) -> bool:
         """Run the table filter over the batch's packets `first` to `last` - 1, and return False if the last transaction
         could not be filtered.
@@ -97,12 +99,13 @@ class XaPrepareSearch:
         skipped it to get to its current position.
         """
         while first < last:
-            advance = partial(next, stream.filter_packets(batch.packets, batch.packet_offsets, first, last), None)
+            if batch.event_start_mask[first]:
+                # The position identifies a compressed transaction. `move_to` would forget the prepared transactions.
+                stream.position = batch.get_event_binlog_position(first)
+            steps = FilterSteps(self._relay, file.ordinal, stream, batch, range(first, last))
             try:
-                step = advance()
-                while step is not None:
+                while await steps.next() is not None:
                     await self._pause()
-                    step = await self._relay.in_thread(advance) if step is FilterYieldPoint.LONG else advance()
             except UnfilterableTransactionError:
                 starts = batch.transaction_packets
                 first = int(starts[starts > stream.packet].min(initial=last))

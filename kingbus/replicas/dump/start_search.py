@@ -246,7 +246,7 @@ class DumpStartFinder:
             request, file = self._request, self._relay.state.files[-1]
             description: bytes | memoryview = file.description
             if not description:
-                description = (await self._relay.read_start(file)).event(0)
+                description = bytes((await self._relay.read_start(file)).event(0))
             names = request.rising_names
             name = request.file_name or (file.served_name if names is None else names().get_renumbered_name(file))
             position = request.position if request.file_name else FIRST_EVENT_POSITION
@@ -352,7 +352,7 @@ class DumpStartFinder:
             after = rows[-1].index
         if last is None:
             return 0
-        batch = await self._relay.read_batch(last)
+        batch = await self._relay.read_outline(last)
         for packet in map(int, batch.transaction_packets[::-1]):
             transaction = batch.last_gtid_before_packet(packet + 1)
             if transaction is not None and gtids.contains_gtid(*transaction):
@@ -407,7 +407,7 @@ class DumpStartFinder:
                 return False
             if position >= row.batch_row.end_position:
                 return position in {row.batch_row.end_position, *(gap.end for gap in file.gaps)}
-            batch = await self._relay.read_batch(row)
+            batch = await self._relay.read_outline(row)
         except PurgedWhileReadingError:
             # The binlog file was just purged; the replica gets that error when streaming starts.
             return False

@@ -28,7 +28,7 @@ async def find_transaction_start(
 
     `position` must be in the batch of events that `row` describes. Return None if `position` lies between transactions.
     """
-    batch = await relay.read_batch(row)
+    batch = await relay.read_outline(row)
     packet = batch.find_packet_at_position(position)
     if packet is not None:
         is_of_file = kinds.KIND_OF_EVENT_TYPE[batch.event_type(packet)] == kinds.FILE
@@ -38,7 +38,7 @@ async def find_transaction_start(
         return None
     while True:
         if row.batch_row.first_transaction < row.batch_row.packets:
-            batch = await relay.read_batch(row)
+            batch = await relay.read_outline(row)
             for start in reversed(batch.transaction_packets.tolist()):
                 if start < row.batch_row.packets and batch.get_event_binlog_position(start) <= position:
                     return row.index, start, batch.get_event_binlog_position(start)
@@ -64,7 +64,7 @@ async def find_transaction_end(relay: ReadableBinlog, row: IndexedBatchMetadata,
     """
     rows: list[IndexedBatchMetadata] = []
     while True:
-        batch = await relay.read_batch(row)
+        batch = await relay.read_outline(row)
         for start in batch.transaction_packets.tolist():
             if packet < start < row.batch_row.packets:
                 return batch.get_event_binlog_position(start)

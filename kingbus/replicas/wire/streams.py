@@ -1,10 +1,11 @@
 """Writes binlog packets to replicas' sockets, from memory or from a file, so that even a cancelled send does not leave
 half a packet.
 
-This module must not depend on the MySQL protocol. It assumes only that each buffer contains whole packets.
+This module must not depend on the MySQL protocol. Its callers know where packets end.
 """
 
 import errno
+import math
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
@@ -151,7 +152,7 @@ class ThreadRunner(Protocol):
 
 
 class ReplicaStreamWriter:
-    """Writes a binlog stream to a replica's connection. Each buffer must contain whole MySQL packets.
+    """Writes a binlog stream to a replica's connection. Whoever stops within a packet must set `is_broken`.
 
     A cancelled send first completes its buffer; call `shorten_send_timeout` before cancelling to limit that to a
     second. `is_broken` is true after a failed send, when the replica may have half a packet.
@@ -161,7 +162,7 @@ class ReplicaStreamWriter:
         self._stream = stream
         self._direct = as_nonblocking_sender(stream)
         self._sending: trio.CancelScope | None = None
-        self._seconds_max = BUFFER_SEND_SECONDS_MAX
+        self._last_deadline = math.inf
         # The bytes sent to the replica since this task last yielded to the event loop.
         self._sent_at_once = 0
         self.is_broken = False
@@ -236,7 +237,7 @@ class ReplicaStreamWriter:
 
     async def _send_shielded_from_cancellation(self, send: Callable[[], Awaitable[None]]) -> None:
         self.is_broken = True
-        deadline = trio.current_time() + self._seconds_max
+        deadline = min(trio.current_time() + BUFFER_SEND_SECONDS_MAX, self._last_deadline)
         with trio.CancelScope(shield=True, deadline=deadline) as self._sending:
             await send()
             self.is_broken = False
@@ -246,13 +247,12 @@ class ReplicaStreamWriter:
         await trio.lowlevel.checkpoint_if_cancelled()
 
     def shorten_send_timeout(self) -> None:
-        """Limit the current and all later sends to FINISH_SECONDS_MAX, because the replica's binlog stream is being
-        ended and must not wait long for a stalled client.
+        """Limit the current and all later sends to FINISH_SECONDS_MAX in all, because the replica's binlog stream is
+        being ended and must not wait long for a stalled client.
         """
-        self._seconds_max = FINISH_SECONDS_MAX
+        self._last_deadline = min(self._last_deadline, trio.current_time() + FINISH_SECONDS_MAX)
         if self._sending is not None:
-            deadline = trio.current_time() + FINISH_SECONDS_MAX
-            self._sending.deadline = min(self._sending.deadline, deadline)
+            self._sending.deadline = min(self._sending.deadline, self._last_deadline)
 
 
 class _FileSender:

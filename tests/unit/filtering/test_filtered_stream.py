@@ -2,22 +2,29 @@
 
 import struct
 import tracemalloc
+import zlib
 from itertools import accumulate, pairwise
 
 import numpy as np
 import pytest
+import trio
 import zstandard
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.binlog.artificial import build_event
 from kingbus.binlog.checksum import has_valid_crc
+from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType as Type
+from kingbus.binlog.excerpts import BytesInMemory
 from kingbus.binlog.header import EventHeader
-from kingbus.filtering.packet_buffer import FilteredPackets, UnfilterableTransactionError
+from kingbus.filtering.packet_buffer import FilteredPackets, LargeEventPart, UnfilterableTransactionError
 from kingbus.filtering.savepoints import SavepointRenamer
+from kingbus.filtering.steps import ReadRequest, UnpackRequest
 from kingbus.filtering.stream import TableFilteredBinlogStream
 from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.relay import unpacking
+from kingbus.relay.large_events import LargeEventMemory, NodeBudgets
 from kingbus.replicas.dump.transaction_bounds import build_unfilterable_error
 from kingbus.statements.query_events import QueryEvent
 
@@ -85,7 +92,7 @@ def transactions(draw, *, compresses=True):
     status = draw(st.sampled_from([b"", b"\5\3UTC"]))
     stored, sent = [query(b"BEGIN", database, status)], [query(b"BEGIN", b"", status)]
     for tables in draw(st.lists(st.lists(st.integers(0, 3), min_size=1, max_size=3), min_size=1, max_size=3)):
-        change = st.tuples(st.integers(0, len(tables) - 1), st.sampled_from([5, 9, 2000]))
+        change = st.tuples(st.integers(0, len(tables) - 1), st.sampled_from([5, 9, 2000] * 20 + [100 << 10, 600 << 10]))
         events, kept = statement(tables, draw(st.lists(change, min_size=1, max_size=4)))
         stored += events
         sent += kept
@@ -112,20 +119,45 @@ def filtered(events, *, crc=True, cuts=(), run=1, start=0, pads=False, mysql=Fal
     stream.move_to(4)
     data = memoryview(b"".join(packets))
     offsets = np.array([*accumulate(map(len, packets), initial=0)])
-    event = b""
+    memory, large = LargeEventMemory(NodeBudgets()), b""
     for first, last in pairwise(sorted({0, len(packets), *(cut % len(packets) for cut in cuts)})):
-        for step in stream.filter_packets(data, offsets, first, last):
-            if not isinstance(step, FilteredPackets):
-                continue
-            for at, end in pairwise([*step.packet_offsets, len(step.data)]):
-                assert int.from_bytes(step.data[at : at + 3], "little") == end - at - 4
-                event += step.data[at + 4 : end]
-                if end - at - 4 < FULL:
-                    whole, event = event[1:], b""
-                    assert EventHeader.decode(whole).size == len(whole)
-                    assert not crc or has_valid_crc(whole)
-                    yield whole
-    assert not event
+        for step in stream.filter_packets(BytesInMemory(data), data, offsets, range(first, last)):
+            for event in answer(step, memory):
+                assert EventHeader.decode(event).size == len(event)
+                assert not crc or has_valid_crc(event)
+                yield event
+            if isinstance(step, LargeEventPart):
+                large += step.head + read(step.rest)
+                if step.end_position:
+                    assert EventHeader.decode(large).size == len(large) + 4 * crc
+                    yield large + zlib.crc32(large).to_bytes(4, "little") * crc
+                    large = b""
+    assert not large
+
+
+def read(excerpt):
+    found = []
+
+    async def keep():  # `trio.run` would keep its result until the next garbage collection
+        found.append(await excerpt.read_all())
+
+    trio.run(keep)
+    return found.pop()
+
+
+def answer(step, memory):
+    """Do what the filter requests, and yield the events of its packets."""
+    if isinstance(step, UnpackRequest):
+        step.events = memory.unpack(1, step.position, step.transaction)
+    elif isinstance(step, ReadRequest):
+        try:
+            step.answer = read(step.excerpt)
+        except MalformedEventError as error:
+            step.answer = error
+    elif isinstance(step, FilteredPackets):
+        for at, end in pairwise([*step.packet_offsets, len(step.data)]):
+            assert int.from_bytes(step.data[at : at + 3], "little") == end - at - 4
+            yield bytes(step.data[at + 5 : end])
 
 
 def contents(events, *, crc=True):
@@ -185,6 +217,8 @@ def test_gtid_of_a_transaction_with_only_ignorable_events_is_sent():
         query(b"UPDATE secret.a SET b = 1"),
         (Type.QUERY, b"secret" * 3),
         (Type.TRANSACTION_PAYLOAD, payload([XID])[1][:-9]),
+        (Type.TRANSACTION_PAYLOAD, payload([(MARKED, bytes(1 << 20)), XID])[1][:-9]),
+        (Type.TRANSACTION_PAYLOAD, payload([(MARKED, bytes(1 << 20)), XID])[1][:-9] + b"secret" * 9),
     ],
 )
 def test_unfilterable_small_transaction_raises_before_any_of_its_events_are_sent(event):
@@ -220,7 +254,8 @@ def test_events_that_span_several_packets_are_filtered_correctly(more, compresse
     assert is_equal
 
 
-def test_a_compressed_transaction_is_not_held_in_memory():
+def test_a_compressed_transaction_is_not_held_in_memory(monkeypatch):
+    monkeypatch.setattr(unpacking, "BLOCKS_BYTES_MAX", 4 << 20)
     events, _ = statement([OWN], [(0, 1 << 18)] * 256)
     stored = [GTID, payload([query(b"BEGIN"), *events, XID])]
     tracemalloc.start()

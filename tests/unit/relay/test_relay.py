@@ -349,7 +349,7 @@ async def test_concurrent_readers_of_a_batch_share_one_read() -> None:
     node = RelayNode()
     node.hold(binlog(30), size=4)
     node.restart()
-    node.relay._shared._batches.clear()
+    node.relay._shared._items.clear()
     node.log.reads = 0
     batches, (row,) = [], await node.relay.read_rows(2, 1)
 
@@ -384,13 +384,13 @@ async def test_shared_batch_cache_is_limited_by_bytes(monkeypatch: pytest.Monkey
     file = binlog(100)
     node.hold(file, size=4)
     shared = node.relay._shared
-    assert 0 < sum(batch.size for batch in shared._batches.values()) <= 10_000
-    assert max(shared._batches) == len(node.log.entries)
-    count = len(shared._batches)
+    assert 0 < sum(batch.size for batch in shared._items.values()) <= 10_000
+    assert max(shared._items) == len(node.log.entries)
+    count = len(shared._items)
     large = BinlogFile("binlog.000002", UUID_A, gtids("a:1-100"))
     large.transaction(101, [5000])
     node.hold(large)
-    assert len(shared._batches) == count
+    assert len(shared._items) == count
     assert (await node.relay.read_start(node.relay.state.files[-1])).count == 6
 
 
@@ -428,7 +428,7 @@ async def test_reading_a_purged_batch_raises_an_error_naming_the_log_entry() -> 
     """The reader gets an error that names the cause."""
     node = RelayNode()
     node.hold(binlog(30), size=4)
-    node.relay._shared._batches.clear()
+    node.relay._shared._items.clear()
     node.log.first = 10
     with pytest.raises(PurgedWhileReadingError, match="entry 3"):
         await node.relay.read_batch(IndexedBatchMetadata(3, node.database.rows[3]))
@@ -438,7 +438,7 @@ async def test_waiting_reader_takes_over_a_batch_read_whose_first_reader_was_can
     """Another reader takes over."""
     node = RelayNode()
     node.hold(binlog(5), size=4)
-    node.relay._shared._batches.clear()
+    node.relay._shared._items.clear()
     held, row = trio.Event(), IndexedBatchMetadata(3, node.database.rows[3])
 
     async def slow(function, *args):  # type: ignore[no-untyped-def]

@@ -258,7 +258,7 @@ async def test_gtid_dump_skips_already_executed_batches_without_reading_them() -
     node = RelayNode()
     node.hold(binlog(1, range(1, 101)), size=4)
     node.restart()
-    node.relay._shared._batches.clear()
+    node.relay._shared._items.clear()
     node.log.reads = 0
 
     replica = await node.dump(by_gtid("a:1-100"))
@@ -1097,12 +1097,11 @@ async def test_dump_sends_a_large_batch_in_bounded_slices() -> None:
     replica = await node.dump(by_position())
 
     assert b"".join(replica.stored) == file.bytes()
-    assert 576 << 10 < max(replica.sizes) <= 601 << 10, "one packet alone is not cut"
-    assert sorted(replica.sizes)[-2] <= 576 << 10
+    assert max(replica.sizes) <= 576 << 10
 
 
 async def test_cancelling_a_dump_does_not_truncate_a_large_packet() -> None:
-    """Header and payload are two sends, and nothing comes between them."""
+    """Header and payload are several sends, and nothing comes between them."""
     node = RelayNode()
     file = binlog(1, range(1, 2))
     file.transaction(2, sizes=[1 << 20])
