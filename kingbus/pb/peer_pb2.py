@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15kingbus/pb/peer.proto\x12\x0ckingbus.peer\"\xd2\x01\n\x05Hello\x12\x10\n\x08protocol\x18\x01 \x01(\r\x12\x12\n\ncluster_id\x18\x02 \x01(\x06\x12\x0e\n\x06sender\x18\x03 \x01(\x06\x12\x10\n\x08receiver\x18\x04 \x01(\x06\x12\x0c\n\x04lane\x18\x05 \x01(\t\x12\x0f\n\x07version\x18\x06 \x01(\t\x12\x17\n\x0f\x63ommand_version\x18\x07 \x01(\r\x12\x11\n\tpeer_urls\x18\x08 \x03(\t\x12\x15\n\rmembers_index\x18\t \x01(\x04\x12\x0e\n\x06log_id\x18\n \x01(\x06\x12\x0f\n\x07\x61ny_log\x18\x0b \x01(\x08\"{\n\nHelloReply\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x01 \x01(\x08\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x0c\n\x04\x63ode\x18\x03 \x01(\t\x12\x13\n\x0btakes_calls\x18\x04 \x01(\x08\x12(\n\x05proof\x18\x05 \x01(\x0b\x32\x19.kingbus.peer.MemberProof\"G\n\x0bMemberProof\x12\x12\n\ncluster_id\x18\x01 \x01(\x06\x12\x11\n\tmember_id\x18\x02 \x01(\x06\x12\x11\n\tsignature\x18\x03 \x01(\x0c\"(\n\x05Probe\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x0f\n\x07sent_ns\x18\x02 \x01(\x06\"A\n\nProbeReply\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x0f\n\x07sent_ns\x18\x02 \x01(\x06\x12\x12\n\nreplied_ns\x18\x03 \x01(\x06\"$\n\x04\x43\x61ll\x12\x0e\n\x06method\x18\x01 \x01(\t\x12\x0c\n\x04\x62ody\x18\x02 \x01(\x0c\":\n\tCallReply\x12\x0e\n\x06status\x18\x01 \x01(\r\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\"\xbc\x02\n\nLogSummary\x12\x0e\n\x06log_id\x18\x01 \x01(\x06\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x0e\n\x06leader\x18\x03 \x01(\x06\x12\r\n\x05leads\x18\x04 \x01(\x08\x12\x12\n\nlast_index\x18\x05 \x01(\x04\x12\x14\n\x0cstored_index\x18\x06 \x01(\x04\x12\x11\n\tcommitted\x18\x07 \x01(\x04\x12\x16\n\x0e\x63ommitted_term\x18\x08 \x01(\x04\x12\x0f\n\x07\x61pplied\x18\t \x01(\x04\x12,\n\x08\x63hannels\x18\n \x03(\x0b\x32\x1a.kingbus.peer.ChannelGtids\x12\x15\n\rhas_all_gtids\x18\x0b \x01(\x08\x12(\n\x07\x65ntries\x18\x0c \x03(\x0b\x32\x17.kingbus.peer.EntryHash\x12\x1c\n\x14has_found_difference\x18\r \x01(\x08\"N\n\x0c\x43hannelGtids\x12\x0e\n\x06number\x18\x01 \x01(\r\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08\x65xecuted\x18\x03 \x01(\x0c\x12\x0e\n\x06stored\x18\x04 \x01(\x0c\"8\n\tEntryHash\x12\r\n\x05index\x18\x01 \x01(\x04\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x0e\n\x06sha256\x18\x03 \x01(\x0c\"\xa8\x01\n\rLogDifference\x12.\n\x04kind\x18\x01 \x01(\x0e\x32 .kingbus.peer.LogDifference.Kind\x12\'\n\x05other\x18\x02 \x01(\x0b\x32\x18.kingbus.peer.LogSummary\">\n\x04Kind\x12\x08\n\x04NONE\x10\x00\x12\x06\n\x02ID\x10\x01\x12\x0b\n\x07\x45NTRIES\x10\x02\x12\t\n\x05GTIDS\x10\x03\x12\x0c\n\x08REPORTED\x10\x04\"\xad\x01\n\x0eLogDifferences\x12\x12\n\ncluster_id\x18\x01 \x01(\x06\x12:\n\x07members\x18\x02 \x03(\x0b\x32).kingbus.peer.LogDifferences.MembersEntry\x1aK\n\x0cMembersEntry\x12\x0b\n\x03key\x18\x01 \x01(\x06\x12*\n\x05value\x18\x02 \x01(\x0b\x32\x1b.kingbus.peer.LogDifference:\x02\x38\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15kingbus/pb/peer.proto\x12\x0ckingbus.peer\"\x92\x02\n\x05Hello\x12\x10\n\x08protocol\x18\x01 \x01(\r\x12\x12\n\ncluster_id\x18\x02 \x01(\x06\x12\x0e\n\x06sender\x18\x03 \x01(\x06\x12\x10\n\x08receiver\x18\x04 \x01(\x06\x12\x0c\n\x04lane\x18\x05 \x01(\t\x12\x0f\n\x07version\x18\x06 \x01(\t\x12\x17\n\x0f\x63ommand_version\x18\x07 \x01(\r\x12\x11\n\tpeer_urls\x18\x08 \x03(\t\x12\x15\n\rmembers_index\x18\t \x01(\x04\x12\x0e\n\x06log_id\x18\n \x01(\x06\x12\x0f\n\x07\x61ny_log\x18\x0b \x01(\x08\x12\x12\n\nprocess_id\x18\x0c \x01(\x06\x12\x15\n\rwas_displaced\x18\r \x01(\x08\x12\x13\n\x0bis_starting\x18\x0e \x01(\x08\"\x8f\x01\n\nHelloReply\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x01 \x01(\x08\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x0c\n\x04\x63ode\x18\x03 \x01(\t\x12\x13\n\x0btakes_calls\x18\x04 \x01(\x08\x12(\n\x05proof\x18\x05 \x01(\x0b\x32\x19.kingbus.peer.MemberProof\x12\x12\n\nprocess_id\x18\x06 \x01(\x06\"G\n\x0bMemberProof\x12\x12\n\ncluster_id\x18\x01 \x01(\x06\x12\x11\n\tmember_id\x18\x02 \x01(\x06\x12\x11\n\tsignature\x18\x03 \x01(\x0c\"(\n\x05Probe\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x0f\n\x07sent_ns\x18\x02 \x01(\x06\"A\n\nProbeReply\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x0f\n\x07sent_ns\x18\x02 \x01(\x06\x12\x12\n\nreplied_ns\x18\x03 \x01(\x06\"$\n\x04\x43\x61ll\x12\x0e\n\x06method\x18\x01 \x01(\t\x12\x0c\n\x04\x62ody\x18\x02 \x01(\x0c\":\n\tCallReply\x12\x0e\n\x06status\x18\x01 \x01(\r\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\"\xbc\x02\n\nLogSummary\x12\x0e\n\x06log_id\x18\x01 \x01(\x06\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x0e\n\x06leader\x18\x03 \x01(\x06\x12\r\n\x05leads\x18\x04 \x01(\x08\x12\x12\n\nlast_index\x18\x05 \x01(\x04\x12\x14\n\x0cstored_index\x18\x06 \x01(\x04\x12\x11\n\tcommitted\x18\x07 \x01(\x04\x12\x16\n\x0e\x63ommitted_term\x18\x08 \x01(\x04\x12\x0f\n\x07\x61pplied\x18\t \x01(\x04\x12,\n\x08\x63hannels\x18\n \x03(\x0b\x32\x1a.kingbus.peer.ChannelGtids\x12\x15\n\rhas_all_gtids\x18\x0b \x01(\x08\x12(\n\x07\x65ntries\x18\x0c \x03(\x0b\x32\x17.kingbus.peer.EntryHash\x12\x1c\n\x14has_found_difference\x18\r \x01(\x08\"N\n\x0c\x43hannelGtids\x12\x0e\n\x06number\x18\x01 \x01(\r\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08\x65xecuted\x18\x03 \x01(\x0c\x12\x0e\n\x06stored\x18\x04 \x01(\x0c\"8\n\tEntryHash\x12\r\n\x05index\x18\x01 \x01(\x04\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x0e\n\x06sha256\x18\x03 \x01(\x0c\"\xa8\x01\n\rLogDifference\x12.\n\x04kind\x18\x01 \x01(\x0e\x32 .kingbus.peer.LogDifference.Kind\x12\'\n\x05other\x18\x02 \x01(\x0b\x32\x18.kingbus.peer.LogSummary\">\n\x04Kind\x12\x08\n\x04NONE\x10\x00\x12\x06\n\x02ID\x10\x01\x12\x0b\n\x07\x45NTRIES\x10\x02\x12\t\n\x05GTIDS\x10\x03\x12\x0c\n\x08REPORTED\x10\x04\"\xad\x01\n\x0eLogDifferences\x12\x12\n\ncluster_id\x18\x01 \x01(\x06\x12:\n\x07members\x18\x02 \x03(\x0b\x32).kingbus.peer.LogDifferences.MembersEntry\x1aK\n\x0cMembersEntry\x12\x0b\n\x03key\x18\x01 \x01(\x06\x12*\n\x05value\x18\x02 \x01(\x0b\x32\x1b.kingbus.peer.LogDifference:\x02\x38\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,31 +34,31 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LOGDIFFERENCES_MEMBERSENTRY']._loaded_options = None
   _globals['_LOGDIFFERENCES_MEMBERSENTRY']._serialized_options = b'8\001'
   _globals['_HELLO']._serialized_start=40
-  _globals['_HELLO']._serialized_end=250
-  _globals['_HELLOREPLY']._serialized_start=252
-  _globals['_HELLOREPLY']._serialized_end=375
-  _globals['_MEMBERPROOF']._serialized_start=377
-  _globals['_MEMBERPROOF']._serialized_end=448
-  _globals['_PROBE']._serialized_start=450
-  _globals['_PROBE']._serialized_end=490
-  _globals['_PROBEREPLY']._serialized_start=492
-  _globals['_PROBEREPLY']._serialized_end=557
-  _globals['_CALL']._serialized_start=559
-  _globals['_CALL']._serialized_end=595
-  _globals['_CALLREPLY']._serialized_start=597
-  _globals['_CALLREPLY']._serialized_end=655
-  _globals['_LOGSUMMARY']._serialized_start=658
-  _globals['_LOGSUMMARY']._serialized_end=974
-  _globals['_CHANNELGTIDS']._serialized_start=976
-  _globals['_CHANNELGTIDS']._serialized_end=1054
-  _globals['_ENTRYHASH']._serialized_start=1056
-  _globals['_ENTRYHASH']._serialized_end=1112
-  _globals['_LOGDIFFERENCE']._serialized_start=1115
-  _globals['_LOGDIFFERENCE']._serialized_end=1283
-  _globals['_LOGDIFFERENCE_KIND']._serialized_start=1221
-  _globals['_LOGDIFFERENCE_KIND']._serialized_end=1283
-  _globals['_LOGDIFFERENCES']._serialized_start=1286
-  _globals['_LOGDIFFERENCES']._serialized_end=1459
-  _globals['_LOGDIFFERENCES_MEMBERSENTRY']._serialized_start=1384
-  _globals['_LOGDIFFERENCES_MEMBERSENTRY']._serialized_end=1459
+  _globals['_HELLO']._serialized_end=314
+  _globals['_HELLOREPLY']._serialized_start=317
+  _globals['_HELLOREPLY']._serialized_end=460
+  _globals['_MEMBERPROOF']._serialized_start=462
+  _globals['_MEMBERPROOF']._serialized_end=533
+  _globals['_PROBE']._serialized_start=535
+  _globals['_PROBE']._serialized_end=575
+  _globals['_PROBEREPLY']._serialized_start=577
+  _globals['_PROBEREPLY']._serialized_end=642
+  _globals['_CALL']._serialized_start=644
+  _globals['_CALL']._serialized_end=680
+  _globals['_CALLREPLY']._serialized_start=682
+  _globals['_CALLREPLY']._serialized_end=740
+  _globals['_LOGSUMMARY']._serialized_start=743
+  _globals['_LOGSUMMARY']._serialized_end=1059
+  _globals['_CHANNELGTIDS']._serialized_start=1061
+  _globals['_CHANNELGTIDS']._serialized_end=1139
+  _globals['_ENTRYHASH']._serialized_start=1141
+  _globals['_ENTRYHASH']._serialized_end=1197
+  _globals['_LOGDIFFERENCE']._serialized_start=1200
+  _globals['_LOGDIFFERENCE']._serialized_end=1368
+  _globals['_LOGDIFFERENCE_KIND']._serialized_start=1306
+  _globals['_LOGDIFFERENCE_KIND']._serialized_end=1368
+  _globals['_LOGDIFFERENCES']._serialized_start=1371
+  _globals['_LOGDIFFERENCES']._serialized_end=1544
+  _globals['_LOGDIFFERENCES_MEMBERSENTRY']._serialized_start=1469
+  _globals['_LOGDIFFERENCES_MEMBERSENTRY']._serialized_end=1544
 # @@protoc_insertion_point(module_scope)

@@ -34,6 +34,9 @@ class Hello(_message.Message):
     MEMBERS_INDEX_FIELD_NUMBER: _builtins.int
     LOG_ID_FIELD_NUMBER: _builtins.int
     ANY_LOG_FIELD_NUMBER: _builtins.int
+    PROCESS_ID_FIELD_NUMBER: _builtins.int
+    WAS_DISPLACED_FIELD_NUMBER: _builtins.int
+    IS_STARTING_FIELD_NUMBER: _builtins.int
     protocol: _builtins.int
     cluster_id: _builtins.int
     sender: _builtins.int
@@ -48,6 +51,12 @@ class Hello(_message.Message):
     """tells apart clusters that have the same id; 0: unknown"""
     any_log: _builtins.bool
     """only for calls that a member with another log may make"""
+    process_id: _builtins.int
+    """random for each start; 0: the sender's address is not checked"""
+    was_displaced: _builtins.bool
+    """the receiver has told this process that another one answers at its address"""
+    is_starting: _builtins.bool
+    """on a call: the sender does not listen yet, and asks whether it is displaced"""
     @_builtins.property
     def peer_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """where the sender can be dialled, for a receiver that does not know it yet"""
@@ -66,10 +75,13 @@ class Hello(_message.Message):
         members_index: _builtins.int = ...,
         log_id: _builtins.int = ...,
         any_log: _builtins.bool = ...,
+        process_id: _builtins.int = ...,
+        was_displaced: _builtins.bool = ...,
+        is_starting: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["any_log", b"any_log", "cluster_id", b"cluster_id", "command_version", b"command_version", "lane", b"lane", "log_id", b"log_id", "members_index", b"members_index", "peer_urls", b"peer_urls", "protocol", b"protocol", "receiver", b"receiver", "sender", b"sender", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["any_log", b"any_log", "cluster_id", b"cluster_id", "command_version", b"command_version", "is_starting", b"is_starting", "lane", b"lane", "log_id", b"log_id", "members_index", b"members_index", "peer_urls", b"peer_urls", "process_id", b"process_id", "protocol", b"protocol", "receiver", b"receiver", "sender", b"sender", "version", b"version", "was_displaced", b"was_displaced"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -84,13 +96,16 @@ class HelloReply(_message.Message):
     CODE_FIELD_NUMBER: _builtins.int
     TAKES_CALLS_FIELD_NUMBER: _builtins.int
     PROOF_FIELD_NUMBER: _builtins.int
+    PROCESS_ID_FIELD_NUMBER: _builtins.int
     accepted: _builtins.bool
     reason: _builtins.str
     """one sentence"""
     code: _builtins.str
-    """cluster-mismatch, removed, unknown-member, wrong-receiver, version, busy"""
+    """cluster-mismatch, removed, unknown-member, wrong-receiver, version, and others"""
     takes_calls: _builtins.bool
     """more than one; versions without this field close after the first"""
+    process_id: _builtins.int
+    """also in a refusal"""
     @_builtins.property
     def proof(self) -> Global___MemberProof:
         """if the operator's certificate was shown, which names only a host"""
@@ -103,10 +118,11 @@ class HelloReply(_message.Message):
         code: _builtins.str = ...,
         takes_calls: _builtins.bool = ...,
         proof: Global___MemberProof | None = ...,
+        process_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["proof", b"proof"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "code", b"code", "proof", b"proof", "reason", b"reason", "takes_calls", b"takes_calls"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "code", b"code", "process_id", b"process_id", "proof", b"proof", "reason", b"reason", "takes_calls", b"takes_calls"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
