@@ -340,7 +340,7 @@ async def _prepare_restart(
     own = cluster.get(identity.member_id)
     url = normalize_urls([config.peer_url])[0]
     if own is not None and url not in own.peer_urls:
-        await _require_new_peer_url_registered(identity, url, own, cluster, ask)
+        await _require_new_peer_url_registered(identity, config, own, cluster, ask)
         notes.append(f"peer-url {url} was set in the cluster while this member was down")
     return BootstrapResult(
         path="restart",
@@ -378,12 +378,15 @@ def read_membership_saved_at_join(directory: DataDirectory) -> Cluster | None:
 
 
 async def _require_new_peer_url_registered(
-    identity: NodeIdentity, url: str, own: Member, cluster: Cluster, ask: ClusterInfoFetcher
+    identity: NodeIdentity, config: BootstrapConfig, own: Member, cluster: Cluster, ask: ClusterInfoFetcher
 ) -> None:
     """When a node restarts with a changed `peer-url`, raise RestartError unless another member confirms that the
-    cluster has registered the new `url`.
+    cluster has registered the new URL. The others may have moved too, so those of `initial-cluster` are asked as well.
     """
-    others = [each for m in cluster if m.id != identity.member_id for each in m.peer_urls]
+    url = normalize_url(config.peer_url)
+    recorded = [each for m in cluster if m.id != identity.member_id for each in m.peer_urls]
+    listed = [each for name, urls in config.initial_cluster if name != identity.name for each in normalize_urls(urls)]
+    others = list(dict.fromkeys([*recorded, *listed]))
     for answer in (await fetch_cluster_info_from_members(others, ask)).values():
         known = answer.cluster.get(identity.member_id)
         if answer.cluster.cluster_id == identity.cluster_id and known and url in known.peer_urls:
