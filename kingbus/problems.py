@@ -38,6 +38,8 @@ CLOCK_SKEW_SECONDS_MAX: Final = 5.0
 The limit is generous because the source reports its time only in whole seconds.
 """
 LOGS_DIFFER_PROBLEM_CODE: Final = "logs-differ"
+MEMBER_CLONED_PROBLEM_CODE: Final = "member-cloned"
+MEMBER_STUCK_PROBLEM_CODE: Final = "member-stuck"
 GENERIC_WARNING_CODE: Final = "member-warns"
 """The catch-all problem code for a cluster member's warning that has no specific code, and so no monitoring alert of
 its own.

@@ -4,6 +4,7 @@
      |- node.run                        Raft; returns when this member was removed
      |- node.lag.run                    finds out whether this member has caught up
      |- transport.run, transport.serve  connections to the peers, and from them
+     |- transport.raise_if_clone        ends a process that is not the one at the member's address
      |- channels.run                    receiver and listener of each channel, see `channels`
      |- purger.run                      keeps the log within its reserve
      |- room                            waits for space on a full disk, and transfers leadership
@@ -148,6 +149,7 @@ class NodeProcess:
         retention.purger.replicas.restore_saved_replica_positions(await self._runner(retention.replica_memory.read))
         async with trio.open_nursery() as nursery:
             await nursery.start(self._transport.run)
+            nursery.start_soon(self._transport.raise_if_clone)
             # Start the lag watcher before Raft. If this member is far behind, the watcher declines the leader's first
             # entries and copies a peer's data files instead, which is faster.
             watch_lag = partial(self._reopening.restart_after_peer_file_download, parts.consensus.recipient)

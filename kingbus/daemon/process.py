@@ -38,12 +38,13 @@ from kingbus.net.open_files import (
 from kingbus.node.bootstrap import write_member_removed_marker
 from kingbus.node.errors import MemberRemovedError
 from kingbus.threads import BlockingCallRunner
+from kingbus.transport.errors import CloneError
 
 _log = log.get_logger("daemon")
 
 REMOVED_MEMBER_EXIT_STATUS = 3
-"""The exit status under systemd of a node that was removed from the cluster; it tells systemd not to restart the node.
-Outside systemd the node exits with 1 instead, because existing scripts expect that.
+"""The exit status under systemd of a node that was removed from the cluster, or is a clone; it tells systemd not to
+restart the node. Outside systemd the node exits with 1 instead, because existing scripts expect that.
 """
 
 
@@ -71,9 +72,9 @@ def main(options: NodeOptions) -> int:
             add_open_files_hint(first)
             if isinstance(first, MemberRemovedError):
                 first.hint = rejoin_instructions(config)
-                if is_run_by_service_manager():
-                    sys.stderr.write(f"kingbus: {first.explain()}\n")
-                    return REMOVED_MEMBER_EXIT_STATUS
+            if isinstance(first, MemberRemovedError | CloneError) and is_run_by_service_manager():
+                sys.stderr.write(f"kingbus: {first.explain()}\n")
+                return REMOVED_MEMBER_EXIT_STATUS
             if not isinstance(first, KingbusError):
                 _log.critical("the node ended because of an unexpected error", exc_info=error)
             if first is error:

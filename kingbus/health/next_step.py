@@ -26,7 +26,7 @@ NO_ANSWER_TEXT: Final = (
     "commits go on: `kingbus source semi-sync off HOST:PORT --as USER`"
 )
 _LEADERLESS_CODES: Final = frozenset({"no-majority", "no-leader", "node-cut-off"})
-_ABSENT_MEMBER_CODES: Final = frozenset({"member-down", "member-silent", "member-empty"})
+_ABSENT_MEMBER_CODES: Final = frozenset({"member-down", "member-silent", "member-empty", "member-stuck"})
 _MEMBER_RESTART_CODES: Final = frozenset(
     {
         "archive-clear",

@@ -5,10 +5,11 @@ this information.
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Iterable
 
 import trio
 
+from kingbus.node.progress_watch import ABSENT_SECONDS, ProgressWatch
 from kingbus.node.status import NodeSettings
 from kingbus.raft.raw_node import RawNode
 from kingbus.raft.types import Message, MessageType
@@ -64,6 +65,7 @@ class PeerTracker:
         the oldest of these indexes lags by too many bytes.
         """
         self._unmarked_bytes = 0
+        self._progress = ProgressWatch()
         # This holds the Raft term and index of this node's last acknowledgement to the leader, and the commit index at
         # that time. It is used to skip redundant acknowledgements.
         self._last_answer = (0, 0, 0)
@@ -112,6 +114,21 @@ class PeerTracker:
         """
         self._commits.append(self._raw.committed)
 
+    def sample_progress(self, member_ids: Iterable[int]) -> None:
+        """At the leader, record the positions of the members that lack entries or answer no heartbeat."""
+        now, active = trio.current_time(), self.active()
+        positions: dict[int, Hashable] = {}
+        for member_id in member_ids:
+            progress, facts = self._raw.progress(member_id), self._connection_to(member_id)
+            if progress is None or facts is None or facts.is_down:
+                continue
+            if all(at is None or now - at > ABSENT_SECONDS for at in (facts.last_contact, facts.last_unreached)):
+                continue
+            next_to_apply = self._next_to_apply.get(member_id, 0)
+            if progress.match < self._raw.committed or next_to_apply or member_id not in active:
+                positions[member_id] = facts.process_id, progress.match, next_to_apply
+        self._progress.sample(positions, now)
+
     def applied(self, index: int, size: int) -> None:
         """Record that Raft entries of `size` bytes in total were applied, up to `index`. These samples are used to
         judge by how many bytes a peer lags.
@@ -126,8 +143,13 @@ class PeerTracker:
         and must measure its peers' lag afresh.
         """
         self._commits.clear()
+        self._progress = ProgressWatch()
 
     # --- queries ---
+
+    def stuck_seconds(self, member_id: int) -> float:
+        """Return for how long the member has taken nothing from this leader, or 0 if it is not stuck."""
+        return self._progress.stuck_seconds(member_id, trio.current_time())
 
     def was_heard(self, member_id: int) -> bool:
         """Return whether the member has sent any Raft message since this node started."""

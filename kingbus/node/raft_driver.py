@@ -530,6 +530,8 @@ class RaftDriver:
         if self._raw.role is Role.LEADER:
             self.handover.update_write_delays_and_health(written=self._log.last_index())
             self._mark_snapshots_lost_on_reconnect()
+            if self._ticks % timeout_ticks == 0:
+                self.peers.sample_progress(member.id for member in self._cluster)
         alone = self._cluster.voters == (self.member_id,) and not self._cluster.is_joint
         if self._raw.role is Role.FOLLOWER and alone and self.unapplied_entry_count <= CATCHING_UP_THRESHOLD_ENTRIES:
             # The cluster's only voter starts a Raft election at once, without waiting for the election timeout. It does
@@ -944,6 +946,7 @@ class RaftDriver:
                 progress=raw.progress(member.id) if leads else None,
                 facts=self._transport.facts(member.id),
                 seconds_since_last_message=self.peers.seconds_since_last_message(member.id),
+                stuck_seconds=self.peers.stuck_seconds(member.id) if leads else 0.0,
             )
         return NodeStatus(
             member_id=self.member_id,

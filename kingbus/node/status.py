@@ -39,6 +39,8 @@ class PeerStatus:
     progress: ProgressStatus | None
     facts: PeerFacts | None
     seconds_since_last_message: float | None
+    stuck_seconds: float = 0.0
+    """For how long the member has run without taking anything from this leader, or 0 if that is no concern yet."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,6 +97,11 @@ class NodeStatus:
             for member_id, peer in self.peers.items()
             if peer.facts is not None and (peer.facts.connected or peer.facts.is_reconnecting)
         }
+
+    @property
+    def is_displaced(self) -> bool:
+        """Whether another process answers at this member's address, so that this one may be a clone."""
+        return any(peer.facts is not None and peer.facts.displaces_this_node for peer in self.peers.values())
 
     def is_peer_silent(self, member_id: int, now: float) -> bool:
         """Return whether that member has sent nothing for seconds."""

@@ -9,6 +9,7 @@ sends a request to a member of which only the address is known; `security` says 
 | `transport`, `peer`, `queues` | sending to all members, to one, and what waits |
 | `lane_receiver` | receiving the messages of one lane |
 | `connection`, `codec`, `hello` | one connection, its frames, and who may open it |
+| `address_check`, `clones` | which of two processes is a member |
 | `call`, `methods`, `kept_connections` | requests with a reply |
 | `security`, `tls`, `errors` | certificates, encryption, and what may fail |
 """

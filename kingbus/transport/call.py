@@ -122,12 +122,12 @@ async def greet(connection: Connection, hello: peer_pb2.Hello, timeout_seconds: 
     # Check that the peer's certificate names the intended cluster member only after the handshake message was sent. A
     # node that was dialled by mistake can then log who connected.
     problem = connection.doubt(hello, reply) if connection.doubt is not None else ""
-    # A node shuts down for good when told that it was removed from the cluster. So believe that refusal only if the
+    # A node shuts down for good when told that it was removed or is displaced. So believe such a refusal only if the
     # peer's certificate is valid, and otherwise report the certificate problem.
-    if not reply.accepted and not (problem and reply.code == Refusal.REMOVED):
-        raise HelloRefusedError(reply.code, reply.reason)
+    if not reply.accepted and not (problem and reply.code in {Refusal.REMOVED, Refusal.DISPLACED}):
+        raise HelloRefusedError(reply.code, reply.reason, process_id=reply.process_id)
     if problem:
-        raise HelloRefusedError(Refusal.CERTIFICATE, problem)
+        raise HelloRefusedError(Refusal.CERTIFICATE, problem, process_id=reply.process_id)
     return reply
 
 

@@ -1,5 +1,7 @@
 """Defines the errors that can occur on the network connections between kingbus nodes."""
 
+from collections.abc import Sequence
+
 from kingbus.errors import KingbusError
 
 
@@ -21,12 +23,25 @@ class ConnectionEndedError(TransportError):
 
 class HelloRefusedError(TransportError):
     """Raised if another node refuses this node's connection during the handshake. `code` is one of the constants in
-    `hello.Refusal`.
+    `hello.Refusal`. `process_id` is that of the refusing process, or 0.
     """
 
-    def __init__(self, code: str, reason: str) -> None:
+    def __init__(self, code: str, reason: str, *, process_id: int = 0) -> None:
         super().__init__(f"refused ({code}): {reason}")
         self.code = code
+        self.process_id = process_id
+
+
+class CloneError(TransportError):
+    """Raised if the members reach another process at this member's address, and none reaches this one."""
+
+    def __init__(self, *, name: str, urls: Sequence[str], teller: str) -> None:
+        super().__init__(
+            f"this node is a clone of the member {name}: {teller} reaches another process as {name} at "
+            f"{', '.join(urls)}, and that one stays the member",
+            hint="On a cloned machine, disable the services kingbus and kingbus-guard, and delete the copied data-dir. "
+            "If this node should be the member, stop the other one, let the address lead here, and start again.",
+        )
 
 
 class PeerUnreachableError(TransportError):

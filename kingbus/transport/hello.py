@@ -51,6 +51,8 @@ class Refusal:
     MALFORMED = "malformed"
     CERTIFICATE = "certificate"
     PLAIN = "plain"
+    DISPLACED = "displaced"
+    UNREACHED = "unreached"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,8 +60,8 @@ class Verdict:
     """The decision on another node's handshake message: accepted, or refused with a code and a reason.
 
     `is_member` is true if the sender is a cluster member, as far as this node knows. `is_remote` marks a member that is
-    not in this node's membership list yet, and can be dialled at `peer_urls`. `is_newcomer` marks a member that was
-    added but has never taken part, and may only request what it needs to start.
+    not in this node's membership list yet. `peer_urls` are the sender's, if it has a newer membership than this node.
+    `is_newcomer` marks a member that was added but has never taken part, and may only request what it needs to start.
     """
 
     lane: Lane | None = None
@@ -127,13 +129,13 @@ def judge(hello: peer_pb2.Hello, *, member_id: int, cluster: Cluster, log_id: in
 
 
 def _decide_if_sender_may_connect(hello: peer_pb2.Hello, lane: Lane, cluster: Cluster) -> Verdict:
+    urls = _extract_valid_peer_urls(hello) if hello.members_index > cluster.index else ()
     if hello.cluster_id and hello.sender in cluster:
-        return Verdict(lane=lane, is_member=True)
+        return Verdict(lane=lane, is_member=True, peer_urls=urls)
     if lane is Lane.CALL:
         return Verdict(lane=lane)
     if hello.members_index <= cluster.index:
         return Verdict(code=Refusal.UNKNOWN, reason=f"member {hello.sender:x} is not in the cluster")
-    urls = _extract_valid_peer_urls(hello)
     if not urls:
         return Verdict(
             code=Refusal.UNKNOWN,

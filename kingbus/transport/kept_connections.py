@@ -100,8 +100,7 @@ class KeptConnections:
             is_kept = keep(kept.connection)
         except trio.TooSlowError:
             # The member's other connections are probably as dead, and each would cost a request the same wait.
-            for other in self._kept.pop(member_id, ()):
-                other.scope.cancel()
+            self.close(member_id)
             problem = f"member {member_id:x}: no answer within {seconds:g} s"
             raise PeerUnreachableError(problem, was_sent=was_sent) from None
         except LINK_ERRORS as error:
@@ -113,6 +112,11 @@ class KeptConnections:
             if not is_kept:
                 await kept.connection.aclose()
         return reply
+
+    def close(self, member_id: int) -> None:
+        """Close the pooled connections to one member."""
+        for kept in self._kept.pop(member_id, ()):
+            kept.scope.cancel()
 
     def renew(self) -> None:
         """Close all pooled connections to other members, so that new connections must authenticate again. A connection

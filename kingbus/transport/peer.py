@@ -21,6 +21,7 @@ from kingbus.log import Logger
 from kingbus.pb import peer_pb2
 from kingbus.raft.types import Message, MessageType
 from kingbus.transport.call import greet
+from kingbus.transport.clones import CloneSighting
 from kingbus.transport.codec import (
     APPEND_BYTES_MAX,
     Buffer,
@@ -168,6 +169,13 @@ class PeerFacts:
     """Whether a connection to the other node ended within the last `RECONNECT_SECONDS`, and this node is trying to
     reopen it.
     """
+    process_id: int = 0
+    """The process that was last found at the other node's address, or 0."""
+    clone: CloneSighting | None = None
+    displaces_this_node: bool = False
+    """Whether the other node reaches another process at this node's address, which silences this node."""
+    last_unreached: float | None = None
+    """When the other node last answered that it does not reach this node."""
 
     def is_silent(self, now: float) -> bool:
         """Return whether the other node has stopped sending, as when its machine hangs or has lost power."""
@@ -180,6 +188,9 @@ class Link:
 
     `renewals` counts how often all connections were told to authenticate again. By comparing this counter, a connection
     that was still being opened at such a moment notices that it must reconnect too.
+
+    `answered` gets a member's id and its refusal's code, or "", after each handshake. `confirmed` gets the id of a
+    member at whose address a process has been found.
     """
 
     hello: Callable[[int, Lane], peer_pb2.Hello]
@@ -190,6 +201,8 @@ class Link:
     ssl_context: ssl.SSLContext | None
     dial: Dial
     log: Logger
+    answered: Callable[[int, str], None]
+    confirmed: Callable[[int], None]
     renewals: int = 0
 
 
@@ -226,6 +239,8 @@ class LaneSender:
         bytes_max = APPEND_QUEUE_BYTES_MAX if lane is Lane.APPEND else URGENT_QUEUE_BYTES_MAX
         self.queue = LaneQueue(bytes_max=bytes_max)
         self.connected = False
+        self.process_id = 0
+        """The process at the other end of the connection."""
         self._resting = False
         self._rested = trio.Event()
         self._in_flight: Sequence[Message] = ()
@@ -303,10 +318,13 @@ class LaneSender:
         connection = await self._link.dial(url, timeout_seconds=timings.dial, ssl_context=self._link.ssl_context)
         try:
             hello = self._link.hello(self._peer.id, self._lane)
-            await greet(connection, hello, timings.hello)
-        except BaseException:
+            self.process_id = (await greet(connection, hello, timings.hello)).process_id
+        except BaseException as error:
+            if isinstance(error, HelloRefusedError):
+                self._link.answered(self._peer.id, error.code)
             await connection.aclose()
             raise
+        self._link.answered(self._peer.id, "")
         return connection
 
     async def _run_until_disconnected(self, connection: Connection) -> None:
@@ -425,9 +443,8 @@ class LaneSender:
 class Peer:
     """Another cluster member, with its addresses, this node's two outgoing connections to that member, and their state.
 
-    `members_index` is set for a member that is known only from its own handshake, and is the Raft log index of the
-    membership that the member claims to be in. Such a peer is dropped once this node has applied that membership and
-    the peer is not in it.
+    `members_index` is set while the member's URLs come from its own handshake, and is the Raft log index of the
+    membership that has them. Once this node has applied that membership, its own list decides again.
     """
 
     def __init__(self, *, member_id: int, name: str, urls: Sequence[str], link: Link, members_index: int = 0) -> None:
@@ -437,6 +454,8 @@ class Peer:
         self.members_index = members_index
         self.facts = PeerFacts()
         self._urls = tuple(urls)
+        self.recorded_urls: tuple[str, ...] = ()
+        """The URLs in this node's own membership."""
         self._reached = ""
         self._refusing: set[str] = set()
         self._turn = 0
@@ -458,11 +477,22 @@ class Peer:
         """The URLs at which this node tries to connect to the other node.
 
         Besides the current peer URLs, they include the last URL that worked, because a node whose URL was changed keeps
-        listening at the old one until it is restarted.
+        listening at the old one until it is restarted. The recorded URLs stay too, in case a handshake has misled.
         """
-        if not self._reached or self._reached in self._urls:
-            return self._urls
-        return (*self._urls, self._reached)
+        return tuple(dict.fromkeys(filter(None, (*self._urls, *self.recorded_urls, self._reached))))
+
+    @property
+    def process_id(self) -> int:
+        return self.facts.process_id
+
+    def confirm(self, process_id: int, url: str) -> None:
+        """Record that this process answers at `url`, and end the connections to and from any other."""
+        self.facts.process_id = process_id
+        self.reached(url)
+        for lane in self._lanes.values():
+            if lane.connected and lane.process_id != process_id:
+                lane.reconnect()
+        self._link.confirmed(self.id)
 
     def next_url(self) -> str:
         """Return the URL for the next attempt to connect to the other node, rotating through all of its addresses."""
@@ -496,9 +526,10 @@ class Peer:
         """Change the URLs at which this node connects to the other node. Open connections are kept, and a pending
         reconnection is tried at once.
         """
-        self._urls = tuple(urls)
-        for lane in self._lanes.values():
-            lane.wake()
+        if set(urls) != set(self._urls):
+            self._urls = tuple(urls)
+            for lane in self._lanes.values():
+                lane.wake()
 
     def renew(self) -> None:
         """Reopen those connections to the other node on which its identity was not verified by a TLS certificate. This

@@ -8,6 +8,7 @@ from typing import Any, Final
 ALREADY_SOURCE: Final = "already-source"
 CATCHING_UP: Final = "catching-up"
 MEMBER_TOO_OLD: Final = "member-too-old"
+NODE_DISPLACED: Final = "node-displaced"
 NODE_WAITING: Final = "node-waiting"
 NO_SUCH_OPERATION: Final = "no-such-operation"
 NOT_PRIMARY: Final = "not-primary"

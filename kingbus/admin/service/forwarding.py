@@ -13,7 +13,7 @@ import trio
 from google.protobuf.message import Message
 
 from kingbus.admin.api import replies
-from kingbus.admin.api.codes import NO_SUCH_OPERATION, code_in
+from kingbus.admin.api.codes import NO_SUCH_OPERATION, NODE_DISPLACED, code_in
 from kingbus.admin.api.errors import (
     BadRequestError,
     ConflictError,
@@ -166,6 +166,12 @@ class LeaderRequestForwarder:
         unreachable, or is None. Raises _OutcomeUnknownError if it may have been executed.
         """
         status = self._node.status()
+        if status.is_displaced:
+            raise UnavailableError(
+                "another process answers at this member's peer-url, so this node may be a clone",
+                hint="ask another member",
+                code=NODE_DISPLACED,
+            )
         if status.leader_id == status.member_id:
             if not self._node.leadership.is_ready:
                 return False, None

@@ -21,12 +21,13 @@ from kingbus.admin.proxies.census import ProxyCensus, describe_proxies
 from kingbus.admin.proxies.table import ProxyReport
 from kingbus.admin.status.backlogs import BacklogMeter
 from kingbus.admin.status.node_health import NodeHealthCallbacks
+from kingbus.admin.status.peer_notes import PeerNote, find_clone, find_standstill, note_peers
 from kingbus.admin.status.refused_replicas import refused_login_problems
 from kingbus.errors import KingbusError
 from kingbus.health.source_effects import BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS
 from kingbus.inputs.addresses import Address
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.problems import Problem
+from kingbus.problems import LOGS_DIFFER_PROBLEM_CODE, Problem
 from kingbus.replicas.attempts import ReplicaAttachAttempt, merge_latest_attempts
 from kingbus.servers.semi_sync import would_block_commits_for_seconds
 from kingbus.state.filtered_replicas import get_table_filter_user
@@ -45,6 +46,7 @@ _BACKLOG_UNKNOWN_PROBLEM: Final = Problem(
     text="this member's Raft log was not read in time, so it is unknown how far the other members are behind",
     action="check the disk of this member",
 )
+_CODES_EXPLAINING_STANDSTILL: Final = frozenset({"disk-full", "disk-stalls", LOGS_DIFFER_PROBLEM_CODE})
 STATUS_RPC_METHOD: Final = "status"
 EXIT_REPORT_RPC_METHOD: Final = "ended"
 EXIT_REPORT_SECONDS_MAX: Final = 2.0
@@ -87,6 +89,12 @@ class MemberAnswer(replies.Data):
     attempts: Sequence[ReplicaAttachAttempt] = ()
     copying: replies.CopyData | None = None
     proxies: ProxyReport = ProxyReport()
+    peers: Mapping[int, PeerNote] = {}
+
+    @property
+    def may_stand_still(self) -> bool:
+        """Whether this report already explains why the member takes no entries."""
+        return self.copying is not None or any(each.code in _CODES_EXPLAINING_STANDSTILL for each in self.problems)
 
 
 class ClusterStatusCollector:
@@ -164,6 +172,7 @@ class ClusterStatusCollector:
             copying=self._health.get_data_copy_progress(),
             attempts=merge_latest_attempts(self._health.get_replica_login_attempts()),
             proxies=self._proxies.table.report(),
+            peers=note_peers(self._node.status(), trio.current_time()),
         )
         replicas = await trio.to_thread.run_sync(_describe_attached_replicas, attached)
         return report.model_copy(update={"replicas": replicas})
@@ -293,6 +302,7 @@ class ClusterStatusCollector:
         status, steady, now = self._node.status(), trio.current_time(), time.time()
         state = self._channels()[""].relay.state
         servers, announced = state.servers, state.members
+        notes = {member_id: each.peers for member_id, each in answers.items() if isinstance(each, MemberAnswer)}
         found = []
         for member in sorted(self._node.cluster, key=lambda each: each.name):
             answer = answers.get(member.id, "this member has just joined, and was not asked for its status yet")
@@ -303,8 +313,11 @@ class ClusterStatusCollector:
             heard = None if contact is None else now - (steady - contact)
             role = "learner" if member.learner else "voter"
             attributes = announced.get(member.id)
-            clock = list(_find_clock_skew_problems(link.clock_difference_seconds, link.rtt_seconds) if link else ())
-            problems = [*([] if report is None else report.problems), *views.describe_problems(clock)]
+            noticed = list(_find_clock_skew_problems(link.clock_difference_seconds, link.rtt_seconds) if link else ())
+            noticed += find_clone(member, notes)
+            if report is not None and not report.may_stand_still:
+                noticed += find_standstill(member, notes, leader=self._node.cluster.get(status.leader_id))
+            problems = [*([] if report is None else report.problems), *views.describe_problems(noticed)]
             found.append(
                 replies.MemberStatusData(
                     id=schema.member_id_text(member.id),
@@ -324,7 +337,7 @@ class ClusterStatusCollector:
                     has_ended=report is None and bool(self._get_member_exit_reason(member.id)),
                     has_another_log=link is not None and link.has_another_log,
                     awaits_promotion=member.learner and member.promote,
-                    warnings=[*([] if report is None else report.warnings), *(each.text for each in clock)],
+                    warnings=[*([] if report is None else report.warnings), *(each.text for each in noticed)],
                     problems=[each.model_copy(update={"subject": member.name}) for each in problems],
                     replicas_left_out=0 if report is None else report.left_out,
                     measures=None if report is None else report.measures,

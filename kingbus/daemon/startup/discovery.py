@@ -27,15 +27,17 @@ from kingbus.node.dial_back import (
 )
 from kingbus.node.discovery import PEER_QUERY_SECONDS_MAX, ClusterInfoReply, fetch_cluster_info
 from kingbus.node.errors import BootstrapError
+from kingbus.node.restart_check import check_restart
 from kingbus.pb import peer_pb2
 from kingbus.pb.command_pb2 import ClusterKey
+from kingbus.raft.types import HardState
 from kingbus.security.authority import TrustedAuthorities
 from kingbus.security.secrets import ClusterKeyring, SecretError
 from kingbus.storage.directory import DataDirectory, NodeIdentity
 from kingbus.storage.layout import CLUSTER_KEY_FILE, PEER_TLS_REQUIRED_MARKER_FILE
 from kingbus.threads import BlockingCallRunner
 from kingbus.transport.call import call_url, stranger_hello
-from kingbus.transport.errors import TransportError
+from kingbus.transport.errors import CloneError, TransportError
 
 _log = log.get_logger("daemon")
 
@@ -103,6 +105,23 @@ class StartupPeerClient:
         """Ask the member at `url` for its cluster's id and membership."""
         return await fetch_cluster_info(url, name=self._name, dial=self._security.dial)
 
+    async def check_restart(
+        self, prepared: BootstrapResult, hard_state: HardState, last_index: int, process_id: int
+    ) -> None:
+        """Raise CloneError or StaleDataDirectoryError if the members know that this directory is a copy."""
+        dial = self._connector_as_member(prepared).dial
+        await check_restart(
+            prepared, hard_state, last_index, process_id=process_id, ask=self.ask_for_membership, dial=dial
+        )
+
+    def _connector_as_member(self, prepared: BootstrapResult) -> PeerTlsConnector:
+        return PeerTlsConnector(
+            certificate_identity(prepared.identity),
+            secret=lambda: self._key,
+            trust=self._trusted_authorities,
+            seen=self._security.seen,
+        )
+
     async def fetch_key_after_join(self, prepared: BootstrapResult) -> None:
         """After this node has joined a cluster, fetch the cluster's shared secret key from another member. If the
         cluster requires TLS between members, record that in the data directory.
@@ -140,18 +159,15 @@ class StartupPeerClient:
         """
         try:
             yield
+        except CloneError:
+            raise  # The member has not ended.
         except KingbusError as error:
             await self._send_exit_reason_to_peers(prepared, error.explain().encode())
             raise
 
     async def _send_exit_reason_to_peers(self, prepared: BootstrapResult, reason: bytes) -> None:
         own, hello = prepared.identity.member_id, _build_hello_message(prepared.identity)
-        security = PeerTlsConnector(
-            certificate_identity(prepared.identity),
-            secret=lambda: self._key,
-            trust=self._trusted_authorities,
-            seen=self._security.seen,
-        )
+        security = self._connector_as_member(prepared)
 
         async def tell(url: str) -> None:
             with suppress(TransportError):

@@ -36,8 +36,8 @@ from kingbus.node.bootstrap import (
     RestartDecision,
     decide_start_mode,
     prepare_node_start,
-    require_acked_entries_in_log,
 )
+from kingbus.node.restart_check import draw_process_id
 from kingbus.problems import GENERIC_WARNING_CODE, Problem
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.authority import TrustedAuthorities
@@ -81,6 +81,8 @@ class OpenedNode:
 
     options: NodeOptions
     bootstrap_result: BootstrapResult
+    process_id: int
+    """Tells this start of the node from any other, and from a clone."""
     directory: DataDirectory
     database: StateStore
     ballast_file: DiskBallastFile
@@ -222,15 +224,14 @@ async def _open_node(
     )
     _log_start(options, prepared)
 
+    process_id = draw_process_id(random.SystemRandom())
     async with questions.report_errors_to_peers(prepared):
         if prepared.path == "start" and await runner(discard_torn, directory.log_path):
             _log.warning("first log write was incomplete; starting with an empty log")
         store = await runner(open_raft_log, options.config, directory, prepared.identity, secret)
         stack.callback(store.close)
         if prepared.path == "restart":
-            await require_acked_entries_in_log(
-                prepared, store.initial_state()[0], store.last_index(), ask=questions.ask_for_membership
-            )
+            await questions.check_restart(prepared, store.initial_state()[0], store.last_index(), process_id)
         relays = await runner(partial(RelayStateMachine.load, database=database, log=store, runner=runner, files=store))
         stored = relays.state.peer_tls
         if stored is not None and stored.required and peer_mode == "disabled":
@@ -241,6 +242,7 @@ async def _open_node(
         return OpenedNode(
             options=options,
             bootstrap_result=prepared,
+            process_id=process_id,
             directory=directory,
             database=database,
             ballast_file=ballast,

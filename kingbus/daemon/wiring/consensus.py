@@ -54,6 +54,7 @@ class ConsensusComponents:
             random=generator,
             command_version=COMMAND_FORMAT_VERSION_MAX,
             security=self.peer_tls,
+            process_id=opened.process_id,
         )
         self.log_id = LogId(opened.directory, lambda: relays.state, runner)
         self.transport.identify_log(self.log_id.get)

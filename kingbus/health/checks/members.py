@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from kingbus.api_types import ProblemData
 from kingbus.errors import DIFFERENT_LOGS_ADVICE, DIFFERENT_LOGS_TEXT
 from kingbus.health.checks.empty_members import advise_on_empty_voters, describe_empty_member
 from kingbus.health.checks.finding import Finding, build_finding, finding_from_member_problem
@@ -19,7 +20,7 @@ from kingbus.health.summary import describe_copy_progress, format_duration_round
 from kingbus.health.table import ADD_VOTERS_ADVICE, AWAIT_ELECTION_ADVICE, FAILED_ELECTION_ADVICE
 from kingbus.inputs.addresses import Address, MemberUrl
 from kingbus.inputs.units import format_size
-from kingbus.problems import LOGS_DIFFER_PROBLEM_CODE, Effect
+from kingbus.problems import LOGS_DIFFER_PROBLEM_CODE, MEMBER_STUCK_PROBLEM_CODE, Effect
 from kingbus.texts import format_shell_arguments, quote_shell_word
 
 MEMBER_LAG_WARNING_BYTES: Final = 64 << 20
@@ -174,6 +175,21 @@ def check_absent_members(report: ClusterHealthReport) -> Iterator[Finding]:
         yield replace(found, leaves_no_fault_tolerance=quorum.has_no_spare)
 
 
+def _find_stuck_members(report: ClusterHealthReport) -> dict[str, ProblemData]:
+    return {
+        name: each for name, each in list_self_reported_problems(report) if each["code"] == MEMBER_STUCK_PROBLEM_CODE
+    }
+
+
+def check_stuck_members(report: ClusterHealthReport) -> Iterator[Finding]:
+    """Report members that answer, but take nothing from the leader. Such a voter helps no commit."""
+    stuck = _find_stuck_members(report)
+    quorum = RaftQuorumStatus(report["cluster"], list(stuck))
+    for name, problem in stuck.items():
+        found = finding_from_member_problem(problem, name, headline=f"member {name} makes no progress")
+        yield replace(found, leaves_no_fault_tolerance=name in quorum.voters and quorum.has_no_spare)
+
+
 def _advice_for_down_member(member: Mapping[str, Any], *, is_stopped: bool, quorum: RaftQuorumStatus) -> dict[str, str]:
     name = member["name"]
     if member.get("has_ended"):
@@ -248,8 +264,11 @@ def check_lagging_members(report: ClusterHealthReport) -> Iterator[Finding]:
     # member may not appear in its own list yet.
     members = [report["node"], *(status["members"] if status else ())]
     late = {each["name"]: problem for each in members if (problem := _describe_lag(each))}
-    current = [name for name in quorum.voters if name not in late and name not in quorum.lost]
+    stuck = _find_stuck_members(report)
+    current = [name for name in quorum.voters if name not in {*late, *stuck, *quorum.lost}]
     for name, problem in late.items():
+        if name in stuck:
+            continue  # Waiting does not help.
         stalls = name in quorum.voters and len(current) <= quorum.needed
         yield build_finding(
             "member-behind",

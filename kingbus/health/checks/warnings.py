@@ -10,12 +10,18 @@ from kingbus.health.checks.finding import Finding, finding_from_member_problem, 
 from kingbus.health.released_texts import iter_member_problems
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.summary import list_missed_replicas
-from kingbus.problems import LOGS_DIFFER_PROBLEM_CODE, NO_STANDBY_CONNECTION_PROBLEM_CODE
+from kingbus.problems import (
+    LOGS_DIFFER_PROBLEM_CODE,
+    MEMBER_CLONED_PROBLEM_CODE,
+    MEMBER_STUCK_PROBLEM_CODE,
+    NO_STANDBY_CONNECTION_PROBLEM_CODE,
+)
 
 _HEADLINE_BY_PROBLEM_CODE: Final = {
     "disk-full": "the disk is full on {}",
     "disk-stalls": "the disk stalls on {}",
     "log-damaged": "the log is damaged on {}",
+    MEMBER_CLONED_PROBLEM_CODE: "two processes claim to be {}",
     "reserve-full": "source error: reserve full",
     "replicas-login": "replicas cannot log in to {}",
 }
@@ -53,6 +59,8 @@ def convert_self_reported_problems(report: ClusterHealthReport) -> Iterator[Find
         if code == LOGS_DIFFER_PROBLEM_CODE:
             # Every member reports it, and `members.check_different_logs` shows it once.
             continue
+        if code == MEMBER_STUCK_PROBLEM_CODE:
+            continue  # `members.check_stuck_members` adds what it means for the majority.
         if code == "no-redundancy":
             # Skip the member's own warning about missing fault tolerance, because
             # `members.find_fault_tolerance_problems` reports it with better advice.

@@ -1,0 +1,73 @@
+"""Checks that a process which connects as a member is the one that answers at that member's address.
+
+The check dials the address, and never looks at where the connection came from, so NAT and wildcard addresses play no
+part. clones.py has the rules that follow from it.
+"""
+
+from dataclasses import replace
+from typing import Final
+
+import trio
+
+from kingbus.pb import peer_pb2
+from kingbus.transport.call import greet
+from kingbus.transport.clones import CloneSighting
+from kingbus.transport.connection import LINK_ERRORS
+from kingbus.transport.errors import HelloRefusedError
+from kingbus.transport.hello import Lane, Refusal, Verdict
+from kingbus.transport.peer import Link, Peer
+
+_SHARE_OF_HANDSHAKE: Final = 0.8
+"""The part of a handshake's time that the check may take, so that the sender still gets the reason for a refusal."""
+
+
+async def check_address(peer: Peer, hello: peer_pb2.Hello, verdict: Verdict, link: Link, *, host: str) -> Verdict:
+    """Return `verdict` if the sender of `hello` answers at the peer's address, and otherwise a refusal.
+
+    `host` is where the sender connects from. A process of 0.7.0 or before names no id, and counts as process 0.
+    """
+    if hello.process_id == peer.process_id:
+        return verdict
+    urls, others, failure = peer.urls, {}, "no answer"
+
+    async def ask(url: str) -> None:
+        nonlocal failure
+        try:
+            process_id = await _ask_process_id(url, peer.id, link)
+        except LINK_ERRORS as error:
+            # A process may refuse this node, for its certificate for instance, until it has sent it the log.
+            if not (isinstance(error, HelloRefusedError) and error.process_id == hello.process_id != 0):
+                failure = str(error) or failure
+                return
+            process_id = error.process_id
+        if process_id == hello.process_id:
+            peer.confirm(process_id, url)
+            nursery.cancel_scope.cancel()
+        elif url in urls:
+            # What answers at a former address proves nothing against the sender.
+            others[url] = process_id
+
+    with trio.move_on_after(link.timings.hello * _SHARE_OF_HANDSHAKE):
+        async with trio.open_nursery() as nursery:
+            for url in peer.addresses:
+                nursery.start_soon(ask, url)
+    if hello.process_id == peer.process_id:
+        return verdict
+    if not others or urls != peer.urls:
+        reason = f"the member does not reach this node at {', '.join(urls)}: {failure}"
+        return replace(verdict, code=Refusal.UNREACHED, reason=reason)
+    url = min(others)
+    peer.confirm(others[url], url)
+    # A first hello may be the last word of a process that has been restarted since.
+    if hello.was_displaced:
+        now = trio.current_time()
+        peer.facts.clone = CloneSighting.after(peer.facts.clone, process_id=hello.process_id, host=host, now=now)
+    return replace(verdict, code=Refusal.DISPLACED, reason=f"another process answers as {peer.name} at {url}")
+
+
+async def _ask_process_id(url: str, member_id: int, link: Link) -> int:
+    connection = await link.dial(url, timeout_seconds=link.timings.dial, ssl_context=link.ssl_context)
+    try:
+        return (await greet(connection, link.hello(member_id, Lane.CALL), link.timings.hello)).process_id
+    finally:
+        await connection.aclose()
