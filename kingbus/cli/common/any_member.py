@@ -66,6 +66,11 @@ class ClusterConnection:
         stack.callback(self._closed.set)
         run_in_daemon_thread(self._follow_members)
 
+    @property
+    def admin_urls(self) -> list[str]:
+        """The members' own admin URLs."""
+        return [url for each in self._members for url in each["adminURLs"]]
+
     def _follow_members(self) -> None:
         """Keep the member list fresh, because it is needed when the present member can no longer give it."""
         while not self._closed.wait(_MEMBER_LIST_SECONDS):

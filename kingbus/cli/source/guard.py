@@ -137,8 +137,20 @@ def guard(
         trust = GuardTrust(token_file, save_to, report)
         trust.resume()
         connection = _connect_when_relay_is_up(stack, admin, token_file, report)
+        _wait_if_machine_is_clone(connection, save_to, report)
         threading.Thread(target=trust.watch, args=(connection,), daemon=True).start()
         Guard(connection, options, report).run()
+
+
+def _wait_if_machine_is_clone(connection: ClusterConnection, save_to: Path, report: Callable[[str], None]) -> None:
+    from kingbus.procedures.guard.machine_note import explain_other_machine, note_machine
+
+    url = connection.api.url
+    if reason := explain_other_machine(save_to, url):
+        report(reason)
+        while explain_other_machine(save_to, url):
+            time.sleep(_CONNECT_RETRY_SECONDS)
+    note_machine(save_to, url, admin_urls=connection.admin_urls)
 
 
 def _connect_when_relay_is_up(

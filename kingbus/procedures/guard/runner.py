@@ -19,6 +19,7 @@ from kingbus.errors import KingbusError
 from kingbus.net import resolver
 from kingbus.procedures.guard import readiness, rule, takeover
 from kingbus.procedures.guard.explanation import keep_reporting_candidate_choice
+from kingbus.procedures.guard.home import HomeBoundConnection
 from kingbus.procedures.guard.other_promoter import OtherPromoter
 from kingbus.procedures.guard.rule import Action, GuardAction
 from kingbus.procedures.guard.setbacks import RETRY_SECONDS, Setbacks, find_trouble
@@ -99,7 +100,7 @@ class Guard:
     """
 
     def __init__(self, member: ClusterConnection, options: GuardOptions, report: Callable[[str], None]) -> None:
-        self._member = member
+        self._member = HomeBoundConnection(member)
         self._report = report
         account, self._channel = options.promotion_options.account, options.rejoin_options.channel
         # Add an address check to the MySQL account that the guard uses for every login. The password is then never sent
@@ -173,6 +174,7 @@ class Guard:
             )
             self._adopt_cluster_state(view)
             self._report_if_changed("relay", "")
+            self._report_if_changed("home", "")
             self._log_in_at_silent_source(view)
             ready = _describe_readiness(*self._find_failover_target_or_obstacle(view))
             source = f"the source is {view['source']}; " if view["source"] else ""
@@ -213,8 +215,14 @@ class Guard:
             self._lost = None
             self._report_if_changed("relay", f"the relay: {error.explain()}")
             self._handle_relay_outage()
+            self._member.note_error(error)
             if error.status in _REJECTED_HTTP_STATUSES or not prepare_retry_of_failed_request(self._member, error):
                 time.sleep(POLL_INTERVAL_SECONDS)
+            if self._member.is_bound:
+                self._idle_until = 0.0
+                self._report_if_changed(
+                    "home", f"waiting until the node at {self._member.api.url} has a leader; a clone never gets one"
+                )
         except KingbusError as error:
             self._report_if_changed("action", error.explain())
             time.sleep(POLL_INTERVAL_SECONDS)
@@ -566,6 +574,7 @@ class Guard:
         view = self._member.api.post_binlog_syncer_guard_report(
             body, channel=self._channel, seconds=ADMIN_API_TIMEOUT_SECONDS
         )
+        self._member.note_answer_of_leader()
         self._has_leader_kinds = "obstacle_kind" in view
         return view
 
