@@ -70,10 +70,10 @@ groups:
       or on (job) max by (job, peer) (kingbus_peer_connected) == 0
       )
       or on (job) max by (job, code) (
-        kingbus_problem{code=~"member-down|member-empty|member-silent"} > 0
+        kingbus_problem{code=~"member-down|member-empty|member-silent|member-stuck"} > 0
         unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
       or max by (job, code) (
-        kingbus_problem{code=~"member-down|member-empty|member-silent"} > 0
+        kingbus_problem{code=~"member-down|member-empty|member-silent|member-stuck"} > 0
         unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
       and on (job, code) ALERTS{alertname="KingbusNodeDown"}
     for: 1m
@@ -84,9 +84,23 @@ groups:
         is not reached by the rest of the cluster{{ end }}{{ if eq $labels.code "member-empty" }}a member''s
         node runs on an empty data directory, and takes no part in the cluster{{ end }}{{ if eq $labels.code
         "member-silent" }}a member runs, but hangs or is not reached at its peer-url by the other members{{
-        end }}{{ else }}{{ or $labels.instance $labels.peer }} of {{ $labels.job }} is down{{ end }}'
+        end }}{{ if eq $labels.code "member-stuck" }}a member runs, but has taken nothing from the leader
+        for 15 s{{ end }}{{ else }}{{ or $labels.instance $labels.peer }} of {{ $labels.job }} is down{{
+        end }}'
       description: The others continue while a majority of the voters is up. `kingbus status` says how
         many more failures are tolerated, and the node's log why it ended.
+  - alert: KingbusMemberCloned
+    expr: |-
+      max by (job, code, severity) (
+        kingbus_problem{code=~"member-cloned"} > 0
+        unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
+    for: 30s
+    labels:
+      severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
+    annotations:
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "member-cloned" }}two processes claim to be one
+        member, or have done so in the last 15 minutes{{ end }}'
+      description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusLogsDiffer
     expr: |-
       max by (job, code, severity) (
