@@ -43,6 +43,9 @@ each start. The disk is either real files and RocksDB, where a kill loses nothin
 database in memory that lose power between or during writes and keep a random part of what was not synced. What a log
 then has is compared with everything it had reported as durable. Members are killed at any `await`.
 
+Members get new addresses while another one is away (`moves.py`), and clones of them start (`clones.py`). No clone may
+be heard, each must stop, and no original may.
+
 The checks are those of the first layer, after each step of the core and for each message, write and applied batch. No
 member may give up a leader whose process still runs; `--seeds` counts how often one was given up, and `--off` leaves
 out faults. Readers parse the packets and compare them with the source's bytes. At the end, without faults, there must

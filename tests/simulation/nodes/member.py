@@ -19,10 +19,11 @@ from kingbus.node.admission import Admission, Wait, WaitKind
 from kingbus.node.bootstrap import BootstrapConfig, BootstrapResult, prepare_node_start, write_member_removed_marker
 from kingbus.node.core import to_raft_conf_state
 from kingbus.node.discovery import fetch_cluster_info, register_discovery_rpc_handlers
-from kingbus.node.errors import BootstrapError, MemberRemovedError
+from kingbus.node.errors import BootstrapError, MemberRemovedError, RestartError
 from kingbus.node.inquiry import Inquiry
 from kingbus.node.machine import CommittedEntryBatch, FastPathComponents
 from kingbus.node.raft_driver import RaftDriver
+from kingbus.node.restart_check import check_restart, draw_process_id
 from kingbus.raft.raw_node import RawNode
 from kingbus.raft.ready import Role
 from kingbus.raft.types import ConfState, Entry, EntryType, Message
@@ -39,6 +40,7 @@ from kingbus.storage.snapshot_files import (
 )
 from kingbus.storage.state_store import StateStore
 from kingbus.transport.transport import Transport
+from tests.simulation.nodes.clones import refuse_messages_of_clones
 from tests.simulation.nodes.copies import Copies
 from tests.simulation.nodes.disks import Disk, PowerLostError, VirtualRunner, WatchedLog
 from tests.simulation.nodes.network import Wire
@@ -299,6 +301,10 @@ class Member:
             # It has not begun: the operator tries again.
             self.world.note("refused", self.name, str(error))
             return
+        if isinstance(error, RestartError) and "move_member" in self.world.options.faults and "update" in error.hint:
+            # Nobody has confirmed its new address, or it has not been given that address yet.
+            self.world.note("refused", self.name, str(error))
+            return
         self.world.fail(error)
 
     async def _run(self) -> None:
@@ -328,6 +334,10 @@ class Member:
             await runner(disk.discard_torn)
         store = await runner(partial(disk.open_log, cluster_id=identity.cluster_id, member_id=identity.member_id))
         self.store = store
+        process_id = draw_process_id(self._rng)
+        if prepared.path == "restart" and "clone" in world.options.faults:
+            hard_state, last_index = store.initial_state()[0], store.last_index()
+            await check_restart(prepared, hard_state, last_index, process_id=process_id, ask=ask, dial=dial)
         relay = await runner(partial(RelayStateMachine.load, database=database, log=store, runner=runner))
         self.id = identity.member_id
         self.relay, self.database = relay, _Rows(database)
@@ -342,6 +352,7 @@ class Member:
             random=self._rng,
             wall_ns=lambda: int(world.clocks.read(self.name) * 1e9),
             dial=dial,
+            process_id=process_id,
         )
         self.transport.note = self._note_sent
         self.node = RaftDriver(
@@ -359,6 +370,7 @@ class Member:
             fast_path=FastPathComponents(WatchedMachine(self), runner),
         )
         self.transport.attach(self.node)
+        refuse_messages_of_clones(self)
         register_discovery_rpc_handlers(self.transport, self.node, log_id=lambda: identity.log_id)
         self._watch_core()
         world.note("up", self.name, f"{prepared.path} {self.id:x} applied {relay.applied_index}")
@@ -410,6 +422,7 @@ class Member:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             await nursery.start(self.transport.run)
+            nursery.start_soon(self.transport.raise_if_clone)
             if self.world.options.copy_entries:
                 self._copies.start(nursery, database)
             self.is_running = True

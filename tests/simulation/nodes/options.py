@@ -41,6 +41,7 @@ FAULTS: Faults = {
     "move_reader": (0.6, 300, 2500),
     "rewind_reader": (0.3, 1500, 6000),
 }
+MEMBER_FAULTS: Faults = {"move_member": (0.4, 2000, 6000), "clone": (0.4, 2000, 6000)}
 COPY_FAULTS: Faults = {"change": (0.8, 500, 2000), "isolate": (0.6, 2000, 6000), "lose_index": (0.6, 2000, 6000)}
 """What puts members far behind."""
 CLOCK_FAULTS: Faults = {"wrong_clock": (0.4, 1000, 5000)}
@@ -48,7 +49,7 @@ CLOCK_FAULTS: Faults = {"wrong_clock": (0.4, 1000, 5000)}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeOptions(DrawnOptions):
-    known = FAULTS | COPY_FAULTS | CLOCK_FAULTS
+    known = FAULTS | MEMBER_FAULTS | COPY_FAULTS | CLOCK_FAULTS
     voters: int = 3
     nodes_max: int = 6
     readers: int = 2
@@ -121,6 +122,7 @@ def draw(seed: int) -> NodeOptions:
 
     faults = draw_faults(rng, FAULTS)
     faults |= draw_faults(random.Random(f"clock faults of {seed}"), CLOCK_FAULTS)
+    faults |= draw_faults(random.Random(f"member faults of {seed}"), MEMBER_FAULTS)
     message_bytes_max = maybe(0.4, 1 << 20, 200, 2000)
     return NodeOptions(
         voters=rng.choice((1, 3, 3, 3, 3, 4, 5)),

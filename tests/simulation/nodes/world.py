@@ -24,8 +24,10 @@ from kingbus.raft.types import ConfState, Entry, Message
 from kingbus.state.command import encode_command
 from tests.simulation.checks import Checks
 from tests.simulation.nodes.clocks import Clocks
+from tests.simulation.nodes.clones import Clones
 from tests.simulation.nodes.disks import RealDisk, VolatileDisk
 from tests.simulation.nodes.member import Member, first_of
+from tests.simulation.nodes.moves import Moves
 from tests.simulation.nodes.network import Network
 from tests.simulation.nodes.options import NodeOptions
 from tests.simulation.nodes.reader import Reader
@@ -94,6 +96,7 @@ class World:
         """What operators have asked and no answer came to yet."""
         self._call = 0
         self._next_name = options.voters + 1
+        self._moves, self._clones = Moves(self), Clones(self)
 
     # -- what everybody uses --------------------------------------------------------------------
 
@@ -229,6 +232,8 @@ class World:
         nursery.start_soon(self._configure)
         nursery.start_soon(self._restart)
         nursery.start_soon(self._look_after_membership)
+        if "move_member" in self.options.faults:
+            nursery.start_soon(self._moves.restart_moved_members)
         for reader in self.readers:
             nursery.start_soon(reader.run)
 
@@ -506,6 +511,12 @@ class World:
 
             self._ask(leader, f"{name} in the place of {old.name}", replace)
 
+    async def _do_move_member(self, rng: random.Random) -> None:
+        await self._moves.happen(rng)
+
+    async def _do_clone(self, rng: random.Random) -> None:
+        await self._clones.happen(rng)
+
     def _new_name(self) -> str:
         number, self._next_name = self._next_name, self._next_name + 1
         return f"n{number}"
@@ -612,6 +623,7 @@ class World:
         return (
             marker.missing(leader)
             or self._missing_members(leader)
+            or self._clones.missing(cluster)
             or self._missing_readers(wanted)
             or self.clocks.missing(leader)
             or next((f"an answer to {call}" for call in self.calls.values()), "")
