@@ -149,7 +149,7 @@ class PeerTracker:
 
     def stuck_seconds(self, member_id: int) -> float:
         """Return for how long the member has taken nothing from this leader, or 0 if it is not stuck."""
-        return self._progress.stuck_seconds(member_id, trio.current_time())
+        return self._progress.stuck_seconds(member_id)
 
     def was_heard(self, member_id: int) -> bool:
         """Return whether the member has sent any Raft message since this node started."""

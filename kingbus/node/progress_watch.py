@@ -14,15 +14,16 @@ class ProgressWatch:
 
     def __init__(self) -> None:
         self._since: dict[int, tuple[Hashable, float]] = {}
+        self._sampled_at = 0.0
 
     def sample(self, positions: Mapping[int, Hashable], now: float) -> None:
         """Take the positions of the members that are present and owe something. Forget all others."""
-        before, self._since = self._since, {}
+        before, self._since, self._sampled_at = self._since, {}, now
         for member_id, position in positions.items():
             known = before.get(member_id)
             self._since[member_id] = known if known is not None and known[0] == position else (position, now)
 
-    def stuck_seconds(self, member_id: int, now: float) -> float:
-        """Return for how long a member has been stuck, or 0 if it is not."""
-        seconds = now - self._since[member_id][1] if member_id in self._since else 0.0
+    def stuck_seconds(self, member_id: int) -> float:
+        """Return for how long a member had been stuck at the last sample, or 0 if it was not."""
+        seconds = self._sampled_at - self._since[member_id][1] if member_id in self._since else 0.0
         return seconds if seconds >= STUCK_SECONDS else 0.0
