@@ -196,7 +196,7 @@ _MEMBER_PROBLEM_KINDS: Final = {
         "degraded",
         PrometheusAlertRule("KingbusMemberCloned", "30s"),
         "two processes claim to be one member, or have done so in the last 15 minutes",
-        "on the clone, run `systemctl disable --now kingbus kingbus-guard`; this warning ends after 15 minutes",
+        "disable the services kingbus and kingbus-guard on the clone; this warning ends after 15 minutes",
         cause="a machine or a data directory was copied, and kingbus was started on the copy",
         only_warning_if="the clone has stopped",
     ),

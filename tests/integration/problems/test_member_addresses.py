@@ -59,7 +59,7 @@ def test_a_clone_stops_its_guard_waits_and_the_status_names_the_member(world: Wo
         operator = Operator(leader)
         seen = operator.sees("member-cloned", severity="warning")
         assert seen.subject == original.name
-        operator.was_told(seen, "systemctl disable")
+        operator.was_told(seen, "disable the services")
         assert "going on with" not in log.read_text()
     finally:
         processes.kill(guard)

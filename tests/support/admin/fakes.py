@@ -72,6 +72,7 @@ class FakeStatus:
     peers: dict[int, PeerStatus] = field(default_factory=dict)
 
     is_installing = NodeStatus.is_installing
+    is_displaced = NodeStatus.is_displaced
 
     @property
     def committed(self) -> int:
