@@ -28,7 +28,8 @@ async def check_address(peer: Peer, hello: peer_pb2.Hello, verdict: Verdict, lin
     """
     if hello.process_id == peer.process_id:
         return verdict
-    urls, others, failure = peer.urls, {}, "no answer"
+    urls, failure = peer.urls, "no answer"
+    others: dict[str, int] = {}
 
     async def ask(url: str) -> None:
         nonlocal failure
