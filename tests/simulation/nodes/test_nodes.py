@@ -8,7 +8,7 @@ from concurrent.futures import ProcessPoolExecutor
 import pytest
 
 from tests.simulation.layer import Outcome
-from tests.simulation.nodes.options import FAULTS, MEMBER_FAULTS, draw
+from tests.simulation.nodes.options import CLOCK_FAULTS, FAULTS, MEMBER_FAULTS, draw
 from tests.simulation.nodes.run import COPIES, NODES, simulate
 from tests.simulation.seeds import attempts, blocks, outcomes
 
@@ -52,7 +52,7 @@ def test_simulated_raft_log_copies_between_members_violate_no_invariant(
 def test_fixed_simulation_seeds_cover_every_fault_type() -> None:
     """The fixed seeds know all that can go wrong, on both kinds of machine."""
     options = [draw(seed) for seed in FIXED]
-    for fault in FAULTS | MEMBER_FAULTS:
+    for fault in FAULTS | MEMBER_FAULTS | CLOCK_FAULTS:
         assert sum(fault in each.faults for each in options) >= 3, fault
     for kind in (True, False):
         assert sum(each.volatile is kind for each in options) >= 10
