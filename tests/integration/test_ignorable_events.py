@@ -65,8 +65,9 @@ def test_ignorable_events_pass_filters_searches_recovery_undo_and_import(world: 
     login = {"host": "127.0.0.1", "port": node.listen_port, "user": LISTENER_USER, "password": LISTENER_PASSWORD}
     with pymysql.connect(**login) as link, link.cursor() as cursor:
         cursor.execute(f"SHOW BINLOG EVENTS IN '{file}'")
-        shown = [row[1] for row in cursor.fetchall()]
-    assert shown == [row[1] for row in source.execute(f"SHOW BINLOG EVENTS IN '{file}'")]
+        shown = cursor.fetchall()
+    assert sum(row[2] == "Type 100" for row in shown) == (len(shown) - 2) // 2
+    assert shown[-1][4] == source.binlog_path(file).stat().st_size
 
     secret = world.directory / "password"
     secret.write_text(PASSWORD)
@@ -75,7 +76,7 @@ def test_ignorable_events_pass_filters_searches_recovery_undo_and_import(world: 
     place = {"auto_position": False, "file": source.binlog_files()[0]}
     replica.change_source(host="127.0.0.1", port=node.listen_port, user="shop", password=PASSWORD, **place)
     replica.start_replica()
-    names = "Relay_Master_Log_File", "Exec_Master_Log_Pos"
+    names = "Relay_Source_Log_File", "Exec_Source_Log_Pos"
     wait_for(
         lambda: tuple(map(replica.replica_status().get, names)) == source.binlog_position(),
         what="the source's position",
@@ -96,4 +97,4 @@ def test_ignorable_events_pass_filters_searches_recovery_undo_and_import(world: 
 
     archive = str(world.directory / "archive")
     run("archive", "import", str(source.binlog_path(file).parent), "--to", archive, "--last-file", file)
-    run("archive", "verify", "--from", archive)
+    run("archive", "verify", "--from", archive, "--config", str(node.config_file))
