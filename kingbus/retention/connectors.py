@@ -23,6 +23,12 @@ and that has yet to notice that the connector has moved.
 _NAMESAKE_MARK: Final = " #"
 
 
+def list_lookup_keys(name: str, last: ConnectorDump | None) -> list[str]:
+    """List the keys of a record. A connector that may own the record has one of them among its `lookup_keys`."""
+    key = name.partition(_NAMESAKE_MARK)[0]
+    return [key, last.uuid] if last is not None and last.uuid else [key]
+
+
 @dataclass(slots=True, kw_only=True, eq=False)
 class Connector:
     """A connector's dump at this node, and the `name` under which its files are kept.
@@ -39,6 +45,10 @@ class Connector:
     is_replaced: bool = False
     """Whether a newer dump with the same server id or UUID has ended this one."""
     checks_left: list[float] = field(default_factory=lambda: list(CHECK_AFTER_SECONDS))
+
+    @property
+    def lookup_keys(self) -> list[str]:
+        return list_lookup_keys(self.first_name, self.dump) + list_lookup_keys(self.released_name, None)
 
     def take_due_check(self, now: float) -> bool:
         """Return whether it is time to ask the other nodes about the name, and count that check as made."""

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from kingbus.log import get_logger
-from kingbus.retention.connectors import Connector
+from kingbus.retention.connectors import Connector, list_lookup_keys
 from kingbus.retention.departures import REFUSAL_OTHER, REPLICA_REFUSAL_REASONS
 from kingbus.state.retention import ConnectorDump, OldestBinlogNeededByReplica
 from kingbus.texts import escape_and_truncate
@@ -64,6 +64,8 @@ class ReplicaPositionTable:
         self._clock = clock
         # The latest known binlog file and state of each replica, keyed by its name and replication channel number.
         self._sights: dict[tuple[str, int], _ReplicaObservation] = {}
+        # The keys of `_sights`, also of former ones, by lookup key. It is built when a connector needs it.
+        self._index: dict[str, set[tuple[str, int]]] | None = None
 
     def record_attached_replica(
         self, replica: str, index: int, channel: int = 0, host: str = "", dump: ConnectorDump | None = None
@@ -102,13 +104,24 @@ class ReplicaPositionTable:
         if need.is_connector and (known := self._sights.get((need.replica, need.channel))):
             known.is_connector = True
             known.last_dump = known.last_dump or need.last_dump
+            self._add_to_index((need.replica, need.channel))
+
+    def _add_to_index(self, key: tuple[str, int]) -> None:
+        if self._index is not None:
+            for each in list_lookup_keys(key[0], self._sights[key].last_dump):
+                self._index.setdefault(each, set()).add(key)
 
     def list_possible_records(self, connector: Connector, channel: int) -> list[OldestBinlogNeededByReplica]:
         """List the unforgotten replicas that the connector may be."""
+        if self._index is None:
+            self._index = {}
+            for key in self._sights:
+                self._add_to_index(key)
+        keys = {key for each in connector.lookup_keys for key in self._index.get(each, ()) if key in self._sights}
         now = self._clock()
         return [
             _describe_observation(key, sight, now)
-            for key, sight in self._sights.items()
+            for key, sight in ((key, self._sights[key]) for key in sorted(keys))
             if key[1] == channel and not sight.is_no_longer_tracked and connector.may_own(key[0], sight.last_dump)
         ]
 
@@ -159,6 +172,7 @@ class ReplicaPositionTable:
             sight.is_connector, sight.last_dump = known.is_connector, sight.last_dump or known.last_dump
         sight.is_connector |= sight.last_dump is not None
         self._sights[key] = sight
+        self._add_to_index(key)
         if len(self._sights) > 2 * TRACKED_REPLICAS_MAX:
             self._drop_excess_replicas()
 
@@ -179,6 +193,7 @@ class ReplicaPositionTable:
             at_file[file] += 1
         kept = sorted(ranks, key=ranks.__getitem__)[:TRACKED_REPLICAS_MAX]
         self._sights = {key: self._sights[key] for key in kept}
+        self._index = None
 
     def drop_stale_replicas(self, *, unseen_seconds: float, channels: Container[int]) -> None:
         """Stop tracking the binlog positions of replicas that no node has seen for `unseen_seconds`, or whose
@@ -188,6 +203,7 @@ class ReplicaPositionTable:
         self._sights = {
             key: sight for key, sight in self._sights.items() if sight.last_seen_time >= oldest and key[1] in channels
         }
+        self._index = None
 
     def list_unforgotten_replicas(self) -> list[OldestBinlogNeededByReplica]:
         """List the position of each replica for which binlog files are kept, ordered by UUID."""

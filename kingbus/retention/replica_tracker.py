@@ -273,19 +273,22 @@ class ReplicaTracker:
         return in_use
 
     def _record_disconnects(self) -> None:
+        in_use: dict[int, set[str]] = {}
         for number, departure in self._departures():
-            self._record_disconnect(find_channel_by_number(self._channels(), number), departure)
+            channel = find_channel_by_number(self._channels(), number)
+            if number not in in_use:
+                in_use[number] = _list_names_in_use(channel)
+            self._record_disconnect(channel, departure, in_use[number])
 
-    def _record_disconnect(self, channel: PurgeableChannel, left: ReplicaDisconnect) -> None:
+    def _record_disconnect(self, channel: PurgeableChannel, left: ReplicaDisconnect, in_use: set[str]) -> None:
         state = channel.state
         row = state.find_file_by_name(left.file)
         index = None if row is None else row.first_index
         connector = left.connector
         if connector is not None and connector.named_at is None:
-            in_use = set() if connector.is_replaced else _list_names_in_use(channel)
-            self._name_connector(channel, connector, in_use, left.host, index or 0)
+            self._name_connector(channel, connector, set() if connector.is_replaced else in_use, left.host, index or 0)
         name = left.replica if connector is None else connector.name
-        if connector is not None and connector.is_replaced and name in _list_names_in_use(channel):
+        if connector is not None and connector.is_replaced and name in in_use:
             return  # The connector is back already, and this end of its old dump would look like a second connector.
         if left.refusal:
             known = self._needs.get_needed_log_index(name, channel.number)

@@ -16,6 +16,7 @@ from kingbus.mysql.commands import RegisterReplicaCommand
 from kingbus.mysql.programs import classify_program, is_server
 from kingbus.replicas.connections import Connection, ConnectionRegistry, RunningDump
 from kingbus.replicas.dump.request import DumpProgress, DumpRequest
+from kingbus.retention.connectors import Connector
 from kingbus.retention.replica_needs import decode_retention_needs, encode_retention_needs
 from kingbus.retention.replica_tracker import ReplicaTracker, UnknownReplicaError
 from kingbus.sql.queries import Session
@@ -264,6 +265,23 @@ async def test_dump_that_a_newer_one_has_ended_is_no_second_connector(autojump_c
         await trio.sleep(3)
         old.close()
         assert await site.held() == [2]
+
+
+async def test_work_for_connectors_that_return_together_is_linear(autojump_clock, monkeypatch) -> None:
+    """After a failover they all come within a second, and Raft waits while they are named."""
+    count, steps, site = 200, [], Site(MYSQL)
+    may_own, connectors = Connector.may_own, Node.connectors
+    monkeypatch.setattr(Connector, "may_own", lambda *given: steps.append(1) or may_own(*given))
+    monkeypatch.setattr(Node, "connectors", lambda node: (steps.append(1) or each for each in connectors(node)))
+    dumps: list[Dump] = []
+    for file in (1, 2):
+        replaced = dumps
+        dumps = [site.attach(replace(JAVA, server_id=lambda at=at: 1 + at), 0, file) for at in range(count)]
+        for each in replaced:
+            each.close()
+        site.tracker.record_connected_replica_positions()
+    assert [each.index for each in site.tracker.list_retention_needs()] == [site.rig.index_of(2)] * count
+    assert len(steps) < 20 * count
 
 
 async def test_dump_at_a_node_that_was_cut_off_is_no_second_connector(autojump_clock) -> None:
