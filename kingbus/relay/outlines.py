@@ -18,6 +18,10 @@ from kingbus.relay.served_batch import DecodedEventBatch
 
 WHOLE_BATCH_BYTES_MAX: Final = 2 << 20
 """A dump holds a batch up to this size as it is. Only a large packet makes a batch longer."""
+_MAPPED_BYTES_PER_COUNTED_BYTE: Final = 64
+"""An outline's size includes this share of its mapping, so that a cache of outlines cannot take many GB of address
+space. That would fail under `vm.overcommit_memory = 2` or `ulimit -v`.
+"""
 
 
 class BatchOutline(DecodedEventBatch):
@@ -37,7 +41,7 @@ class BatchOutline(DecodedEventBatch):
         large = np.flatnonzero((np.diff(offsets) > LARGE_PACKET_BYTES) & ~is_of_file)
         starts = [0, *offsets[large + 1].tolist()]
         stops = [*(offsets[large] + PACKET_EVENT_OFFSET + HEAD_BYTES).tolist(), len(kept)]
-        self.size = offsets.nbytes
+        self.size = offsets.nbytes + len(kept) // _MAPPED_BYTES_PER_COUNTED_BYTE
         for start, stop in zip(starts, stops, strict=True):
             kept[start:stop] = batch.packets[start:stop]
             self.size += stop - start + 2 * mmap.PAGESIZE

@@ -17,6 +17,8 @@ from kingbus.binlog.artificial import build_event
 from kingbus.binlog.event_types import EventType as Type
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.relay import large_events, unpacking
+from kingbus.relay.outlines import BatchOutline
+from kingbus.relay.served_rows import SHARED_BYTES
 from kingbus.replicas.dump.dump import run_binlog_dump
 from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError
 from kingbus.replicas.wire.streams import ReplicaStreamWriter
@@ -202,6 +204,14 @@ async def test_readers_with_different_filters_unpack_a_transaction_once(monkeypa
         for tables in ("shop.*", "else.*", "none.*") * 2:
             nursery.start_soon(dump, tables)
     assert len(started) == 1
+
+
+async def test_cache_full_of_outlines_maps_at_most_a_gib():
+    relay = node_with([statement((OWN, 15 * MIB))[0]]).relay
+    row = max(await relay.read_rows(0, 10), key=lambda each: each.batch_row.bytes)
+    outline = await relay.read_outline(row)
+    assert isinstance(outline, BatchOutline)
+    assert SHARED_BYTES // outline.size * len(outline.packets) <= 1024 * MIB
 
 
 async def test_connection_is_broken_if_a_large_event_is_purged_within_its_packet(monkeypatch):
