@@ -16,6 +16,7 @@ from kingbus import log
 from kingbus.retention.purger import REPLICA_POSITION_POLL_SECONDS
 from kingbus.retention.replica_needs import decode_retention_needs, encode_retention_needs, is_forgotten_or_refused
 from kingbus.retention.replica_tracker import IDLE_MEMBER_POLL_SECONDS
+from kingbus.state.proven_time import RESTART_SECONDS_MAX
 from kingbus.state.retention import OldestBinlogNeededByReplica
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import StorageError
@@ -43,9 +44,9 @@ class KnownReplicasFile:
 
     The caller must run `run` as a background task. `clock` returns the wall-clock time.
 
-    A replica is waited for during `wait_seconds`. One that is overdue at a start by `clock`, but not by `proven_time`,
-    is *doubtful*. Its files are kept. But it stays out of the list that members exchange, where its age by the proven
-    time would override what the others have seen while this node was off.
+    A replica is waited for during `wait_seconds`. One that is older at a start by `clock` than by `proven_time` is
+    *doubtful*, and its files are kept by the proven time. The list that members exchange has only its age by `clock`,
+    because the other age would override what the others have seen while this node was off.
     """
 
     def __init__(
@@ -65,7 +66,7 @@ class KnownReplicasFile:
         self._wait_seconds = wait_seconds
         self._proven_time = proven_time
         self._doubtful: list[tuple[OldestBinlogNeededByReplica, float]] = []
-        """Each doubtful replica, with the Unix time at which it was last seen."""
+        """Each doubtful replica as it was loaded, with the Unix time at which it was last seen."""
         self._written: list[tuple[OldestBinlogNeededByReplica, float]] = []
 
     def read(self) -> list[OldestBinlogNeededByReplica]:
@@ -88,15 +89,19 @@ class KnownReplicasFile:
                 "the file of known replicas cannot be read and will be replaced", file=str(path), reason=str(error)
             )
             return []
-        loaded, passed = [], self._clock() - saved_at
+        loaded, passed, proven = [], self._clock() - saved_at, self._proven_time()
         for each in needs:
             # An overdue replica was saved as doubtful, so its age holds the error of a clock that may be right again.
             was_doubtful = each.seen_seconds_ago > self._wait_seconds
             need = _copy_with_older_last_seen(each, passed if was_doubtful else max(0.0, passed))
-            if need.seen_seconds_ago <= self._wait_seconds:
+            seen_at = saved_at - each.seen_seconds_ago
+            is_overdue = need.seen_seconds_ago > self._wait_seconds
+            if not is_overdue:
                 loaded.append(need)
-            elif not is_forgotten_or_refused(each):
-                self._doubtful.append((each, saved_at - each.seen_seconds_ago))
+            # A sighting that is far ahead of the proven time would hold files for too long.
+            is_aged = -RESTART_SECONDS_MAX <= proven - seen_at < need.seen_seconds_ago - RESTART_SECONDS_MAX
+            if (is_overdue or is_aged) and not is_forgotten_or_refused(each):
+                self._doubtful.append((need, seen_at))
         return loaded
 
     def list_doubtful_needs(self) -> list[OldestBinlogNeededByReplica]:
@@ -121,11 +126,12 @@ class KnownReplicasFile:
         """
         now = self._clock()
         if self._doubtful:
-            known, oldest = {(each.replica, each.channel) for each in needs}, self._proven_time() - self._wait_seconds
+            known, oldest = {_key(each): each for each in needs}, self._proven_time() - self._wait_seconds
             self._doubtful = [
-                (each, at) for each, at in self._doubtful if at >= oldest and (each.replica, each.channel) not in known
+                (each, at) for each, at in self._doubtful if at >= oldest and not _is_news(known.get(_key(each)), each)
             ]
-            needs = [*needs, *(replace(each, seen_seconds_ago=now - at) for each, at in self._doubtful)]
+            known |= {_key(each): replace(each, seen_seconds_ago=now - at) for each, at in self._doubtful}
+            needs = list(known.values())
         content = [
             (replace(each, seen_seconds_ago=0), (now - each.seen_seconds_ago) // LAST_SEEN_PRECISION_SECONDS)
             for each in needs
@@ -139,6 +145,17 @@ class KnownReplicasFile:
             _log.debug("the list of known replicas could not be saved to disk", reason=str(error))
         else:
             self._written = content
+
+
+def _key(need: OldestBinlogNeededByReplica) -> tuple[str, int]:
+    return need.replica, need.channel
+
+
+def _is_news(listed: OldestBinlogNeededByReplica | None, loaded: OldestBinlogNeededByReplica) -> bool:
+    """Return whether the list has another record than the loaded one, whose age can only have grown."""
+    if listed is None:
+        return False
+    return is_forgotten_or_refused(listed) or listed.seen_seconds_ago < loaded.seen_seconds_ago
 
 
 def _copy_with_older_last_seen(need: OldestBinlogNeededByReplica, seconds: float) -> OldestBinlogNeededByReplica:

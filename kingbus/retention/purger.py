@@ -123,7 +123,7 @@ class BinlogPurger:
     on this node. `departures` returns the replicas that have disconnected since its last call, with their channel
     numbers.
 
-    Files are old only by `proven_time`. `doubtful_needs` returns the replicas that are overdue by `clock` alone, whose
+    Files are old only by `proven_time`. `doubtful_needs` returns the replicas that are older by `clock` alone, whose
     files are kept too.
     """
 
@@ -426,8 +426,12 @@ class BinlogPurger:
                     await self._save_partial_purge_position(each)
 
     def _list_retention_needs(self, channel: PurgeableChannel) -> list[OldestBinlogNeededByReplica]:
-        needs = (*self.replicas.list_retention_needs(), *self._doubtful_needs())
-        seen = [each for each in needs if each.channel == channel.number]
+        needs = {(each.replica, each.channel): each for each in self.replicas.list_retention_needs()}
+        for doubt in self._doubtful_needs():
+            listed = needs.get(key := (doubt.replica, doubt.channel))
+            if listed is None or listed.seen_seconds_ago > self._policy.absent_replica_wait_seconds:
+                needs[key] = doubt
+        seen = [each for each in needs.values() if each.channel == channel.number]
         users, files = self._relay.state.users, channel.state.files
         return [*seen, *iter_files_needed_by_recoveries(users, files, channel.number)]
 

@@ -16,7 +16,12 @@ from kingbus.retention.purger import BinlogPurger
 from kingbus.retention.readers import Reader
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.relay_state import RelayState
-from kingbus.state.retention import NodeDiskUsage, RetentionPolicy, compute_rocksdb_disk_budget
+from kingbus.state.retention import (
+    NodeDiskUsage,
+    OldestBinlogNeededByReplica,
+    RetentionPolicy,
+    compute_rocksdb_disk_budget,
+)
 from tests.support.relay_logs import binlog
 from tests.support.solo_node import SoloNode
 
@@ -132,6 +137,7 @@ class Rig:
         self.attached: list[tuple[str, str]] = []
         self.overtaken: list[Callable[[str], bool]] = []
         self.left: list[ReplicaDisconnect] = []
+        self.doubtful: list[OldestBinlogNeededByReplica] = []
         self.now = 0.0
         self.default = DefaultChannel(self)
         self.purger = BinlogPurger(
@@ -145,6 +151,7 @@ class Rig:
             proven_time=lambda: self.now,
             clock=lambda: self.now,
             departures=lambda: [(0, self.left.pop(0)) for _ in self.left.copy()],
+            doubtful_needs=lambda: self.doubtful,
         )
         self.all = self.files
 

@@ -59,6 +59,25 @@ async def test_a_replica_outlasts_a_start_with_a_clock_that_is_ahead(tmp_path: P
     assert memory(tmp_path, now=1200).read() == [replace(ATTACHED, seen_seconds_ago=200)]
 
 
+async def test_a_clock_that_is_only_hours_ahead_does_not_shorten_the_wait_for_a_replica(tmp_path: Path) -> None:
+    """The list drops the replica too early. Its files are kept all the same, also after the clock is right again."""
+    await memory(tmp_path, now=1000).save_if_changed([ATTACHED])
+    for now in (DAY, 1100):
+        started = memory(tmp_path, now=now, proven=1100)
+        await started.save_if_changed(started.read())
+        await started.save_if_changed([])
+        assert started.list_doubtful_needs() == [replace(ATTACHED, seen_seconds_ago=100)]
+    await started.save_if_changed([replace(ATTACHED, index=20)])
+    assert started.list_doubtful_needs() == []
+
+
+@pytest.mark.parametrize(("saved_at", "now"), [(1000, 1200), (YEAR, 1200)], ids=["reboot", "clock was ahead"])
+async def test_a_start_that_ages_no_replica_raises_no_doubt(tmp_path: Path, saved_at: float, now: float) -> None:
+    await memory(tmp_path, now=saved_at).save_if_changed([ATTACHED])
+    started = memory(tmp_path, now=now)
+    assert (len(started.read()), started.list_doubtful_needs()) == (1, [])
+
+
 @pytest.mark.parametrize(("proven", "listed"), [(1001 + DAY, []), (1100, [replace(ATTACHED, index=20)])])
 async def test_a_doubt_ends_with_the_proven_time_or_with_news(tmp_path: Path, proven: float, listed: list) -> None:
     await memory(tmp_path, now=1000).save_if_changed([ATTACHED])

@@ -14,7 +14,7 @@ from kingbus.retention.purger import UnknownBinlogFileError
 from kingbus.retention.replica_tracker import ReplicaStillAttachedError, UnknownReplicaError
 from kingbus.state.command import MIN_VERSION_FOR_FILE_NAME_RANGES
 from kingbus.state.contents import UNCOMPACTED_FILE_NAMES_MAX
-from kingbus.state.retention import RetentionPolicy
+from kingbus.state.retention import OldestBinlogNeededByReplica, RetentionPolicy
 from tests.support.relay.purger import Answer, Rig, look, running
 from tests.support.relay_logs import binlog
 
@@ -131,6 +131,17 @@ async def test_purging_by_age_waits_for_the_replicas_of_all_members(autojump_clo
         assert rig.files == rig.all[2:]
         rig.attached = [("here", rig.all[3])]
         await rig.until(lambda: rig.files == rig.all[3:])
+
+
+async def test_a_doubtful_replica_counts_only_while_the_list_does_not_wait_for_it(autojump_clock) -> None:
+    rig = Rig(policy=RetentionPolicy(file_age_seconds_max=60, absent_replica_wait_seconds=3600), others=(SECOND,))
+    rig.now = LATER
+    rig.doubtful = [OldestBinlogNeededByReplica(replica="away", index=rig.index_of(2), seen_seconds_ago=60)]
+    async with running(rig):
+        await look(200)
+        assert rig.files == rig.all[1:]
+        rig.attached = [("away", rig.all[2])]
+        await rig.until(lambda: rig.files == rig.all[2:])
 
 
 async def test_purge_by_age_does_not_wait_for_a_replica_the_operator_removed(autojump_clock) -> None:
