@@ -206,6 +206,30 @@ async def test_readers_with_different_filters_unpack_a_transaction_once(monkeypa
     assert len(started) == 1
 
 
+@pytest.mark.usefixtures("small_budgets")
+async def test_readers_at_more_places_than_unpackers_do_not_start_anew_for_each_block(monkeypatch, mock_clock):
+    """The clock stands still, so no turn ends because this machine is slow."""
+    stored, _ = SHAPES["compressed"]()[0]
+    node, unpacked = node_with([stored, stored]), []
+
+    class Counted(unpacking.PayloadUnpacker):
+        def unpack(self, size):
+            unpacked.append(size)
+            return super().unpack(size)
+
+    async def dump(executed):
+        request = by_gtid(executed, tables=TablePatterns.parse("none.*"))
+        await run_binlog_dump(node.relay, request, sink=ForgetfulReader(), identity=node, progress=DumpProgress())
+
+    mock_clock.autojump_threshold = 1
+    monkeypatch.setattr(unpacking, "PayloadUnpacker", Counted)
+    async with trio.open_nursery() as nursery:
+        for executed in ("a:1", "a:2"):
+            nursery.start_soon(dump, executed)
+    size = 2 * sum(len(body) for _, body in statement(*[(OWN, 8000), (OTHER, 8000)] * 1100)[0])
+    assert size < sum(unpacked) < 3 * size
+
+
 async def test_cache_full_of_outlines_maps_at_most_a_gib():
     relay = node_with([statement((OWN, 15 * MIB))[0]]).relay
     row = max(await relay.read_rows(0, 10), key=lambda each: each.batch_row.bytes)
