@@ -61,7 +61,7 @@ async def note_all(noter: EntryGroupSummaryBuilder) -> None:
 def forget_batches(node: RelayNode) -> None:
     """What is read next comes from database and log."""
     node.relay._recent.first = 1 << 60
-    node.relay._shared._batches.clear()
+    node.relay._shared._items.clear()
     node.relay._shared._bytes = 0
 
 
