@@ -463,7 +463,8 @@ class SourceQueries(ServerQueries):
         """Read the source's settings that can change without a restart, such as `gtid_mode`, binlog retention, group
         membership and whether semi-sync is enabled.
         """
-        return self._complete_settings(self._read_global_variables(_SETTING_VARIABLES))
+        settings = self._complete_settings(self._read_global_variables(_SETTING_VARIABLES))
+        return replace(settings, clock=int(self._query_single_value("SELECT UNIX_TIMESTAMP()")))
 
     def _complete_settings(self, shown: dict[str, str]) -> SourceSettings:
         values = {name: value for name, value in shown.items() if name in _SETTING_VARIABLES}

@@ -65,6 +65,8 @@ class SourceSettings:
     has_semi_sync: bool = False
     semi_sync: bool = True
     """Whether semi-sync is enabled. This is also true if the source has no semi-sync plugin."""
+    clock: int = field(default=0, compare=False)
+    """The source's Unix time when it was asked."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

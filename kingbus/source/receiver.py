@@ -246,14 +246,10 @@ class BinlogReceiver:
 
     @property
     def source_time(self) -> float | None:
-        """The source's present Unix time at least, or None while the receiver does not pull.
-
-        The source's clock is read only at the login. Its last event shows if it has been set forward since.
-        """
+        """The source's present Unix time, or None while the receiver does not pull."""
         if not self._outcome.is_running:
             return None
-        at_login = self._sessions.get_session_snapshot().clock_offset + trio.current_time()
-        return max(at_login, self._relay.state.last_event_time)
+        return self._sessions.get_session_snapshot().clock_offset + trio.current_time()
 
     def last_poll(self, address: str) -> ServerExamination | None:
         """Return the result of the latest poll of a known database server other than the current source, or None if

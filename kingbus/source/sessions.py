@@ -380,7 +380,6 @@ class ReplicationSessionRunner:
                 self._facts,
                 is_encrypted=connection.is_encrypted,
                 clock_difference=clock_difference(info, self._clock()),
-                clock_offset=info.clock - trio.current_time(),
                 is_in_group=bool(info.group_name),
             )
             self._record_source_settings(info)
@@ -729,8 +728,8 @@ class ReplicationSessionRunner:
             self._pump.acknowledger.is_on = is_on
 
     def _record_source_settings(self, reported: SourceInfo | SourceSettings) -> None:
-        """Store the source's latest `max_binlog_size`, semi-sync state and binlog retention, and log any new warning
-        about its settings.
+        """Store the source's latest `max_binlog_size`, semi-sync state, binlog retention and clock, and log any new
+        warning about its settings.
         """
         self._inquiry.remember_max_binlog_size(reported.variables)
         self._record_semi_sync_state(is_on=reported.semi_sync)
@@ -738,7 +737,12 @@ class ReplicationSessionRunner:
         if warnings != self._facts.warnings:
             for warning in warnings:
                 _log.warning(warning, source=self.address, **self._named)
-        self._facts = replace(self._facts, warnings=warnings, source_keeps_seconds=reported.binlog_retention_seconds)
+        self._facts = replace(
+            self._facts,
+            warnings=warnings,
+            source_keeps_seconds=reported.binlog_retention_seconds,
+            clock_offset=reported.clock - trio.current_time(),
+        )
 
 
 def _snapshot_dump_progress(pump: BinlogDumpReader) -> DumpProgress:

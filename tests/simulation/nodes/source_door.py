@@ -115,7 +115,9 @@ class SourceLink:
     async def settings(self) -> SourceSettings:
         await self.wait()
         info = self._world.source.info()
-        return SourceSettings(gtid_mode=info.gtid_mode, variables=info.variables)
+        return SourceSettings(
+            gtid_mode=info.gtid_mode, variables=info.variables, clock=int(self._world.clocks.true_time())
+        )
 
     async def register(self, *, server_id: int, host: str, port: int, is_for_dump: bool = False) -> None:
         await self.wait()
