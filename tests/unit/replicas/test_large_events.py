@@ -210,7 +210,7 @@ async def test_readers_with_different_filters_unpack_a_transaction_once(monkeypa
 async def test_readers_at_more_places_than_unpackers_do_not_start_anew_for_each_block(monkeypatch, mock_clock):
     """The clock stands still, so no turn ends because this machine is slow."""
     stored, _ = SHAPES["compressed"]()[0]
-    node, unpacked = node_with([stored, stored]), []
+    node, unpacked = node_with([stored] * 3), []
 
     class Counted(unpacking.PayloadUnpacker):
         def unpack(self, size):
@@ -224,9 +224,9 @@ async def test_readers_at_more_places_than_unpackers_do_not_start_anew_for_each_
     mock_clock.autojump_threshold = 1
     monkeypatch.setattr(unpacking, "PayloadUnpacker", Counted)
     async with trio.open_nursery() as nursery:
-        for executed in ("a:1", "a:2"):
+        for executed in ("a:1-2", "a:1:3", "a:2-3"):
             nursery.start_soon(dump, executed)
-    size = 2 * sum(len(body) for _, body in statement(*[(OWN, 8000), (OTHER, 8000)] * 1100)[0])
+    size = 3 * sum(len(body) for _, body in statement(*[(OWN, 8000), (OTHER, 8000)] * 1100)[0])
     assert size < sum(unpacked) < 3 * size
 
 
