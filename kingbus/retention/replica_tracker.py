@@ -331,7 +331,9 @@ class ReplicaTracker:
         if need.seen_seconds_ago <= REPLICA_COUNTS_AS_CONNECTED_SECONDS and not need.dump_refusal_reason:
             raise ReplicaStillAttachedError(
                 f"replica {replica} is attached to a relay node, or was a moment ago, so it cannot be forgotten",
-                hint="On the replica: STOP REPLICA; RESET REPLICA ALL",
+                hint="Stop the connector, and try again in a few seconds"
+                if need.is_connector
+                else "On the replica: STOP REPLICA; RESET REPLICA ALL",
             )
         files = find_channel_by_number(self._channels(), channel).state.files
         self._needs.forget_replica(need.replica, files[-1].first_index if files else 0, channel)
