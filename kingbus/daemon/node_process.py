@@ -146,7 +146,7 @@ class NodeProcess:
             stop.requested.set()
 
         await retention.timekeeper.load()
-        retention.purger.replicas.restore_saved_replica_positions(await self._runner(retention.replica_memory.read))
+        retention.purger.replicas.restore_saved_replica_positions(await retention.replica_memory.load())
         async with trio.open_nursery() as nursery:
             await nursery.start(self._transport.run)
             nursery.start_soon(self._transport.raise_if_clone)

@@ -69,10 +69,12 @@ class KnownReplicasFile:
         """Each doubtful replica as it was loaded, with the Unix time at which it was last seen."""
         self._written: list[tuple[OldestBinlogNeededByReplica, float]] = []
 
-    def read(self) -> list[OldestBinlogNeededByReplica]:
-        """Load the list of known replicas from its file. The time since the file was written is added to each replica's
-        last-seen age. Blocks.
-        """
+    async def load(self) -> list[OldestBinlogNeededByReplica]:
+        """Load the known replicas. The time since the file was written is added to each one's last-seen age."""
+        # A thread cannot ask for the proven time, which needs trio's clock.
+        return await self._runner(self._read, self._proven_time())
+
+    def _read(self, proven: float) -> list[OldestBinlogNeededByReplica]:
         path = self._directory.path / REPLICA_POSITIONS_FILE
         try:
             stored = json.loads(path.read_bytes())
@@ -89,7 +91,7 @@ class KnownReplicasFile:
                 "the file of known replicas cannot be read and will be replaced", file=str(path), reason=str(error)
             )
             return []
-        loaded, passed, proven = [], self._clock() - saved_at, self._proven_time()
+        loaded, passed = [], self._clock() - saved_at
         for each in needs:
             # An overdue replica was saved as doubtful, so its age holds the error of a clock that may be right again.
             was_doubtful = each.seen_seconds_ago > self._wait_seconds

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+import trio
 
 from kingbus.daemon.replica_memory import LOADED_LAST_SEEN_AGE_SECONDS_MIN, KnownReplicasFile
 from kingbus.state.retention import OldestBinlogNeededByReplica
@@ -26,13 +27,17 @@ def memory(path: Path, *, now: float, cluster_id: int = 1, proven: float | None 
             raise StorageError("no room")
         (path / name).write_bytes(data)
 
+    def proven_time() -> float:
+        trio.current_time()  # as the real one, which fails in a thread
+        return proven or now
+
     directory: Any = SimpleNamespace(path=path, write_file=write_file)
     return KnownReplicasFile(
         directory,
         cluster_id=cluster_id,
         runner=BlockingCallRunner(1),
         wait_seconds=DAY,
-        proven_time=lambda: proven or now,
+        proven_time=proven_time,
         clock=lambda: now,
     )
 
@@ -40,12 +45,12 @@ def memory(path: Path, *, now: float, cluster_id: int = 1, proven: float | None 
 async def test_last_seen_age_of_saved_replicas_includes_the_nodes_downtime(tmp_path: Path) -> None:
     """None counts as attached afterwards, and none belongs to another cluster."""
     await memory(tmp_path, now=1000).save_if_changed([AWAY, ATTACHED])
-    assert memory(tmp_path, now=1002).read() == [
+    assert await memory(tmp_path, now=1002).load() == [
         replace(AWAY, seen_seconds_ago=102),
         replace(ATTACHED, seen_seconds_ago=LOADED_LAST_SEEN_AGE_SECONDS_MIN),
     ]
-    assert memory(tmp_path, now=0).read()[0] == AWAY
-    assert memory(tmp_path, now=1002, cluster_id=2).read() == []
+    assert (await memory(tmp_path, now=0).load())[0] == AWAY
+    assert await memory(tmp_path, now=1002, cluster_id=2).load() == []
 
 
 async def test_a_replica_outlasts_a_start_with_a_clock_that_is_ahead(tmp_path: Path) -> None:
@@ -53,10 +58,10 @@ async def test_a_replica_outlasts_a_start_with_a_clock_that_is_ahead(tmp_path: P
     await memory(tmp_path, now=1000).save_if_changed([AWAY, ATTACHED])
     for now in (YEAR, YEAR + 50):
         wrong = memory(tmp_path, now=now, proven=1100)
-        assert wrong.read() == []
+        assert await wrong.load() == []
         assert wrong.list_doubtful_needs() == [replace(ATTACHED, seen_seconds_ago=100)]
         await wrong.save_if_changed([])
-    assert memory(tmp_path, now=1200).read() == [replace(ATTACHED, seen_seconds_ago=200)]
+    assert await memory(tmp_path, now=1200).load() == [replace(ATTACHED, seen_seconds_ago=200)]
 
 
 async def test_a_clock_that_is_only_hours_ahead_does_not_shorten_the_wait_for_a_replica(tmp_path: Path) -> None:
@@ -64,7 +69,7 @@ async def test_a_clock_that_is_only_hours_ahead_does_not_shorten_the_wait_for_a_
     await memory(tmp_path, now=1000).save_if_changed([ATTACHED])
     for now in (DAY, 1100):
         started = memory(tmp_path, now=now, proven=1100)
-        await started.save_if_changed(started.read())
+        await started.save_if_changed(await started.load())
         await started.save_if_changed([])
         assert started.list_doubtful_needs() == [replace(ATTACHED, seen_seconds_ago=100)]
     await started.save_if_changed([replace(ATTACHED, index=20)])
@@ -75,14 +80,14 @@ async def test_a_clock_that_is_only_hours_ahead_does_not_shorten_the_wait_for_a_
 async def test_a_start_that_ages_no_replica_raises_no_doubt(tmp_path: Path, saved_at: float, now: float) -> None:
     await memory(tmp_path, now=saved_at).save_if_changed([ATTACHED])
     started = memory(tmp_path, now=now)
-    assert (len(started.read()), started.list_doubtful_needs()) == (1, [])
+    assert (len(await started.load()), started.list_doubtful_needs()) == (1, [])
 
 
 @pytest.mark.parametrize(("proven", "listed"), [(1001 + DAY, []), (1100, [replace(ATTACHED, index=20)])])
 async def test_a_doubt_ends_with_the_proven_time_or_with_news(tmp_path: Path, proven: float, listed: list) -> None:
     await memory(tmp_path, now=1000).save_if_changed([ATTACHED])
     returned = memory(tmp_path, now=YEAR, proven=proven)
-    returned.read()
+    await returned.load()
     await returned.save_if_changed(listed)
     assert returned.list_doubtful_needs() == []
 
@@ -96,10 +101,10 @@ async def test_replica_list_is_saved_only_when_changed_or_after_a_failed_write(t
     await kept.save_if_changed([AWAY])
     (path / REPLICA_POSITIONS_FILE).unlink()
     await kept.save_if_changed([AWAY])
-    assert kept.read() == []
+    assert await kept.load() == []
 
 
 @pytest.mark.parametrize("text", ["", "[]", "{}", '{"cluster_id": 1, "time": "x"}', "\udcff"])
-def test_corrupt_replica_list_file_is_ignored(tmp_path: Path, text: str) -> None:
+async def test_corrupt_replica_list_file_is_ignored(tmp_path: Path, text: str) -> None:
     (tmp_path / REPLICA_POSITIONS_FILE).write_text(text, errors="surrogateescape")
-    assert memory(tmp_path, now=0).read() == []
+    assert await memory(tmp_path, now=0).load() == []
