@@ -69,6 +69,10 @@ async def _is_displaced(prepared: BootstrapResult, witness_id: int, url: str, pr
     hello.cluster_id, hello.log_id = identity.cluster_id, identity.log_id
     hello.sender, hello.receiver = identity.member_id, witness_id
     hello.process_id, hello.is_starting = process_id, True
+    # A member that has missed this one's move must not take it for a clone of the process at the former address.
+    if (own := prepared.cluster.get(identity.member_id)) is not None:
+        hello.members_index = prepared.cluster.index
+        hello.peer_urls.extend(own.peer_urls)
     for hello.was_displaced in (False, True):
         try:
             await call_url(url, HEALTH_RPC_METHOD, timeout_seconds=PEER_QUERY_SECONDS_MAX, hello=hello, dial=dial)

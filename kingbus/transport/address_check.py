@@ -24,41 +24,49 @@ _SHARE_OF_HANDSHAKE: Final = 0.8
 async def check_address(peer: Peer, hello: peer_pb2.Hello, verdict: Verdict, link: Link, *, host: str) -> Verdict:
     """Return `verdict` if the sender of `hello` answers at the peer's address, and otherwise a refusal.
 
-    `host` is where the sender connects from. A process of 0.7.0 or before names no id, and counts as process 0.
+    The recorded address comes first. One that the sender claims, or a former one, counts only while no other process
+    of the member answers there. `host` is where the sender connects from. A process of 0.7.0 or before names no id,
+    and counts as process 0.
     """
     if hello.process_id == peer.process_id:
         return verdict
-    urls, failure = peer.urls, "no answer"
-    others: dict[str, int] = {}
+    recorded, failure = peer.recorded_urls, "no answer"
+    own = verdict.peer_urls or recorded
+    found: dict[str, int] = {}
 
     async def ask(url: str) -> None:
         nonlocal failure
         try:
-            process_id = await _ask_process_id(url, peer.id, link)
+            found[url] = await _ask_process_id(url, peer.id, link)
         except LINK_ERRORS as error:
             # A process may refuse this node, for its certificate for instance, until it has sent it the log.
-            if not (isinstance(error, HelloRefusedError) and error.process_id == hello.process_id != 0):
+            if isinstance(error, HelloRefusedError) and error.process_id == hello.process_id != 0:
+                found[url] = error.process_id
+            elif url in own:
                 failure = str(error) or failure
-                return
-            process_id = error.process_id
-        if process_id == hello.process_id:
-            peer.confirm(process_id, url)
+        if url in recorded and found.get(url) == hello.process_id:
             nursery.cancel_scope.cancel()
-        elif url in urls:
-            # What answers at a former address proves nothing against the sender.
-            others[url] = process_id
 
     with trio.move_on_after(link.timings.hello * _SHARE_OF_HANDSHAKE):
         async with trio.open_nursery() as nursery:
-            for url in peer.addresses:
+            for url in dict.fromkeys((*own, *peer.addresses)):
                 nursery.start_soon(ask, url)
     if hello.process_id == peer.process_id:
         return verdict
-    if not others or urls != peer.urls:
-        reason = f"the member does not reach this node at {', '.join(urls)}: {failure}"
+    # What answers at any other address proves nothing against the sender.
+    telling = [url for url in found if found[url] == hello.process_id or url in recorded or url in own]
+    if not telling or recorded != peer.recorded_urls:
+        reason = f"the member does not reach this node at {', '.join(own)}: {failure}"
         return replace(verdict, code=Refusal.UNREACHED, reason=reason)
-    url = min(others)
-    peer.confirm(others[url], url)
+    url = min(telling, key=lambda each: (each not in recorded, found[each] != hello.process_id, each))
+    if found[url] == hello.process_id or url in recorded:
+        peer.confirm(found[url], url)
+    if found[url] == hello.process_id:
+        return verdict
+    if url not in own:
+        # The sender may really have moved while this node was away, so it is not displaced.
+        reason = f"the member knows {peer.name} at {url}, and waits until the other process there is stopped"
+        return replace(verdict, code=Refusal.UNREACHED, reason=reason)
     # A first hello may be the last word of a process that has been restarted since.
     if hello.was_displaced:
         now = trio.current_time()

@@ -487,6 +487,10 @@ class Peer:
 
     def confirm(self, process_id: int, url: str) -> None:
         """Record that this process answers at `url`, and end the connections to and from any other."""
+        if process_id != self.process_id and self.recorded_urls:
+            # A claimed address was the word of the previous process.
+            self.members_index = 0
+            self.move(self.recorded_urls)
         self.facts.process_id = process_id
         self.reached(url)
         for lane in self._lanes.values():

@@ -129,6 +129,31 @@ async def test_a_wrong_claim_does_not_hide_the_recorded_address(autojump_clock):
         assert (right.heard, member.heard) == ({member.number}, {right.number})
 
 
+@pytest.mark.parametrize("is_first", [True, False], ids=["claim first", "recorded first"])
+async def test_a_claimed_address_waits_while_another_process_answers_at_the_recorded_one(autojump_clock, is_first):
+    """The claim is that of a cloned cluster with new addresses, or of a moved member whose old process still runs."""
+    async with new_site() as site:
+        member = await site.start("a")
+        if is_first:
+            claimant = await site.start("b", port=2, cluster=moved("b", 2, index=9))
+            await site.settle()
+        recorded = await site.start("b")
+        await site.settle()
+        if not is_first:
+            claimant = await site.start("b", port=2, cluster=moved("b", 2, index=9))
+        await site.settle()
+        assert (member.heard, recorded.heard, claimant.heard) == ({recorded.number}, {member.number}, set())
+        assert not (claimant.is_clone or recorded.is_clone)
+        facts = claimant.transport.facts(member.id)
+        assert not facts.displaces_this_node
+        assert trio.current_time() - facts.last_unreached < 1, "so a leader reports the member as stuck"
+        assert "the other process there" in facts.last_error
+
+        recorded.stop()
+        await site.settle()
+        assert (member.heard, claimant.heard) == ({claimant.number}, {member.number})
+
+
 @pytest.mark.parametrize("is_first", [True, False], ids=["clone first", "original first"])
 @pytest.mark.parametrize("has_id", [True, False], ids=["current original", "older original"])
 async def test_a_clone_is_never_heard_and_stops_once_the_original_runs(autojump_clock, is_first, has_id):
