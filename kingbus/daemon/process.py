@@ -115,7 +115,7 @@ async def _open_sockets_and_run_node(options: NodeOptions, stop: ShutdownRequest
     _raise_open_files_limit()
     fit_to_machine(options)
     with ExitStack() as stack:
-        sockets = open_sockets(options, stack)
+        sockets = await open_sockets(options, stack)
         await check_replica_port_is_free(options)
         reopening = NodeReopenController(options.config.data_dir)
         while not stop.requested.is_set():

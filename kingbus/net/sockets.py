@@ -36,6 +36,10 @@ class AddressInUseError(ListenError):
     """A listening socket cannot be opened because its port is already in use, by another process or by this node."""
 
 
+class ForeignAddressError(ListenError):
+    """A listening socket cannot be opened because this machine does not have the address."""
+
+
 class BoundPort:
     """The sockets of one port, one for each usable address of its host. Network addresses come first."""
 
@@ -204,5 +208,6 @@ def _listen_error(address: Address, error: OSError | UnicodeError, what: str = "
     prefix = f"{what}: " if what else ""
     if isinstance(error, UnicodeError):
         return ListenError(f"{prefix}listen on {address}: {INVALID_HOST_MESSAGE}")
-    kind = AddressInUseError if error.errno == errno.EADDRINUSE else ListenError
+    kinds = {errno.EADDRINUSE: AddressInUseError, errno.EADDRNOTAVAIL: ForeignAddressError}
+    kind = kinds.get(error.errno or 0, ListenError)
     return kind(f"{prefix}listen on {address}: {(error.strerror or str(error)).lower()}")

@@ -9,9 +9,17 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
+from kingbus.daemon.startup.foreign_address import raise_if_member_runs_elsewhere
 from kingbus.daemon.startup.options import NodeOptions
 from kingbus.inputs.addresses import Address
-from kingbus.net.sockets import BoundPort, ListenError, open_bound_socket, open_listeners, open_listening_socket
+from kingbus.net.sockets import (
+    BoundPort,
+    ForeignAddressError,
+    ListenError,
+    open_bound_socket,
+    open_listeners,
+    open_listening_socket,
+)
 from kingbus.storage.directory import read_identity_file
 
 
@@ -46,10 +54,10 @@ class BoundNodeSockets:
             self.peer.stop_listening()
 
 
-def open_sockets(options: NodeOptions, stack: ExitStack) -> BoundNodeSockets:
+async def open_sockets(options: NodeOptions, stack: ExitStack) -> BoundNodeSockets:
     """Bind the node's peer, admin API and metrics ports, and register their closing on `stack`.
 
-    Raises ListenError, which names the configuration key and the address that failed.
+    Raises ListenError, which names the configuration key and the address that failed, or CloneError.
     """
 
     def listen_or_pick_free_port(address: Address, what: str) -> BoundPort:
@@ -63,7 +71,11 @@ def open_sockets(options: NodeOptions, stack: ExitStack) -> BoundNodeSockets:
 
     config, peer = options.config, None
     if options.peer_listen_address is not None:
-        peer = stack.enter_context(open_bound_socket(options.peer_listen_address, what="peer-url"))
+        try:
+            peer = stack.enter_context(open_bound_socket(options.peer_listen_address, what="peer-url"))
+        except ForeignAddressError:
+            await raise_if_member_runs_elsewhere(options)
+            raise
     return BoundNodeSockets(
         peer=peer,
         admin=listen_or_pick_free_port(config.admin_listen_address, "admin-url"),
