@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 
 from kingbus.raft.status import ProgressStatus
+from kingbus.transport.clones import REFUSAL_VALID_SECONDS
 from kingbus.transport.peer import PeerFacts
 
 
@@ -102,6 +103,13 @@ class NodeStatus:
     def is_displaced(self) -> bool:
         """Whether another process answers at this member's address, so that this one may be a clone."""
         return any(peer.facts is not None and peer.facts.displaces_this_node for peer in self.peers.values())
+
+    def is_unreached(self, now: float) -> bool:
+        """Return whether the members refuse this node because nobody answers at its address, as they do a clone."""
+        known = [peer.facts for peer in self.peers.values() if peer.facts is not None]
+        return not any(each.connected for each in known) and any(
+            each.last_unreached is not None and now - each.last_unreached < REFUSAL_VALID_SECONDS for each in known
+        )
 
     def is_peer_silent(self, member_id: int, now: float) -> bool:
         """Return whether that member has sent nothing for seconds."""

@@ -13,7 +13,7 @@ import trio
 from google.protobuf.message import Message
 
 from kingbus.admin.api import replies
-from kingbus.admin.api.codes import NO_SUCH_OPERATION, NODE_DISPLACED, code_in
+from kingbus.admin.api.codes import NO_SUCH_OPERATION, NODE_DISPLACED, NODE_UNREACHED, code_in
 from kingbus.admin.api.errors import (
     BadRequestError,
     ConflictError,
@@ -189,6 +189,12 @@ class LeaderRequestForwarder:
                 ) from error
             return True, data
         if not status.leader_id:
+            if status.is_unreached(trio.current_time()):
+                raise UnavailableError(
+                    "no leader, because the members do not reach this node at its peer-url",
+                    hint="ask another member",
+                    code=NODE_UNREACHED,
+                )
             return False, None
         operation = self.known.get((method, path))
         send = partial(self._send_request_to_leader, status.leader_id, method, path, body, wait=wait)
