@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -83,6 +84,7 @@ def guard(
     import threading
 
     from kingbus.cli.source.guard_trust import GuardTrust
+    from kingbus.procedures.guard.machine_note import MachineNote
     from kingbus.procedures.guard.runner import Guard, GuardOptions
     from kingbus.procedures.promotion.runner import PromotionOptions
     from kingbus.procedures.rejoin.runner import RejoinOptions
@@ -137,20 +139,13 @@ def guard(
         trust = GuardTrust(token_file, save_to, report)
         trust.resume()
         connection = _connect_when_relay_is_up(stack, admin, token_file, report)
-        _wait_if_machine_is_clone(connection, save_to, report)
+        note = MachineNote(save_to, connection.api.url, admin_urls=connection.admin_urls)
+        if reason := note.explain_foreign_node():
+            report(reason)
+            while note.explain_foreign_node():
+                time.sleep(_CONNECT_RETRY_SECONDS)
         threading.Thread(target=trust.watch, args=(connection,), daemon=True).start()
-        Guard(connection, options, report).run()
-
-
-def _wait_if_machine_is_clone(connection: ClusterConnection, save_to: Path, report: Callable[[str], None]) -> None:
-    from kingbus.procedures.guard.machine_note import explain_other_machine, note_machine
-
-    url = connection.api.url
-    if reason := explain_other_machine(save_to, url):
-        report(reason)
-        while explain_other_machine(save_to, url):
-            time.sleep(_CONNECT_RETRY_SECONDS)
-    note_machine(save_to, url, admin_urls=connection.admin_urls)
+        Guard(connection, replace(options, machine_note=note), report).run()
 
 
 def _connect_when_relay_is_up(

@@ -20,6 +20,7 @@ from kingbus.net import resolver
 from kingbus.procedures.guard import readiness, rule, takeover
 from kingbus.procedures.guard.explanation import keep_reporting_candidate_choice
 from kingbus.procedures.guard.home import HomeBoundConnection
+from kingbus.procedures.guard.machine_note import MachineNote
 from kingbus.procedures.guard.other_promoter import OtherPromoter
 from kingbus.procedures.guard.rule import Action, GuardAction
 from kingbus.procedures.guard.setbacks import RETRY_SECONDS, Setbacks, find_trouble
@@ -78,6 +79,7 @@ class GuardOptions:
     rejoin_options: RejoinOptions
     after_promotion_hook: Callable[[str], None] = lambda _address: None
     read_secrets_revision: Callable[[], int] = lambda: 0
+    machine_note: MachineNote | None = None
 
 
 def _describe_readiness(candidate: str, obstacle: FailoverObstacle | None) -> str:
@@ -100,7 +102,7 @@ class Guard:
     """
 
     def __init__(self, member: ClusterConnection, options: GuardOptions, report: Callable[[str], None]) -> None:
-        self._member = HomeBoundConnection(member)
+        self._member = HomeBoundConnection(member, options.machine_note)
         self._report = report
         account, self._channel = options.promotion_options.account, options.rejoin_options.channel
         # Add an address check to the MySQL account that the guard uses for every login. The password is then never sent

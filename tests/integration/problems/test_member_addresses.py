@@ -1,11 +1,15 @@
 """Members that are cloned, that move, or that cannot reach the leader's address."""
 
 import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
 from tests.support import processes
 from tests.support.cluster import KingbusCluster, KingbusNode
+from tests.support.networks import inside, own_network
 from tests.support.problem_drills import Operator, drills
 from tests.support.proxy import Proxy
 from tests.support.scenes.member_tls import wait_required
@@ -37,6 +41,35 @@ def _record_address(cluster: KingbusCluster, node: KingbusNode, url: str) -> Non
     wait_for(is_recorded, what=f"the new address of {node.name}", explain=cluster.logs)
 
 
+@contextmanager
+def _guard_of(node: KingbusNode, log: Path) -> Iterator[None]:
+    guard = processes.start_kingbus(
+        ["source", "guard", "--as", "guard", "--admin", node.admin_url, "--save-to", str(node.directory)],
+        log=log,
+        environment={"KINGBUS_TARGET_PASSWORD": "unused"},
+    )
+    try:
+        yield
+    finally:
+        processes.kill(guard)
+
+
+def test_a_new_guard_leaves_a_node_that_dies_before_it_has_had_a_leader(world: World) -> None:
+    cluster = world.cluster()
+    wait_required(cluster)
+    cluster.wait_equal()
+    first, *others = cluster.nodes
+    log = world.directory / "guard.log"
+    for node in others:
+        node.stop()
+    with _guard_of(first, log):
+        wait_for(lambda: "the relay:" in log.read_text(), what="a guard without a leader", explain=log.read_text)
+        first.stop()
+        for node in others:
+            node.start()
+        wait_for(lambda: "going on with" in log.read_text(), what="another member", explain=log.read_text)
+
+
 @drills("member-cloned")
 def test_a_clone_stops_its_guard_waits_and_the_status_names_the_member(world: World) -> None:
     cluster = world.cluster()
@@ -46,12 +79,7 @@ def test_a_clone_stops_its_guard_waits_and_the_status_names_the_member(world: Wo
     clone = _clone(world, original)
     clone.start(via=leader.admin_url)
     log = world.directory / "guard.log"
-    guard = processes.start_kingbus(
-        ["source", "guard", "--as", "guard", "--admin", clone.admin_url, "--save-to", str(clone.directory)],
-        log=log,
-        environment={"KINGBUS_TARGET_PASSWORD": "unused"},
-    )
-    try:
+    with _guard_of(clone, log):
         wait_for(lambda: "a clone never gets one" in log.read_text(), what="a waiting guard", explain=log.read_text)
         original.start()
         assert clone.wait_end() == 1
@@ -61,8 +89,6 @@ def test_a_clone_stops_its_guard_waits_and_the_status_names_the_member(world: Wo
         assert seen.subject == original.name
         operator.was_told(seen, "disable the services")
         assert "going on with" not in log.read_text()
-    finally:
-        processes.kill(guard)
 
     cluster.make_leader(other)
     cluster.wait_equal()
@@ -119,3 +145,35 @@ def test_a_learner_catches_up_after_every_member_has_moved_in_its_absence(world:
     away.configure(initial_cluster=",".join(f"{each.name}={each.peer_url}" for each in (*voters, away)))
     away.start()
     cluster.wait_equal()
+
+
+@pytest.mark.thorough
+def test_a_node_that_lacks_its_address_is_a_clone_only_if_the_member_answers_there(world: World) -> None:
+    with own_network(world.directory, ["original", "clone"]) as (_, hosts), inside(hosts[0]):
+        original, clone = (
+            KingbusNode(
+                "n1",
+                world.directory / place,
+                program=processes.Program(prefix=("nsenter", f"--target={host}", "--net")),
+            )
+            for place, host in zip(("original", "clone"), hosts, strict=True)
+        )
+        for node in (original, clone):
+            node.peer_url = "http://10.0.0.1:9696"
+            node.configure(**world.defaults, initial_cluster=f"n1={node.peer_url}")
+            world.started.append(node)
+        original.start()
+        cluster = KingbusCluster(world.directory, count=0)
+        cluster.nodes.append(original)
+        wait_required(cluster)
+        original.stop()
+        shutil.copytree(original.data_dir, clone.data_dir)
+        clone.launch()
+        assert clone.wait_end() == 1
+        assert "cannot assign requested address" in clone.output()
+        assert "is a clone" not in clone.output()
+
+        original.start()
+        clone.launch()
+        assert clone.wait_end() == 1
+        assert "this node is a clone of the member n1" in clone.output()
