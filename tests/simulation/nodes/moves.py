@@ -1,6 +1,7 @@
 """The fault `move_member`: members get new addresses while another one is away, and one of them then leads.
 
-The calm at the end demands that every member catches up, so one that keeps dialling an old address fails the run.
+The calm at the end demands that every member is connected to the leader, so one that keeps dialling an old address
+fails the run. Catching up proves less, because appends might arrive over the leader's connections alone.
 """
 
 import random
@@ -42,8 +43,7 @@ class Moves:
         moved = others[: rng.choice((1, 1, 2, len(others)))]
         for member in moved:
             await self._move(member)
-        if (leader := world.leader()) is not None:
-            world._ask(leader, "a transfer", partial(leader.node.handover.transfer, moved[-1].id))
+        await self._make_leader(moved[-1])
         await trio.sleep(rng.random())
         self._cut_off(away, 0.0)
         if rng.random() < 0.5:
@@ -64,6 +64,14 @@ class Moves:
                     update = partial(leader.node.membership.update, member.id, [url])
                     self._world._ask(asked := leader, f"the move of {member.name}", update)
                 await trio.sleep(0.1)
+
+    async def _make_leader(self, member: Member) -> None:
+        """Ask until `member` leads, or else a leader at its old address would tell the absent member of the move."""
+        with trio.move_on_after(2 * STEP_SECONDS_MAX):
+            while (leader := self._world.leader()) is not member:
+                if leader is not None:
+                    self._world._ask(leader, "a transfer", partial(leader.node.handover.transfer, member.id))
+                await trio.sleep(0.5)
 
     async def restart_moved_members(self) -> None:
         """Give each member the address that the newest membership has for it, and restart it there."""

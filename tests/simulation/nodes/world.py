@@ -638,6 +638,8 @@ class World:
             status = known.node.status()
             if status.leader_id != leader.id:
                 return f"that {known.name} knows the leader {leader.name}"
+            if known is not leader and not ((facts := known.transport.facts(leader.id)) and facts.connected):
+                return f"that {known.name} connects to the leader {leader.name} at {leader.url}"
             if known.applied != leader.node.status().committed:
                 return f"that {known.name} applies what {leader.name} has committed"
         for known in self.members.values():
