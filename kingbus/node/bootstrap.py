@@ -393,7 +393,8 @@ async def _require_new_peer_url_registered(
             return
     raise RestartError(
         f"peer-url is {url}, but the cluster knows {identity.name} at {', '.join(own.peer_urls)}",
-        hint=f"Tell the cluster first: kingbus member update {format_shell_arguments(identity.name, peer_url=url)}",
+        hint="On a clone of that member's machine, disable kingbus. If the member has moved, tell the cluster first: "
+        f"kingbus member update {format_shell_arguments(identity.name, peer_url=url)}",
     )
 
 

@@ -101,7 +101,8 @@ class StaleDataDirectoryError(NodeError):
 
     hint = (
         "This directory lacks entries that the member has acknowledged. Restore the newest"
-        f" directory, or {REPLACE_MEMBER_ADVICE}."
+        f" directory, or {REPLACE_MEMBER_ADVICE}. But if it is on a clone of the member's machine,"
+        " only disable kingbus there and start the original."
     )
 
 
