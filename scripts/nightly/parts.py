@@ -170,6 +170,8 @@ _PYTHONS = tuple(
     for which in ("oldest", "newest")
 )
 
+_MEMORY = Part(name="reader-memory", command=("scripts/bench", "reader-memory"), minutes=40, fetches=_USUAL)
+
 
 def table(test_files: Iterable[str]) -> list[Part]:
     """Return all parts in the order in which they run. Each of the test files goes to exactly one."""
@@ -187,4 +189,4 @@ def table(test_files: Iterable[str]) -> list[Part]:
                 fetches=row.fetches,
             )
         )
-    return [*parts, *_PYTHONS, *DRILLS]
+    return [*parts, *_PYTHONS, _MEMORY, *DRILLS]
