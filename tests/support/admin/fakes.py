@@ -73,6 +73,7 @@ class FakeStatus:
 
     is_installing = NodeStatus.is_installing
     is_displaced = NodeStatus.is_displaced
+    is_unreached = NodeStatus.is_unreached
 
     @property
     def committed(self) -> int:

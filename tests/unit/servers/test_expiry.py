@@ -36,6 +36,8 @@ def test_binlog_retention_is_read_by_each_cloud_providers_own_rules(
             rows = [each for each in variables.items() if f"'{each[0]}'" in statement]
         elif statement == "SELECT VERSION()":
             rows = [(version,)]
+        elif statement == "SELECT UNIX_TIMESTAMP()":
+            rows = [(1_800_000_000,)]
         elif statement == RDS_RETENTION_QUERY and hours != DENIED:
             rows = [("target delay", "0", ""), ("binlog retention hours", hours, "")]
         else:
