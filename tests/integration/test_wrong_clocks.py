@@ -77,6 +77,7 @@ def test_log_and_archive_keep_their_files_through_starts_with_another_clock(
     for _ in range(2):
         restart(node, with_clock(later))
         write_files(cluster, source)
+    wait_for(lambda: archived() == 3 * FILES, what="the archive to have the old files and the new")
     wait_for_two_cleanups(node)
     assert names(node) == source.binlog_files()[1:]
     assert archived() == 3 * FILES
