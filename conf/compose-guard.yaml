@@ -25,6 +25,10 @@ services:
     restart: unless-stopped
     # A promotion that is under way is called off first.
     stop_grace_period: 60s
+    # A busy database on this host must not keep the guard from watching.
+    cpu_shares: 10240
+    mem_reservation: 256m
+    oom_score_adj: -800
     # The image's check asks a node. `kingbus status` says whether a guard runs.
     healthcheck: {disable: true}
     read_only: true

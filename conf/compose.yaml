@@ -27,6 +27,10 @@ x-node: &node
   command: [run, --config, /tmp/kingbus.yaml]
   restart: unless-stopped
   stop_grace_period: 30s
+  # A busy database on this host must not crowd the node out; see docs/operating/busy-machines.md.
+  cpu_shares: 10240
+  mem_reservation: 512m
+  oom_score_adj: -800
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

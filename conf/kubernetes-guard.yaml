@@ -34,8 +34,9 @@ spec:
           env:
             # A rewind keeps its rows in temporary files.
             - {name: TMPDIR, value: /tmp}
+          # As for the node, there is no CPU limit.
           resources:
-            requests: {cpu: 100m, memory: 128Mi}
+            requests: {cpu: 250m, memory: 256Mi}
             limits: {memory: 1Gi}
           securityContext:
             allowPrivilegeEscalation: false

@@ -8,6 +8,14 @@ kind: Namespace
 metadata:
   name: kingbus
 ---
+# A host that is short of memory evicts other pods first. No pod is evicted to make room for a new node.
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: kingbus
+value: 1000000
+preemptionPolicy: Never
+---
 # Gives every node a name of its own, also before it is ready: nodes need each other to become so.
 apiVersion: v1
 kind: Service
@@ -124,6 +132,7 @@ spec:
       labels: {app.kubernetes.io/name: kingbus}
     spec:
       terminationGracePeriodSeconds: 30
+      priorityClassName: kingbus
       automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true
@@ -165,8 +174,10 @@ spec:
             httpGet: {path: /ready, port: metrics}
             periodSeconds: 5
             timeoutSeconds: 5
+          # The CPU request is the node's share of a busy host. A CPU limit would pause the node, and
+          # with it the source's commits; see docs/operating/busy-machines.md.
           resources:
-            requests: {cpu: 500m, memory: 512Mi}
+            requests: {cpu: "1", memory: 1Gi}
             limits: {memory: 2Gi}
           securityContext:
             allowPrivilegeEscalation: false

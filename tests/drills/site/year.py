@@ -43,6 +43,8 @@ def upgrade(site: Site) -> None:
     version = site.run("kingbus --version").split()[1]
     assert site.run("kingbus cluster upgrade-check").count(version) == len(site.nodes), "a node runs the old release"
     expect("mariadb.service", first.run("systemctl show --property=Before kingbus"))
+    for machine in site.nodes:
+        _check_shares(machine)
     before = first.run(_PROCESSES)
     site.run(_install_command(first))
     assert first.run(_PROCESSES) == before, "a repetition has restarted a service"
@@ -51,6 +53,13 @@ def upgrade(site: Site) -> None:
         machine.run("systemctl restart kingbus kingbus-guard")
         site.wait_until_protected()
     installation.check_status_on(site, first)
+
+
+def _check_shares(machine: Machine) -> None:
+    """Both running services must have left the database's slice, and have a larger weight than that."""
+    for unit, pid in zip(("kingbus", "kingbus-guard"), machine.run(_PROCESSES).split(), strict=True):
+        expect(f"::/{unit}.service", machine.run(f"cat /proc/{pid}/cgroup"))
+        expect("CPUWeight=1000", machine.run(f"systemctl show --property=CPUWeight {unit}"))
 
 
 def _try_without_a_spare_node(site: Site, machine: Machine, *, stopped: Machine) -> None:
