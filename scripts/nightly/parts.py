@@ -42,6 +42,11 @@ def _servers(*optional: str) -> tuple[Command, ...]:
 _NETWORKS = Need("root with network namespaces and `ip`", "unshare --net ip link add probe type bridge")
 _MOUNTS = Need("root with mount namespaces", "unshare --mount true")
 _VOLUMES = (Need("loop devices", "losetup --find"), *_programs("mkfs.ext4", "fsfreeze"))
+_GROUPS = Need(
+    "control groups for cpu and memory: version 1, or the top group of version 2",
+    "test -w /sys/fs/cgroup/cpu/tasks -a -w /sys/fs/cgroup/memory/tasks"
+    " || { grep -qx 0::/ /proc/self/cgroup && grep -q 'cpu .*memory' /sys/fs/cgroup/cgroup.subtree_control; }",
+)
 _HISTORY = Need("a full git clone", 'test "$(git rev-parse --is-shallow-repository)" = false')
 _DIALOGS = Need("the captured dialogs in ../shared/wire", "test -d ../shared/wire")
 _RAFT_DATA = Need("etcd's data files in ../shared/etcd-raft-testdata", "test -d ../shared/etcd-raft-testdata")
@@ -121,7 +126,7 @@ DRILLS = (
     _drill("guard", "guard --first 16 --seeds 20", 90, _NETWORKS),
     _drill("guard-instances", "guard --instances --first 16 --seeds 10", 120, _NETWORKS),
     _drill("guard-relay", "guard --relay --seeds 60", 180, _NETWORKS, _MOUNTS),
-    _drill("guard-machines", "guard --machines --seeds 20", 90, _NETWORKS, _MOUNTS, *_VOLUMES),
+    _drill("guard-machines", "guard --machines --seeds 20", 120, _NETWORKS, _MOUNTS, _GROUPS, *_VOLUMES),
     _drill("guard-interruptions", "guard --interruptions", 60, _NETWORKS, *_programs("nft", "ss")),
     *(
         _drill(f"guard-names-{names}", f"guard --names {names} --seeds 5", 30, _NETWORKS, _MOUNTS)

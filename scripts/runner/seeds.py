@@ -40,6 +40,11 @@ class Job:
     logs: Path
     """For what a violation leaves behind. Shared by all jobs, and kept unless it is empty."""
 
+    @property
+    def number(self) -> int:
+        """The jobs of a run are numbered from 0."""
+        return int(self.servers.name.removeprefix("job-"))
+
 
 Perform = Callable[[int], Result]
 

@@ -20,7 +20,7 @@ class Volume:
 
     def __init__(self, image: Path, path: Path) -> None:
         self._image = image
-        self._path = path
+        self.path = path
         path.mkdir(parents=True)
         with image.open("xb") as file:
             file.truncate(_SPARSE_BYTES)
@@ -32,7 +32,7 @@ class Volume:
         return self
 
     def __exit__(self, *_: object) -> None:
-        subprocess.run(["umount", "--lazy", self._path], check=False)
+        subprocess.run(["umount", "--lazy", self.path], check=False)
         self._image.unlink()
 
     def sync(self) -> None:
@@ -49,7 +49,7 @@ class Volume:
             start_new_session=True,
         ) as freezer:
             assert freezer.stdout is not None
-            assert freezer.stdout.readline(), f"{self._path} cannot be frozen"
+            assert freezer.stdout.readline(), f"{self.path} cannot be frozen"
             yield
 
     def lose_unsynced(self) -> None:
@@ -59,12 +59,12 @@ class Volume:
             fcntl.ioctl(descriptor, _EXT4_IOC_SHUTDOWN, _WITHOUT_FLUSH)
         finally:
             os.close(descriptor)
-        subprocess.run(["umount", self._path], check=True)
+        subprocess.run(["umount", self.path], check=True)
         self._mount()
 
     def _mount(self) -> None:
-        subprocess.run(["mount", "-o", "loop,noinit_itable", self._image, self._path], check=True)
+        subprocess.run(["mount", "-o", "loop,noinit_itable", self._image, self.path], check=True)
 
     def _mounted(self) -> Path:
-        assert self._path.is_mount(), f"{self._path} is not mounted, so a fault would hit the disk below it"
-        return self._path
+        assert self.path.is_mount(), f"{self.path} is not mounted, so a fault would hit the disk below it"
+        return self.path

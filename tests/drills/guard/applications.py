@@ -54,7 +54,8 @@ class Applications:
     """They never time out, so a commit that is confirmed late is recorded too."""
 
     def __init__(self, pause: float = 0.05) -> None:
-        self._pause = pause
+        self.write_every = pause
+        """The seconds for which a session rests between two commits."""
         self.commits: list[Commit] = []
         self.failures: list[Failure] = []
         self.waiting: dict[int, float] = {}
@@ -96,7 +97,7 @@ class Applications:
         return next((each for each in self.commits if each.is_routed and each.began > after), None)
 
     def _is_due(self, pause: float | None = None) -> bool:
-        return self._may_write.wait() and not self._ended.wait(pause or self._pause)
+        return self._may_write.wait() and not self._ended.wait(pause or self.write_every)
 
     def _connect(self, host: str, port: int, user: str = USER, password: str = USER):
         login = {"host": host, "port": port, "user": user, "password": password}

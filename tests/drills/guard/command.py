@@ -8,6 +8,7 @@
     scripts/drill guard --relay --only slow-disk --flavor mariadb --seeds 1
     scripts/drill guard --interruptions --seeds 30  restarts of the source, and reset connections
     scripts/drill guard --machines --seeds 20       the site of `setup`, and faults of whole machines
+    scripts/drill guard --machines --only load --load cpu-at-replicas --seeds 1
     scripts/drill guard --only kill --compare HEAD~9 --seeds 5
     scripts/drill guard --names first-silent        host names, and a name server that fails
 
@@ -85,6 +86,17 @@ primary's machine, with or without the leader there. Any 20 seeds in a row have 
 Some seeds repeat one of the first four at the candidate's machine, which must cause no failover. Each seed prints the
 longest pause and the errors of the applications behind HAProxy. A job keeps its site until the flavor changes.
 
+Servers, nodes and guards run in control groups that follow the installed units. The first three situations happen
+under a load, which begins 15 s earlier. It is cpu (32 busy queries on one core), writeback or memory, at the machine of
+the primary, of the candidate or of both replicas. Some harmless situations are followed by one of these:
+
+* load: a load alone, for 40 s. There must be no failover, and no error behind HAProxy. Unless --untimed is given, cpu
+  at replicas must leave half of the commit rate, and cpu at the primary must pause no commit for 2.5 s
+* runaway: the primary takes memory until the kernel kills it. Node and guard must survive, and another server commit
+
+Any 20 seeds in a row have each resource, and cpu at each place, both alone and with a dying primary. --load replaces
+the drawn loads. With --only, a situation has no load unless --load names one.
+
 In the other modes the seed also draws the servers from tests/support/catalogue.py, among the entries with which one can
 be a source and a candidate. --catalogue replaces that draw. With --compare the servers are tidy, the seeds run first
 with the kingbus of that commit and then with this tree, and the times until the first write are printed side by side.
@@ -107,7 +119,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from scripts.runner import environment, seeds
+from scripts.runner import environment, seeds, untimed_option
 from tests.drills.guard import (
     faults,
     instance_faults,
@@ -126,7 +138,7 @@ from tests.drills.guard.interruption_faults import Interruption
 from tests.drills.guard.interruption_rounds import InterruptionRound
 from tests.drills.guard.interruption_sites import InterruptedSite
 from tests.drills.guard.layouts import TIDY, Layout
-from tests.drills.guard.machine_faults import MachineFault
+from tests.drills.guard.machine_faults import MachineFault, faults_of
 from tests.drills.guard.machine_rounds import MachineRound
 from tests.drills.guard.machine_sites import MachineSite
 from tests.drills.guard.named_sites import SILENT_SERVERS, NamedSite
@@ -134,6 +146,7 @@ from tests.drills.guard.relay_faults import RelayFault
 from tests.drills.guard.relay_rounds import RelayRound
 from tests.drills.guard.sites import SERVERS, CrowdedSite, Site
 from tests.support import catalogue
+from tests.support.control_groups import ControlGroups, NoControlGroupsError
 from tests.support.scenes.machine_setups import can_make_networks, leave_network
 from tests.support.small_disk import keep_mounts_private
 
@@ -296,13 +309,15 @@ def _relay_job(job: seeds.Job, given: argparse.Namespace, table: pauses.Table) -
     return perform
 
 
-def _machine_job(job: seeds.Job, given: argparse.Namespace) -> seeds.Perform:
+def _machine_job(job: seeds.Job, given: argparse.Namespace, groups: ControlGroups) -> seeds.Perform:
     keep_mounts_private()
     leave_network()
-    sites = _Sites(job, MachineSite, draws=False)
+    cores = sorted(os.sched_getaffinity(0))
+    make = functools.partial(MachineSite, groups=groups, busy_core=cores[job.number % len(cores)])
+    sites = _Sites(job, make, draws=False)
 
     def play(site: MachineSite, fault: MachineFault, *, hits_primary: bool) -> str:
-        played = MachineRound(site, fault, hits_primary=hits_primary)
+        played = MachineRound(site, fault, hits_primary=hits_primary, is_timed=not given.untimed)
         place = "" if hits_primary else "then at the candidate: "
         try:
             played.perform()
@@ -312,12 +327,14 @@ def _machine_job(job: seeds.Job, given: argparse.Namespace) -> seeds.Perform:
         return f"{place}{played}"
 
     def perform(seed: int) -> seeds.Result:
-        fault = MachineFault.of(seed, kind=given.only, flavor=given.flavor)
-        with sites.use(seed, fault) as site:
-            texts = [play(site, fault, hits_primary=True)]
-            if fault.hits_candidate_too:
-                texts.append(play(site, fault, hits_primary=False))
-        return seeds.Result(f"{fault}: {'; '.join(texts)}", is_violation=False, counts=Counter([fault.kind]))
+        texts, counts = [], Counter[str]()
+        for fault in faults_of(seed, kind=given.only, flavor=given.flavor, load=given.load):
+            with sites.use(seed, fault) as site:
+                texts.append(f"{fault}: {play(site, fault, hits_primary=True)}")
+                if fault.hits_candidate_too:
+                    texts.append(play(site, replace(fault, load=None), hits_primary=False))
+            counts.update([fault.kind, *([str(fault.load)] if fault.load else [])])
+        return seeds.Result("; ".join(texts), is_violation=False, counts=counts)
 
     return perform
 
@@ -325,9 +342,17 @@ def _machine_job(job: seeds.Job, given: argparse.Namespace) -> seeds.Perform:
 def _run_machines(parser: argparse.ArgumentParser, given: argparse.Namespace) -> int:
     if not (can_make_networks() and shutil.which("mkfs.ext4") and shutil.which("fsfreeze")):
         parser.error("--machines needs root, `ip`, `mkfs.ext4` and `fsfreeze`")
+    if (given.only, given.load) == (machine_faults.LOAD_ALONE, machine_faults.NO_LOAD):
+        parser.error("--only load needs a load")
+    try:
+        groups = ControlGroups()
+    except NoControlGroupsError as error:
+        parser.error(f"--machines {error}")
+    print(f"cgroup v{1 + groups.is_v2}; not imitated: {groups.not_imitated}", flush=True)
     environment.fetch("strace")
     given.chosen.sort(key=lambda seed: MachineFault.of(seed, flavor=given.flavor).flavor)  # fewer sites to build
-    return seeds.run(given, lambda job: _machine_job(job, given))
+    with groups:
+        return seeds.run(given, lambda job: _machine_job(job, given, groups))
 
 
 def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
@@ -341,10 +366,13 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     parser.add_argument("--only", metavar="FAULT", help="this fault, and no other beside it")
     parser.add_argument("--role", choices=relay_faults.ROLES, help="with --relay: whom it hits")
     parser.add_argument("--flavor", choices=relay_faults.FLAVORS, help="only these servers")
+    loads = (*machine_faults.LOADS, machine_faults.NO_LOAD)
+    parser.add_argument("--load", choices=loads, metavar="LOAD", help=f"with --machines: {', '.join(loads)}")
+    untimed_option.add(parser)
     given = seeds.parse(parser, words, count=10)
     kinds = (relay_faults if given.relay else instance_faults if given.instances else faults).KINDS
     if given.machines:
-        kinds = machine_faults.KINDS
+        kinds = machine_faults.ALL_KINDS
     if given.interruptions:
         kinds = interruption_faults.KINDS
         if not (shutil.which("nft") and shutil.which("ss")):
@@ -353,6 +381,8 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
         parser.error(f"--only must be one of {', '.join(kinds)}")
     if given.role and not given.relay:
         parser.error("--role needs --relay")
+    if (given.load or given.untimed) and not given.machines:
+        parser.error("--load and --untimed need --machines")
     environment.fetch("modern", "mariadb", "haproxy")
     if given.machines:
         return _run_machines(parser, given)

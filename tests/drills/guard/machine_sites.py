@@ -7,21 +7,27 @@ from pathlib import Path
 from scripts.benchmark.guarded_site import GuardedSite
 from tests.drills.guard import applications
 from tests.drills.guard.layouts import TIDY, Layout
+from tests.support.control_groups import ControlGroups
 from tests.support.processes import THIS_TREE
 from tests.support.scenes.machine_setups import MachineScene
 from tests.support.waiting import wait_for
 
-_WRITE_EVERY = 0.25
+WRITE_EVERY = 0.25
 _ROUTED_WRITERS = 2
 
 
 class MachineSite(GuardedSite):
-    def __init__(self, flavor: str, directory: Path, layout: Layout = TIDY) -> None:
-        super().__init__("drill", THIS_TREE, flavor, directory, functools.partial(MachineScene, has_volumes=True))
+    def __init__(
+        self, flavor: str, directory: Path, layout: Layout = TIDY, *, groups: ControlGroups, busy_core: int
+    ) -> None:
+        make_scene = functools.partial(MachineScene, has_volumes=True, groups=groups)
+        super().__init__("drill", THIS_TREE, flavor, directory, make_scene)
+        self.busy_core = busy_core
+        """The only core of the machines that are under CPU load."""
         self.flavor = flavor
         self.directory = directory
         self.layout = layout
-        self.applications = applications.Applications(_WRITE_EVERY)
+        self.applications = applications.Applications(WRITE_EVERY)
 
     def build(self) -> None:
         self.start()

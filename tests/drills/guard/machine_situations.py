@@ -7,6 +7,7 @@ from contextlib import ExitStack, contextmanager
 
 from tests.drills.guard import machine_faults as faults
 from tests.drills.guard.machine_faults import MachineFault
+from tests.drills.guard.machine_loads import exhaust_memory
 from tests.drills.guard.machine_sites import MachineSite
 from tests.support import installations, machines
 from tests.support.scenes.machine_setups import Machine, stopped
@@ -41,6 +42,9 @@ def situation(site: MachineSite, machine: Machine, fault: MachineFault) -> Itera
                 # The application that wrote there may wait for its answer for hours.
                 site.applications.add(server.host, server.port, is_routed=False)
                 stack.callback(machine.boot)
+            case faults.RUNAWAY:
+                exhaust_memory(machine)
+                stack.callback(server.start)
             case faults.HANGING_DISK:
                 for volume in machine.volumes[: 2 if fault.variant == faults.WITH_NODE else 1]:
                     stack.enter_context(volume.hanging())

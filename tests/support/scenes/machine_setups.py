@@ -15,8 +15,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
+from kingbus.procedures.setup.bundle import GUARD_UNIT, NODE_UNIT
 from kingbus.procedures.setup.services import NODE_DATA
 from tests.support import networks, processes
+from tests.support.control_groups import DATABASE, ControlGroups, MachineGroups
 from tests.support.installations import MARIADB, Installation
 from tests.support.mariadb import MariaDBServer
 from tests.support.scenes.setups import Service, SetupScene, address_of
@@ -74,6 +76,9 @@ class Machine:
         self.volumes: list[Volume] = []
         """That of the database and that of the node, if the scene has volumes."""
         self.node = self.guard = Service("", self.root / "unused.log")
+        self.others: list[processes.Process] = []
+        """Further processes, which hang and die with the machine."""
+        self.groups: MachineGroups | None = None
         self.is_on = True
         self._bridge, self._port = f"bridge{subnet}", f"port{subnet}-{number}"
         self._mac = f"02:00:00:00:{subnet:02x}:{number:02x}"
@@ -89,7 +94,21 @@ class Machine:
 
     @property
     def pids(self) -> list[int]:
-        return [self.server.pid, *(each.process.pid for each in (self.node, self.guard) if each.process)]
+        """Those of the server, the node, the guard and the others, in this order."""
+        started = [*(each.process for each in self.services.values() if each.process), *self.others]
+        return [self.server.pid, *(each.pid for each in started)]
+
+    @property
+    def services(self) -> dict[str, Service]:
+        return {"node": self.node, "guard": self.guard}
+
+    def prefix_of(self, service: str) -> tuple[str, ...]:
+        """Return the command that runs another on this machine, in the service's control groups if it has any."""
+        return *(self.groups.prefix(service) if self.groups else ()), *self.prefix
+
+    def kill_others(self) -> None:
+        while self.others:
+            processes.kill(self.others.pop())
 
     def hang(self) -> None:
         """Stop all processes until the power is cut. The kernel still accepts connections."""
@@ -110,6 +129,7 @@ class Machine:
         self.hang()
         self.is_on = False
         self._network.close()
+        self.kill_others()
         self.guard.kill()
         self.node.kill()
         self.server.kill9()
@@ -145,7 +165,7 @@ class MachineWorld(World):
         machine = self.machines[server_id - 1]
         kind = MariaDBServer if installation.name == MARIADB else MySQLServer
         machine.server = server = kind(installation, machine.root / "database" / name, server_id=server_id, **options)
-        server.installation = replace(installation, mysqld=(*machine.prefix, *installation.mysqld))
+        server.installation = replace(installation, mysqld=(*machine.prefix_of(DATABASE), *installation.mysqld))
         server.host, server.log = machine.host, machine.root / "mysqld.log"
         self.started.append(server)
         return server.start()
@@ -172,7 +192,10 @@ def make_machines(world: World) -> MachineWorld:
 
 
 class MachineScene(SetupScene):
-    """With `has_volumes`, each database and each node has a file system of its own. Logs are never on those."""
+    """With `has_volumes`, each database and each node has a file system of its own. Logs are never on those.
+
+    With `groups`, the databases, nodes and guards run in control groups that follow the installed units.
+    """
 
     def __init__(
         self,
@@ -180,12 +203,17 @@ class MachineScene(SetupScene):
         installation: Installation,
         *,
         has_volumes: bool = False,
+        groups: ControlGroups | None = None,
         settings: Sequence[str] = (),
         **options: Any,
     ) -> None:
         on_machines = make_machines(world)
         self.machines = list(on_machines.machines)
         world.started.append(started := _Cleanup())
+        if groups is not None:
+            for machine in self.machines:
+                machine.groups = MachineGroups(groups, machine.host)
+                started.callback(machine.groups.remove)
         for machine in self.machines if has_volumes else ():
             for image, path in (("database.img", "database"), ("node.img", NODE_DATA)):
                 machine.volumes.append(started.enter_context(Volume(machine.root / image, machine.root / path)))
@@ -211,4 +239,8 @@ class MachineScene(SetupScene):
             node, guard = done.stdout.splitlines()[1:3]
             self.nodes[machine.host] = machine.node = Service(node, root / "node.log", program=program)
             self.guards[machine.host] = machine.guard = Service(guard, root / "guard.log", program=program)
+            for (name, service), unit in zip(machine.services.items(), (NODE_UNIT, GUARD_UNIT), strict=True):
+                if machine.groups is not None:
+                    machine.groups.add_unit(name, (root / unit).read_text())
+                    service.program = replace(program, prefix=machine.prefix_of(name))
             self._world.started.extend((machine.node, machine.guard))
