@@ -44,6 +44,7 @@ class ControlGroups:
             self.cpu, self.memory = (own[""], own[""]) if self.is_v2 else (own["cpu"], own["memory"])
             if self.is_v2:
                 self._delegate()
+            self._remove_abandoned()
             MachineGroups(self, "probe").remove()
         except (OSError, KeyError) as error:
             self.__exit__()
@@ -61,6 +62,16 @@ class ControlGroups:
         for parent in {self.cpu, self.memory}:
             for group in parent.glob(f"{self.name}-*"):
                 _remove(group)
+
+    def _remove_abandoned(self) -> None:
+        """Remove the empty groups of drills that were killed."""
+        for parent in {self.cpu, self.memory}:
+            for group in parent.glob(f"{_PREFIX}-*"):
+                owner = group.name.removeprefix(f"{_PREFIX}-").partition("-")[0]
+                if not Path("/proc", owner).exists():
+                    with suppress(OSError):
+                        for each in _innermost_first(group):
+                            each.rmdir()
 
     def _delegate(self) -> None:
         """Let child groups have controllers. Version 2 allows that only in a group without processes, or at the top."""
@@ -165,11 +176,15 @@ class MachineGroups:
                     os.sched_setaffinity(int(thread), cores)
 
 
+def _innermost_first(group: Path) -> list[Path]:
+    return [*filter(Path.is_dir, group.iterdir()), group]
+
+
 def _remove(group: Path) -> None:
     """Kill what still runs in a machine's group, and remove the group."""
 
     def is_gone() -> bool:
-        for each in (*filter(Path.is_dir, group.iterdir()), group):
+        for each in _innermost_first(group):
             for pid in (each / "cgroup.procs").read_text().split():
                 with suppress(ProcessLookupError):
                     os.kill(int(pid), signal.SIGKILL)
