@@ -1,8 +1,10 @@
 """Keeps machines busy for the length of a `with` block. Each load runs in its database's control group."""
 
+import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 
 import pymysql
 from pymysql.constants import COMMAND
@@ -69,6 +71,12 @@ def load(resource: str, machines: Sequence[Machine], core: int) -> Iterator[Chec
                 each()
 
         yield check
+
+
+def cpu_seconds(machines: Sequence[Machine]) -> float:
+    """Return the CPU time that these machines' processes have used."""
+    stats = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for each in machines for pid in each.pids]
+    return sum(int(fields[11]) + int(fields[12]) for fields in stats) / os.sysconf("SC_CLK_TCK")
 
 
 def exhaust_memory(machine: Machine) -> None:

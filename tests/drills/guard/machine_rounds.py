@@ -61,6 +61,8 @@ class MachineRound:
         self._began = self._ended = 0.0
         self._quiet: _Pace | None = None
         self._loaded: _Pace | None = None
+        self._cores_used = 0.0
+        """By the busy machines. Far less than 1 under CPU load means that other work has taken their core."""
 
     def perform(self) -> None:
         site = self._site
@@ -101,6 +103,8 @@ class MachineRound:
         if self._quiet and self._loaded:
             rates = f"{self._loaded.rate:.1f} commits a second against {self._quiet.rate:.1f}"
             outcome += f", {rates}, longest wait under the load {self._loaded.pause:.2f} s"
+        if self._loaded:
+            outcome += f", the busy machines used {self._cores_used:.0%} of a core"
         return f"{outcome}, pause of {self._pause():.1f} s, {f'errors: {listed}' if errors else 'no errors'}"
 
     def _busy_machines(self) -> list[Machine]:
@@ -135,9 +139,10 @@ class MachineRound:
         self._site.note(f"the load begins at {' and '.join(each.host for each in self._busy)}")
         self._began = time.monotonic()
         with machine_loads.load(load.resource, self._busy, self._site.busy_core) as check_load:
-            began = time.monotonic()
+            began, used = time.monotonic(), machine_loads.cpu_seconds(self._busy)
             linger(self._commits_elsewhere, _HARMLESS_SECONDS if is_alone else _LOADED_SECONDS)
             self._loaded = self._pace_since(began)
+            self._cores_used = (machine_loads.cpu_seconds(self._busy) - used) / (time.monotonic() - began)
             self._applications.write_every = WRITE_EVERY
             if self._commits_elsewhere():
                 raise ViolationError(f"the healthy primary {self._old.host} was replaced under the load")
