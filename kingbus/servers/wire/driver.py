@@ -9,12 +9,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import lru_cache
 from ssl import CERT_NONE, CERT_REQUIRED, PROTOCOL_TLS_CLIENT, SSLContext
 from typing import Any, Final, Protocol, cast
 
 import pymysql
 from pymysql.connections import Connection
 from pymysql.constants import CLIENT
+from pymysql.protocol import FieldDescriptorPacket, MysqlPacket
 
 from kingbus.mysql.compression import ZSTD_LEVEL_DEFAULT, CompressionAlgorithm, codec
 from kingbus.mysql.constants import CHARSET_UTF8MB4, Capability
@@ -33,6 +35,7 @@ CR_COMPRESSION_WRONGLY_CONFIGURED: Final = 2066
 SSL_REQUEST_BYTES: Final = 32
 _FULL_AUTH_REQUEST_PACKET: Final = b"\x01\x04"
 """The packet with which `caching_sha2_password` asks for the password of a user that is not in its cache."""
+_CACHED_COLUMN_BYTES_MAX: Final = 512
 _HANDSHAKE_CHARSET_OFFSET: Final = 8
 _UTF8MB4_GENERAL_CI_ID: Final = 45
 
@@ -83,6 +86,15 @@ class LoginProgress:
 _login_progress_context: ContextVar[LoginProgress] = ContextVar("login progress")
 
 
+def _parse_column(data: bytes, encoding: str) -> FieldDescriptorPacket:
+    """Parse a column's description, or reuse it. Polls get the same ones each time, SHOW REPLICA STATUS about 60."""
+    parse = _parse_short_column if len(data) <= _CACHED_COLUMN_BYTES_MAX else FieldDescriptorPacket
+    return parse(data, encoding)
+
+
+_parse_short_column = lru_cache(maxsize=512)(FieldDescriptorPacket)
+
+
 class PasswordWithholdingConnection(Connection):
     """A PyMySQL connection that refuses to send the actual password to an untrusted server. PyMySQL alone would send it
     in whatever form the server demands.
@@ -126,8 +138,9 @@ class PasswordWithholdingConnection(Connection):
         self._check_password_demand(get_password_form_for_plugin(plugin_name.decode("latin-1")))
         return super()._process_auth(plugin_name, *rest)  # type: ignore[misc]
 
-    def _read_packet(self, *kind: Any) -> Any:
-        packet = super()._read_packet(*kind)  # type: ignore[no-untyped-call]
+    def _read_packet(self, kind: Any = MysqlPacket) -> Any:
+        parse = _parse_column if kind is FieldDescriptorPacket else kind
+        packet = super()._read_packet(parse)  # type: ignore[no-untyped-call]
         if self._is_logging_in and packet.get_all_data().startswith(_FULL_AUTH_REQUEST_PACKET):
             self._check_password_demand(RequestedPasswordForm.PASSWORD)
         return packet
