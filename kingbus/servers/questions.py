@@ -42,6 +42,7 @@ from kingbus.servers.privileges import Grants
 from kingbus.servers.reader import LOG_REPLICA_UPDATES_NAMES, VARIABLE_VALUE_CHARS_MAX, ServerQueries
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.reserved_connection import build_thread_pool_lockout_warning, max_connections_lockout_problem
+from kingbus.servers.semi_sync import SEMI_SYNC_VARIABLE_PREFIX, parse_semi_sync_state
 from kingbus.servers.server_info import (
     ReplicationState,
     SourceInfo,
@@ -128,13 +129,15 @@ class SourceQueries(ServerQueries):
         self._version = ""
         self._is_spare = False
         self._polls = 0
+        self._semi_sync_variables: dict[str, str] = {}
+        """As SHOW VARIABLES last listed them for a poll. Empty without the source's plugin, which may come any time."""
         self._shown: dict[str, str] = {}
         """The server's global variables as SHOW VARIABLES last returned them, by name. A spare connection, which must
         avoid SHOW VARIABLES, selects only these names.
         """
         self._hours: str | None = None
         self._selected: dict[str, object] = {}
-        """While `info` runs, the answers that one SELECT has given, by their own statements."""
+        """While `info` or a poll runs, the answers that one SELECT has given, by their own statements."""
 
     @property
     def version(self) -> str:
@@ -396,6 +399,31 @@ class SourceQueries(ServerQueries):
 
     def poll_commit_state(self) -> SourcePollResult:
         """Poll whether the server accepts writes, and whether its commits wait for replicas."""
+        try:
+            return self._read_commit_state(self._select_for_poll())
+        finally:
+            self._selected = {}
+
+    def _select_for_poll(self) -> dict[str, str]:
+        """Ask for all variables of a poll at once, and return those of semi-sync.
+
+        SHOW VARIABLES is costly, so it is used only to learn their names, and where the SELECT is refused.
+        """
+        if shown := self._semi_sync_variables:
+            own = "@@GLOBAL.READ_ONLY", "@@GLOBAL.GTID_BINLOG_POS" if self._flavor == MARIADB else "@@GLOBAL.GTID_OWNED"
+            columns = *own, *(f"@@GLOBAL.{name}" for name in shown)
+            rows = self.run_first_accepted_statement(f"SELECT {', '.join(columns)}")
+            if rows and len(values := list(rows[0].values())) == len(columns):
+                self._selected = {f"SELECT {name}": value for name, value in zip(own, values, strict=False)}
+                selected = zip(shown, values[len(own) :], strict=True)
+                return {name: _to_show_variables_format(value, like=shown[name]) for name, value in selected}
+        shown = self.show_global_values(f"VARIABLES LIKE '{SEMI_SYNC_VARIABLE_PREFIX}%'")
+        state = parse_semi_sync_state(shown, {})
+        names = map(state.variable_name_for, state.settings) if state else ()
+        self._semi_sync_variables = {name: shown[name] for name in names if name in shown}
+        return shown
+
+    def _read_commit_state(self, semi_sync_variables: dict[str, str]) -> SourcePollResult:
         read_only = self.is_read_only()
         if self._flavor != MARIADB:
             logging = parse_gtid_owned(self._query_single_value("SELECT @@GLOBAL.GTID_OWNED", unknown=""))
@@ -408,7 +436,8 @@ class SourceQueries(ServerQueries):
                 logging.add(make_domain_server_key(domain, server), "", last, last)
         self._polls += 1
         disk = None if self._polls % 2 else read_disk_counters(self)
-        return SourcePollResult(read_only=read_only, semi_sync=self.semi_sync(), logging=logging, disk=disk)
+        semi_sync = self.add_semi_sync_status(semi_sync_variables)
+        return SourcePollResult(read_only=read_only, semi_sync=semi_sync, logging=logging, disk=disk)
 
     def read_replication_state(self, files: Sequence[str]) -> ReplicationState:
         """Return whether this server is itself replicating from another server.

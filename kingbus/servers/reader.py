@@ -3,7 +3,7 @@ Both the operator's commands and the relay's replication from the source use the
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from kingbus.servers.errors import ServerRefusedError, SourceBusyError
@@ -70,7 +70,9 @@ class ServerQueries(ABC):
 
     def semi_sync(self) -> SemiSyncState | None:
         """Read the settings and the state of semi-sync, or return None if the plugin is not installed."""
-        variables = self.show_global_values(f"VARIABLES LIKE '{SEMI_SYNC_VARIABLE_PREFIX}%'")
+        return self.add_semi_sync_status(self.show_global_values(f"VARIABLES LIKE '{SEMI_SYNC_VARIABLE_PREFIX}%'"))
+
+    def add_semi_sync_status(self, variables: Mapping[str, str]) -> SemiSyncState | None:
         status = self.show_global_values(f"STATUS LIKE '{SEMI_SYNC_VARIABLE_PREFIX}%'") if variables else {}
         return parse_semi_sync_state(variables, status)
 
