@@ -11,11 +11,16 @@ from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 
 
 def to_json_value(value: object) -> Any:
+    if value is None or isinstance(value, (str, int)):
+        return value
     if isinstance(value, GtidSet):
         return str(value)
     if is_dataclass(value):
         return {each.name: to_json_value(getattr(value, each.name)) for each in fields(value)}
-    if isinstance(value, (tuple, list, frozenset)):
+    if isinstance(value, frozenset):
+        # Sort, so that all guards send the same for the same facts.
+        return sorted(map(to_json_value, value), key=str)
+    if isinstance(value, (tuple, list)):
         return [to_json_value(each) for each in value]
     return value
 

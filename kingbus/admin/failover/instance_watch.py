@@ -6,6 +6,7 @@ replication account, to compare transactions and to notice a dead server when no
 
 import contextlib
 import math
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
@@ -30,9 +31,9 @@ from kingbus.source.choice.candidates import CANDIDATE_QUERY_SECONDS_MAX, login_
 from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import SourceDecisionContext, find_missing_gtids
 from kingbus.source.choice.fitness import (
+    FitnessMemory,
     PromotionAssessment,
     PromotionObstacleKind,
-    assess_promotion_fitness,
     channel_connects_to,
     format_reseed_command,
     list_recorded_promotion_obstacles,
@@ -86,6 +87,7 @@ FAILED_SOURCE_ASSUMED_DOWN_SECONDS: Final = 30.0
 to answer.
 """
 _MONITOR_LOOP_INTERVAL_SECONDS: Final = 1.0
+_PARSED_REPORTS_MAX: Final = 3
 _FAILED_LOGIN_CODES: Final = frozenset({SourceDecisionCode.UNREACHABLE, SourceDecisionCode.REFUSED})
 _LOST_TRANSACTION_CODES: Final = frozenset(
     {SourceDecisionCode.LOST, SourceDecisionCode.DIFFERS, SourceDecisionCode.ON_RECORD, SourceDecisionCode.ABANDONED}
@@ -151,7 +153,9 @@ class DatabaseServerMonitor:
         self._receiver = receiver
         self._identity = identity
         self._facts: dict[str, tuple[float, DatabaseServerFacts]] = {}
+        self._parsed: dict[str, deque[tuple[Mapping[str, Any], DatabaseServerFacts]]] = {}
         self._seen: dict[str, _ServerPollState] = {}
+        self._fitness = FitnessMemory()
         self._restart_seen_at = -math.inf
         self._comparing = trio.Lock()
 
@@ -164,10 +168,19 @@ class DatabaseServerMonitor:
             if data := reported.get(entry.address):
                 # Ignore server facts that cannot be parsed, which a guard of a different kingbus version may send.
                 with contextlib.suppress(ValueError):
-                    now, facts = trio.current_time(), DatabaseServerFacts.from_json(data)
+                    now, facts = trio.current_time(), self._parse_facts(entry.address, data)
                     self._facts[entry.address] = now, facts
                     if entry.role == ROLE_SOURCE and entry.started not in {0, facts.started}:
                         self._restart_seen_at = now
+
+    def _parse_facts(self, address: str, data: Mapping[str, Any]) -> DatabaseServerFacts:
+        """Parse a server's facts, unless a guard has just sent the same."""
+        recent = self._parsed.setdefault(address, deque(maxlen=_PARSED_REPORTS_MAX))
+        for known, facts in recent:
+            if known == data:
+                return facts
+        recent.appendleft((data, facts := DatabaseServerFacts.from_json(data)))
+        return facts
 
     def is_restart_recent(self) -> bool:
         """Tell whether a guard was dealing with a restart of the source just now.
@@ -228,7 +241,7 @@ class DatabaseServerMonitor:
             return replace(decision or _assume_old_source_unreachable(entry), address=entry.address)
         if facts is None and decision is not None and decision.verdict == "unreachable":
             return replace(decision, address=entry.address)
-        found = assess_promotion_fitness(
+        found = self._fitness.assess(
             self._fill_in_last_seen_uuid(entry), facts, decision, ours=self._relay_and_source_names(), waived=waived
         )
         return replace(found, unknown_to_proxies=self.count_proxies_lacking(entry.address))
@@ -415,6 +428,7 @@ class DatabaseServerMonitor:
             while True:
                 await trio.sleep_until(next_aligned_wakeup_time(_MONITOR_LOOP_INTERVAL_SECONDS))
                 self._facts = {at: each for at, each in self._facts.items() if self.recent_guard_observation(at)}
+                self._parsed = {at: each for at, each in self._parsed.items() if at in self._facts}
                 if due := self._source_due_for_settings_check():
                     nursery.start_soon(self.record_server_settings, due)
                 entries = self._list_monitored_servers()

@@ -4,7 +4,7 @@ tracks for failover.
 
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import asdict, replace
+from dataclasses import fields, replace
 from typing import Any, Final
 
 import trio
@@ -417,7 +417,7 @@ def _build_instance_reply(
         reason = "no guard has checked it yet"
         hint = "no guard has checked this server yet; if no guard runs, start one: kingbus source guard --as USER"
     return replies.InstanceData(
-        **asdict(entry) | {"suspect": entry.suspect or None},
+        **{each.name: getattr(entry, each.name) for each in fields(entry)} | {"suspect": entry.suspect or None},
         lacks=entry.suspect,
         suspect_number=record.suspect_number,
         verified_at=schema.time_text(record.verified_at),

@@ -36,6 +36,7 @@ from kingbus.texts import (
 
 CAUGHT_UP_LAG_SECONDS_MAX: Final = 2
 """The largest replication lag at which a replica still counts as caught up, and so as ready for promotion."""
+_REMEMBERED_SERVERS_MAX: Final = 256
 READY_BACKLOG_SECONDS_MAX: Final = 30
 """The largest backlog of its best candidate with which a guard reports that it is ready."""
 
@@ -205,6 +206,31 @@ def assess_promotion_fitness(
         blocked = _blocked_applier_obstacle(facts)
         found = replace(found, reason=blocked.reason, hint=blocked.hint, trouble=blocked.reason)
     return replace(found, verdict="ready" if is_close else "behind", seconds_behind=lag)
+
+
+class FitnessMemory:
+    """Repeats `assess_promotion_fitness` for a server only if something has changed. Any thread may use it."""
+
+    def __init__(self) -> None:
+        self._last: dict[str, tuple[object, PromotionAssessment]] = {}
+
+    def assess(
+        self,
+        entry: DatabaseInstance,
+        facts: DatabaseServerFacts | None,
+        decision: PromotionAssessment | None,
+        *,
+        ours: frozenset[str],
+        waived: Collection[PromotionObstacleKind] = (),
+    ) -> PromotionAssessment:
+        given, last = (entry, facts, decision, ours, waived), self._last.get(entry.address)
+        if last is not None and last[0] == given:
+            return last[1]
+        found = assess_promotion_fitness(entry, facts, decision, ours=ours, waived=waived)
+        if len(self._last) >= _REMEMBERED_SERVERS_MAX:
+            self._last = {}
+        self._last[entry.address] = given, found
+        return found
 
 
 def rank_for_failover(judgements: Iterable[PromotionAssessment]) -> list[PromotionAssessment]:
