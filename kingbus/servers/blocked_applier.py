@@ -49,6 +49,8 @@ def add_applier_wait(server: AdminServerConnection, facts: DatabaseServerFacts) 
         for link in facts.links
     )
     wait = _find_wait(server, facts) if has_work else _Wait()
+    if not (wait.seconds or wait.holders or wait.is_for_table or facts.is_applier_waiting or facts.applier_blockers):
+        return facts
     named = tuple(f"{row['Id']} of {row['User']}@{row['Host']}" for row in wait.holders[:_NAMED_SESSIONS_MAX])
     return replace(
         facts, is_applier_blocked=wait.is_for_table, applier_wait_seconds=wait.seconds, applier_blockers=named

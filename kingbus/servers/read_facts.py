@@ -4,8 +4,8 @@ status, into a `DatabaseServerFacts` object. The server is not changed.
 Some statements hang while a commit waits for a semi-sync acknowledgement; the module `questions` lists them.
 """
 
-from collections.abc import Mapping
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
@@ -59,14 +59,30 @@ _VARIABLES_FILTER: Final = (
 _STATUS_PATTERNS: Final = ("Rpl_semi_sync_%", "Threads_connected", "Uptime")
 
 
-def look(server: AdminServerConnection, *, is_brief: bool = False) -> DatabaseServerFacts:
+@dataclass(frozen=True, slots=True)
+class ServerVariables:
+    """The parts of a look that make the server list all its variables, which costs more than all the rest."""
+
+    values: Mapping[str, str]
+    set_by_hand: frozenset[str] | None = None
+    """None if the look has to read it."""
+
+
+def read_variables(server: AdminServerConnection) -> ServerVariables:
+    return ServerVariables(server.show_global_values(f"VARIABLES WHERE {_VARIABLES_FILTER}"))
+
+
+def look(
+    server: AdminServerConnection, *, is_brief: bool = False, variables: ServerVariables | None = None
+) -> DatabaseServerFacts:
     """Read a database server's GTID sets, read-only and semi-sync settings, and replica status.
     This call blocks, and raises ServerConnectionLostError and ServerRefusedError.
 
     With `is_brief`, skip SHOW GRANTS and every query that needs a privilege, because on MariaDB SHOW GRANTS hangs while
-    a GRANT waits for a semi-sync acknowledgement.
+    a GRANT waits for a semi-sync acknowledgement. `variables` are read unless they are given.
     """
-    values = server.show_global_values(f"VARIABLES WHERE {_VARIABLES_FILTER}")
+    variables = variables or read_variables(server)
+    values, set_by_hand = dict(variables.values), frozenset[str]() if is_brief else variables.set_by_hand
     version, server_id = values["version"], int(values["server_id"])
     dialect = ReplicationSqlDialect.from_version_string(version)
     if server.cached_grants is None and not is_brief:
@@ -125,7 +141,7 @@ def look(server: AdminServerConnection, *, is_brief: bool = False) -> DatabaseSe
         lax_flushing=sighting.list_non_durable_settings(values),
         backup_lock=locks.find_active_backup_lock(server, dialect) if is_standby else "",
         loading="a session is loading a dump" if is_loading else "",
-        set_by_hand=frozenset() if is_brief else _variables_set_at_runtime(server, dialect, semi_sync),
+        set_by_hand=_variables_set_at_runtime(server, dialect, semi_sync) if set_by_hand is None else set_by_hand,
         is_full=int(status["threads_connected"]) >= int(values["max_connections"]),
     )
     return add_applier_wait(server, facts)
@@ -173,12 +189,21 @@ def read_executed_and_purged_gtids(
     server: AdminServerConnection, dialect: ReplicationSqlDialect
 ) -> tuple[GtidSet, GtidSet]:
     """Read the server's executed and purged GTID sets."""
+    return parse_gtid_columns(server.rows(f"SELECT {format_gtid_columns(dialect)}")[0], dialect)
+
+
+def format_gtid_columns(dialect: ReplicationSqlDialect) -> str:
+    if dialect.is_mariadb:
+        return "@@GLOBAL.gtid_slave_pos, @@GLOBAL.gtid_binlog_pos, @@GLOBAL.gtid_binlog_state"
+    return "@@GLOBAL.gtid_purged, @@GLOBAL.gtid_executed"
+
+
+def parse_gtid_columns(row: Sequence[str], dialect: ReplicationSqlDialect) -> tuple[GtidSet, GtidSet]:
+    """Return the executed and purged GTID sets, from the values of `format_gtid_columns`."""
     if not dialect.is_mariadb:
-        purged, executed = server.rows("SELECT @@GLOBAL.gtid_purged, @@GLOBAL.gtid_executed")[0]
+        purged, executed = row
         return GtidSet.parse(executed), GtidSet.parse(purged)
-    applied, logged, state = server.rows(
-        "SELECT @@GLOBAL.gtid_slave_pos, @@GLOBAL.gtid_binlog_pos, @@GLOBAL.gtid_binlog_state"
-    )[0]
+    applied, logged, state = row
     executed = GtidSet.parse(str(MariadbGtidPosition.parse(f"{applied},{logged}")))
     return executed, executed.subtract(GtidSet.parse(state))
 

@@ -6,8 +6,10 @@ from functools import partial
 
 import pytest
 
+from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.procedures.guard import glance
 from kingbus.security.secrets import Secret
+from kingbus.servers.connection import SourceConnection
 from kingbus.servers.read_facts import look
 from kingbus.servers.server import OperatorAccount
 from tests.support import installations, servers
@@ -40,6 +42,7 @@ def test_a_changed_setting_or_a_new_login_ends_the_glances(world: World, name: s
             (f"SET GLOBAL rpl_semi_sync_{word}_enabled = ON", False),
             ("CREATE DATABASE ends_the_wait_for_replicas", False),
             ("SET GLOBAL read_only = ON", False),
+            ("SET GLOBAL server_id = 5", False),
         ):
             for _ in range(3):
                 glancer.read()
@@ -51,3 +54,55 @@ def test_a_changed_setting_or_a_new_login_ends_the_glances(world: World, name: s
         look(login)
         glancer.read()
         assert not glancer.has_glanced
+
+
+@pytest.mark.parametrize("name", SERVERS)
+def test_a_look_with_kept_variables_sees_what_a_whole_one_sees(world: World, name: str, monkeypatch):
+    monkeypatch.setattr(glance, "LOOK_SECONDS", 0.0)
+    monkeypatch.setattr(glance, "VARIABLES_SECONDS", math.inf)
+    installation, word = SERVERS[name]
+    server = world.server(installation(), "db", server_id=1)
+    account = OperatorAccount(user=ADMIN_USER, password=Secret(ADMIN_PASSWORD))
+    install = [] if name == "mariadb" else [f"INSTALL PLUGIN rpl_semi_sync_{word} SONAME 'semisync_{word}.so'"]
+    with (
+        closing(account.create_server_connection(address(server))) as login,
+        closing(account.create_server_connection(address(server))) as other,
+    ):
+        glancer = glance.Glancer(login)
+        for statement, reads_all in (
+            *((each, True) for each in install),
+            ("SET GLOBAL read_only = ON", True),
+            ("FLUSH TABLES WITH READ LOCK", False),
+            ("UNLOCK TABLES", False),
+            (
+                f"CHANGE {word.replace('source', 'replication source')} TO {word}_host = '127.0.0.1', {word}_port = 1",
+                True,
+            ),
+            ("SET GLOBAL sync_binlog = 7", True),
+        ):
+            for _ in range(3):
+                glancer.read()
+            other.ask(statement)
+            login.close()
+            assert glancer.read() == look(login), statement
+            assert glancer.has_read_all == reads_all, statement
+
+
+@pytest.mark.parametrize("name", SERVERS)
+async def test_the_leaders_poll_sees_what_show_variables_sees(world: World, name: str):
+    installation, word = SERVERS[name]
+    server = world.server(installation(), "db", server_id=1)
+    plugin, prefix = f"rpl_semi_sync_{word}", f"SET GLOBAL rpl_semi_sync_{word}"
+    statements = [f"{prefix}_timeout = 1", f"{prefix}_wait_point = AFTER_COMMIT", f"{prefix}_enabled = ON"]
+    statements += [f"{prefix}_enabled = OFF", "SET GLOBAL read_only = ON"]
+    if name != "mariadb":
+        statements = [f"INSTALL PLUGIN {plugin} SONAME 'semisync_{word}.so'", *statements, f"UNINSTALL PLUGIN {plugin}"]
+    password = Secret(ADMIN_PASSWORD)
+    opened = await SourceConnection.open(address(server), user=ADMIN_USER, password=password, tls=TlsOptions())
+    account = OperatorAccount(user=ADMIN_USER, password=password)
+    with closing(opened), closing(account.create_server_connection(address(server))) as login:
+        for statement in statements:
+            await opened.pulse()
+            server.execute(statement)
+            poll = await opened.pulse()
+            assert (poll.semi_sync, poll.read_only) == (login.semi_sync(), not look(login).is_writable), statement

@@ -61,6 +61,8 @@ class ReceiverStallDetector:
         writing = [(link.name, link.read_until) for link in facts.links if link.is_queueing]
         self._since = {place: self._since.get(place, now) for place in writing}
         stuck = {name for (name, _), at in self._since.items() if now - at >= RECEIVER_STALL_SECONDS}
+        if not stuck:
+            return facts
         links = (replace(e, cannot_write=True) if e.name in stuck else e for e in facts.links)
         return replace(facts, links=tuple(links))
 

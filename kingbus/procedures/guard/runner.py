@@ -118,6 +118,7 @@ class Guard:
         self._testimony = SemiSyncEvidenceFile(options.rejoin_options.undone_changes_save_path, self._channel)
         self._unrecorded = list(options.candidates)
         self._view: GuardViewData | None = None
+        self._parsed_instances: tuple[object, dict[str, DatabaseInstance]] = None, {}
         self._news: object = None
         self._idle_until = 0.0
         """The monotonic time at which the cluster state last received from the leader expires.
@@ -458,10 +459,14 @@ class Guard:
         cluster, plus the source, former sources and `--candidate` servers, which older kingbus versions cannot
         register.
         """
-        found = {each["address"]: DatabaseInstance.from_api_row(each) for each in view.get("instances", ())}
+        rows, parsed = view.get("instances", []), self._parsed_instances
+        if parsed[0] != rows:
+            parsed = rows, {each["address"]: DatabaseInstance.from_api_row(each) for each in rows}
+        self._parsed_instances, found = (rows, parsed[1]), dict(parsed[1])
         for address in view["awaiting_rejoin"]:
             found.setdefault(address, DatabaseInstance(address=address, role=ROLE_FORMER_SOURCE, awaits_rejoin=True))
-        found.setdefault(view["source"], DatabaseInstance(address=view["source"], role=ROLE_SOURCE))
+        if view["source"] not in found:
+            found[view["source"]] = DatabaseInstance(address=view["source"], role=ROLE_SOURCE)
         for address in self._unrecorded:
             found[address] = replace(found.get(address, DatabaseInstance(address=address)), may_promote=True)
         found.pop("", None)
@@ -549,7 +554,7 @@ class Guard:
             if "instances" in self._view and not self._said.get("relay"):
                 sights = {each: self._watchers[each].sight for each in self._known_servers_by_address(self._view)}
                 body["facts"] = {
-                    address: sight.server_state.to_json() if sight.server_state else None
+                    address: self._watchers[address].encode_facts(sight.server_state) if sight.server_state else None
                     for address, sight in sights.items()
                     if sight.is_still_valid
                 }

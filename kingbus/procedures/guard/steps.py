@@ -309,11 +309,13 @@ class GuardStepExecutor:
         else:
             self.started = fields.get("started", 0)
 
-    def save_scheduled_events(self, source: AdminServerConnection, view: GuardViewData) -> None:
+    def save_scheduled_events(
+        self, source: AdminServerConnection, facts: DatabaseServerFacts, view: GuardViewData
+    ) -> None:
         """Save the list of the source's scheduled events (CREATE EVENT) in the relay cluster. A failover needs the list
         to enable the events on the new source, and cannot read it from a dead source.
         """
-        facts, record = look(source), view["promotion"]
+        record = view["promotion"]
         if facts.guards or (record is not None and record["state"] in OPEN):
             # Do not save the source's scheduled events (CREATE EVENT) while the source is read-only or a promotion is
             # running, because a promotion disables the events and enables them on the new source.

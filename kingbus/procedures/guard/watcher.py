@@ -5,15 +5,15 @@ delays a failover.
 import threading
 import time
 from contextlib import suppress
-from dataclasses import dataclass, replace
-from typing import Final, TypeGuard
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, TypeGuard
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import GuardViewData
 from kingbus.errors import KingbusError
 from kingbus.procedures.guard import rule
 from kingbus.procedures.guard.backlog import CatchUpTimeEstimator, ReceiverStallDetector
-from kingbus.procedures.guard.glance import Glancer
+from kingbus.procedures.guard.glance import DUMP_VARIABLES, Glancer
 from kingbus.procedures.guard.readiness import Login, is_login_outdated
 from kingbus.procedures.guard.refusals import PAUSE_SECONDS_MAX, LoginRefusals
 from kingbus.procedures.guard.steps import GuardStepExecutor, is_server_recorded
@@ -28,7 +28,7 @@ from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.hung_polls import require_no_hung_poll
 from kingbus.servers.login_policy import CertificateRefusedError, UnapprovedServerAddressError
 from kingbus.servers.read_facts import add_grants_and_channels, look
-from kingbus.source.choice.fitness import PromotionAssessment, assess_promotion_fitness
+from kingbus.source.choice.fitness import FitnessMemory, PromotionAssessment
 from kingbus.state.choice import select_gtids_written_by
 from kingbus.state.instances import ROLE_REPLICA, ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance
 
@@ -42,9 +42,6 @@ _CACHE_SECONDS_BY_HISTORY_VERDICT: Final = {"ready": 900.0, "behind": 900.0, "un
 matters because each comparison opens a binlog dump on the replica.
 """
 _HANG_HINT: Final = "; if the server is up, check whether its disk is full"
-_REPLICATION_SETTINGS_QUERY: Final = (
-    "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('log_bin', 'gtid_mode', 'server_id', 'require_secure_transport')"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +62,7 @@ class ServerPollResult:
     settings), or "". The reason comes from the relay's reply during this poll, so the cluster state that the guard
     fetches periodically may not include it yet.
     """
+    fitness: FitnessMemory = field(default_factory=FitnessMemory, compare=False, repr=False)
 
     @property
     def is_still_valid(self) -> bool:
@@ -73,8 +71,9 @@ class ServerPollResult:
     def judge_as_candidate(self, entry: DatabaseInstance) -> PromotionAssessment:
         if self.error:
             return PromotionAssessment(address=entry.address, verdict="unreachable", reason=self.error)
-        entry = replace(entry, suspect=entry.suspect or self.row_loss_reason)
-        found = assess_promotion_fitness(
+        if self.row_loss_reason and not entry.suspect:
+            entry = replace(entry, suspect=self.row_loss_reason)
+        found = self.fitness.assess(
             entry,
             self.server_state if self.is_still_valid else None,
             self.history_verdict,
@@ -123,8 +122,10 @@ class ServerWatcher:
         self.has_news = threading.Event()
         """Set when the cluster's state has changed, to end the pause between two polls."""
         self._glancer = Glancer(self.server)
+        self._encoded: tuple[DatabaseServerFacts, dict[str, Any]] | None = None
         self._situation: object = None
-        self._login_settings: list[tuple[object, ...]] = []
+        self._dump_settings: dict[str, str] = {}
+        self._relay_accounts: list[tuple[object, ...]] = []
         self._known = RelayState(is_changed=False)
         self._before: DatabaseServerFacts | None = None
         self._renew_at = 0.0
@@ -133,6 +134,13 @@ class ServerWatcher:
         """The cached verdict on whether this replica's binlog history matches the relay's, so that the replica could be
         promoted. The tuple holds the cache key, the monotonic time of the check, and the verdict.
         """
+
+    def encode_facts(self, facts: DatabaseServerFacts) -> dict[str, Any]:
+        """Return the JSON form of this server's facts. A glance that finds no change returns the same object."""
+        encoded = self._encoded
+        if encoded is None or encoded[0] is not facts:
+            encoded = self._encoded = facts, facts.to_json()
+        return encoded[1]
 
     def poll_and_act(self, view: GuardViewData, entry: DatabaseInstance) -> float:
         """Poll the database server, and perform at most one corrective action, such as making the server read-only or
@@ -193,7 +201,7 @@ class ServerWatcher:
         do = rule.decide_server_action(view, entry, facts, self.sight.relay_and_source_identities, self._before)
         if do is not rule.GuardAction.WATCH:
             self._glancer.forget()
-            if self._glancer.has_glanced:
+            if not self._glancer.has_read_all:
                 return 0.0
         if do is not rule.GuardAction.NOTE_WIPE or not is_server_recorded(view, entry):
             # Keep this poll to compare GTID sets with the next poll. After a detected GTID reset, keep the older poll
@@ -297,7 +305,7 @@ class ServerWatcher:
         """
         self.server.cached_grants = None
         if time.monotonic() >= self._renew_at:
-            self._glancer.forget()  # Only a look shows whether there is room for a new login.
+            self._glancer.require_look()  # Only a look shows whether there is room for a new login.
         facts = self._glancer.read(is_brief=True)
         self._record_semi_sync_state(entry, facts, is_heard=view["reach"] == "heard")
         is_well = view["reach"] == "heard" and not view["obstacle"] and not facts.is_full
@@ -306,12 +314,15 @@ class ServerWatcher:
             self.login = Login(facts=facts)
         elif is_well and time.monotonic() >= self._renew_at:
             self._close_connection_for_reconnect()
-            self.login = Login(facts=add_grants_and_channels(self.server, facts))
-            self.steps.save_scheduled_events(self.server, view)
+            facts = self._glancer.read(is_brief=True)
+            renewed = add_grants_and_channels(self.server, facts)
+            self.login = Login(facts=renewed)
+            self.steps.save_scheduled_events(self.server, renewed, view)
         elif view["reach"] == "heard" and is_login_outdated(view, self.login):
             self.login = Login(facts=add_grants_and_channels(self.server, facts))
         suspect = self._report_start_time_and_settings(entry, facts, frozenset())
-        self.sight = ServerPollResult(time.monotonic() + POLL_RESULT_VALID_SECONDS, facts, row_loss_reason=suspect)
+        until = time.monotonic() + POLL_RESULT_VALID_SECONDS
+        self.sight = ServerPollResult(until, facts, row_loss_reason=suspect, fitness=self.sight.fitness)
         return facts
 
     def _poll_replica(self, view: GuardViewData, entry: DatabaseInstance) -> DatabaseServerFacts:
@@ -342,6 +353,7 @@ class ServerWatcher:
             relay_and_source_identities=ours,
             backlog_seconds=backlog,
             row_loss_reason=suspect,
+            fitness=self.sight.fitness,
         )
         return facts
 
@@ -375,13 +387,15 @@ class ServerWatcher:
         """Ask the relay whether this replica's binlog history matches the relay's, so that the replica could be
         promoted. Reuse a recent verdict if the source, the replica's start time and its settings are unchanged.
         """
+        if self._glancer.has_read_all:
+            self._dump_settings = self.server.variables(DUMP_VARIABLES)
         if not self._glancer.has_glanced:
             table = "global_priv" if facts.dialect.is_mariadb else "user"
-            self._login_settings = self.server.rows(_REPLICATION_SETTINGS_QUERY)
+            self._relay_accounts = []
             with suppress(ServerRefusedError):
                 query = f"SELECT * FROM mysql.{table} WHERE user = %s"  # noqa: S608
-                self._login_settings += self.server.rows(query, [self._known.user])
-        login = self._login_settings
+                self._relay_accounts = self.server.rows(query, [self._known.user])
+        login = self._dump_settings, self._relay_accounts
         own = select_gtids_written_by(facts.uuid, facts.executed)
         key = view["source"], entry.role, entry.suspect, facts.uuid, facts.started, own, login
         if self._verdict is not None and not self.is_doubted:
