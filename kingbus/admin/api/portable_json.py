@@ -60,9 +60,12 @@ def fault_of_body(body: bytes) -> str:
         return "the body is nested too deeply"
     except ValueError:
         return ""
+    # Text needs no check if the body is in ASCII and has no escapes. UTF-16, which JSON accepts too, has zero bytes.
+    is_plain = body.isascii() and b"\\u" not in body and b"\0" not in body
+    checked = {dict, list, float} if is_plain else {dict, list, float, str}
     for _ in range(DEPTH_MAX):
         inner: list[Any] = []
-        for value in level:
+        for value in [each for each in level if type(each) in checked]:
             match value:
                 case str() if not is_valid_utf8(value):
                     return "the body has half of a surrogate pair, which is no character"

@@ -79,6 +79,7 @@ class HttpConnection:
         self._secured = connection_tls_details(secure)
         self._revoked = revoked
         self._is_head = False
+        self._unsent = b""
         self._failure: Exception | None = None
         self._over = trio.Event()
         self._idle: trio.CancelScope | None = None
@@ -134,7 +135,7 @@ class HttpConnection:
         return event
 
     async def _send_http_event(self, event: h11.Event) -> None:
-        data = memoryview(self._http.send(event) or b"")
+        data, self._unsent = memoryview(self._unsent + (self._http.send(event) or b"")), b""
         while data:
             self._slot.mark_idle()
             try:
@@ -247,7 +248,14 @@ class HttpConnection:
     async def _write_asgi_message(self, message: AsgiMessage) -> None:
         if message["type"] == "http.response.start":
             headers = [*message.get("headers", ()), (b"date", formatdate(usegmt=True).encode())]
-            await self._send_http_event(h11.Response(status_code=message["status"], headers=headers))
+            response = h11.Response(status_code=message["status"], headers=headers)
+            if any(
+                name == b"content-length" and int(value) <= SOCKET_IO_CHUNK_BYTES for name, value in response.headers
+            ):
+                # The body is ready. Send both together, so that the client wakes up only once.
+                self._unsent = self._http.send(response)
+            else:
+                await self._send_http_event(response)
             return
         if (body := message.get("body", b"")) and not self._is_head:
             await self._send_http_event(h11.Data(data=body))
