@@ -7,6 +7,7 @@ quoted only in the error 1064 that goes to the client.
 """
 
 from dataclasses import dataclass, field, fields, is_dataclass, replace
+from functools import lru_cache
 from typing import Final
 
 from kingbus.mysql.errors import MySQLError, evaluation_step_limit_error, not_supported_error, relay_has_no_tables_error
@@ -505,6 +506,7 @@ SYNTAX_TREE_DEPTH_MAX: Final = 200
 """The maximum depth of an SQL statement's syntax tree. Evaluating one level takes up to four nested Python calls, and
 Python's recursion limit is 1000.
 """
+_CACHED_SELECT_CHARS_MAX = 2048
 
 
 def parse_sql_statement(sql: str) -> Statement:
@@ -512,6 +514,17 @@ def parse_sql_statement(sql: str) -> Statement:
 
     Raises MySQLError 1064 (syntax error), 1065 (empty), 1235 (not supported) or 3170 (too long or too deeply nested).
     """
+    is_cached = len(sql) <= _CACHED_SELECT_CHARS_MAX and sql.startswith("SELECT ")
+    return _parse_cached_select(sql) if is_cached else _parse(sql)
+
+
+@lru_cache(maxsize=16)
+def _parse_cached_select(sql: str) -> Statement:
+    """Parse a SELECT once, because each replica repeats the same long ones every few seconds."""
+    return _parse(sql)
+
+
+def _parse(sql: str) -> Statement:
     parser = _SqlStatementParser(sql)
     statement = parser.parse_statement()
     # Check the depth only for a long statement, because a syntax tree cannot have more levels than tokens.
