@@ -963,6 +963,11 @@ class RaftDriver:
         )
 
     @property
+    def leader_id(self) -> int:
+        """The id of the leader, or 0 if none is known. Cheaper than `status`."""
+        return self._raw.leader_id
+
+    @property
     def is_behind_known_membership(self) -> bool:
         """Whether this node has not yet applied the Raft log up to the membership that it received when it joined the
         cluster.

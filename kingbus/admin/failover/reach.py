@@ -187,7 +187,7 @@ class SourceReachabilityMonitor:
         self._receiver = receiver
         self._restarts = SourceRestartDetector(relay=relay, records=receiver.records, inquiry=receiver.inquiry)
         self._ask_member = ask_member
-        self.outages = LeaderlessPeriodTracker(lambda: bool(node.status().leader_id), lambda: node.leadership.term)
+        self.outages = LeaderlessPeriodTracker(lambda: bool(node.leader_id), lambda: node.leadership.term)
         self._led_source = 0, ""
         """The latest term in which this node led, and the source's address at that time."""
         self._unresolved: set[int] = set()
@@ -256,7 +256,7 @@ class SourceReachabilityMonitor:
         choice, link = self._relay.state.choice, self._receiver.get_session_state()
         if choice is not None and self._node.leadership.is_ready:
             term, address = self._led_source
-            self._led_source = self._node.status().term, choice.address
+            self._led_source = self._node.leadership.term, choice.address
             is_replaced = term == self._led_source[0] and address != choice.address
             is_drained = link.read_only and link.has_recent_idle_heartbeat
             if is_replaced or is_drained or not choice.is_safe:

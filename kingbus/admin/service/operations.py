@@ -180,7 +180,7 @@ class AdminOperationRegistry:
         )
         self.logins = AdminApiAccountChecker(
             users=lambda: relays.state.users,
-            listener=lambda: relays.state.servers.get(node.status().member_id),
+            listener=lambda: relays.state.servers.get(node.member_id),
             channels=lambda: relays.state.channels,
             catch_up=self.catch_up,
             knows_accounts=services.wait_for_current_accounts,
@@ -203,7 +203,7 @@ class AdminOperationRegistry:
         self.primaries = PrimaryReads(
             channel=channel,
             forward=forward,
-            leader_id=lambda: node.status().leader_id,
+            leader_id=lambda: node.leader_id,
             is_leading=lambda: node.leadership.is_ready,
             changed=relays.source_changed.next_notification_event,
         )

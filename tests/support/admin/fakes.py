@@ -128,7 +128,7 @@ class FakeNode:
         self.shared = shared
         member = shared.cluster.named(name)
         assert member is not None
-        self.id = member.id
+        self.id = self.member_id = member.id
         self.catch_up: SnapshotCatchUpProgress | None = None
         self.peers: dict[int, PeerStatus] = FakePeers()
         self.membership = FakeMembership(self)
@@ -141,6 +141,10 @@ class FakeNode:
     @property
     def cluster(self) -> Cluster:
         return self.shared.cluster
+
+    @property
+    def leader_id(self) -> int:
+        return self.shared.leader_id
 
     @property
     def leadership(self) -> "FakeNode":
