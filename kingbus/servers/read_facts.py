@@ -56,6 +56,7 @@ SERVER_STATE_VARIABLES: Final = (
 _VARIABLES_FILTER: Final = (
     f"Variable_name IN {SERVER_STATE_VARIABLES} OR Variable_name LIKE '{SEMI_SYNC_VARIABLE_PREFIX}%'"
 )
+_SEMI_SYNC_PLUGIN_STATUS: Final = frozenset(("rpl_semi_sync_source_status", "rpl_semi_sync_master_status"))
 _STATUS_PATTERNS: Final = ("Rpl_semi_sync_%", "Threads_connected", "Uptime")
 
 
@@ -81,7 +82,7 @@ def look(
     With `is_brief`, skip SHOW GRANTS and every query that needs a privilege, because on MariaDB SHOW GRANTS hangs while
     a GRANT waits for a semi-sync acknowledgement. `variables` are read unless they are given.
     """
-    variables = variables or read_variables(server)
+    are_given, variables = variables is not None, variables or read_variables(server)
     values, set_by_hand = dict(variables.values), frozenset[str]() if is_brief else variables.set_by_hand
     version, server_id = values["version"], int(values["server_id"])
     dialect = ReplicationSqlDialect.from_version_string(version)
@@ -97,6 +98,8 @@ def look(
     status = _read_status(server, dialect)
     started = server.derive_start_time(parse_uptime(status.get("uptime")))
     semi_sync = parse_semi_sync_state(values, status)
+    if are_given and semi_sync is None and not _SEMI_SYNC_PLUGIN_STATUS.isdisjoint(status):
+        return look(server, is_brief=is_brief)  # The plugin was installed after the variables had been read.
     persisted = _read_persisted_variables(server) if dialect.supports_set_persist else {}
     if values["read_only"] == "OFF":
         # Ignore `super_read_only` while `read_only` is OFF, because it already shows as ON while the SET statement is

@@ -70,6 +70,7 @@ def test_a_look_with_kept_variables_sees_what_a_whole_one_sees(world: World, nam
     ):
         glancer = glance.Glancer(login)
         for statement, reads_all in (
+            ("CREATE DATABASE shop", False),
             *((each, True) for each in install),
             ("SET GLOBAL read_only = ON", True),
             ("FLUSH TABLES WITH READ LOCK", False),

@@ -84,8 +84,7 @@ class Glancer:
                 facts = self._glance(last.facts, now.gtids)
                 self._last, self.has_glanced = last, True
                 return facts
-            # Only the list of variables shows that semi-sync's plugin has been installed.
-            if began < last.variables_until and last.facts.semi_sync is not None:
+            if began < last.variables_until:
                 facts = look(self._server, is_brief=is_brief, variables=last.variables)
                 if _identify_run(facts) == _identify_run(last.facts):
                     self._last = replace(last, facts=facts, before=now, until=began + LOOK_SECONDS)
@@ -135,4 +134,4 @@ class Glancer:
 
 def _identify_run(facts: DatabaseServerFacts) -> object:
     """Return what changes if the server may have new variables. Group Replication comes with channels of its own."""
-    return facts.started, [link.name for link in facts.links]
+    return facts.started, facts.semi_sync is None, [link.name for link in facts.links]
