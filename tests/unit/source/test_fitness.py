@@ -10,7 +10,12 @@ from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.privileges import ALL_PRIVILEGES_GRANTS
 from kingbus.servers.replica_status import ReplicaStatus, ReplicationThreadError
-from kingbus.source.choice.fitness import PromotionAssessment, assess_promotion_fitness, rank_for_failover
+from kingbus.source.choice.fitness import (
+    FitnessMemory,
+    PromotionAssessment,
+    assess_promotion_fitness,
+    rank_for_failover,
+)
 from kingbus.state.instances import ROLE_SEEDING, DatabaseInstance
 
 ENTRY = DatabaseInstance(address="b:1", identity="b", may_promote=True)
@@ -59,6 +64,9 @@ def test_each_server_state_gets_the_expected_promotion_verdict(changes: dict[str
     found = assess_promotion_fitness(**given, ours=frozenset({"relay:1"}))
     assert (found.code or found.verdict) == wanted
     assert found.is_promotable == (wanted in {"ready", "behind"})
+    memory = FitnessMemory()
+    assert memory.assess(ENTRY, FACTS, READY, ours=frozenset({"relay:1"})).verdict == "ready"
+    assert memory.assess(**given, ours=frozenset({"relay:1"})) == found
 
 
 def test_the_lag_of_a_replica_that_cannot_connect_is_unknown() -> None:

@@ -12,10 +12,13 @@ from kingbus.admin.channels.primary_watch import PrimaryWatch
 from kingbus.admin.failover.readiness import FIRST_REPORT_SECONDS_MAX
 from kingbus.admin.http.proxy_questions import ProxyQuestions
 from kingbus.admin.http.server import create_metrics_app
+from kingbus.binlog.gtid import GtidSet
 from kingbus.net.connection_limits import ConnectionLimiter
 from kingbus.net.open_files import PortConnectionLimits
 from kingbus.pb.command_pb2 import MemberAttributes, Promotion
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.errors import SourceUnreachableError
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
 from kingbus.source.monitor.monitor import ReplicationConnectionState
 from kingbus.state.command import MIN_VERSION_FOR_PROMOTIONS
@@ -391,6 +394,15 @@ async def test_a_guard_confirms_an_action_at_once_and_without_leaving_a_report(p
     with trio.fail_after(0.9):  # The long poll would take a second of the simulated clock.
         latest = await browser.data("POST", path, {"name": "(confirmation)", "is_leaving": True})
     assert (latest["maintenance_until"], latest["guards"]) == (until, ["g"])
+
+
+async def test_the_leader_follows_facts_that_repeat_and_change(pair):
+    browser, dialect = Browser(pair.n2), ReplicationSqlDialect.from_version_string("8.4.2")
+    facts = DatabaseServerFacts(address=SECOND, dialect=dialect, uuid="b", server_id=2, executed=GtidSet())
+    for version in ("8.4.2", "8.4.2", "8.4.3", "8.4.2"):
+        body = {"name": "g", "facts": {SECOND: replace(facts, version=version).to_json()}}
+        view = await browser.data("POST", "/binlog/syncer/guard/report", body)
+        assert [each["version"] for each in view["instances"] if each["address"] == SECOND] == [version]
 
 
 async def test_a_new_leader_gives_the_guards_time_to_report(pair, mock_clock):
