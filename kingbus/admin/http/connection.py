@@ -135,7 +135,11 @@ class HttpConnection:
         return event
 
     async def _send_http_event(self, event: h11.Event) -> None:
-        data, self._unsent = memoryview(self._unsent + (self._http.send(event) or b"")), b""
+        self._unsent += self._http.send(event) or b""
+        await self._flush()
+
+    async def _flush(self) -> None:
+        data, self._unsent = memoryview(self._unsent), b""
         while data:
             self._slot.mark_idle()
             try:
@@ -181,6 +185,7 @@ class HttpConnection:
             _log.exception("request failed", method=scope["method"], path=scope["path"])
         if self._failure is not None:
             raise self._failure
+        await self._flush()
         await self._send_error_and_mark_closing(
             500, "internal error while handling the request; see this node's log for details"
         )
