@@ -204,8 +204,7 @@ def format_gtid_columns(dialect: ReplicationSqlDialect) -> str:
 def parse_gtid_columns(row: Sequence[str], dialect: ReplicationSqlDialect) -> tuple[GtidSet, GtidSet]:
     """Return the executed and purged GTID sets, from the values of `format_gtid_columns`."""
     if not dialect.is_mariadb:
-        purged, executed = row
-        return GtidSet.parse(executed), GtidSet.parse(purged)
+        return GtidSet.parse(row[1]), GtidSet.parse(row[0])
     applied, logged, state = row
     executed = GtidSet.parse(str(MariadbGtidPosition.parse(f"{applied},{logged}")))
     return executed, executed.subtract(GtidSet.parse(state))
