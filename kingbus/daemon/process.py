@@ -11,7 +11,7 @@ from functools import partial
 
 import trio
 
-from kingbus import log
+from kingbus import log, own_delay
 from kingbus.daemon.loop_latency import EventLoopLatencyRecorder
 from kingbus.daemon.node_process import NodeProcess
 from kingbus.daemon.reopening import NodeReopenController
@@ -93,6 +93,7 @@ def _first_error_in_group(error: BaseException) -> BaseException:
 async def _run_node_with_signal_handling(options: NodeOptions, stop: ShutdownRequest) -> None:
     async with trio.open_nursery() as nursery:
         await nursery.start(stop.watch_for_stop_signals)
+        nursery.start_soon(own_delay.watch)
         await suspend_watchdog()
         readiness = Readiness()
         nursery.start_soon(readiness.inform_service_manager, stop.requested)
