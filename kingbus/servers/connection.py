@@ -20,6 +20,7 @@ import pymysql
 import trio
 from pymysql.connections import Connection
 
+from kingbus import own_delay
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.write_mark import WriteMark
 from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, Address
@@ -462,7 +463,7 @@ class SourceConnection:
         arrives within the timeout.
         """
         assert self._socket is not None, "the dump was started"
-        with trio.move_on_after(self._silence_max):
+        with own_delay.move_on_after(self._silence_max):
             await trio.lowlevel.wait_readable(self._socket)
             return
         raise SourceUnreachableError(
@@ -511,12 +512,12 @@ class SourceConnection:
                 "incomplete after an interrupted send"
             )
         self._is_sending = True
-        rest, deadline = memoryview(data), trio.current_time() + DUMP_SILENCE_SECONDS_MAX
+        rest, began_at = memoryview(data), trio.current_time()
         while rest:
             try:
                 rest = rest[self._socket.send(rest) :]
             except (BlockingIOError, ssl.SSLWantWriteError):
-                with trio.move_on_at(deadline):
+                with own_delay.move_on_after(DUMP_SILENCE_SECONDS_MAX - own_delay.seconds_since(began_at)):
                     await trio.lowlevel.wait_writable(self._socket)
                     continue
                 raise SourceUnreachableError(
@@ -545,7 +546,7 @@ async def _open_tcp_socket(target: Address, origin: str | None, seconds: float) 
     """Open a TCP connection and return its socket. Raises SourceUnreachableError."""
     await resolver.wait_for_address(str(target))
     try:
-        with trio.fail_after(seconds):
+        with own_delay.fail_after(seconds):
             stream = await trio.open_tcp_stream(target.host, target.port, local_address=origin)
     except trio.TooSlowError:
         raise SourceUnreachableError(f"{target}: no connection within {seconds:.0f} s") from None

@@ -34,7 +34,7 @@ from typing import Final
 
 import trio
 
-from kingbus import log, metrics
+from kingbus import log, metrics, own_delay
 from kingbus.backoff import ExponentialBackoff
 from kingbus.beat import next_aligned_wakeup_time
 from kingbus.binlog.errors import DuplicateReplicaIdError, SourceStreamError
@@ -310,8 +310,13 @@ class BinlogReceiver:
         received_at = now - (self._clock() - (files[-1].last_received if files else 0))
         heard_at, down_since = max(self._heard_at, received_at), self.inquiry.down_since
         if self._outcome.is_running:
-            return self._sessions.source_silence_seconds
+            return now - self.source_heard_at
         return (down_since if down_since is not None and down_since > heard_at else now) - heard_at
+
+    @property
+    def source_heard_at(self) -> float:
+        """When the running dump last had data. Unlike the silence, this does not excuse the node's own delay."""
+        return self._sessions.source_heard_at
 
     @property
     def source_max_binlog_size(self) -> int:
@@ -475,7 +480,7 @@ class BinlogReceiver:
             left = self._timings.source_silence_seconds - self._sessions.source_silence_seconds
             await trio.sleep(max(left, POLL_SECONDS / 5))
             if self._outcome.is_running:
-                self._heard_at = trio.current_time() - self._sessions.source_silence_seconds
+                self._heard_at = self.source_heard_at
             if self._outcome.is_running and self._is_source_silent:
                 self._record_decision_code(SourceDecisionCode.UNREACHABLE)
                 self._set_status("connecting")
@@ -500,7 +505,7 @@ class BinlogReceiver:
         """Reconnect if the binlog dump has gone silent although the source answers on another connection. That happens
         when a firewall has silently dropped the dump's TCP connection.
         """
-        with trio.move_on_after(PING_TIMEOUT_SECONDS):
+        with own_delay.move_on_after(PING_TIMEOUT_SECONDS):
             is_answered = await self.spare.is_read_only() is not None
             if is_answered and self._is_dump_silent:
                 _log.warning(

@@ -16,7 +16,7 @@ from typing import Final
 
 import trio
 
-from kingbus import log, metrics
+from kingbus import log, metrics, own_delay
 from kingbus.binlog.errors import (
     AnonymousTransactionError,
     BinlogFileNameReusedError,
@@ -269,9 +269,19 @@ class ReplicationSessionRunner:
 
     @property
     def source_silence_seconds(self) -> float:
-        """The seconds for which the source has not answered a login, or has sent nothing in a binlog dump."""
-        since = self._asked_at if self._pump is None else self._pump.waiting_since
-        return 0.0 if since is None else trio.current_time() - since
+        """The seconds for which this node has listened in vain for an answer to a login, or for data of the dump."""
+        since = self._silent_since
+        return 0.0 if since is None else own_delay.seconds_since(since)
+
+    @property
+    def source_heard_at(self) -> float:
+        """When the source's present silence began, or now if the node is not waiting for it."""
+        since = self._silent_since
+        return trio.current_time() if since is None else since
+
+    @property
+    def _silent_since(self) -> float | None:
+        return self._asked_at if self._pump is None else self._pump.waiting_since
 
     @property
     def has_dump(self) -> bool:

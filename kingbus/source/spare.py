@@ -15,7 +15,7 @@ from typing import Final
 
 import trio
 
-from kingbus import log, metrics
+from kingbus import log, metrics, own_delay
 from kingbus.beat import next_aligned_wakeup_time
 from kingbus.broadcast import BroadcastNotification
 from kingbus.errors import KingbusError
@@ -85,7 +85,7 @@ class _SpareConnection:
 
     @property
     def has_ping_timed_out(self) -> bool:
-        return self.ping_sent_at is not None and trio.current_time() - self.ping_sent_at > PING_TIMEOUT_SECONDS
+        return self.ping_sent_at is not None and own_delay.seconds_since(self.ping_sent_at) > PING_TIMEOUT_SECONDS
 
 
 class SpareSourceConnectionPool:

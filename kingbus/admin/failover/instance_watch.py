@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import trio
 
+from kingbus import own_delay
 from kingbus.admin.failover.binlog_ends import BinlogEndPoll
 from kingbus.admin.failover.suspect_advice import Completeness, possible_row_loss_problem
 from kingbus.admin.failover.suspects import PossibleRowLossOperations
@@ -509,7 +510,7 @@ class DatabaseServerMonitor:
             known, info, failure = poll.relay_source_state, poll.report.info, poll.report.failure
         else:
             known = inquiry.collect_relay_source_state(login)
-            with trio.move_on_after(login_timeout_seconds(login.config, CANDIDATE_QUERY_SECONDS_MAX)):
+            with own_delay.move_on_after(login_timeout_seconds(login.config, CANDIDATE_QUERY_SECONDS_MAX)):
                 try:
                     info = await inquiry.info(login)
                 except KingbusError as error:

@@ -10,6 +10,7 @@ from typing import Final
 
 import trio
 
+from kingbus import own_delay
 from kingbus.admin.failover.probe import PROBE_LOGIN_TIMEOUT_SECONDS
 from kingbus.errors import KingbusError
 from kingbus.servers.errors import SourceUnreachableError
@@ -39,7 +40,7 @@ class ConnectionTest:
             return
         self._due_at, progress, is_refused = math.inf, LoginProgress(), False
         try:
-            with trio.move_on_after(PROBE_LOGIN_TIMEOUT_SECONDS), progress.track_current_login():
+            with own_delay.move_on_after(PROBE_LOGIN_TIMEOUT_SECONDS), progress.track_current_login():
                 (await self._inquiry.connect(login)).close()
         except KingbusError as error:
             is_refused = not isinstance(error, SourceUnreachableError)

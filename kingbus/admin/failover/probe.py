@@ -10,6 +10,7 @@ from typing import Final, Literal, TypeAlias
 
 import trio
 
+from kingbus import own_delay
 from kingbus.errors import KingbusError
 from kingbus.net import resolver
 from kingbus.servers.errors import SourceBusyError, SourceDownError, SourceRefusedError, SourceUnreachableError
@@ -103,7 +104,7 @@ class SourceLivenessProbe:
                 self.answer = "unresolved"
                 return
             self.began_at = trio.current_time()
-            with trio.move_on_after(seconds) as scope:
+            with own_delay.move_on_after(seconds) as scope:
                 async with trio.open_nursery() as nursery:
                     head_start = trio.move_on_after(SPARE_CONNECTION_WAIT_SECONDS)
                     nursery.start_soon(self._query_spare_connection, scope, head_start)
@@ -136,7 +137,7 @@ class SourceLivenessProbe:
         return self.answer or "unknown"
 
     def _elapsed_seconds(self) -> float:
-        return trio.current_time() - self.began_at
+        return own_delay.seconds_since(self.began_at)
 
     async def _query_spare_connection(self, probing: trio.CancelScope, head_start: trio.CancelScope) -> None:
         self.is_spare_silent = True
@@ -167,7 +168,7 @@ class SourceLivenessProbe:
             # Re-raise a pending cancellation first. Cancelling the login closes its socket, which would otherwise be
             # mistaken for an unreachable source.
             await trio.lowlevel.checkpoint_if_cancelled()
-            if 0 < self.login.config.connect_timeout <= self._elapsed_seconds():
+            if 0 < self.login.config.connect_timeout <= trio.current_time() - self.began_at:
                 return None
             # A port forwarder refuses by closing the connection. "No route to host" is no refusal.
             self._is_turned_away = isinstance(error, SourceDownError) or self.progress.is_connected

@@ -176,7 +176,7 @@ class PromotionObservations:
     def _record_source_last_alive_time(self) -> None:
         link, choice = self._receiver.get_session_state(), self._relay.state.choice
         if link.is_running and choice is not None:
-            self._heard = choice.address, self._clock() - link.source_silence_seconds
+            self._heard = choice.address, self._clock() - self._receiver.seconds_source_ran_unseen()
 
     def _source_last_alive_time(self, address: str) -> float:
         if self._receiver.get_session_state().read_only:

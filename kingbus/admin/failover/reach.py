@@ -13,6 +13,7 @@ from typing import Final, Literal, cast, get_args
 
 import trio
 
+from kingbus import own_delay
 from kingbus.admin.failover.isolation import ConnectionTest, describe_isolation
 from kingbus.admin.failover.outages import LeaderlessPeriodTracker
 from kingbus.admin.failover.probe import PROBE_LOGIN_TIMEOUT_SECONDS, SourceLivenessProbe, SourceProbeResult
@@ -295,7 +296,7 @@ class SourceReachabilityMonitor:
             seconds = NEW_SOURCE_START_SECONDS_MAX
             if self._without_dump[0] == self._node.leadership.term:
                 since = max(since, self._without_dump[1])
-        return trio.current_time() < since + seconds
+        return own_delay.seconds_since(since) < seconds
 
     @property
     def is_replication_enabled(self) -> bool:
@@ -324,7 +325,10 @@ class SourceReachabilityMonitor:
             # The source has lost transactions, so no other node would replicate from it either. Keep this leader,
             # because a Raft election would only delay the failover.
             return False
-        is_late = self.is_semi_sync_configured and now > self._without_dump[1] + BINLOG_DUMP_START_SECONDS_MAX
+        is_late = (
+            self.is_semi_sync_configured
+            and own_delay.seconds_since(self._without_dump[1]) > BINLOG_DUMP_START_SECONDS_MAX
+        )
         return bool(term) and (is_late or is_silent)
 
     async def measure_source_access(self, seconds: float) -> SourceAccessLevel:
@@ -339,7 +343,7 @@ class SourceReachabilityMonitor:
         probe = recent or self._start_or_join_source_probe()
         if probe is None:
             return SourceAccessLevel.NONE
-        with trio.move_on_after(seconds):
+        with own_delay.move_on_after(seconds):
             await probe.ended.wait()
         if probe.has_session or self._has_live_binlog_dump() or self._is_starting_dump():
             return SourceAccessLevel.SESSION

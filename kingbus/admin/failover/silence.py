@@ -10,6 +10,7 @@ from typing import Final
 
 import trio
 
+from kingbus import own_delay
 from kingbus.admin.failover.probe import SourceLivenessProbe, SourceProbeResult
 from kingbus.beat import next_aligned_wakeup_time
 from kingbus.source.receiver import BinlogReceiver
@@ -23,8 +24,8 @@ _PROBING_SECONDS: Final = LOST_AFTER_SECONDS + 3.0
 _NOTICE_SECONDS: Final = 0.5
 _RECONNECT_SECONDS: Final = 0.4
 _TICK_SECONDS: Final = 0.05
-_TICK_SECONDS_MAX: Final = 0.5
-"""A longer tick means that this node has stalled itself. That time is not held against the source."""
+_SLOWED_VOTE_SECONDS: Final = 2.0
+"""A starved node's probe outlasts the leader's question, so in a long silence the node votes after this time."""
 _FORGET_SECONDS: Final = 15.0
 """A silence that nobody has probed for this long may have ended unnoticed."""
 
@@ -35,7 +36,7 @@ class _Silence:
     began_at: float
     probed_at: float
     seconds: float = 0.0
-    """For how long this node has watched it."""
+    """For how long this node has watched it, without its own delay."""
     running: list[SourceLivenessProbe] = field(default_factory=list)
     failed: SourceLivenessProbe | None = None
     """The latest probe that has ended."""
@@ -82,9 +83,10 @@ class SilenceTimer:
 
     async def vote(self, probe: SourceLivenessProbe) -> SourceProbeResult:
         """Wait for the probe's result, or for the moment at which the silence becomes too long for a stall."""
+        due_at = trio.current_time() + _SLOWED_VOTE_SECONDS
         while not probe.ended.is_set():
-            silence = self._current()
-            if silence and silence.failed and silence.is_long and silence.seconds < _PROBING_SECONDS:
+            silence, is_due = self._current(), own_delay.pace() < 1 and trio.current_time() >= due_at
+            if silence and silence.failed and silence.is_long and (silence.seconds < _PROBING_SECONDS or is_due):
                 return silence.failed.result_after_restart_check()
             with trio.move_on_after(_TICK_SECONDS):
                 await probe.ended.wait()
@@ -102,11 +104,11 @@ class SilenceTimer:
                 self._start_probe()
             await trio.sleep(_TICK_SECONDS)
             before, at = at, trio.current_time()
-            silence.seconds += min(at - before, _TICK_SECONDS_MAX)
+            silence.seconds += own_delay.seconds_since(before)
 
     def _current(self) -> _Silence | None:
         now, spare, link = trio.current_time(), self._receiver.spare, self._receiver.get_session_state()
-        heard_at = max(spare.answered_at, now - link.source_silence_seconds if link.is_running else -math.inf)
+        heard_at = max(spare.answered_at, self._receiver.source_heard_at if link.is_running else -math.inf)
         if silence := self._silence:
             is_forgotten = not silence.running and now > silence.probed_at + _FORGET_SECONDS
             if is_forgotten or silence.address != self._address():

@@ -16,6 +16,7 @@ from typing import Final
 
 import trio
 
+from kingbus import own_delay
 from kingbus.admin.api import schema
 from kingbus.admin.api.codes import ALREADY_SOURCE, OTHER_PROMOTION
 from kingbus.admin.api.errors import BadRequestError, ConflictError, SourceRefusedError, UnavailableError
@@ -378,7 +379,7 @@ class SourceFailover:
     ) -> ServerExamination:
         await resolver.wait_for_address(login.address)
         try:
-            with trio.fail_after(CANDIDATE_CHECK_SECONDS_MAX):
+            with own_delay.fail_after(CANDIDATE_CHECK_SECONDS_MAX):
                 return await self._receiver.candidates.examine_server(login, context, waits=False)
         except trio.TooSlowError:
             raise SourceRefusedError(

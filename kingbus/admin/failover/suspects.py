@@ -8,8 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-import trio
-
+from kingbus import own_delay
 from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError
@@ -77,7 +76,7 @@ class PossibleRowLossOperations:
         """
         if not self._records.can_record_row_loss:
             return
-        with trio.move_on_after(SERVER_OBSERVE_SECONDS_MAX), suppress(KingbusError):
+        with own_delay.move_on_after(SERVER_OBSERVE_SECONDS_MAX), suppress(KingbusError):
             with closing(await self._inquiry.connect(login)) as connection:
                 await connection.run_queries_in_thread(partial(require_no_hung_poll, address=login.address))
                 signs = await connection.run_queries_in_thread(

@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from kingbus import log
+from kingbus import log, own_delay
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address, validate_host_name
@@ -220,7 +220,7 @@ class SourceCandidateChecker:
         """
         chosen, first = self._records.choice(config).address, None
         context = SourceDecisionContext(health="lost", is_requested_by_operator=True)
-        with trio.move_on_after(CHECK_SECONDS_MAX):
+        with own_delay.move_on_after(CHECK_SECONDS_MAX):
             for address in dict.fromkeys([chosen, *config.addresses]):
                 login = SourceLoginParameters(config=config, address=address, password=Secret(password))
                 examined = await examine_until_server_ready(partial(self.examine_server, login, context))
@@ -262,7 +262,7 @@ class SourceCandidateChecker:
         address = address or self._records.choice(config).address
         login = SourceLoginParameters(config=config, address=address, password=Secret(password), is_trusted=True)
         seconds = login_timeout_seconds(config, CHECK_SECONDS_MAX)
-        with trio.move_on_after(seconds):
+        with own_delay.move_on_after(seconds):
             try:
                 info = await self._inquiry.info(login)
             except KingbusError as error:
@@ -294,7 +294,7 @@ class SourceCandidateChecker:
             found[login.address] = examination_to_assessment(examined)
 
         seconds = login_timeout_seconds(logins[0].config, CANDIDATE_QUERY_SECONDS_MAX)
-        with trio.move_on_after(seconds):
+        with own_delay.move_on_after(seconds):
             async with trio.open_nursery() as nursery:
                 for login in logins:
                     nursery.start_soon(examine_one, login)

@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from kingbus import log
+from kingbus import log, own_delay
 from kingbus.beat import next_aligned_wakeup_time
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
@@ -233,7 +233,7 @@ class SourceDiskWatch:
         file, size = self._log_end()
 
         async def has_position(position: int) -> bool:
-            with closing(await self._log_in()) as connection, trio.fail_after(seconds):
+            with closing(await self._log_in()) as connection, own_delay.fail_after(seconds):
                 return await has_binlog_position(connection, file, position)
 
         try:
@@ -245,7 +245,11 @@ class SourceDiskWatch:
 
     async def _is_binlog_idle(self) -> bool:
         """Tell whether the binary log is known to be free, as when a session merely holds a GTID by `gtid_next`."""
-        with suppress(KingbusError), closing(await self._log_in()) as connection, trio.move_on_after(_RECHECK_SECONDS):
+        with (
+            suppress(KingbusError),
+            closing(await self._log_in()) as connection,
+            own_delay.move_on_after(_RECHECK_SECONDS),
+        ):
             # The statement waits for a hanging write, and must not keep the administrators' last connection.
             if not await connection.exceeds_max_connections():
                 return await connection.newest_binlog_end() == self._log_end()
@@ -303,7 +307,7 @@ class SourceDiskWatch:
         if config is None or choice is None or is_rejected or trio.current_time() < self._refused_until:
             raise SourceRefusedError(f"{address}: another refused login could lock the account")
         login = SourceLoginParameters(config=config, address=address, is_for_dump=True)
-        with trio.move_on_after(max(_LOGIN_SECONDS, config.connect_timeout)):
+        with own_delay.move_on_after(max(_LOGIN_SECONDS, config.connect_timeout)):
             try:
                 connection = await self._inquiry.connect(login)
             except SourceRefusedError:

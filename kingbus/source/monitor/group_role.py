@@ -13,6 +13,7 @@ from typing import Final
 
 import trio
 
+from kingbus import own_delay
 from kingbus.backoff import ExponentialBackoff
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
@@ -171,7 +172,7 @@ class GroupRoleFollower:
         # Trust this address with the password, because the source has just named it as a group member, although the
         # Raft log may not list it yet.
         login, examined = (SourceLoginParameters(config=config, address=address, is_trusted=True), None)
-        with trio.move_on_after(CHECK_SECONDS_MAX):
+        with own_delay.move_on_after(CHECK_SECONDS_MAX):
             examined = await self._inquiry.examine(login, lambda: SourceDecisionContext(has_preferred_group_role=True))
         if examined is None:
             return f"{address}: no answer within {CHECK_SECONDS_MAX:.0f} s"
