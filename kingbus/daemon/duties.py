@@ -1,20 +1,23 @@
 """Checks whether this node and the other voting members could serve as Raft leader, which requires an uncorrupted log,
-free disk space and a connection to each source server.
+free disk space, CPU time and a connection to each source server.
 
 This module only collects the results; `node.fitness` decides whether to transfer the leadership.
 """
 
 import json
-from collections.abc import Collection
-from typing import Final
+from collections.abc import Collection, Mapping
+from dataclasses import asdict, fields
+from typing import Any, Final
 
 import trio
 
+from kingbus import own_delay
 from kingbus.admin.failover.reach import SourceReachabilityMonitor
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.full_disk import DiskSpaceMonitor
 from kingbus.errors import KingbusError
 from kingbus.node.fitness import SourceAccessLevel, VoterHealth
+from kingbus.starvation import CpuSupply
 from kingbus.storage.damage import DamagedSegmentTracker
 from kingbus.transport.transport import Transport
 
@@ -55,7 +58,7 @@ class LeaderFitnessChecker:
         async def ask(member_id: int) -> None:
             others[member_id] = await self._ask_peer_fitness(member_id)
 
-        with trio.move_on_after(2 * SOURCE_PROBE_TIMEOUT_SECONDS):
+        with own_delay.move_on_after(2 * SOURCE_PROBE_TIMEOUT_SECONDS):
             async with trio.open_nursery() as nursery:
                 for member_id in voters:
                     nursery.start_soon(ask, member_id)
@@ -107,10 +110,19 @@ class LeaderFitnessChecker:
         said = json.loads(reply.body)
         access = {name: SourceAccessLevel(each) for name, each in said["access"].items()}
         return VoterHealth(
-            is_disk_full=said["is_full"], is_damaged=said.get("is_damaged", False), source_access_by_channel=access
+            is_disk_full=said["is_full"],
+            is_damaged=said.get("is_damaged", False),
+            source_access_by_channel=access,
+            cpu=_decode_cpu_supply(said.get("cpu")),
         )
 
     async def _handle_leader_fitness_request(self, _caller: int, _body: bytes) -> bytes:
         access = await self._probe_source_access_by_channel()
         faults = {"is_full": bool(self._room.reason), "is_damaged": self._damages.has_unrepairable_damage()}
-        return json.dumps({**faults, "access": access}).encode()
+        cpu = own_delay.meter().supply()
+        return json.dumps({**faults, "access": access, "cpu": cpu and asdict(cpu)}).encode()
+
+
+def _decode_cpu_supply(said: Mapping[str, Any] | None) -> CpuSupply | None:
+    """Decode a peer's report. Members up to 0.7.0 send none, and later ones may send more fields."""
+    return CpuSupply(**{each.name: said[each.name] for each in fields(CpuSupply)}) if said else None

@@ -12,7 +12,7 @@ from typing import Final, Protocol
 
 import trio
 
-from kingbus import log
+from kingbus import log, own_delay
 from kingbus.backoff import ExponentialBackoff
 from kingbus.errors import KingbusError
 from kingbus.node.errors import LaggingVoterError, LeadershipTransferError
@@ -41,6 +41,7 @@ TRANSFER_BACKOFF_SECONDS: Final = 1.0, 60.0
 
 The pause follows a failed transfer, or a transfer to a voter that did not report whether its disk is full.
 """
+_STARVED: Final = "starved"
 
 
 class LeaderHealthMonitor(Protocol):
@@ -84,6 +85,7 @@ class LeadershipTransferManager:
         self.duties: LeaderHealthMonitor | None = None
         self._delays: dict[int, VoterWriteDelayTracker] = defaultdict(VoterWriteDelayTracker)
         self._troubles: set[str] = set()
+        self._untroubled_at = 0.0
         self._due = trio.Event()
         self._surveys, self._survey_at = ExponentialBackoff(*VOTER_HEALTH_POLL_BACKOFF_SECONDS), 0.0
         self._retries, self._retry_at = ExponentialBackoff(*TRANSFER_BACKOFF_SECONDS), 0.0
@@ -94,7 +96,7 @@ class LeadershipTransferManager:
         the leader.
         """
         self._delays.clear()
-        self._survey_at = 0.0
+        self._survey_at, self._untroubled_at = 0.0, trio.current_time()
 
     def update_write_delays_and_health(self, *, written: int) -> None:
         """On each Raft tick of the leader, update each voter's disk write delay. If the leader has a problem, wake the
@@ -106,17 +108,22 @@ class LeadershipTransferManager:
         voters, appended = driver.cluster.voters, raw.last_index
         if len(voters) < 2:
             return
+        meter = own_delay.meter()
         for member_id in voters:
             delay = self._delays[member_id]
             if member_id == driver.member_id:
-                delay.update_delay_on_tick(appended=appended, written=written)
+                delay.update_delay_on_tick(appended=appended, written=written, is_slowed=meter.is_slowed)
             elif not delay.is_idle(appended) and (progress := raw.progress(member_id)):
-                delay.update_delay_on_tick(appended=appended, written=progress.match)
+                delay.update_delay_on_tick(appended=appended, written=progress.match, is_slowed=meter.is_slowed)
         troubles = self.duties.suspected_problems() if self.duties is not None else set()
         if self._leader_disk_write_seconds() >= SLOW_DISK_WRITE_THRESHOLD_SECONDS:
             troubles.update(
                 find_voters_healthier_than_leader(*self._add_write_delays_to_health(VoterHealth(), {})).values()
             )
+        if not troubles:
+            self._untroubled_at = trio.current_time()
+        if meter.is_starved:
+            troubles.add(_STARVED)
         if troubles - self._troubles:
             self._surveys.reset()
             self._retries.reset()
@@ -204,13 +211,17 @@ class LeadershipTransferManager:
             return self._add_write_delays_to_health(VoterHealth(), {})
         return self._add_write_delays_to_health(*await self.duties.query_voter_health(self._running_other_voter_ids()))
 
+    def _tick_seconds(self) -> float:
+        """Return how much of a tick is held against a disk."""
+        return self._driver.settings.heartbeat_seconds * own_delay.pace()
+
     def _leader_disk_write_seconds(self) -> float:
         """Return the usual time, in seconds, that this leader's disk takes to store a Raft entry.
 
         If one write is hanging and the other voters have already committed its entry, return how long that write has
         been hanging instead.
         """
-        delay, tick = self._delays[self._driver.member_id], self._driver.settings.heartbeat_seconds
+        delay, tick = self._delays[self._driver.member_id], self._tick_seconds()
         hangs = delay.waiting * tick >= HUNG_DISK_WRITE_THRESHOLD_SECONDS and self._raw.committed >= delay.index
         return (delay.waiting if hangs else delay.usual) * tick
 
@@ -220,8 +231,14 @@ class LeadershipTransferManager:
         """Return the health reports of this Raft leader and of the running voters, completed with each one's measured
         disk write delay.
         """
-        tick = self._driver.settings.heartbeat_seconds
-        return replace(own, delay=self._leader_disk_write_seconds()), {
+        tick = self._tick_seconds()
+        own = replace(
+            own,
+            delay=self._leader_disk_write_seconds(),
+            cpu=own_delay.meter().supply(),
+            troubled_seconds=own_delay.seconds_since(self._untroubled_at),
+        )
+        return own, {
             each: replace(
                 said.get(each, VoterHealth()),
                 delay=self._delays[each].worst_case_delay_ticks * tick,

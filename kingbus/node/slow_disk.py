@@ -38,9 +38,11 @@ class VoterWriteDelayTracker:
         """Return whether there is no write to time, given the leader's last log index."""
         return not self.waiting and appended == self.index
 
-    def update_delay_on_tick(self, *, appended: int, written: int) -> None:
+    def update_delay_on_tick(self, *, appended: int, written: int, is_slowed: bool = False) -> None:
         """Update the voter's disk write delay on each Raft tick. `appended` is the leader's last log index, and
         `written` is the last index that the voter has on disk.
+
+        A write that ends while the leader `is_slowed` by a lack of CPU time says nothing about the disk.
         """
         if self.is_idle(appended):
             return
@@ -49,7 +51,7 @@ class VoterWriteDelayTracker:
         if written < self.index:
             self.waiting += 1
             return
-        self._samples.append(self.waiting)
+        self._samples.append(0 if is_slowed else self.waiting)
         self.waiting = 0
         kept = sorted(self._samples)[:-IGNORED_SLOWEST_WRITE_COUNT]
         self._mean = sum(kept) / len(kept)

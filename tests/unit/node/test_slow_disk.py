@@ -61,3 +61,11 @@ def test_fast_writes_that_are_often_under_way_at_a_tick_are_no_delay():
             leader.update_delay_on_tick(appended=index, written=index - 1)
         leader.update_delay_on_tick(appended=index, written=index)
         assert leader.usual == 0
+
+
+def test_writes_that_a_starved_leader_has_timed_are_not_held_against_the_disk():
+    tracker = VoterWriteDelayTracker()
+    for index in range(1, 20):
+        for written in (index - 1, index - 1, index - 1, index):
+            tracker.update_delay_on_tick(appended=index, written=written, is_slowed=True)
+    assert tracker.usual == tracker.worst_case_delay_ticks == 0
