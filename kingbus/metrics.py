@@ -70,6 +70,9 @@ LOOP_ITERATION_SECONDS = Histogram(
 LOOP_ITERATION_LONGEST_SECONDS = _register_gauge(
     "kingbus_loop_turn_longest_seconds", "The longest iteration of the event loop since the node started."
 )
+CPU_WAIT_RATIO = _register_gauge(
+    "kingbus_cpu_wait_ratio", "The share of the last 2 s for which the event loop could have run, but had no core."
+)
 
 # The following metrics describe the receiver, the task on the Raft leader that replicates binlog events from the source
 # MySQL server.

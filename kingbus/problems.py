@@ -16,6 +16,10 @@ NEXT_LOGIN_FAILS_WARNING_PREFIX: Final = "the next connection to the source will
 """The beginning of the warning that the source server now rejects kingbus's login, although the existing replication
 connection still works.
 """
+SLOW_RELAY_ACTION: Final = (
+    "check the members' disks in the relay cluster, and the network from the source to the leader"
+)
+"""The action for commits that wait for the relay, if the cause is not known."""
 SOURCE_LOGIN_REFUSED_PROBLEM_CODES: Final = frozenset({"source-password", "source-privilege", "source-error"})
 """The problem codes which mean that the MySQL source refused kingbus's login. No other failure of the connection to the
 source uses these codes.
@@ -40,6 +44,8 @@ The limit is generous because the source reports its time only in whole seconds.
 LOGS_DIFFER_PROBLEM_CODE: Final = "logs-differ"
 MEMBER_CLONED_PROBLEM_CODE: Final = "member-cloned"
 MEMBER_STUCK_PROBLEM_CODE: Final = "member-stuck"
+MEMBER_STARVED_PROBLEM_CODE: Final = "member-starved"
+CPU_LIMITED_PROBLEM_CODE: Final = "cpu-limited"
 GENERIC_WARNING_CODE: Final = "member-warns"
 """The catch-all problem code for a cluster member's warning that has no specific code, and so no monitoring alert of
 its own.

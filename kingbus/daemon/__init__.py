@@ -21,6 +21,7 @@
 | `recoveries`, `replica_memory` | the lifetime of recoveries; known replicas, over a restart |
 | `timekeeper` | the proven time, by which things expire |
 | `disk`, `full_disk`, `capacity` | use of the reserve, a full disk, and whether more fits |
+| `cpu`, `cpu_limits` | a lack of CPU time, and the limits of control groups |
 | `duties` | whether this node and the other voters have what a leader needs |
 | `packer` | when closed segments are packed |
 | `log_repairer`, `peer_entries` | repairing a damaged log, with entries from peers |

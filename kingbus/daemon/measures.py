@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from kingbus import metrics
+from kingbus import metrics, own_delay
 from kingbus.admin.api.replies import MeasuresData
 from kingbus.admin.api.schema import time_text
 from kingbus.daemon.disk import NodeDiskUsageTracker
@@ -62,6 +62,8 @@ class MachineResourceSampler:
     async def run(self) -> None:
         """Sample write latency, open files and free space every RESOURCE_SAMPLE_INTERVAL_SECONDS, until cancelled."""
         while True:
+            if (cpu := own_delay.meter().supply()) and cpu.was_starved:
+                self._writes.clear()  # The time of a write includes its thread's wait for a core.
             self._writes.append(metrics.histogram_bucket_counts(metrics.STORAGE_FSYNC_SECONDS))
             self._open_files, self._free_bytes = await self._runner(_measure_open_files_and_free_bytes, self._directory)
             await trio.sleep(RESOURCE_SAMPLE_INTERVAL_SECONDS)

@@ -36,6 +36,7 @@ class NodeProblemCollector:
     log_comparer: ProblemSource
     host_names: ProblemSource
     background_tasks: ProblemSource
+    cpu: ProblemSource
     webhook: ProblemSource | None
     storage_capacity: StorageCapacity
     archive_components: ProblemSource | None
@@ -60,6 +61,7 @@ class NodeProblemCollector:
             yield from source.problems()
         yield from self.host_names.problems()
         yield from self.background_tasks.problems()
+        yield from self.cpu.problems()
         if self.webhook is not None:
             yield from self.webhook.problems()
         yield from self._find_disk_space_problems()

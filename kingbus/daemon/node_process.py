@@ -212,6 +212,7 @@ class NodeProcess:
             "timekeeper": retention.timekeeper.run,
             "neighbours": retention.neighbours.run,
             "measures": retention.measures.run,
+            "cpu": control.cpu.run,
             "invitations": self._invite_absent_members,
             "host names": control.host_names.run,
             "journal": control.journal.run,

@@ -8,10 +8,12 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from kingbus.problems import (
+    CPU_LIMITED_PROBLEM_CODE,
     FOUNDER_UNHEARD_PROBLEM_CODE,
     GENERIC_WARNING_CODE,
     LOGS_DIFFER_PROBLEM_CODE,
     MEMBER_CLONED_PROBLEM_CODE,
+    MEMBER_STARVED_PROBLEM_CODE,
     MEMBER_STUCK_PROBLEM_CODE,
     NO_STANDBY_CONNECTION_PROBLEM_CODE,
     SOURCE_LOCKOUT_RISK_PROBLEM_CODE,
@@ -329,6 +331,24 @@ _MACHINE_PROBLEM_KINDS: Final = {
         "give data-dir its own disk with a fast fdatasync",
         "give data-dir its own disk with a fast fdatasync; `iostat -x 1` shows the current disk's load",
         "the disk is slow to sync, or other programs use it too; commits and elections wait for it",
+    ),
+    MEMBER_STARVED_PROBLEM_CODE: ProblemKind(
+        "degraded",
+        PrometheusAlertRule("KingbusMemberStarved", "2m"),
+        "a member has spent most of the last seconds waiting for a core",
+        "end the load on that machine, or give the node its share of the CPU with CPUWeight=1000 in its unit",
+        "`top` shows what takes the CPU of the member's machine. End that load, or give the node its share: "
+        "`systemctl set-property kingbus.service CPUWeight=1000`, as in this release's units. In a container, raise "
+        "its CPU request or shares. See 'Busy machines' in the manual",
+        "other processes take the machine's CPU, and the node competes with each of their threads",
+        only_warning_if="the member does not lead, and the other voters are enough for a majority",
+    ),
+    CPU_LIMITED_PROBLEM_CODE: ProblemKind(
+        "warning",
+        PrometheusAlertRule("KingbusCpuLimited", "10m"),
+        "a member's control group may use less than one core, or uses up its limit while the member is starved",
+        "remove that CPU limit: CPUQuota= of systemd, --cpus of Docker, or limits.cpu of Kubernetes",
+        cause="a control group that has used up its quota stops until the period ends, and commits wait meanwhile",
     ),
     "reserve-full": ProblemKind(
         "degraded",

@@ -56,6 +56,7 @@ FOR_MEMBERS = {
     reads.ARCHIVE_READS_RPC_METHOD,
     cluster_status.STATUS_RPC_METHOD,
     cluster_status.EXIT_REPORT_RPC_METHOD,
+    cluster_status.STARVATION_RPC_METHOD,
     history.HISTORY_RPC_METHOD,
     backlogs.BACKLOG_RPC_METHOD,
     reach.PROBE_RPC_METHOD,

@@ -1,12 +1,14 @@
-"""What goes wrong with the machine of one process: its clock, its disk, its limit of open files."""
+"""What goes wrong with the machine of one process: its clock, its disk, its CPU time, its limit of open files."""
 
+import os
 import resource
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from tests.support import installations
+from tests.support import installations, skips
 from tests.support.processes import THIS_TREE, Program
 from tests.support.waiting import wait_for
 
@@ -64,3 +66,59 @@ def _is_traced(pid: int) -> bool:
     with suppress(OSError):  # a thread has ended
         return all("TracerPid:\t0\n" not in each.read_text() for each in threads)
     return False
+
+
+_NEIGHBOUR = """
+import os, sys, time
+flag, node = sys.argv[1], os.getpid()
+if os.fork():
+    os.execvp(sys.argv[2], sys.argv[2:])
+while os.getppid() == node:
+    if os.path.exists(flag):
+        os.sched_setaffinity(0, os.sched_getaffinity(node))
+        sum(range(500_000))
+    else:
+        time.sleep(0.1)
+"""
+
+
+def with_neighbour(flag: Path) -> Program:
+    """A kingbus for `starved`. Linux shares a core between sessions first, so the neighbour must be in the node's."""
+    return Program(prefix=(sys.executable, "-c", _NEIGHBOUR, str(flag)))
+
+
+@contextmanager
+def starved(pid: int, flag: Path) -> Iterator[None]:
+    """A node of `with_neighbour` gets as much of one core as beside 28 busy threads. Its low priority stays."""
+    core = min(os.sched_getaffinity(pid))
+    for thread in [int(each) for each in os.listdir(f"/proc/{pid}/task")]:  # noqa: PTH208
+        with suppress(ProcessLookupError):
+            os.sched_setaffinity(thread, [core])
+            os.setpriority(os.PRIO_PROCESS, thread, min(19, os.getpriority(os.PRIO_PROCESS, 0) + 15))
+    flag.touch()
+    try:
+        yield
+    finally:
+        flag.unlink()
+
+
+@contextmanager
+def cpu_limit(pid: int, *, cores: float) -> Iterator[None]:
+    """The process is in a control group with this quota, below the test's own. Skips where none may be made."""
+    lines = [line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines()]
+    groups = {name: path for _, names, path in lines for name in names.split(",")}
+    own = Path(f"/sys/fs/cgroup/cpu{groups['cpu']}" if "cpu" in groups else f"/sys/fs/cgroup{groups['']}")
+    child = own / f"kingbus-test-{pid}"
+    try:
+        try:
+            child.mkdir()
+            (child / ("cpu.cfs_quota_us" if "cpu" in groups else "cpu.max")).write_text(str(round(cores * 100_000)))
+        except OSError as error:
+            skips.lacks(f"no control group with a CPU limit can be made: {error}")
+        (child / "cgroup.procs").write_text(str(pid))
+        yield
+    finally:
+        with suppress(OSError):
+            (own / "cgroup.procs").write_text(str(pid))
+        with suppress(OSError):
+            child.rmdir()

@@ -27,7 +27,7 @@ from kingbus.errors import KingbusError
 from kingbus.health.source_effects import BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS
 from kingbus.inputs.addresses import Address
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.problems import LOGS_DIFFER_PROBLEM_CODE, Problem
+from kingbus.problems import LOGS_DIFFER_PROBLEM_CODE, MEMBER_STARVED_PROBLEM_CODE, Problem
 from kingbus.replicas.attempts import ReplicaAttachAttempt, merge_latest_attempts
 from kingbus.servers.semi_sync import would_block_commits_for_seconds
 from kingbus.state.filtered_replicas import get_table_filter_user
@@ -52,6 +52,15 @@ EXIT_REPORT_RPC_METHOD: Final = "ended"
 EXIT_REPORT_SECONDS_MAX: Final = 2.0
 """How long a node that is exiting with an error tries to tell the other nodes why."""
 EXIT_REASON_CHARACTERS_MAX: Final = 500
+STARVATION_RPC_METHOD: Final = "starved"
+"""A starved node calls this at its peers every few seconds, because its status report may come too late."""
+STARVATION_PROBLEM: Final = Problem(
+    code=MEMBER_STARVED_PROBLEM_CODE,
+    text="it is starved of CPU time, and mostly waits for a core",
+    is_only_warning=True,
+)
+_STARVATION_NOTE_SECONDS: Final = 60.0
+"""A badly starved node gets only some of its calls through."""
 RESTART_DETECTION_DELAY_SECONDS: Final = 5.0
 """A node that reported its exit counts as restarted if a message from it arrives at least this long after
 that report.
@@ -133,6 +142,7 @@ class ClusterStatusCollector:
         """For each cluster member that has reported that its process is exiting, by member id: the time of the report
         and the reason.
         """
+        self._starved_until: dict[int, float] = {}
 
     async def handle_status_request(self, _caller: int, _body: bytes) -> bytes:
         """Answer another member's request for this member's status report."""
@@ -144,6 +154,11 @@ class ClusterStatusCollector:
         """
         reason = escape_and_truncate(body.decode(errors="replace"), EXIT_REASON_CHARACTERS_MAX)
         self._ends[caller] = trio.current_time(), reason
+        return b""
+
+    async def handle_starvation_note(self, caller: int, _body: bytes) -> bytes:
+        """Remember for a while that another node is starved, which explains why it may not answer."""
+        self._starved_until[caller] = trio.current_time() + _STARVATION_NOTE_SECONDS
         return b""
 
     def _get_member_exit_reason(self, member_id: int) -> str:
@@ -317,6 +332,10 @@ class ClusterStatusCollector:
             noticed += find_clone(member, notes)
             if report is not None and not report.may_stand_still:
                 noticed += find_standstill(member, notes, leader=self._node.cluster.get(status.leader_id))
+            if report is not None and all(each.code != MEMBER_STARVED_PROBLEM_CODE for each in report.problems):
+                self._starved_until.pop(member.id, None)
+            if report is None and link and not link.is_down and steady < self._starved_until.get(member.id, steady):
+                noticed.append(STARVATION_PROBLEM)
             problems = [*([] if report is None else report.problems), *views.describe_problems(noticed)]
             found.append(
                 replies.MemberStatusData(

@@ -17,7 +17,7 @@ from kingbus.admin.service.forwarding import FORWARD_RPC_METHOD as ADMIN_METHOD
 from kingbus.admin.service.operations import AdminOperationRegistry, NodeServices
 from kingbus.admin.status.admin_ports import probe_down_members
 from kingbus.admin.status.backlogs import BACKLOG_RPC_METHOD as BACKLOG_METHOD
-from kingbus.admin.status.cluster_status import EXIT_REPORT_RPC_METHOD
+from kingbus.admin.status.cluster_status import EXIT_REPORT_RPC_METHOD, STARVATION_RPC_METHOD
 from kingbus.admin.status.cluster_status import STATUS_RPC_METHOD as STATUS_METHOD
 from kingbus.admin.status.history import HISTORY_RPC_METHOD as HISTORY_METHOD
 from kingbus.admin.status.node_health import NodeHealthCallbacks
@@ -27,6 +27,7 @@ from kingbus.daemon.authentication import ClusterAuthRequirementTracker
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.configured.initial import ConfiguredChannelCreator
 from kingbus.daemon.configured.reload import PasswordReloader
+from kingbus.daemon.cpu import CpuReporter
 from kingbus.daemon.endpoints import HttpEndpoints
 from kingbus.daemon.gauges import ScrapeTimeGauges
 from kingbus.daemon.host_names import HostNames
@@ -72,6 +73,7 @@ class ControlPlane:
             config, take=partial(_apply_reloaded_credentials, security.cluster_key_distributor, channels), runner=runner
         )
         self.host_names = HostNames(config, consensus.view)
+        self.cpu = CpuReporter(consensus.transport, consensus.view.other_members, runner)
         problems = NodeProblemCollector(
             opened_node=opened,
             cluster_view=consensus.view,
@@ -81,6 +83,7 @@ class ControlPlane:
             log_comparer=consensus.comparer,
             host_names=self.host_names,
             background_tasks=self.side_tasks,
+            cpu=self.cpu,
             webhook=self.webhook,
             storage_capacity=retention.capacity,
             archive_components=retention.archiving,
@@ -159,6 +162,7 @@ class ControlPlane:
         transport.register(STATUS_METHOD, operations.cluster_status.handle_status_request)
         transport.register(BACKLOG_METHOD, operations.backlogs.handle_backlog_request)
         transport.register(EXIT_REPORT_RPC_METHOD, operations.cluster_status.handle_exit_report)
+        transport.register(STARVATION_RPC_METHOD, operations.cluster_status.handle_starvation_note)
         transport.register(REACH_METHOD, operations.reach.handle_probe_request)
         transport.register(HISTORY_METHOD, operations.history.handle_history_request)
         reception = JoinCallHandler(forward=operations.forward, keys=keys, audit=operations.audit)

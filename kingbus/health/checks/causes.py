@@ -22,7 +22,14 @@ from kingbus.health.status_rows import (
     source_subject,
 )
 from kingbus.health.subjects import CLUSTER_SUBJECT, Subject, SubjectKind
-from kingbus.problems import FOUNDER_UNHEARD_PROBLEM_CODE, LOGS_DIFFER_PROBLEM_CODE
+from kingbus.problems import (
+    CPU_LIMITED_PROBLEM_CODE,
+    FOUNDER_UNHEARD_PROBLEM_CODE,
+    LOGS_DIFFER_PROBLEM_CODE,
+    MEMBER_STARVED_PROBLEM_CODE,
+    MEMBER_STUCK_PROBLEM_CODE,
+    SLOW_RELAY_ACTION,
+)
 from kingbus.state.failover_obstacles import FailoverObstacleKind
 
 _NO_FAILOVER_CANDIDATE_TEXT: Final = "no other server could replace a dead source"
@@ -34,6 +41,11 @@ _UNPROMOTABLE_SERVER_CODES: Final = (
     "instance-unfit",
 )
 """The problem codes that explain why a database server cannot be promoted if the source fails."""
+_STARVATION_EFFECT_BY_CODE: Final = {
+    "member-silent": "it does not answer in time",
+    "member-behind": "it is behind the leader",
+    MEMBER_STUCK_PROBLEM_CODE: "it makes no progress",
+}
 
 _CauseAndEffect = tuple[Finding | None, Finding | None, str]
 """A link between two findings, as a tuple of the consequence, its cause, and the text about the consequence that is
@@ -49,6 +61,7 @@ def link_problems_to_causes(report: ClusterHealthReport, findings: Sequence[Find
     for channel, source in receiver_status_by_channel(report).items():
         links += _find_effects_of_source_faults(source, channel, findings)
         links += _find_effects_of_server_faults(report, channel, source, findings)
+    links += _find_effects_of_starvation(findings)
     follows: dict[Finding, CauseLink] = {}
     for consequence, cause, effect in links:
         if consequence is not None and cause is not None:
@@ -72,6 +85,19 @@ def _find_effects_of_different_logs(
     for name in (report["node"]["name"], *members_with_another_log(report)) if cause else ():
         member = Subject(SubjectKind.MEMBER, name)
         yield _find_problem_by_subject_and_code(findings, member, "node-cut-off", "member-silent"), cause, ""
+
+
+def _find_effects_of_starvation(findings: Sequence[Finding]) -> Iterator[_CauseAndEffect]:
+    """Yield links to a member's lack of CPU time from the problems whose advice would blame a disk or the network."""
+    for starved in (each for each in findings if each.code == MEMBER_STARVED_PROBLEM_CODE):
+        cause = _find_problem_by_subject_and_code(findings, starved.subject, CPU_LIMITED_PROBLEM_CODE) or starved
+        if cause is not starved:
+            yield starved, cause, "it is starved of CPU time"
+        for each in findings:
+            if each.subject == starved.subject and each.code in _STARVATION_EFFECT_BY_CODE:
+                yield each, cause, _STARVATION_EFFECT_BY_CODE[each.code]
+            elif (each.code, each.action) == ("commits-wait", SLOW_RELAY_ACTION) and starved.severity != "warning":
+                yield each, cause, f"commits wait at the {each.subject}"
 
 
 def _find_effects_of_lost_leader(report: ClusterHealthReport, findings: Sequence[Finding]) -> Iterator[_CauseAndEffect]:

@@ -24,6 +24,7 @@ HEALTH_CHECK_FUNCTIONS: Final[tuple[Callable[[ClusterHealthReport], Iterable[Fin
     members.find_leader_and_quorum_problems,
     members.check_absent_members,
     members.check_stuck_members,
+    machines.find_starved_members,
     sources.check_waiting_commits,
     sources.check_database_servers,
     sources.find_sources_not_replicating,

@@ -1,16 +1,19 @@
-"""Health checks for the resources of each cluster node: free disk space, disk latency, the size of `reserve-data-size`,
-and open files. This module does no I/O.
+"""Health checks for the resources of each cluster node: free disk space, disk latency, CPU time, the size of
+`reserve-data-size`, and open files. This module does no I/O.
 """
 
 from collections.abc import Iterator
 from typing import Final
 
 from kingbus.health.checks.finding import Finding, build_finding, iter_member_measurements
+from kingbus.health.checks.warnings import list_self_reported_problems
+from kingbus.health.quorum import RaftQuorumStatus
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.status_rows import receiver_status_by_channel
 from kingbus.health.subjects import CLUSTER_SUBJECT
 from kingbus.health.summary import REPLICA_LAG_WARNING_SECONDS, format_duration_rounded_down
 from kingbus.inputs.units import format_size
+from kingbus.problems import MEMBER_STARVED_PROBLEM_CODE
 
 SLOW_RAFT_LOG_WRITE_SECONDS: Final = 0.5
 """A member's disk is reported as slow if writes to its Raft log take longer than this, because Raft heartbeats may then
@@ -110,6 +113,24 @@ def find_slow_disk_problems(report: ClusterHealthReport) -> Iterator[Finding]:
                 name,
                 f"the member's disk is slow: one in a hundred writes to its log takes about {seconds:g} s or more",
             )
+
+
+def find_starved_members(report: ClusterHealthReport) -> Iterator[Finding]:
+    """Report members that lack CPU time. That is only a warning while no commit has to wait for one of them."""
+    reported = list_self_reported_problems(report)
+    starved = {name: each["text"] for name, each in reported if each["code"] == MEMBER_STARVED_PROBLEM_CODE}
+    quorum = RaftQuorumStatus(report["cluster"])
+    others = [name for name in quorum.voters if name not in starved and name not in quorum.lost]
+    leaders = {each["name"] for each in report["cluster"] if each["isLeader"]}
+    needed = [name for name in starved if name in leaders or (name in quorum.voters and len(others) < quorum.needed)]
+    for name, text in starved.items():
+        yield build_finding(
+            MEMBER_STARVED_PROBLEM_CODE,
+            name,
+            text,
+            is_mild=name not in needed,
+            headline=f"the relay is slow: too little CPU time for {', '.join(needed)}" if name in needed else "",
+        )
 
 
 def open_files(report: ClusterHealthReport) -> Iterator[Finding]:

@@ -13,6 +13,7 @@ from kingbus.health.summary import list_missed_replicas
 from kingbus.problems import (
     LOGS_DIFFER_PROBLEM_CODE,
     MEMBER_CLONED_PROBLEM_CODE,
+    MEMBER_STARVED_PROBLEM_CODE,
     MEMBER_STUCK_PROBLEM_CODE,
     NO_STANDBY_CONNECTION_PROBLEM_CODE,
 )
@@ -61,6 +62,8 @@ def convert_self_reported_problems(report: ClusterHealthReport) -> Iterator[Find
             continue
         if code == MEMBER_STUCK_PROBLEM_CODE:
             continue  # `members.check_stuck_members` adds what it means for the majority.
+        if code == MEMBER_STARVED_PROBLEM_CODE:
+            continue  # `machines.find_starved_members` adds whether commits wait for it.
         if code == "no-redundancy":
             # Skip the member's own warning about missing fault tolerance, because
             # `members.find_fault_tolerance_problems` reports it with better advice.

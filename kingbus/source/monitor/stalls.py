@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.problems import Effect, Problem
+from kingbus.problems import SLOW_RELAY_ACTION, Effect, Problem
 from kingbus.servers.semi_sync import CONNECT_DIRECTLY_ADVICE, ENABLE_RELAY_ACKS_COMMAND, ENABLE_SEMI_SYNC_COMMAND
 from kingbus.servers.server_info import SourcePollResult
 
@@ -97,6 +97,6 @@ def diagnose_waiting_commits(
     if are_commits_stuck_on_semi_sync(polls) and states[-1].makes_commits_wait_for_ack:
         return problem(
             "no commit has been acknowledged by the relay for several seconds",
-            "check the members' disks in the relay cluster, and the network from the source to the leader",
+            SLOW_RELAY_ACTION,
         )
     return None

@@ -1,4 +1,4 @@
-"""A member's disk, clock and limit of open files."""
+"""A member's disk, clock, CPU time and limit of open files."""
 
 import os
 import shutil
@@ -9,7 +9,15 @@ from kingbus.daemon.measures import WRITES_FOR_LATENCY_QUANTILE_MIN
 from tests.support import workload
 from tests.support.cluster import KingbusCluster
 from tests.support.installations import Installation
-from tests.support.machines import few_files, slow_disk, synchronize_clock, with_clock_ahead
+from tests.support.machines import (
+    cpu_limit,
+    few_files,
+    slow_disk,
+    starved,
+    synchronize_clock,
+    with_clock_ahead,
+    with_neighbour,
+)
 from tests.support.problem_drills import Operator, drills
 from tests.support.scenes.replicas import assert_equal, attach
 from tests.support.small_disk import FILLER, small_disk
@@ -79,4 +87,30 @@ def test_clock_skew_a_low_open_files_limit_and_a_slow_disk_are_reported(world: W
     node.stop()
     node.configure(data_dir=str(shutil.move(node.data_dir, world.directory / "own-disk")))
     node.start()
+    operator.is_ok()
+
+
+@drills("member-starved")
+def test_a_starved_follower_is_a_warning_until_the_load_ends(world: World) -> None:
+    cluster = KingbusCluster(world.directory / "cluster", settings=world._keys({}))
+    world.started.append(cluster)
+    asked, node, _ = cluster.nodes
+    node.use(with_neighbour(flag := world.directory / "busy"))
+    cluster.start()
+    cluster.make_leader(asked)
+    operator = Operator(asked)
+    with starved(node.pid, flag):
+        operator.was_told(operator.sees("member-starved", severity="warning"), "end the load")
+    operator.is_ok()
+
+
+@drills("cpu-limited")
+def test_a_low_cpu_limit_is_reported_until_it_is_removed(world: World) -> None:
+    cluster = KingbusCluster(world.directory / "cluster", settings=world._keys({}))
+    world.started.append(cluster)
+    asked, node, _ = cluster.nodes
+    cluster.start()
+    operator = Operator(asked)
+    with cpu_limit(node.pid, cores=0.5):
+        operator.was_told(operator.sees("cpu-limited"), "remove that CPU limit")
     operator.is_ok()

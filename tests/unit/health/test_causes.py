@@ -9,6 +9,7 @@ from kingbus.health.checks.examination import find_problems
 from kingbus.health.checks.finding import Finding, condense_findings_for_display
 from kingbus.health.table import LIST_INSTANCES_COMMAND, PROBLEM_KINDS_BY_CODE
 from kingbus.health.verdict import derive_cluster_verdict
+from kingbus.problems import SLOW_RELAY_ACTION
 from tests.support.health.reports import NOW, Facts, Fault, away, dead, member, refused, source
 
 SOURCE, REPLICA, OTHER = "10.0.0.9:3306", "db7:3306", "db8:3306"
@@ -165,3 +166,48 @@ def test_connectors_that_poll_get_a_warning_only_for_their_files(
     found, displayed = shown(healthy, fault, poll)
     assert found == codes * 3
     assert all(each.severity == "warning" for each in displayed)
+
+
+def starved(name: str, *more: str, **told: Any) -> Fault:
+    return member(name, problems=[problem(code, name, "") for code in ("member-starved", *more)], **told)
+
+
+@pytest.mark.parametrize(
+    ("faults", "severity"),
+    [
+        ([starved("n2")], "warning"),
+        ([starved("n1")], "degraded"),
+        ([starved("n2"), starved("n3")], "degraded"),
+        ([starved("n2"), dead("n3", of=3)], "degraded"),
+    ],
+)
+def test_starvation_is_only_a_warning_unless_commits_wait_for_the_member(
+    healthy: Facts, faults: list[Fault], severity: str
+) -> None:
+    _, found = shown(healthy, *faults)
+    assert {each.severity for each in found if each.code == "member-starved"} == {severity}
+
+
+@pytest.mark.parametrize(
+    "faults",
+    [
+        [starved("n2", problem="no answer in time")],
+        [starved("n2", behind_seconds=20)],
+        [starved("n1"), site(problem("commits-wait", SOURCE, SLOW_RELAY_ACTION))],
+    ],
+)
+def test_starvation_is_named_instead_of_the_disk_or_the_network(healthy: Facts, faults: list[Fault]) -> None:
+    codes, (found,) = shown(healthy, *faults)
+    assert len(codes) == 2
+    assert "CPUWeight" in found.action
+
+
+def test_starvation_does_not_hide_another_reason_for_waiting_commits(healthy: Facts) -> None:
+    _, found = shown(healthy, starved("n1"), site(problem("commits-wait", SOURCE, "free space at the source")))
+    assert len(found) == 2
+
+
+def test_a_cpu_limit_is_named_as_the_cause_of_starvation(healthy: Facts) -> None:
+    _, (found,) = shown(healthy, starved("n1", "cpu-limited"))
+    assert found.severity == "degraded"
+    assert "remove that CPU limit" in found.action

@@ -93,6 +93,15 @@ def test_status_shows_the_exit_reason_of_a_stopped_member(api: RunningApi, capsy
     assert "! n1: does not answer: connection refused" in sections(capsys)[""]
 
 
+def test_status_names_starvation_if_a_member_that_told_of_it_does_not_answer(api: RunningApi, capsys: Captured) -> None:
+    n1, n2 = api.pair.n1, api.pair.n2
+    del api.pair.transport.status[n1.node.id]
+    n2.node.peers[n1.node.id] = PeerStatus(progress=None, facts=PeerFacts(), seconds_since_last_message=None)
+    trio.from_thread.run(n2.operations.cluster_status.handle_starvation_note, n1.node.id, b"", trio_token=api._token)
+    assert run_cli_command(["status"]) == 0
+    assert any(line.startswith("! n1: it is starved of CPU time") for line in sections(capsys)[""])
+
+
 def test_status_notes_that_an_older_member_does_not_report_its_replicas(api: RunningApi, capsys: Captured) -> None:
     """It is up, and it is said that its replicas are missing here."""
     api.pair.transport.status[api.pair.n1.node.id] = None
