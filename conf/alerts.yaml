@@ -252,6 +252,30 @@ groups:
         a write{{ end }}'
       description: That is one in a hundred. Commits wait for the disks of a majority, and with semi-sync
         the source's clients do, too.
+  - alert: KingbusMemberStarved
+    expr: |-
+      max by (job, code, severity) (
+        kingbus_problem{code=~"member-starved"} > 0
+        unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
+    for: 2m
+    labels:
+      severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
+    annotations:
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "member-starved" }}a member has spent most of
+        the last seconds waiting for a core{{ end }}'
+      description: '`kingbus doctor` names what is affected, and says what to do.'
+  - alert: KingbusCpuLimited
+    expr: |-
+      max by (job, code, severity) (
+        kingbus_problem{code=~"cpu-limited"} > 0
+        unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
+    for: 10m
+    labels:
+      severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
+    annotations:
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "cpu-limited" }}a member''s control group may
+        use less than one core, or uses up its limit while the member is starved{{ end }}'
+      description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusReceiverFailed
     expr: |-
       (
