@@ -7,7 +7,7 @@ from typing import Final
 import trio
 
 from kingbus import log, metrics, own_delay
-from kingbus.admin.status.cluster_status import STARVATION_PROBLEM, STARVATION_RPC_METHOD
+from kingbus.admin.status.cluster_status import STARVATION_ENDED, STARVATION_PROBLEM, STARVATION_RPC_METHOD
 from kingbus.beat import next_aligned_wakeup_time
 from kingbus.daemon.cpu_limits import CpuLimit, read_cpu_limits
 from kingbus.errors import KingbusError
@@ -45,7 +45,7 @@ class CpuReporter:
 
     async def run(self) -> None:
         limits: list[CpuLimit] = []
-        read_at, was_starved = trio.current_time(), False
+        read_at, was_starved, has_told = trio.current_time(), False, False
         while True:
             meter = own_delay.meter()
             is_starved = meter.is_lasting
@@ -59,15 +59,19 @@ class CpuReporter:
                 before, limits = limits, await self._runner(read_cpu_limits)
                 self._limit = find_harmful_limit(before, limits, is_starved=is_starved)
                 read_at = trio.current_time() + _LIMITS_SECONDS
-            if is_starved:
+            # Tell the peers early, because a badly starved node soon loses its connections.
+            if meter.is_starved or has_told:
+                has_told = meter.is_starved
                 async with trio.open_nursery() as nursery:
                     for member_id in self._peers():
-                        nursery.start_soon(self._tell, member_id)
+                        nursery.start_soon(self._tell, member_id, b"" if has_told else STARVATION_ENDED)
             await trio.sleep_until(next_aligned_wakeup_time(_LOOK_SECONDS))
 
-    async def _tell(self, member_id: int) -> None:
+    async def _tell(self, member_id: int, note: bytes) -> None:
         with suppress(KingbusError):
-            await self._transport.call(member_id, STARVATION_RPC_METHOD, timeout=_TELL_SECONDS_MAX, repeatable=True)
+            await self._transport.call(
+                member_id, STARVATION_RPC_METHOD, note, timeout=_TELL_SECONDS_MAX, repeatable=True
+            )
 
     def problems(self) -> Iterator[Problem]:
         if own_delay.meter().is_lasting:

@@ -13,7 +13,7 @@ def test_a_starved_leader_hands_over_and_the_status_names_the_cause(tmp_path: Pa
     node.use(with_neighbour(flag := tmp_path / "busy"))
     with cluster:
         cluster.make_leader(node)
-        with starved(node.pid, flag):
+        with starved(node, flag):
             wait_for(lambda: asked.is_leader() or other.is_leader(), what="another leader", seconds=90)
             wait_for(
                 lambda: f"{node.name}: it is starved of CPU time" in asked.command("status").stdout,

@@ -4,11 +4,13 @@ import os
 import resource
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from tests.support import installations, skips
+from tests.support.cluster import KingbusNode
 from tests.support.processes import THIS_TREE, Program
 from tests.support.waiting import wait_for
 
@@ -88,18 +90,31 @@ def with_neighbour(flag: Path) -> Program:
 
 
 @contextmanager
-def starved(pid: int, flag: Path) -> Iterator[None]:
-    """A node of `with_neighbour` gets as much of one core as beside 28 busy threads. Its low priority stays."""
-    core = min(os.sched_getaffinity(pid))
+def starved(node: KingbusNode, flag: Path) -> Iterator[None]:
+    """A node of `with_neighbour` gets as much of one core as beside 12 busy threads. Its low priority stays."""
+    pid = node.pid
+    core = max(os.sched_getaffinity(pid))
     for thread in [int(each) for each in os.listdir(f"/proc/{pid}/task")]:  # noqa: PTH208
         with suppress(ProcessLookupError):
             os.sched_setaffinity(thread, [core])
-            os.setpriority(os.PRIO_PROCESS, thread, min(19, os.getpriority(os.PRIO_PROCESS, 0) + 15))
+            os.setpriority(os.PRIO_PROCESS, thread, min(19, os.getpriority(os.PRIO_PROCESS, 0) + 11))
+    ended = threading.Event()
+
+    def give_work() -> None:
+        """An idle node would wait too little to be starved."""
+        while not ended.wait(0.01):
+            with suppress(Exception):
+                node.metrics()
+
+    asking = threading.Thread(target=give_work)
     flag.touch()
+    asking.start()
     try:
         yield
     finally:
         flag.unlink()
+        ended.set()
+        asking.join()
 
 
 @contextmanager

@@ -59,7 +59,8 @@ STARVATION_PROBLEM: Final = Problem(
     text="it is starved of CPU time, and mostly waits for a core",
     is_only_warning=True,
 )
-_STARVATION_NOTE_SECONDS: Final = 60.0
+STARVATION_ENDED: Final = b"ended"
+_STARVATION_NOTE_SECONDS: Final = 300.0
 """A badly starved node gets only some of its calls through."""
 RESTART_DETECTION_DELAY_SECONDS: Final = 5.0
 """A node that reported its exit counts as restarted if a message from it arrives at least this long after
@@ -156,9 +157,11 @@ class ClusterStatusCollector:
         self._ends[caller] = trio.current_time(), reason
         return b""
 
-    async def handle_starvation_note(self, caller: int, _body: bytes) -> bytes:
+    async def handle_starvation_note(self, caller: int, body: bytes) -> bytes:
         """Remember for a while that another node is starved, which explains why it may not answer."""
-        self._starved_until[caller] = trio.current_time() + _STARVATION_NOTE_SECONDS
+        self._starved_until[caller] = trio.current_time() + (
+            0 if body == STARVATION_ENDED else _STARVATION_NOTE_SECONDS
+        )
         return b""
 
     def _get_member_exit_reason(self, member_id: int) -> str:

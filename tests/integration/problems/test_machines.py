@@ -99,7 +99,7 @@ def test_a_starved_follower_is_a_warning_until_the_load_ends(world: World) -> No
     cluster.start()
     cluster.make_leader(asked)
     operator = Operator(asked)
-    with starved(node.pid, flag):
+    with starved(node, flag):
         operator.was_told(operator.sees("member-starved", severity="warning"), "end the load")
     operator.is_ok()
 

@@ -437,6 +437,10 @@ class FakeReceiver:
     start_progress_at = float("-inf")
 
     @property
+    def source_heard_at(self) -> float:
+        return trio.current_time() - self.get_session_state().source_silence_seconds
+
+    @property
     def is_suspended(self) -> bool:
         return self.holds > 0
 

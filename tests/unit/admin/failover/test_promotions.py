@@ -8,6 +8,7 @@ import pytest
 import trio
 import trio.testing
 
+from kingbus import own_delay
 from kingbus.admin.channels.primary_watch import PrimaryWatch
 from kingbus.admin.failover.readiness import FIRST_REPORT_SECONDS_MAX
 from kingbus.admin.http.proxy_questions import ProxyQuestions
@@ -240,7 +241,8 @@ async def test_only_a_silence_longer_than_a_stall_loses_the_source(pair, autojum
     assert ("lost" in states, last) == (is_lost, "reached")
 
 
-async def test_the_nodes_own_stall_is_not_held_against_the_source(pair, autojump_clock):
+async def test_the_nodes_own_stall_is_not_held_against_the_source(pair, nursery, autojump_clock):
+    nursery.start_soon(own_delay.watch, lambda _now: None)
     reach = pair.n1.channel.source.reach
     pair.n1.receiver.network = pair.n2.receiver.network = trio.sleep_forever
     pair.n1.receiver.session = ReplicationConnectionState(failures=1)
