@@ -9,8 +9,8 @@ import math
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from typing import Final
+from contextlib import AbstractContextManager, contextmanager
+from typing import Final, cast
 
 import trio
 
@@ -119,9 +119,14 @@ def seconds_since(moment: float) -> float:
     return now - moment if own is None else own.ledger.seconds_between(moment, now)
 
 
-@contextmanager
-def move_on_after(seconds: float) -> Iterator[trio.CancelScope]:
+def move_on_after(seconds: float) -> "AbstractContextManager[trio.CancelScope, bool]":
     """Cancel the block after `seconds`, not counting this node's own delay."""
+    # The cast tells the type checker that the block may end early.
+    return cast("AbstractContextManager[trio.CancelScope, bool]", _limit(seconds))
+
+
+@contextmanager
+def _limit(seconds: float) -> Iterator[trio.CancelScope]:
     own, now = _watch.get(), trio.current_time()
     with trio.CancelScope() as scope:
         if own is None:
