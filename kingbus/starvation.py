@@ -76,6 +76,7 @@ class StarvationMeter:
         self._wait = _Wait()
         self.is_starved = False
         self._long_seconds = self._short_seconds = 0.0
+        self._long_at = 0.0
         self._starved_at: float | None = None
 
     @property
@@ -85,7 +86,7 @@ class StarvationMeter:
 
     @property
     def is_lasting(self) -> bool:
-        """Whether the process is starved, and not only by a burst."""
+        """Whether the process is starved, not only by a burst, and has waited long within `RELIEF_SECONDS`."""
         return self.is_starved and self._long_seconds >= LASTING_SECONDS
 
     def supply(self) -> CpuSupply | None:
@@ -107,8 +108,12 @@ class StarvationMeter:
             while len(readings) > 1 and readings[1].at <= reading.at - seconds:
                 readings.popleft()
         self._wait = wait = _Wait.between(self._window[0], reading)
+        if wait.is_long:
+            self._long_at = reading.at
         if self.is_starved:
             self._long_seconds += reading.at - before.at if wait.is_long else 0.0
+            if not wait.is_long and reading.at >= self._long_at + RELIEF_SECONDS:
+                self._long_seconds = 0.0
             self._short_seconds = self._short_seconds + reading.at - before.at if wait.is_short else 0.0
             self.is_starved, self._starved_at = self._short_seconds < RELIEF_SECONDS, reading.at
         elif wait.is_long and reading.at >= self._window[0].at + WINDOW_SECONDS:

@@ -52,6 +52,7 @@ def test_starvation_outlasts_less_work_and_is_remembered_after_its_end() -> None
     process = Process()
     process.live(10, *STARVED)
     assert process.live(60, 0.35, 0.02).is_starved
+    assert not process.meter.is_lasting
     supply = process.live(RELIEF_SECONDS + 2, *IDLE).supply()
     assert supply is not None
     assert (supply.is_starved, supply.was_starved) == (False, True)
