@@ -1,6 +1,7 @@
 """`source semi-sync off` without the relay: no guard fails over afterwards, and writes go on."""
 
 import re
+import signal
 from contextlib import ExitStack
 
 import pytest
@@ -27,8 +28,8 @@ class Guarded:
         self.start_guard()
         wait_for(lambda: self.readiness()["candidate"], what="the guard", explain=self.said)
 
-    def start_guard(self) -> None:
-        words = ["source", "guard", "--as", ADMIN_USER, "--save-to", str(self.pair.saved)]
+    def start_guard(self, *more: str) -> None:
+        words = ["source", "guard", "--as", ADMIN_USER, "--save-to", str(self.pair.saved), *more]
         words += ["--candidate", address(self.candidate)]
         self.guard = processes.start_kingbus(words, log=self.log, environment=self._environment)
         self._stack.callback(processes.kill, self.guard)
@@ -73,6 +74,23 @@ def test_guard_fails_over_a_source_that_died_during_a_relay_outage_once_the_rela
         wait_for(lambda: "the relay: " in site.said(), what="the guard to miss the relay")
         site.node.start()
         wait_for(lambda: site.pair.write(site.candidate), what="the failover", explain=site.said)
+
+
+def test_a_guard_that_was_stalled_in_an_outage_leaves_the_failover_to_one_that_watched(world: World) -> None:
+    with ExitStack() as stack:
+        site = Guarded(world, MARIADB, stack)
+        stalled, first_log, site.log = site.guard, site.log, world.directory / "witness.log"
+        site.start_guard("--patience", "2s")
+        wait_for(lambda: "would promote" in site.said(), what="the second guard", explain=site.said)
+        stalled.send_signal(signal.SIGSTOP)
+        wait_for(lambda: len(site.readiness()["guards"]) == 1, what="the leader to miss the first guard")
+        site.node.kill9()
+        site.source.kill9()
+        stalled.send_signal(signal.SIGCONT)
+        site.node.start()
+        wait_for(lambda: site.pair.write(site.candidate), what="the failover", explain=site.said)
+        assert "could not watch the source" in first_log.read_text()
+        assert "; promoting" not in first_log.read_text()
 
 
 def test_emergency_semi_sync_off_refuses_to_run_on_a_replica_and_prints_a_hint(world: World) -> None:

@@ -100,7 +100,9 @@ def combine_reports(
             return each.candidate, None
     if not current:
         return "", FailoverObstacle(FailoverObstacleKind.CANDIDATES_UNCHECKED, "the candidates are being checked")
-    reported = read_obstacle(dict(current[0]), otherwise=FailoverObstacleKind.NO_CANDIDATE)
+    obstacles = [read_obstacle(dict(each), otherwise=FailoverObstacleKind.NO_CANDIDATE) for each in current]
+    # A guard that has watched the source through an outage knows better than one that has not.
+    reported = min(obstacles, key=lambda each: each is not None and each.kind is FailoverObstacleKind.SAFETY_UNKNOWN)
     if reported is not None:
         return "", replace(reported, is_from_guard=True)
     return "", not_reopened_obstacle(f"the guard cannot log in at {source}")

@@ -4,16 +4,29 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Final
 
-from kingbus.api_types import PromotionData
+from kingbus.api_types import GuardViewData, PromotionData
 from kingbus.errors import KingbusError
 from kingbus.procedures.promotion.progress import WRITE_PAUSE_SECONDS_MAX
 from kingbus.procedures.promotion.watchdog import seconds_for_name_servers
 from kingbus.procedures.shared.lock_holder import disconnect, find_lock_holder
 from kingbus.procedures.shared.observations import PROMOTION_LOCK_NAME
 from kingbus.servers.server import OperatorAccount
+from kingbus.state.failover_obstacles import FailoverObstacleKind
+from kingbus.state.promotion import PROMOTION_BEGUN
 
 SILENT_GUARD_SECONDS_MAX: Final = 6
 _ANSWER_SECONDS_MAX: Final = 1.0
+
+
+def may_interrupt_promoter(view: GuardViewData) -> bool:
+    """Tell whether writes wait for the open promotion, and this guard could do better than a promoter that is stuck."""
+    record = view["promotion"]
+    if record is None or record["state"] != PROMOTION_BEGUN:
+        return record is not None
+    if view["reach"] != "lost":
+        return bool(record["fenced"])
+    # A guard that did not watch the source could only call off the promotion of one that did.
+    return view.get("obstacle_kind") != FailoverObstacleKind.SAFETY_UNKNOWN
 
 
 class OtherPromoter:

@@ -21,7 +21,7 @@ from kingbus.procedures.guard import readiness, rule, takeover
 from kingbus.procedures.guard.explanation import keep_reporting_candidate_choice
 from kingbus.procedures.guard.home import HomeBoundConnection
 from kingbus.procedures.guard.machine_note import MachineNote
-from kingbus.procedures.guard.other_promoter import OtherPromoter
+from kingbus.procedures.guard.other_promoter import OtherPromoter, may_interrupt_promoter
 from kingbus.procedures.guard.rule import Action, GuardAction
 from kingbus.procedures.guard.setbacks import RETRY_SECONDS, Setbacks, find_trouble
 from kingbus.procedures.guard.steps import GuardStepExecutor, is_server_recorded
@@ -172,9 +172,10 @@ class Guard:
 
     def _run_iteration(self) -> None:
         try:
-            view = self._block_failover_if_commits_unsafe(
-                self._block_if_source_unapproved(self._exchange_state_with_leader())
-            )
+            asked_at = time.time()
+            view = self._block_if_source_unapproved(self._exchange_state_with_leader())
+            if obstacle := self._check_commit_safety(view, asked_at):
+                view = _with_obstacle(view, obstacle)
             self._adopt_cluster_state(view)
             self._report_if_changed("relay", "")
             self._report_if_changed("home", "")
@@ -254,8 +255,9 @@ class Guard:
         if not takeover.wait_for_other_promoter(self._account, candidate):
             return
         is_begun = record["state"] == PROMOTION_BEGUN
-        are_writes_stopped = view["reach"] == "lost" or record["fenced"] or not is_begun
-        if are_writes_stopped and self._other_promoter.check(record, stall_limit=self._stall_limit(candidate, view)):
+        if may_interrupt_promoter(view) and self._other_promoter.check(
+            record, stall_limit=self._stall_limit(candidate, view)
+        ):
             self._setbacks.note_failure(candidate, time.monotonic())
             if is_begun and view["reach"] == "lost":
                 self._call_off(view, only_if_abandoned=False)
@@ -325,35 +327,47 @@ class Guard:
         why = f"no administrator has approved the source's address (`{format_approve_address_command(source)}`)"
         return _with_obstacle(view, FailoverObstacle(FailoverObstacleKind.UNAPPROVED, why))
 
-    def _block_failover_if_commits_unsafe(self, view: GuardViewData) -> GuardViewData:
-        """Block automatic failover if this guard has observed that the source may have committed without semi-sync,
-        because a failover could lose those commits.
+    def _check_commit_safety(self, view: GuardViewData, asked_at: float) -> FailoverObstacle | None:
+        """Return this guard's own reason to fear that a failover would lose commits; see the module `witness`.
 
-        Reports the observation to the relay, and returns the leader's cluster state `view` with the observation added
-        as an obstacle. See the module `witness`.
+        `view` answers a report that was sent after the Unix time `asked_at`. If the guard has seen semi-sync off, it
+        tells the relay.
         """
-        source, now = view["source"], time.time()
+        source = view["source"]
         for watcher in self._watchers.values():
             watcher.is_relay_away = False
         # A leader of 0.5.0 does not say whether it has checked the source, but soon does so when it pulls.
-        evidence = self._testimony.evidence_for_source(source)
-        since = view.get("seconds_since_outage")
-        is_assumed = view["reach"] == "heard" and (since is None or not evidence.safe_until)
         is_checked = view.get("is_checked_since_outage")
-        safety, doubt = evidence.assess(now, since, is_checked=is_assumed if is_checked is None else is_checked)
+        safety, doubt = self._testimony.evidence_for_source(source).assess(
+            time.time(),
+            view.get("seconds_since_outage"),
+            is_checked=view["reach"] == "heard" if is_checked is None else is_checked,
+        )
         if safety is CommitSafety.UNKNOWN:
-            return _with_obstacle(view, unknown_safety_obstacle(self._explain_unknown_safety(view, doubt)))
+            return unknown_safety_obstacle(self._explain_unknown_safety(view, doubt))
         # Assume that semi-sync is required if the cluster's leader does not say, as is the case with kingbus 0.3.0.
         if doubt and view.get("semi_sync", True):
             self._report_possibly_lost_commits(view, doubt)
-            return _with_obstacle(view, unsafe_commits_obstacle(doubt))
-        # Nothing suggests commits without semi-sync, so count the source as safe up to now. The relay is reachable, so
-        # `kingbus source semi-sync off` would have notified the relay directly.
+            return unsafe_commits_obstacle(doubt)
         if safety is CommitSafety.SAFE:
-            self._testimony.update_evidence(source, lambda each: each if each.seen else each.reset_as_safe(now))
+            self._testimony.update_evidence(
+                source, lambda each: each.updated_with_safe_view(time.time(), asked_at=asked_at)
+            )
         elif view["reach"] == "heard":
-            self._testimony.update_evidence(source, lambda each: each.reset_as_safe(now))
-        return view
+            self._testimony.update_evidence(source, lambda each: each.reset_as_safe(asked_at))
+        return None
+
+    def _require_safe_commits(self, source: str, candidate: str) -> None:
+        """Suspend a promotion if the emergency exit may have been taken since the guard decided on it.
+
+        A guard that has stalled may have missed a whole outage of the relay. The main loop decides how to go on.
+        """
+        asked_at = time.time()
+        if self._testimony.evidence_for_source(source).is_current(asked_at):
+            return
+        view = self._send_report({"name": self._options.name, "source": source, "candidate": candidate})
+        if obstacle := self._check_commit_safety(view, asked_at):
+            raise ConcurrentPromotionError(f"the promotion of {candidate} stops: {remove_backticks(obstacle.text)}")
 
     def _explain_unknown_safety(self, view: GuardViewData, reason: str) -> str:
         """Add the operator's choices to `reason` if the source is lost."""
@@ -377,7 +391,7 @@ class Guard:
         """Tell the cluster why the source may have confirmed commits that the relay lacks (`doubt`). Once the cluster
         has stored the reason, clear this guard's local copy. Any thread may call this method.
         """
-        source, now = view["source"], time.time()
+        source, asked_at = view["source"], time.time()
         try:
             self._member.api.put_binlog_syncer_unsafe(
                 {"source": source, "reason": doubt}, channel=self._channel, seconds=ADMIN_API_TIMEOUT_SECONDS
@@ -388,7 +402,7 @@ class Guard:
             is_too_old = error.status in _REJECTED_HTTP_STATUSES or error.code == NO_SUCH_OPERATION
             if not (is_too_old and view["reach"] == "heard"):
                 return
-        self._testimony.update_evidence(source, lambda each: each.reset_as_safe(now))
+        self._testimony.update_evidence(source, lambda each: each.reset_as_safe(asked_at))
 
     def _handle_relay_outage(self) -> None:
         """React to an unreachable kingbus cluster: notify the threads that poll the database servers, and save to a
@@ -644,7 +658,11 @@ class Guard:
             self._report_if_changed("loss", f"{lost}; promoting {address}")
         options = self._options.promotion_options
         options = replace(options, failover_request=replace(options.failover_request, candidate_address=address))
-        options = replace(options, stall_limit=partial(self._stall_limit, address, view))
+        options = replace(
+            options,
+            stall_limit=partial(self._stall_limit, address, view),
+            before_switch=partial(self._require_safe_commits, view["source"], address),
+        )
         findings = self._collect_findings(address, view)
         promotion = Promotion(self._member, options, self._report, findings)
         try:

@@ -7,7 +7,11 @@ all commits made since. The guard therefore watches the source itself, and repor
 it promotes a server.
 
 `kingbus source semi-sync off` announces itself at the source for `GUARD_WARNING_SECONDS` before it changes anything. So
-the guard either sees the announcement, or has had no answer for that long. All times are Unix times.
+the guard either sees the announcement, or has had no answer for that long. A guard that has seen it stops all guards.
+One that has missed some time holds back only itself, because another guard may have watched then.
+
+All times are Unix times. A guard can stall between a question and its use of the answer, so an answer vouches only for
+the time before `asked_at`, and is assumed to have come as late as `now`.
 """
 
 from dataclasses import dataclass, replace
@@ -19,12 +23,13 @@ from kingbus.servers.facts import DatabaseServerFacts
 
 SEMI_SYNC_SEEN_OFF_REASON: Final = "a guard has seen semi-sync switched off while the relay did not pull"
 SOURCE_NOT_MONITORED_REASON: Final = (
-    "the relay was down and a guard could not watch the source, so semi-sync may have been off"
+    "the relay was down and this guard could not watch the source, so semi-sync may have been off"
 )
 SOURCE_NEVER_SEEN_REASON: Final = (
     "the relay was down and has not caught up with the source since, and this guard has no record "
     "of that time, in which semi-sync may have been off"
 )
+_AGEING_SECONDS: Final = GUARD_WARNING_SECONDS / 2
 
 
 class CommitSafety(Enum):
@@ -32,9 +37,9 @@ class CommitSafety(Enum):
 
     SAFE = auto()
     DOUBTED = auto()
-    """The guard saw semi-sync off, or lost sight of the source. The relay must be told."""
+    """The guard saw semi-sync off, or the announcement. The relay must be told."""
     UNKNOWN = auto()
-    """The guard has no record. It holds back, but does not stop a guard that has one."""
+    """The guard has no record of the outage, or one with a gap. It holds back, but stops no other guard."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,12 +57,9 @@ class SemiSyncEvidence:
     seen: str = ""
 
     def updated_with_poll_result(
-        self, facts: DatabaseServerFacts, now: float, *, has_notice: bool
+        self, facts: DatabaseServerFacts, now: float, *, asked_at: float, has_notice: bool
     ) -> "SemiSyncEvidence":
-        """Return this record of whether semi-sync has stayed on at the source, updated with the server state `facts`
-        that was polled at the time `now`. `has_notice` means that `kingbus source semi-sync off` is running at the
-        source.
-        """
+        """Add a poll of the source. `has_notice` means that `kingbus source semi-sync off` is running there."""
         holds = facts.semi_sync is not None and facts.semi_sync.makes_commits_wait_for_ack
         if has_notice or (facts.is_writable and not holds):
             return replace(self, seen=SEMI_SYNC_SEEN_OFF_REASON)
@@ -65,15 +67,19 @@ class SemiSyncEvidence:
         # if semi-sync is on and the source has not restarted, it was on all the time since the last poll.
         is_same_run = bool(self.started) and facts.started == self.started
         if (holds and is_same_run) or self._was_source_watched_continuously(now):
-            return replace(self, safe_until=now, started=facts.started)
+            return replace(self._extended(asked_at, now), started=facts.started)
         return self
 
-    def updated_with_refused_connection(self, now: float) -> "SemiSyncEvidence":
-        """Return this record of the source's semi-sync state, updated after the source refused a TCP connection. A
-        server that is down confirms no commits, so `safe_until` advances to `now` if the source was watched without
-        interruption.
+    def updated_with_refused_connection(self, now: float, *, asked_at: float) -> "SemiSyncEvidence":
+        """Add a refused TCP connection. A server that is down confirms no commits, but that closes no earlier gap."""
+        return self._extended(asked_at, now) if self._was_source_watched_continuously(now) else self
+
+    def updated_with_safe_view(self, now: float, *, asked_at: float) -> "SemiSyncEvidence":
+        """Add an answer of the leader for which `assess` has said SAFE.
+
+        The relay was up, so `kingbus source semi-sync off` would have told it directly.
         """
-        return replace(self, safe_until=now) if self._was_source_watched_continuously(now) else self
+        return self if self.seen else self._extended(asked_at, now)
 
     def assess(
         self, now: float, seconds_since_outage: float | None, *, is_checked: bool = False
@@ -90,14 +96,20 @@ class SemiSyncEvidence:
         if is_checked or (has_record and outage_end <= self.safe_until + GUARD_WARNING_SECONDS):
             return CommitSafety.SAFE, ""
         if has_record and seconds_since_outage is not None:
-            return CommitSafety.DOUBTED, SOURCE_NOT_MONITORED_REASON
+            return CommitSafety.UNKNOWN, SOURCE_NOT_MONITORED_REASON
         return CommitSafety.UNKNOWN, SOURCE_NEVER_SEEN_REASON
 
-    def reset_as_safe(self, now: float) -> "SemiSyncEvidence":
-        """Return a copy of this record that treats all of the source's commits up to `now` as protected by semi-sync.
-        Call this method once the guard has reported its observations to the relay.
-        """
-        return replace(self, safe_until=now, seen="")
+    def reset_as_safe(self, asked_at: float) -> "SemiSyncEvidence":
+        """Forget what was seen, once the relay's own record covers the time up to `asked_at`."""
+        return replace(self, safe_until=asked_at, seen="")
+
+    def is_current(self, now: float) -> bool:
+        """Tell whether the record alone rules the emergency exit out, up to `now`."""
+        return not self.seen and self._was_source_watched_continuously(now)
+
+    def is_about_to_lapse(self, now: float) -> bool:
+        """Tell whether the record gets a gap unless the source or the leader answers soon."""
+        return self._was_source_watched_continuously(now) and now - self.safe_until > _AGEING_SECONDS
 
     def must_be_saved_to_disk(self, now: float) -> bool:
         """Return whether the guard saw semi-sync switched off at the source, or could not watch the source for too
@@ -105,6 +117,10 @@ class SemiSyncEvidence:
         """
         has_gap = bool(self.safe_until) and not self._was_source_watched_continuously(now)
         return bool(self.seen) or has_gap
+
+    def _extended(self, asked_at: float, now: float) -> "SemiSyncEvidence":
+        # Another thread may have had a later answer. A time after `now` shows that the clock was set back.
+        return self if asked_at < self.safe_until <= now else replace(self, safe_until=asked_at)
 
     def _was_source_watched_continuously(self, now: float) -> bool:
         return bool(self.safe_until) and abs(now - self.safe_until) <= GUARD_WARNING_SECONDS

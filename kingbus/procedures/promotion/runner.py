@@ -133,6 +133,8 @@ class PromotionOptions:
     by_guard: bool = False
     stall_limit: Callable[[], float] = lambda: math.inf
     """Returns the seconds for which the candidate may make no progress. Any thread may call it."""
+    before_switch: Callable[[], None] = lambda: None
+    """Runs just before the relay is told to switch. It may raise ConcurrentPromotionError to suspend the promotion."""
     accepts_unknown_safety: bool = True
 
 
@@ -617,6 +619,7 @@ class Promotion:
                     self._stall.reset()
             case PromotionStepKind.CHANGE:
                 rotate_large_binlog(self._new, observed)
+                self._options.before_switch()
                 return self._switch_relay_to_candidate()
             case PromotionStepKind.INSTALL:
                 install_semi_sync_plugin(self._new, new)

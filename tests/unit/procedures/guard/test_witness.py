@@ -26,23 +26,25 @@ KNOWN = witness.SemiSyncEvidence(source="a:1", safe_until=100.0, started=5)
 
 
 def test_commits_are_marked_unsafe_as_soon_as_disabling_semi_sync_is_announced():
-    seen = KNOWN.updated_with_poll_result(PROTECTED, 101, has_notice=True).updated_with_refused_connection(102)
+    seen = KNOWN.updated_with_poll_result(
+        PROTECTED, 101, asked_at=101, has_notice=True
+    ).updated_with_refused_connection(102, asked_at=102)
     assert seen.assess(200, seconds_since_outage=5000)[1] == SEMI_SYNC_SEEN_OFF_REASON
 
 
 def test_a_source_without_semi_sync_is_unsafe_only_if_it_is_writable():
     restarted = replace(UNPROTECTED, guards=frozenset({"read_only"}), started=101)
     assert (
-        KNOWN.updated_with_poll_result(UNPROTECTED, 101, has_notice=False).assess(101, 0)[1]
+        KNOWN.updated_with_poll_result(UNPROTECTED, 101, asked_at=101, has_notice=False).assess(101, 0)[1]
         == SEMI_SYNC_SEEN_OFF_REASON
     )
-    assert KNOWN.updated_with_poll_result(restarted, 101, has_notice=False).assess(101, 0)[1] == ""
+    assert KNOWN.updated_with_poll_result(restarted, 101, asked_at=101, has_notice=False).assess(101, 0)[1] == ""
 
 
 def test_failover_is_still_allowed_minutes_after_a_monitored_source_died():
     testimony = KNOWN
     for now in range(101, 400):
-        testimony = testimony.updated_with_refused_connection(now)
+        testimony = testimony.updated_with_refused_connection(now, asked_at=now)
     assert testimony.assess(400, seconds_since_outage=0)[1] == ""
 
 
@@ -50,23 +52,52 @@ def test_failover_is_unsafe_if_the_source_went_unmonitored_during_a_relay_outage
     assert KNOWN.assess(400, seconds_since_outage=5000)[1] == ""
     assert KNOWN.assess(400, seconds_since_outage=10)[1] == SOURCE_NOT_MONITORED_REASON
     assert (
-        KNOWN.updated_with_refused_connection(390).assess(400, seconds_since_outage=10)[1]
+        KNOWN.updated_with_refused_connection(390, asked_at=390).assess(400, seconds_since_outage=10)[1]
         == SOURCE_NOT_MONITORED_REASON
     )
 
 
 def test_gap_in_monitoring_is_safe_only_if_the_semi_sync_source_did_not_restart():
     restarted = replace(PROTECTED, started=300)
-    assert KNOWN.updated_with_poll_result(PROTECTED, 399, has_notice=False).assess(400, 0)[1] == ""
+    assert KNOWN.updated_with_poll_result(PROTECTED, 399, asked_at=399, has_notice=False).assess(400, 0)[1] == ""
     assert (
-        KNOWN.updated_with_poll_result(restarted, 399, has_notice=False).assess(400, 0)[1]
+        KNOWN.updated_with_poll_result(restarted, 399, asked_at=399, has_notice=False).assess(400, 0)[1]
         == SOURCE_NOT_MONITORED_REASON
     )
 
 
+def test_a_gap_holds_back_only_the_guard_that_has_it_however_long_it_watches_afterwards():
+    known = KNOWN
+    for now in range(120, 200):
+        known = known.updated_with_refused_connection(now, asked_at=now)
+        assert known.assess(now, now - 120)[0] is witness.CommitSafety.UNKNOWN
+    assert not known.is_current(200)
+
+
+def test_an_answer_from_before_a_stall_does_not_vouch_for_the_stall():
+    for woken in (
+        KNOWN.updated_with_poll_result(PROTECTED, 130, asked_at=101, has_notice=False),
+        KNOWN.updated_with_refused_connection(130, asked_at=101),
+        KNOWN.updated_with_safe_view(130, asked_at=101),
+    ):
+        assert woken.assess(131, 2)[0] is witness.CommitSafety.UNKNOWN
+        assert not woken.is_current(131)
+
+
+def test_a_slow_answer_does_not_shorten_the_record_but_a_clock_that_was_set_back_does():
+    assert KNOWN.updated_with_safe_view(101, asked_at=90) == KNOWN
+    assert KNOWN.updated_with_safe_view(51, asked_at=50).safe_until == 50
+
+
+def test_a_login_is_urgent_only_while_it_can_still_prevent_a_gap():
+    assert [KNOWN.is_about_to_lapse(now) for now in (101, 102, 104)] == [False, True, False]
+
+
 def test_guard_remembers_that_semi_sync_was_off_until_the_relay_has_recorded_it(tmp_path):
     before = testimony_file.SemiSyncEvidenceFile(tmp_path, "")
-    before.update_evidence("a:1", lambda each: each.updated_with_poll_result(UNPROTECTED, 101, has_notice=False))
+    before.update_evidence(
+        "a:1", lambda each: each.updated_with_poll_result(UNPROTECTED, 101, asked_at=101, has_notice=False)
+    )
     before.save_if_commits_may_be_unsafe()
     after = testimony_file.SemiSyncEvidenceFile(tmp_path, "")
     assert (after.evidence_for_source("a:1").seen, after.evidence_for_source("b:1").seen) == (
@@ -91,9 +122,9 @@ def test_a_guard_without_a_usable_record_knows_nothing_until_the_relay_has_check
     new = witness.SemiSyncEvidence(source="a:1")
     for each in (
         new,
-        new.updated_with_refused_connection(50),
-        new.updated_with_poll_result(PROTECTED, 50, has_notice=False),
-        KNOWN.updated_with_refused_connection(50),  # the clock was set back
+        new.updated_with_refused_connection(50, asked_at=50),
+        new.updated_with_poll_result(PROTECTED, 50, asked_at=50, has_notice=False),
+        KNOWN.updated_with_refused_connection(50, asked_at=50),  # the clock was set back
     ):
         assert each.assess(50, 10)[0] is witness.CommitSafety.UNKNOWN
         assert each.assess(50, 10, is_checked=True)[0] is witness.CommitSafety.SAFE
