@@ -129,6 +129,8 @@ class ServerWatcher:
         self._known = RelayState(is_changed=False)
         self._before: DatabaseServerFacts | None = None
         self._renew_at = 0.0
+        self._asked_at = 0.0
+        """The Unix time at which the running poll began."""
         self._refusals = LoginRefusals()
         self._verdict: tuple[object, float, PromotionAssessment] | None = None
         """The cached verdict on whether this replica's binlog history matches the relay's, so that the replica could be
@@ -162,6 +164,7 @@ class ServerWatcher:
 
     def _poll_and_act(self, view: GuardViewData, entry: DatabaseInstance) -> float:
         began, is_source = time.monotonic(), entry.role == ROLE_SOURCE
+        self._asked_at = time.time()
         self._require_look_unless_calm(view, entry)
         is_dead = view["reach"] == "lost" and not view.get("lost_commits")
         if is_source and (is_dead or self.is_relay_away or not self.steps.may_act(view)):
@@ -177,6 +180,8 @@ class ServerWatcher:
             pause = POLL_INTERVAL_SECONDS
             self._report_password_not_sent(error)
             self._note_failed_login(error)
+            if is_source:
+                self._record_refused_connection(entry, error)
             if _is_login_rejected_by_server(error):
                 pause = self._pause_after_refusal(error)
             elif isinstance(error, CertificateRefusedError) or (
@@ -253,9 +258,10 @@ class ServerWatcher:
         the source or is itself down; see the module `witness`.
 
         Returns the seconds until the next poll. Hanging logins would use up the source's connections, so a new login is
-        tried only while the relay is down.
+        tried only while the relay is down, or so slow to answer that the guard's record would get a gap.
         """
-        if not (self.server.is_connected or self.is_relay_away):
+        is_urgent = self._testimony.evidence_for_source(entry.address).is_about_to_lapse(time.time())
+        if not (self.server.is_connected or self.is_relay_away or is_urgent):
             return 0.0
         began = time.monotonic()
         try:
@@ -264,10 +270,7 @@ class ServerWatcher:
             self._record_semi_sync_state(entry, facts, is_heard=False)
         except KingbusError as error:
             self.server.close()
-            if isinstance(error, ServerConnectionLostError) and error.is_down:
-                self._testimony.update_evidence(
-                    entry.address, lambda each: each.updated_with_refused_connection(time.time())
-                )
+            self._record_refused_connection(entry, error)
             if _is_login_rejected_by_server(error):
                 is_waiting = self._refusals.may_lack_account(error.code)
                 return self._pause_after_refusal(error) if is_waiting else PAUSE_SECONDS_MAX
@@ -282,6 +285,12 @@ class ServerWatcher:
             self.server.close()
         return POLL_INTERVAL_SECONDS if facts.is_full else SEMI_SYNC_POLL_SECONDS
 
+    def _record_refused_connection(self, entry: DatabaseInstance, error: KingbusError) -> None:
+        if isinstance(error, ServerConnectionLostError) and error.is_down:
+            self._testimony.update_evidence(
+                entry.address, lambda each: each.updated_with_refused_connection(time.time(), asked_at=self._asked_at)
+            )
+
     def _record_semi_sync_state(self, entry: DatabaseInstance, facts: DatabaseServerFacts, *, is_heard: bool) -> None:
         """Update the guard's evidence of whether semi-sync is active at the source, from one poll.
 
@@ -291,10 +300,9 @@ class ServerWatcher:
         if entry.identity not in {"", facts.uuid}:
             return
         has_notice = bool(self.server.rows(exit_notice.IS_LOCK_HELD_QUERY)[0][0])
-        now = time.time()
 
         def change(before: SemiSyncEvidence) -> SemiSyncEvidence:
-            after = before.updated_with_poll_result(facts, now, has_notice=has_notice)
+            after = before.updated_with_poll_result(facts, time.time(), asked_at=self._asked_at, has_notice=has_notice)
             return before if is_heard and after.seen and not has_notice else after
 
         self._testimony.update_evidence(entry.address, change)
