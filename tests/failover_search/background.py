@@ -13,7 +13,18 @@ from kingbus.servers.semi_sync import SemiSyncState, find_unacknowledged_commits
 from kingbus.source.monitor import safety
 from kingbus.state.instances import record_source_writable
 from tests.failover_search import mysql, relay
-from tests.failover_search.world import EVERYBODY, NOW, RELAY, SERVERS, THIS_START, Server, Transaction, World
+from tests.failover_search.world import (
+    EVERYBODY,
+    NOW,
+    RELAY,
+    SERVERS,
+    THIS_START,
+    Rules,
+    Server,
+    Stall,
+    Transaction,
+    World,
+)
 
 _BEFORE_OUTAGE: Final = NOW - 300
 _SECONDS_SINCE_OUTAGE: Final = 200
@@ -98,23 +109,42 @@ def _polled(record: bytes, source: Server, *, asks: bool) -> bytes:
 def witness(world: World, guard: int, *, has_notice: bool = False) -> World:
     """Let a guard watch the source, as `guard.watcher` does, and let some seconds pass."""
     agent, source = world.agents[guard], relay.source_of(world)
+    if agent.stall:
+        return _pass_by(world, guard, agent.stall)
     address = relay.parsed(world.record).address
     known = agent.testimony if agent.testimony.source == address else SemiSyncEvidence(source=address)
-    if world.is_checked and not known.seen and known.safe_until < _AFTER_OUTAGE:
-        known = known.reset_as_safe(NOW)
+    if world.is_relay_up and knowledge(world, known)[0] is CommitSafety.SAFE:
+        known = note_view(world.scenario.rules, known, NOW)
     if world.is_pulling and not doubt(world, known):
         known = _settled(address, known.started if source in agent.unreachable else 0)
     elif world.reaches(guard, source):
         if world.servers[source].damage != "stranger":
-            known = known.updated_with_poll_result(relay.facts(world, source), NOW, has_notice=has_notice)
-    elif source in agent.unreachable or world.is_relay_up:
-        if known.safe_until == NOW:
-            known = replace(known, safe_until=_AFTER_OUTAGE)
-    else:
-        known = known.updated_with_refused_connection(NOW)
+            facts = relay.facts(world, source)
+            known = known.updated_with_poll_result(facts, NOW, asked_at=NOW, has_notice=has_notice)
+    elif not (source in agent.unreachable or world.servers[source].is_up):
+        known = known.updated_with_refused_connection(NOW, asked_at=NOW)
+    elif not world.is_relay_up and known.safe_until:
+        known = replace(known, safe_until=_BEFORE_OUTAGE)
     if not world.is_relay_up and 0 < known.safe_until < NOW:
         known = replace(known, safe_until=_BEFORE_OUTAGE)
     return world if known == agent.testimony else world.with_agent(guard, testimony=known)
+
+
+def _pass_by(world: World, guard: int, stall: Stall) -> World:
+    """Move all that a stalled guard knows into the past."""
+    since = min(stall.since, _AFTER_OUTAGE if world.is_relay_up else _BEFORE_OUTAGE)
+    if since == stall.since:
+        return world
+    if not world.is_relay_up:
+        world = world._replace(witnesses=world.witnesses - {guard})
+    known = world.agents[guard].testimony
+    known = replace(known, safe_until=min(known.safe_until, since))
+    return world.with_agent(guard, stall=stall._replace(since=since), testimony=known)
+
+
+@cache
+def note_view(rules: Rules, known: SemiSyncEvidence, asked_at: int) -> SemiSyncEvidence:
+    return rules.note_view(known, NOW, asked_at=asked_at)
 
 
 @cache
@@ -123,7 +153,23 @@ def _settled(address: str, started: int) -> SemiSyncEvidence:
 
 
 def knowledge(world: World, testimony: SemiSyncEvidence) -> tuple[CommitSafety, str]:
-    return testimony.assess(NOW, _SECONDS_SINCE_OUTAGE, is_checked=world.is_checked)
+    return _assess(world.scenario.rules, testimony, is_checked=world.is_checked)
+
+
+@cache
+def _assess(rules: Rules, testimony: SemiSyncEvidence, *, is_checked: bool) -> tuple[CommitSafety, str]:
+    return rules.assess(testimony, NOW, _SECONDS_SINCE_OUTAGE, is_checked=is_checked)
+
+
+def may_switch(world: World, guard: int) -> bool:
+    """Check the commits once more before a guard's promotion changes the source, as `guard.runner` does."""
+    known = world.agents[guard].testimony
+    return _is_current(world.scenario.rules, known) or not knowledge(world, known)[1]
+
+
+@cache
+def _is_current(rules: Rules, testimony: SemiSyncEvidence) -> bool:
+    return rules.is_current(testimony, NOW)
 
 
 def doubt(world: World, testimony: SemiSyncEvidence) -> str:

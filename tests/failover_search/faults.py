@@ -137,10 +137,11 @@ def lag(world: World) -> Iterator[Step]:
 
 
 def relay_outage(world: World) -> Iterator[Step]:
-    """Stop the relay for longer than an election. A guard then leaves its promotion as it is."""
+    """Stop the relay for longer than an election. A guard that notices it leaves its promotion as it is."""
     if world.is_relay_up:
         for guard in world.guards:
-            world = world.with_agent(guard, run=None, failed=frozenset())
+            if not world.agents[guard].stall:
+                world = world.with_agent(guard, run=None, failed=frozenset())
         yield _fault("the relay goes down", world._replace(is_relay_up=False, is_checked=False))
 
 
@@ -148,7 +149,7 @@ def guard_death(world: World) -> Iterator[Step]:
     """Kill the first guard. Only what it has saved while the relay was down survives."""
     guard = world.guards[0]
     agent = world.agents[guard]
-    if agent.is_running:
+    if agent.is_awake:
         known = agent.testimony
         is_saved = not world.is_relay_up or bool(background.doubt(world, known))
         saved = known if is_saved and known.must_be_saved_to_disk(NOW) else SemiSyncEvidence()

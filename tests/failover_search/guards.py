@@ -42,7 +42,7 @@ _Sights = tuple[tuple[mysql.Appearance, relay.Comparison] | None, ...]
 def steps(world: World, guard: int) -> Iterator[Step]:
     """Yield the next step of each of the guard's threads. A promotion stops the other threads."""
     agent, name = world.agents[guard], agent_name(guard)
-    if not (agent.is_running and world.is_relay_up):
+    if not (agent.is_awake and world.is_relay_up):
         return
     if doubt := background.doubt(world, agent.testimony):
         yield Step(f"{name} as a witness", f"{name} reports: {doubt}", _tell(world, guard, doubt))
@@ -89,7 +89,7 @@ def note_replicas_starts(world: World) -> World:
     for server, entry in enumerate(relay.entries(world.record)):
         if entry.started == THIS_START or entry.role != ROLE_REPLICA or not world.is_relay_up:
             continue
-        idle = (each for each in world.guards if world.agents[each].is_running and not world.agents[each].run)
+        idle = (each for each in world.guards if world.agents[each].is_awake and not world.agents[each].run)
         is_reached = any(world.reaches(guard, server) for guard in idle)
         if is_reached and sightings.report(world, server) == world:
             key, seen = relay.view_key(world), relay.appearance(world, server)

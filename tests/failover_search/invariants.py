@@ -67,12 +67,14 @@ def _is_fit(server: Server) -> bool:
 
 def _may_fail_over(world: World) -> bool:
     """Tell whether the guards have a fit candidate, and no reason to hold back."""
-    source = relay.source_of(world)
     if relay.parsed(world.record).unsafe or world.exit or guards.must_wait(world):
         return False
-    if all(background.knowledge(world, world.agents[each].testimony)[1] for each in world.guards):
-        return False
-    entries = relay.entries(world.record)
+    awake = (world.agents[each] for each in world.guards if not world.agents[each].stall)
+    return _has_fit_candidate(world) and not all(background.knowledge(world, each.testimony)[1] for each in awake)
+
+
+def _has_fit_candidate(world: World) -> bool:
+    source, entries = relay.source_of(world), relay.entries(world.record)
     return any(_is_fit(world.servers[each]) and entries[each].may_promote for each in SERVERS if each != source)
 
 
@@ -141,6 +143,12 @@ def a_dead_source_is_replaced_if_a_fit_candidate_lives(world: World) -> bool:
     return (world.servers[source].is_up and has_restarted) or not _may_fail_over(world)
 
 
+def a_dead_source_is_replaced_if_one_guard_has_watched_throughout(world: World) -> bool:
+    """Check the failover by what has happened, whatever the guards and the relay's record make of it."""
+    is_watched = any(world.agents[each].is_awake for each in world.witnesses)
+    return world.servers[relay.source_of(world)].is_up or not (is_watched and _has_fit_candidate(world))
+
+
 def waits_for_a_backlog(world: World) -> bool:
     """Tell whether a guard may keep trying, since only lagging replicas can replace the source."""
     return _is_beyond_repair(world) and any(each.lags for each in world.servers)
@@ -207,5 +215,8 @@ AT_REST: Final = (
     a_source_that_has_lost_commits_becomes_read_only,
 )
 """These hold once all faults have ended, and nobody has anything left to do."""
-WITHOUT_THE_SOURCE: Final = (a_dead_source_is_replaced_if_a_fit_candidate_lives,)
+WITHOUT_THE_SOURCE: Final = (
+    a_dead_source_is_replaced_if_a_fit_candidate_lives,
+    a_dead_source_is_replaced_if_one_guard_has_watched_throughout,
+)
 """These hold wherever the world can stay for ever if the source never returns."""

@@ -9,7 +9,7 @@ The model makes these assumptions, so it does not report what follows from them:
 - A guard starts only while the relay is up. Before that it would not know the source.
 - To a guard, a server that refuses its login is like one that it cannot reach.
 - A guard or a command performs a step before what it has observed changes, and the relay polls the
-  source after every step.
+  source after every step. A guard may stall between any two steps.
 - Every crash of a lax server costs it rows, and its binary log always shows how it has stopped. A
   filter that nobody has seen before a restart removes it costs no rows, since nobody could know.
 - A rejoin takes back exactly the transactions that the relay lacks.
@@ -33,6 +33,7 @@ from tests.failover_search import (
     promotions,
     relay,
     sightings,
+    stalls,
     stuck,
 )
 from tests.failover_search.world import (
@@ -76,6 +77,8 @@ def first_state(scenario: Scenario) -> World:
     )
     agents = Agent(), *(Agent(is_running=scenario.has_guard_run) for _ in range(scenario.guards))
     world = relay.store(World(scenario, servers, agents, b""), choice)
+    if scenario.has_stalls:
+        world = world._replace(witnesses=frozenset(world.guards))
     if "read_only" in scenario.option_file:
         for server in SERVERS[1:]:
             world = mysql.fence(world, server)
@@ -105,6 +108,7 @@ def steps(world: World) -> list[Step]:
         *operators.deaths(world),
         *_catch_ups(world),
         *stuck.awakenings(world),
+        *stalls.steps(world),
         *sightings.by_the_relay(world),
     ]
     if world.scenario.choose_step:
@@ -141,6 +145,8 @@ def _settled(world: World) -> World:
 def _timeouts(world: World) -> Iterator[Step]:
     for index, agent in enumerate(world.agents):
         name = agent_name(index)
+        if agent.stall:
+            continue
         if agent.run is not None and world.is_relay_up:
             candidate = agent.run.candidate
             is_quick = world.reaches(index, candidate) and not world.servers[candidate].lags

@@ -3,7 +3,8 @@
 A rule is one way to an action or a refusal in `rule.py`: an `if` statement, or a function's last `return`. The syntax
 tree is changed in memory, so nothing here quotes the file's lines.
 
-The rules about suspect servers are removed by hiding one fact at a time from the real functions.
+The rules about suspect servers are removed by hiding one fact at a time from the real functions. Those about
+stalled guards are replaced by the mistake that each of them prevents.
 """
 
 import ast
@@ -15,6 +16,7 @@ from functools import partial
 from typing import Any, Final
 
 from kingbus.procedures.guard import rule
+from kingbus.procedures.guard.witness import CommitSafety, SemiSyncEvidence
 from kingbus.state import instances, suspects
 from tests.failover_search.search import Search, Violation
 from tests.failover_search.world import REAL_RULES, Rules, Scenario, note_sighting
@@ -55,6 +57,31 @@ class Mutant:
 def mutants() -> Iterator[Mutant]:
     yield from _of_the_guard()
     yield from about_suspects()
+    yield from about_stalls()
+
+
+def about_stalls() -> Iterator[Mutant]:
+    """Yield the mutants in which a guard that did not look stops all others, or acts as if it had looked."""
+    changes: list[tuple[str, str, Callable[..., Any]]] = [
+        ("assess", "a gap stops no other guard", partial(_assess_gap_as, CommitSafety.DOUBTED)),
+        ("assess", "a gap holds the guard back", partial(_assess_gap_as, CommitSafety.SAFE)),
+        ("note_view", "an answer is as old as its question", _note_view_as_new),
+        ("is_current", "a promotion checks again before its switch", lambda *_: True),
+    ]
+    for name, text, changed in changes:
+        real, fields = getattr(REAL_RULES, name), {name: changed}
+        yield Mutant(real.__name__, real.__code__.co_firstlineno, text, REAL_RULES._replace(**fields))
+
+
+def _assess_gap_as(safety: CommitSafety, known: SemiSyncEvidence, *times: float, is_checked: bool) -> object:
+    found, reason = REAL_RULES.assess(known, *times, is_checked=is_checked)
+    if found is CommitSafety.UNKNOWN and known.safe_until:
+        return safety, "" if safety is CommitSafety.SAFE else reason
+    return found, reason
+
+
+def _note_view_as_new(known: SemiSyncEvidence, now: float, **_: float) -> SemiSyncEvidence:
+    return known.updated_with_safe_view(now, asked_at=now)
 
 
 def about_suspects() -> Iterator[Mutant]:

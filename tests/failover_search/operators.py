@@ -21,7 +21,7 @@ def take_exit(world: World) -> World:
         for guard in world.guards:
             if world.agents[guard].is_running:
                 world = background.witness(world, guard, has_notice=True)
-    return _release(world, relay.source_of(world))._replace(exit="released")
+    return _release(world, relay.source_of(world))._replace(exit="released", witnesses=frozenset())
 
 
 def _tell_relay(world: World) -> World:

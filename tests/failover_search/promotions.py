@@ -18,7 +18,7 @@ from kingbus.procedures.shared.observations import OldSourceReachability, Settin
 from kingbus.state.choice import REASON_FAILOVER, build_record_for_new_source
 from kingbus.state.instances import record_roles_after_source_change
 from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLED_OFF, PROMOTION_CALLING_OFF, PROMOTION_DONE
-from tests.failover_search import mysql, relay, scenes, sightings
+from tests.failover_search import background, mysql, relay, scenes, sightings
 from tests.failover_search.world import ADDRESSES, NAMES, NOW, OPERATOR, RELAY, Run, World
 
 Outcome = tuple[str, World]
@@ -190,6 +190,8 @@ def _perform(world: World, agent: int, kind: PromotionStepKind, observed: Promot
             return None
         case PromotionStepKind.FENCE:
             return _fence(world, agent, observed)
+        case PromotionStepKind.CHANGE if agent != OPERATOR and not background.may_switch(world, agent):
+            return "suspends its promotion", _ended(world, agent, has_failed=False)
         case PromotionStepKind.CHANGE:
             return _change(world, candidate, observed)
         case PromotionStepKind.START | PromotionStepKind.ATTACH:

@@ -118,6 +118,11 @@ def crash_after_filter(world: World) -> Iterator[Step]:
         yield Step("", f"{step.text}, and db1 crashes", after)
 
 
+def first_crash(world: World) -> Iterator[Step]:
+    if relay.source_of(world) == 0 and world.servers[0].is_up:
+        yield Step("", "db1 crashes", faults.crashed(world, 0))
+
+
 def lost_memory(world: World) -> Iterator[Step]:
     """Kill the first guard together with its files, alone or in an outage of the relay."""
     outages = *faults.relay_outage(world), *faults.outage_with_exit(world)

@@ -20,7 +20,9 @@ _ends_well: dict[World, bool] = {}
 
 
 def is_ready(world: World) -> bool:
-    """Tell whether the status says ready while the source lives."""
+    """Tell whether the status says ready while the source lives, and no guard is just reporting the exit."""
+    if any(each.is_awake and each.testimony.seen for each in world.agents):
+        return False
     is_up = world.is_relay_up and world.servers[relay.source_of(world)].is_up
     return is_up and bool(assess(world)[0])
 
@@ -32,7 +34,7 @@ def assess(world: World) -> tuple[str, FailoverObstacle | None]:
     contact = SourceContact(
         promoting=record.candidate if record else "", is_pulling=world.is_pulling, is_lost=view["reach"] == "lost"
     )
-    running, own = [each for each in world.guards if world.agents[each].is_running], read_obstacle(view)
+    running, own = [each for each in world.guards if world.agents[each].is_awake], read_obstacle(view)
     if running and (obstacle := own or contact.obstacle(view["source"])):
         return "", obstacle  # saves the time for the reports
     return combine_reports(view["source"], [_report(world, each) for each in running], contact, obstacle=own)

@@ -4,7 +4,7 @@ from functools import partial
 from typing import Final
 
 from kingbus.health.next_step import choose_next_step
-from tests.failover_search import advice, channels, faults, invariants, rare_faults, sightings, stuck
+from tests.failover_search import advice, channels, faults, invariants, rare_faults, sightings, stalls, stuck
 from tests.failover_search.mysql import SEMI_SYNC, SHORT_TIMEOUT
 from tests.failover_search.world import Scenario
 
@@ -61,6 +61,19 @@ SCENARIOS: Final = (
     Scenario(name="the candidate has a leftover channel", faults=(faults.crash,), leftover_channel_at=1),
     Scenario(name="no guard has run yet", faults=(*_RESTARTS, faults.outage_with_exit), has_guard_run=False),
     Scenario(name="a guard loses its memory", faults=(rare_faults.lost_memory, faults.crash)),
+    Scenario(
+        name="the only guard stalls at any step",
+        faults=(stalls.stall, stalls.stall_with_outage, rare_faults.first_crash),
+        has_stalls=True,
+        faults_in_drill=3,
+    ),
+    _single(
+        name="one or both of two guards stall",
+        faults=(stalls.stall_with_outage,),
+        has_stalls=True,
+        is_mariadb=True,
+        guards=2,
+    ),
     _single(name="no guard can log in at the source", faults=(rare_faults.refused_logins,), guards=2),
     _variant(name="MariaDB with a slow relay", faults=_USUAL, is_mariadb=True),
     Scenario(

@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.health.next_step import Plan
 from kingbus.procedures.guard import rule
-from tests.failover_search.mutants import about_suspects, mutants
+from tests.failover_search.mutants import about_stalls, about_suspects, mutants
 from tests.failover_search.scenarios import SCENARIOS
 from tests.failover_search.search import Search
 from tests.failover_search.world import Rules
@@ -38,6 +38,15 @@ def test_the_drill_can_remove_each_of_the_guards_rules():
 def test_model_checker_fails_if_any_rule_for_detecting_data_loss_is_disabled(mutant):
     scenarios = (replace(each, rules=mutant.rules) for each in SCENARIOS if each.has_sightings)
     assert any(Search(each, stops_at_first=True).run(faults=1).violations for each in scenarios)
+
+
+@pytest.mark.parametrize("mutant", list(about_stalls()), ids=lambda each: each.text)
+def test_model_checker_fails_if_a_stalled_guard_overrules_another_or_trusts_its_gap(mutant):
+    blocks = "stops no other guard" in mutant.text
+    scenario = next(each for each in SCENARIOS if each.has_stalls and each.guards == 1 + blocks)
+    search = Search(replace(scenario, rules=mutant.rules), stops_at_first=True).run(scenario.faults_in_test)
+    (broken,) = search.violations
+    assert ("one guard has watched throughout" if blocks else "no confirmed commit is lost") in broken
 
 
 @pytest.mark.parametrize(

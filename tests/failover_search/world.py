@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple, Self
 from kingbus.health.next_step import Plan
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.procedures.guard import readiness, rule
-from kingbus.procedures.guard.witness import SemiSyncEvidence
+from kingbus.procedures.guard.witness import CommitSafety, SemiSyncEvidence
 from kingbus.procedures.promotion.observations import PromotionStepKind
 from kingbus.procedures.shared.observations import PromotionRecord
 from kingbus.state import instances, suspects
@@ -54,6 +54,9 @@ class Rules(NamedTuple):
     tend: Callable[..., rule.GuardAction]
     note_sighting: Callable[[bytes, suspects.ServerDurabilityReport], bytes] = note_sighting
     stays_closed: Callable[[SourceChoice], bool] = instances.stays_closed
+    assess: Callable[..., tuple[CommitSafety, str]] = SemiSyncEvidence.assess
+    note_view: Callable[..., SemiSyncEvidence] = SemiSyncEvidence.updated_with_safe_view
+    is_current: Callable[[SemiSyncEvidence, float], bool] = SemiSyncEvidence.is_current
 
 
 REAL_RULES: Final = Rules(rule.decide_failover, rule.decide_server_action)
@@ -80,6 +83,8 @@ class Scenario:
     lax: tuple[int, ...] = ()
     """The servers without durable flushing. They need `has_sightings`."""
     has_guard_run: bool = True
+    has_stalls: bool = False
+    """Whether guards may stall; see `stalls`."""
     assess_readiness: Callable[..., tuple[str, FailoverObstacle | None]] = readiness.assess_failover_readiness
     choose_step: Callable[..., Plan] | None = None
     """If set, the operator does what this function says; see `advice`."""
@@ -161,6 +166,12 @@ class Run(NamedTuple):
     """The candidate of a guard has restarted, which ends the run."""
 
 
+class Stall(NamedTuple):
+    since: int
+    safe_source: str
+    """The source of an answer from the leader that the guard has found safe but not noted yet, or ""."""
+
+
 class Agent(NamedTuple):
     """The operator or a guard."""
 
@@ -170,6 +181,11 @@ class Agent(NamedTuple):
     failed: frozenset[str] = frozenset()
     testimony: SemiSyncEvidence = SemiSyncEvidence()
     run: Run | None = None
+    stall: Stall | None = None
+
+    @property
+    def is_awake(self) -> bool:
+        return self.is_running and self.stall is None
 
 
 class World(NamedTuple):
@@ -193,6 +209,8 @@ class World(NamedTuple):
     """A guard has acted despite maintenance, its patience or its cool-down."""
     has_chosen_incomplete: bool = False
     """A promotion has changed the relay's source to a server that lacked rows."""
+    witnesses: frozenset[int] = frozenset()
+    """With `has_stalls`: the guards that have been awake throughout every outage. The exit leaves none."""
 
     def with_server(self, index: int, server: Server | None = None, **changes: Any) -> Self:
         changed = (server or self.servers[index])._replace(**changes)
@@ -209,9 +227,9 @@ class World(NamedTuple):
         return self.is_relay_up and self.servers[server].answers and not self.servers[server].is_cut
 
     def is_locked(self, server: int) -> bool:
-        """Tell whether a running promotion holds its lock at this server."""
+        """Tell whether a running promotion holds its lock at this server. A stalled guard loses its lock."""
         return any(
-            agent.run and agent.run.candidate == server and self.reaches(index, server)
+            agent.run and not agent.stall and agent.run.candidate == server and self.reaches(index, server)
             for index, agent in enumerate(self.agents)
         )
 

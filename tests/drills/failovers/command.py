@@ -3,7 +3,7 @@
 The model in tests/failover_search runs the real rules of the guard and of a promotion, and the real record. The main
 scenarios get three faults, and the others one or two. Each violation is printed with the steps that lead to it.
 
-With --rules, each rule of the guard, and each rule about suspect servers, is removed in turn. The drill prints the
+With --rules, each rule of the guard, and each about suspects or stalls, is removed in turn. The drill prints the
 invariant that then fails under at most two faults. A rule without which nothing fails counts as a violation.
 """
 
