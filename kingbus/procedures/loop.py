@@ -45,25 +45,27 @@ class PollingLoop:
         *,
         pause: float = POLL_INTERVAL_SECONDS_MIN,
         quiet: float = FIRST_WAITING_MESSAGE_DELAY_SECONDS,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
+        self._clock = clock
         self._member = member
         self._report = report
         self._pause = pause
         self._quiet = quiet
-        self._give_up_at = time.monotonic() + seconds
+        self._give_up_at = self._clock() + seconds
         self.reset_backoff_after_progress()
 
     @property
     def seconds_left(self) -> float:
-        return self._give_up_at - time.monotonic()
+        return self._give_up_at - self._clock()
 
     def grant(self, seconds: float) -> None:
         """Extend the deadline, if necessary, so that at least `seconds` remain."""
-        self._give_up_at = max(self._give_up_at, time.monotonic() + seconds)
+        self._give_up_at = max(self._give_up_at, self._clock() + seconds)
 
     def reset_backoff_after_progress(self) -> None:
         """Record that the awaited work has advanced, so that the polling loop returns to short pauses between polls."""
-        self._stepped_at = time.monotonic()
+        self._stepped_at = self._clock()
         self._report_at = self._stepped_at + self._quiet
 
     def run(self, turn: Callable[[], str | None]) -> None:
@@ -88,7 +90,7 @@ class PollingLoop:
         """Sleep until the next poll, and report `why` if a progress line is due. Raises DeadlinePassedError if the
         deadline has passed.
         """
-        now = time.monotonic()
+        now = self._clock()
         if now >= self._give_up_at:
             raise DeadlinePassedError(why)
         if now >= self._report_at:

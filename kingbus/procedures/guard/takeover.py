@@ -7,6 +7,7 @@ from typing import Final
 
 from kingbus.background import run_in_daemon_thread
 from kingbus.errors import KingbusError
+from kingbus.procedures.guard import awake
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.shared.next_source import FailoverRequest
 from kingbus.procedures.shared.observations import PROMOTION_LOCK_NAME
@@ -30,7 +31,7 @@ class EarlyLogin:
 
     def __init__(self, member: ClusterConnection, channel: str, account: OperatorAccount, address: str) -> None:
         self.address = address
-        self._silent_from = time.monotonic() + LOGIN_TIMEOUT_SECONDS
+        self._silent_from = awake.now() + LOGIN_TIMEOUT_SECONDS
         self._login: Future[None] = run_in_daemon_thread(lambda: self._log_in(account))
         self._is_heard = run_in_daemon_thread(lambda: self._ask_leader(member, channel))
 
@@ -38,7 +39,7 @@ class EarlyLogin:
     def is_unanswered(self) -> bool:
         heard = self._is_heard
         may_be_heard = heard.done() and (heard.exception() is not None or heard.result())
-        return time.monotonic() >= self._silent_from and not (self._login.done() or may_be_heard)
+        return awake.now() >= self._silent_from and not (self._login.done() or may_be_heard)
 
     def _log_in(self, account: OperatorAccount) -> None:
         server = account.create_server_connection(self.address, seconds=_EARLY_LOGIN_SECONDS_MAX)

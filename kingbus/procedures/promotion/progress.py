@@ -1,7 +1,5 @@
 """Measures a candidate's progress, and the pause of writes in a switchover. This module does no I/O."""
 
-import threading
-import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -16,22 +14,6 @@ STALL_SECONDS_MAX: Final = 5.0
 """How long a candidate may make no progress while another is fit."""
 APPLY_RATE_WINDOW_SECONDS: Final = 2.0
 _REMEMBERED_STATES_MAX: Final = 64
-_READING_GAP_SECONDS_MAX: Final = 0.5
-
-
-class AwakeClock:
-    """A clock that leaves out this process's own stalls. Some thread must read it several times a second."""
-
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
-        self._lock = threading.Lock()
-        self._read_at, self._seconds = clock(), 0.0
-
-    def __call__(self) -> float:
-        with self._lock:
-            before, self._read_at = self._read_at, self._clock()
-            self._seconds += min(self._read_at - before, _READING_GAP_SECONDS_MAX)
-            return self._seconds
 
 
 class StallClock:

@@ -37,7 +37,6 @@ from kingbus.procedures.promotion.progress import (
     STALL_SECONDS_MAX,
     WRITE_PAUSE_SECONDS_MAX,
     ApplyRate,
-    AwakeClock,
     StallClock,
     WritePause,
 )
@@ -133,6 +132,8 @@ class PromotionOptions:
     by_guard: bool = False
     stall_limit: Callable[[], float] = lambda: math.inf
     """Returns the seconds for which the candidate may make no progress. Any thread may call it."""
+    clock: Callable[[], float] = time.monotonic
+    """Times the candidate and the whole promotion. A guard's clock leaves out its own delays."""
     before_switch: Callable[[], None] = lambda: None
     """Runs just before the relay is told to switch. It may raise ConcurrentPromotionError to suspend the promotion."""
     accepts_unknown_safety: bool = True
@@ -199,7 +200,7 @@ class Promotion:
         self._was_refused = False
         self._held_up_at: float | None = None
         self._relay_lost_at: float | None = None
-        self._stall, self._pause, self._rate = StallClock(AwakeClock()), WritePause(), ApplyRate()
+        self._stall, self._pause, self._rate = StallClock(options.clock), WritePause(), ApplyRate()
         self._is_open = False
         self._attachments = 0
         self._abandons = False
@@ -210,8 +211,8 @@ class Promotion:
         """
         self._progress: object = None
         self._origin: str | None = None
-        self._loop = PollingLoop(member, options.timeout_seconds, report)
-        self._observed_at = self._progress_at = time.monotonic()
+        self._loop = PollingLoop(member, options.timeout_seconds, report, clock=options.clock)
+        self._observed_at = self._progress_at = options.clock()
         self._late_at = self._progress_at + options.timeout_seconds / 2
 
     def run(self) -> None:
@@ -297,7 +298,7 @@ class Promotion:
                     raise ConcurrentPromotionError(taken)
                 return taken
             observed = self._observed = self._observe_relay_and_servers(predicted)
-            self._observed_at, self._relay_lost_at = time.monotonic(), None
+            self._observed_at, self._relay_lost_at = self._options.clock(), None
             self._note_progress(observed)
             step = steps.next_promotion_step(observed)
             if self._record is None and self._record_promotion_start(observed).is_cut_off != observed.is_cut_off:
@@ -314,20 +315,21 @@ class Promotion:
             self._relay_lost_at = self._relay_lost_at or began
             # The kingbus cluster did not answer, perhaps because of a leader election. Reset the progress timer, so
             # that the outage is not mistaken for a stalled replica.
-            self._progress_at = time.monotonic()
+            self._progress_at = self._options.clock()
             self._stall.reset()
             raise
         except ServerError as error:
             if self._observed is None or not (isinstance(error, ServerConnectionLostError) or error.is_full):
                 raise
-            if self._options.by_guard and time.monotonic() - self._observed_at > UNRESPONSIVE_CANDIDATE_WAIT_SECONDS:
+            silent_seconds = self._options.clock() - self._observed_at
+            if self._options.by_guard and silent_seconds > UNRESPONSIVE_CANDIDATE_WAIT_SECONDS:
                 raise
             return str(error)
         return step.wait_reason
 
     def _note_progress(self, observed: PromotionObservations) -> None:
         new, links = observed.new, list_relay_or_source_channels(observed)
-        self._pause.note(observed, self._observed_at)
+        self._pause.note(observed, time.monotonic())
         self._is_open = is_candidate_already_promoted(observed)
         self._stall.note_state((observed.verdict.missing, [(each.read_until, each.executed_until) for each in links]))
         is_applying = any(each.applies and (each.has_backlog or observed.verdict.missing) for each in links)
@@ -448,11 +450,11 @@ class Promotion:
                 old.state, verified_start=started or None, by_guard=self._options.by_guard and entry is not None
             )
         upstreams = [self._observe_old_source(e, new) for e in self._upstreams if e != self._former]
-        now = time.monotonic()
+        now = self._options.clock()
         progress = (new.executed, [(link.read_until, link.applied_until) for link in new.links])
         if progress != self._progress or not (verdict.missing or relay.is_changed):
             self._progress, self._progress_at = progress, now
-        self._rate.note(now, applied=new.executed.count(), missing=verdict.missing)
+        self._rate.note(time.monotonic(), applied=new.executed.count(), missing=verdict.missing)
         return PromotionObservations(
             relay=relay,
             verdict=verdict,
@@ -601,7 +603,7 @@ class Promotion:
         why = self._dispatch_step(step, observed)
         if not why:
             if step.kind is PromotionStepKind.ATTACH or not marks <= self._done:
-                self._progress_at = time.monotonic()
+                self._progress_at = self._options.clock()
             if all(kind is not step.kind for kind, _ in self._done):
                 self._stall.reset()
             self._done |= marks

@@ -58,13 +58,13 @@ class WatchedConnection(AdminServerConnection):
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Run the thread that interrupts statements. It calls `is_overdue` between them too, for `AwakeClock`."""
+        """Run the thread that interrupts statements."""
         ended = threading.Event()
 
         def watch() -> None:
             last = None
             while not ended.wait(_CHECK_SECONDS):
-                if self._is_overdue() and last is not None and last is self._statement:
+                if last is not None and self._is_overdue() and last is self._statement:
                     self._interrupted = last
                     self.interrupt_running_statement()
                 last = self._statement

@@ -17,7 +17,7 @@ from kingbus.procedures.promotion.observations import (
     has_old_source_lost_its_data,
     list_channels_to_other_primaries,
 )
-from kingbus.procedures.promotion.progress import AwakeClock, StallClock, WritePause
+from kingbus.procedures.promotion.progress import StallClock, WritePause
 from kingbus.procedures.promotion.steps import next_promotion_step
 from kingbus.procedures.shared import statements
 from kingbus.procedures.shared.observations import (
@@ -548,14 +548,6 @@ def test_stall_ignores_repeated_states_and_waits_for_others() -> None:
     assert stall.seconds == 2
     stall.note_changed_rows(8)
     assert stall.seconds == 0
-
-
-def test_stall_of_the_guard_itself_is_not_held_against_the_candidate() -> None:
-    now = 0.0
-    stall = StallClock(AwakeClock(lambda: now))
-    for gap, counted in ((0.25, 0.25), (6, 0.75), (0.25, 1)):
-        now += gap
-        assert stall.seconds == counted
 
 
 @pytest.mark.parametrize("settings", [None, OFF.settings, {**ON.settings, "timeout": "10000"}])
