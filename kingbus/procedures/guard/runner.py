@@ -17,7 +17,7 @@ from kingbus.admin.api.codes import NO_SUCH_OPERATION, OTHER_PROMOTION
 from kingbus.api_types import ExplainChoice, GuardReport, GuardViewData
 from kingbus.errors import KingbusError
 from kingbus.net import resolver
-from kingbus.procedures.guard import readiness, rule, takeover
+from kingbus.procedures.guard import awake, readiness, rule, takeover
 from kingbus.procedures.guard.explanation import keep_reporting_candidate_choice
 from kingbus.procedures.guard.home import HomeBoundConnection
 from kingbus.procedures.guard.machine_note import MachineNote
@@ -26,7 +26,7 @@ from kingbus.procedures.guard.rule import Action, GuardAction
 from kingbus.procedures.guard.setbacks import RETRY_SECONDS, Setbacks, find_trouble
 from kingbus.procedures.guard.steps import GuardStepExecutor, is_server_recorded
 from kingbus.procedures.guard.testimony_file import SemiSyncEvidenceFile
-from kingbus.procedures.guard.watcher import POLL_INTERVAL_SECONDS, POLL_RESULT_VALID_SECONDS, ServerWatcher
+from kingbus.procedures.guard.watcher import POLL_INTERVAL_SECONDS, ServerWatcher
 from kingbus.procedures.guard.witness import CommitSafety
 from kingbus.procedures.member import ClusterConnection, prepare_retry_of_failed_request
 from kingbus.procedures.promotion.call_off import call_off
@@ -111,7 +111,7 @@ class Guard:
         self._account = replace(account, login_policy=policy)
         self._options = replace(
             options,
-            promotion_options=replace(options.promotion_options, account=self._account),
+            promotion_options=replace(options.promotion_options, account=self._account, clock=awake.now),
             rejoin_options=replace(options.rejoin_options, account=self._account),
         )
         self._watchers: dict[str, ServerWatcher] = {}
@@ -125,7 +125,7 @@ class Guard:
         After that time, the guard's polling threads must not change any database server.
         """
         self._lost: tuple[str, float] | None = None
-        """The address of the source that has become unreachable, and the monotonic time at which the guard first
+        """The address of the source that has become unreachable, and the `awake` time at which the guard first
         noticed that. None while no outage is being timed.
         """
         self._setbacks = Setbacks()
@@ -143,6 +143,7 @@ class Guard:
         """Run the guard's main loop until KeyboardInterrupt. Raises AdminApiError if the cluster rejects the guard's
         first status report.
         """
+        threading.Thread(target=awake.keep_time, args=(self._ended, self._report), daemon=True).start()
         try:
             while self._crash is None:
                 # A turn that has waited at the leader needs no pause, which would delay a failover.
@@ -189,9 +190,9 @@ class Guard:
                 # same cause as an obstacle to failover.
                 with suppress(AdminApiError):
                     self._set_auto_failover_expected(is_guarded=True)
-            self._setbacks.note_view(view, time.monotonic())
+            self._setbacks.note_view(view, awake.now())
             judgements = self._assess_promotion_candidates(view)
-            failed = self._setbacks.list_passed_over(self._keep_allowed(view, judgements), time.monotonic())
+            failed = self._setbacks.list_passed_over(self._keep_allowed(view, judgements), awake.now())
             action = rule.decide_failover(
                 view,
                 judgements,
@@ -258,7 +259,7 @@ class Guard:
         if may_interrupt_promoter(view) and self._other_promoter.check(
             record, stall_limit=self._stall_limit(candidate, view)
         ):
-            self._setbacks.note_failure(candidate, time.monotonic())
+            self._setbacks.note_failure(candidate, awake.now())
             if is_begun and view["reach"] == "lost":
                 self._call_off(view, only_if_abandoned=False)
             raise ConcurrentPromotionError(f"a statement of the promotion hangs at {candidate}")
@@ -267,7 +268,7 @@ class Guard:
     def _stall_limit(self, candidate: str, view: GuardViewData) -> float:
         """Return how long `candidate` may make no progress, by the latest polls. Any thread may call this."""
         allowed = self._keep_allowed(view, self._assess_promotion_candidates(view))
-        return self._setbacks.stall_limit(candidate, allowed, time.monotonic())
+        return self._setbacks.stall_limit(candidate, allowed, awake.now())
 
     def _keep_allowed(self, view: GuardViewData, judged: Sequence[PromotionAssessment]) -> list[PromotionAssessment]:
         fit, _ = rule.rank_promotable_replicas(view, judged, cool_down=self._options.cool_down_seconds)
@@ -533,8 +534,8 @@ class Guard:
         if view["reach"] in {"heard", "reached"} or (self._lost and self._lost[0] != view["source"]):
             self._lost = None
         if view["reach"] == "lost" and self._lost is None:
-            self._lost = view["source"], time.monotonic()
-        return time.monotonic() - self._lost[1] if self._lost else 0.0
+            self._lost = view["source"], awake.now()
+        return awake.now() - self._lost[1] if self._lost else 0.0
 
     def _assess_promotion_candidates(self, view: GuardViewData) -> list[PromotionAssessment]:
         """Assess for each known database server whether it could be promoted to source in a failover. Servers named
@@ -553,8 +554,9 @@ class Guard:
         ]
 
     def _find_trouble(self, found: PromotionAssessment, view: GuardViewData) -> str:
-        polled_at = self._watchers[found.address].sight.valid_until - POLL_RESULT_VALID_SECONDS
-        return found.trouble or find_trouble(found.address, view, silent_seconds=time.monotonic() - polled_at)
+        sight = self._watchers[found.address].sight
+        silent_seconds = 0.0 if sight.error else awake.now() - sight.polled_at
+        return found.trouble or find_trouble(found.address, view, silent_seconds=silent_seconds)
 
     def _exchange_state_with_leader(self, *, is_leaving: bool = False) -> GuardViewData:
         body: GuardReport = {"name": self._options.name, "is_leaving": is_leaving}
@@ -675,14 +677,14 @@ class Guard:
                 not is_begun
                 and self._seconds_since_source_lost(view) > self._options.failover_delay_seconds + RETRY_SECONDS
             ):
-                self._setbacks.note_taken_lock(address, time.monotonic())
+                self._setbacks.note_taken_lock(address, awake.now())
             raise
         except KingbusError as error:
             if isinstance(error, AdminApiError) and error.code == OTHER_PROMOTION:
                 # That says nothing against this candidate.
                 self._report_operator_notes(promotion.notes)
                 raise ConcurrentPromotionError(str(error)) from error
-            self._setbacks.note_failure(address, time.monotonic())
+            self._setbacks.note_failure(address, awake.now())
             self._watchers[address].is_doubted = True
             self._report(f"{address} is not promoted: {error.explain()}")
             self._report_operator_notes(promotion.notes)

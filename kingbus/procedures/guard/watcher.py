@@ -2,6 +2,7 @@
 delays a failover.
 """
 
+import math
 import threading
 import time
 from contextlib import suppress
@@ -11,7 +12,7 @@ from typing import Any, Final, TypeGuard
 from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import GuardViewData
 from kingbus.errors import KingbusError
-from kingbus.procedures.guard import rule
+from kingbus.procedures.guard import awake, rule
 from kingbus.procedures.guard.backlog import CatchUpTimeEstimator, ReceiverStallDetector
 from kingbus.procedures.guard.glance import DUMP_VARIABLES, Glancer
 from kingbus.procedures.guard.readiness import Login, is_login_outdated
@@ -63,6 +64,14 @@ class ServerPollResult:
     fetches periodically may not include it yet.
     """
     fitness: FitnessMemory = field(default_factory=FitnessMemory, compare=False, repr=False)
+    polled_at: float = -math.inf
+    """When the server gave `server_state`, by the clock `awake`."""
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether the guard may choose a candidate by this poll. The promotion reads the server anew."""
+        is_ancient = time.monotonic() > self.valid_until + POLL_RESULT_VALID_SECONDS * (awake.SLOWDOWN_MAX - 1)
+        return not is_ancient and awake.now() - self.polled_at < POLL_RESULT_VALID_SECONDS
 
     @property
     def is_still_valid(self) -> bool:
@@ -75,7 +84,7 @@ class ServerPollResult:
             entry = replace(entry, suspect=self.row_loss_reason)
         found = self.fitness.assess(
             entry,
-            self.server_state if self.is_still_valid else None,
+            self.server_state if self.is_usable else None,
             self.history_verdict,
             ours=self.relay_and_source_identities,
         )
@@ -163,7 +172,7 @@ class ServerWatcher:
             return POLL_INTERVAL_SECONDS
 
     def _poll_and_act(self, view: GuardViewData, entry: DatabaseInstance) -> float:
-        began, is_source = time.monotonic(), entry.role == ROLE_SOURCE
+        began, is_source = awake.now(), entry.role == ROLE_SOURCE
         self._asked_at = time.time()
         self._require_look_unless_calm(view, entry)
         is_dead = view["reach"] == "lost" and not view.get("lost_commits")
@@ -185,11 +194,11 @@ class ServerWatcher:
             if _is_login_rejected_by_server(error):
                 pause = self._pause_after_refusal(error)
             elif isinstance(error, CertificateRefusedError) or (
-                is_source and time.monotonic() - began >= LOGIN_TIMEOUT_SECONDS
+                is_source and awake.now() - began >= LOGIN_TIMEOUT_SECONDS
             ):
                 pause = RECONNECT_INTERVAL_SECONDS
             # On MariaDB, SHOW REPLICA STATUS waits for a thread that cannot write the relay log.
-            is_late = time.monotonic() - began > POLL_RESULT_VALID_SECONDS
+            is_late = awake.now() - began > POLL_RESULT_VALID_SECONDS
             hangs = is_late and isinstance(error, ServerConnectionLostError)
             self.sight = ServerPollResult(
                 time.monotonic() + pause + POLL_RESULT_VALID_SECONDS,
@@ -263,7 +272,7 @@ class ServerWatcher:
         is_urgent = self._testimony.evidence_for_source(entry.address).is_about_to_lapse(time.time())
         if not (self.server.is_connected or self.is_relay_away or is_urgent):
             return 0.0
-        began = time.monotonic()
+        began = awake.now()
         try:
             self.server.cached_grants = None
             facts = look(self.server, is_brief=True)
@@ -274,11 +283,7 @@ class ServerWatcher:
             if _is_login_rejected_by_server(error):
                 is_waiting = self._refusals.may_lack_account(error.code)
                 return self._pause_after_refusal(error) if is_waiting else PAUSE_SECONDS_MAX
-            return (
-                RECONNECT_INTERVAL_SECONDS
-                if time.monotonic() > began + LOGIN_TIMEOUT_SECONDS
-                else SEMI_SYNC_POLL_SECONDS
-            )
+            return RECONNECT_INTERVAL_SECONDS if awake.now() > began + LOGIN_TIMEOUT_SECONDS else SEMI_SYNC_POLL_SECONDS
         if facts.is_full:
             # Disconnect if the source has reached max_connections. This session may occupy the one connection reserved
             # for administrators, which an operator needs to run `kingbus source semi-sync off` in an emergency.
@@ -330,7 +335,9 @@ class ServerWatcher:
             self.login = Login(facts=add_grants_and_channels(self.server, facts))
         suspect = self._report_start_time_and_settings(entry, facts, frozenset())
         until = time.monotonic() + POLL_RESULT_VALID_SECONDS
-        self.sight = ServerPollResult(until, facts, row_loss_reason=suspect, fitness=self.sight.fitness)
+        self.sight = ServerPollResult(
+            until, facts, row_loss_reason=suspect, fitness=self.sight.fitness, polled_at=awake.now()
+        )
         return facts
 
     def _poll_replica(self, view: GuardViewData, entry: DatabaseInstance) -> DatabaseServerFacts:
@@ -345,10 +352,10 @@ class ServerWatcher:
         if self.sight.error:
             self.server.get_sql_dialect()  # Log in first, so that a refusal is neither hidden nor repeated.
             require_no_hung_poll(self.server, entry.address)
-        facts = self._stalls.mark(self._glancer.read(), time.monotonic())
+        facts = self._stalls.mark(self._glancer.read(), awake.now())
         # A promotion removes the channels, and the login stays as it is.
         self.login = Login(facts=replace(facts, links=()))
-        until = time.monotonic() + POLL_RESULT_VALID_SECONDS
+        until, polled_at = time.monotonic() + POLL_RESULT_VALID_SECONDS, awake.now()
         is_replica = facts.links and entry.role != ROLE_SEEDING and entry.identity in {"", facts.uuid}
         decision = self._compare_history_with_relay(view, entry, facts) if is_replica else None
         backlog = self._backlog.estimate_catch_up_seconds(facts, time.monotonic())
@@ -362,6 +369,7 @@ class ServerWatcher:
             backlog_seconds=backlog,
             row_loss_reason=suspect,
             fitness=self.sight.fitness,
+            polled_at=polled_at,
         )
         return facts
 
