@@ -17,6 +17,8 @@ from kingbus.state.promotion import (
 
 STALL_BEFORE_BACKLOG_SECONDS_MAX: Final = 15.0
 """How long a candidate may make no progress if all others have a long backlog, for which writes would have to wait."""
+STALL_AFTER_FAILURES_SECONDS_MAX: Final = 30.0
+"""How long a candidate may make no progress once all have failed. Busy ones would otherwise take turns for ever."""
 RETRY_SECONDS: Final = 5.0
 """The shortest pause between two attempts at one candidate."""
 MEMORY_SECONDS: Final = 30.0
@@ -81,9 +83,12 @@ class Setbacks:
 
     def stall_limit(self, candidate: str, judged: Sequence[PromotionAssessment], now: float) -> float:
         """Return the seconds without progress after which another server should be tried."""
-        lags = [each.seconds_behind or 0 for each in self._list_untried(judged, now) if each.address != candidate]
-        if not lags:
+        others = [each for each in self._list_untried(judged, now) if each.address != candidate]
+        if not others:
             return math.inf
+        if {candidate, *(each.address for each in others)} <= self._failed_at.keys():
+            return STALL_AFTER_FAILURES_SECONDS_MAX
+        lags = [each.seconds_behind or 0 for each in others]
         return STALL_SECONDS_MAX if min(lags) <= READY_BACKLOG_SECONDS_MAX else STALL_BEFORE_BACKLOG_SECONDS_MAX
 
     def _list_untried(self, judged: Sequence[PromotionAssessment], now: float) -> list[PromotionAssessment]:

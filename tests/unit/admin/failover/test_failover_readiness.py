@@ -8,7 +8,12 @@ from kingbus.admin.failover.outages import LEADERLESS_OUTAGE_SECONDS, Leaderless
 from kingbus.admin.failover.readiness import SourceContact, combine_reports, explain_silence
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.source.monitor.demotion import build_demotion_problem, name_reopening_obstacle
-from kingbus.state.failover_obstacles import cool_down_obstacle, not_reopened_obstacle
+from kingbus.state.failover_obstacles import (
+    cool_down_obstacle,
+    describe_obstacle,
+    not_reopened_obstacle,
+    unknown_safety_obstacle,
+)
 
 READY = GuardReport(name="g", source="a:1", candidate="b:1")
 LOCKED_OUT = GuardReport(name="old", source="a:1", candidate="b:1", facts={"a:1": None})
@@ -32,6 +37,17 @@ def test_ready_needs_the_relay_and_one_guard_to_reach_the_source(reports, contac
     candidate, obstacle = combine_reports("a:1", reports, found, obstacle=None)
     assert (words in obstacle.text) if words else obstacle is None
     assert candidate == ("" if words else "b:1")
+
+
+def test_the_status_names_the_obstacle_of_the_guard_that_has_watched():
+    blind, cooling = (
+        GuardReport(name="g", source="a:1", **describe_obstacle(each))
+        for each in (unknown_safety_obstacle("it was stalled"), cool_down_obstacle(600))
+    )
+    lost = SourceContact(is_pulling=False, is_lost=True)
+    assert combine_reports("a:1", [blind, READY], lost, obstacle=None) == ("b:1", None)
+    assert "--cool-down" in combine_reports("a:1", [blind, cooling], lost, obstacle=None)[1].text
+    assert "it was stalled" in combine_reports("a:1", [blind], lost, obstacle=None)[1].text
 
 
 async def test_a_check_of_the_source_does_not_cover_a_later_outage(autojump_clock):

@@ -4,6 +4,7 @@ import math
 from dataclasses import replace
 from typing import Any
 
+from kingbus.procedures.guard.other_promoter import may_interrupt_promoter
 from kingbus.procedures.guard.setbacks import MEMORY_SECONDS, Setbacks, find_trouble
 from kingbus.source.choice.fitness import PromotionAssessment, rank_for_failover
 
@@ -28,6 +29,21 @@ def test_every_candidate_is_tried_before_one_is_tried_again():
     assert setbacks.list_passed_over([A, B], 9) == ["b"]
     assert setbacks.stall_limit("c", [A, B, C], 9) == math.inf
     assert setbacks.stall_limit("c", [A, B, C], MEMORY_SECONDS) == 5
+
+
+def test_candidates_that_are_all_slow_get_more_time_after_each_has_failed():
+    setbacks = Setbacks()
+    setbacks.note_failure("a", 0)
+    setbacks.note_failure("b", 8)
+    assert setbacks.stall_limit("a", [A, B], 60) == 30
+    assert setbacks.stall_limit("a", [A, B, C], 60) == 5
+
+
+def test_a_guard_that_did_not_watch_does_not_interrupt_the_failover_of_one_that_did():
+    blind = {"obstacle_kind": "safety-unknown"}
+    assert may_interrupt_promoter(view(1, "begun"))
+    assert not may_interrupt_promoter(view(1, "begun") | blind)
+    assert may_interrupt_promoter(view(1, "switched") | blind)
 
 
 def test_guard_learns_from_another_guards_call_off_and_from_its_new_attempt():
