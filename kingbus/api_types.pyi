@@ -1087,6 +1087,7 @@ class SyncerStatusData(TypedDict):
     problems: NotRequired[list[ProblemData]]
     commits_are_safe: NotRequired[bool | None]
     safety_doubt: NotRequired[str]
+    has_guard_lost_sight: NotRequired[bool]
     safety_is_stored: NotRequired[bool]
     source_semi_sync: NotRequired[dict[str, str] | None]
     hung_source: NotRequired[str]

@@ -48,7 +48,7 @@ class FailoverObstacle:
     kind: FailoverObstacleKind
     text: str
     seconds: int = 0
-    """The length of the cool-down."""
+    """The length of the cool-down, or of the time for which a guard has lost sight of the source."""
     cause: str = ""
     """What keeps a guard from making a restarted source writable."""
     paused_text: str = ""

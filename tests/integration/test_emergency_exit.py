@@ -1,6 +1,7 @@
 """`source semi-sync off` without the relay: no guard fails over afterwards, and writes go on."""
 
 import re
+import shlex
 import signal
 from contextlib import ExitStack
 
@@ -91,6 +92,31 @@ def test_a_guard_that_was_stalled_in_an_outage_leaves_the_failover_to_one_that_w
         wait_for(lambda: site.pair.write(site.candidate), what="the failover", explain=site.said)
         assert "could not watch the source" in first_log.read_text()
         assert "; promoting" not in first_log.read_text()
+
+
+def test_an_exit_that_no_guard_saw_lets_only_the_printed_command_promote(world: World) -> None:
+    with ExitStack() as stack:
+        site = Guarded(world, MARIADB, stack)
+        site.guard.send_signal(signal.SIGSTOP)
+        site.node.kill9()
+        assert site.exit_at(site.source).returncode == 0
+        assert site.pair.write(site.source)
+        site.source.kill9()
+        site.node.start()
+        site.guard.send_signal(signal.SIGCONT)
+
+        def find_advice():
+            status = site.node.receiver_status()
+            return status["has_guard_lost_sight"] and re.findall(r"`kingbus (.*)`", status["failover"]["obstacle"])
+
+        *words, acceptance = shlex.split(wait_for(find_advice, what="the advice", explain=site.said)[0])
+        assert acceptance == "--accept-loss"
+        refused = run_kingbus(*words, environment=site.pair.environment())
+        assert (refused.returncode, "it is unknown whether" in refused.stderr) == (1, True), refused
+        assert not site.pair.write(site.candidate)
+        done = run_kingbus(*words, acceptance, environment=site.pair.environment())
+        assert done.returncode == 0, done
+        assert site.pair.write(site.candidate)
 
 
 def test_emergency_semi_sync_off_refuses_to_run_on_a_replica_and_prints_a_hint(world: World) -> None:

@@ -65,6 +65,7 @@ class LeaderSourceStatusReporter:
             found.failover = readiness
             if found.semi_sync and found.keeps_promotions and not found.known_loss:
                 found.safety_doubt = self.guards.doubt_safety(is_stored=found.safety_is_stored)
+                found.has_guard_lost_sight = bool(found.safety_doubt) and self.guards.has_guard_lost_sight()
             found.failover.has_source_restarted = self._has_restarted(status.address)
             if state.choice and is_maintenance_in_effect(state.choice, self.clock()):
                 found.failover.maintenance_until = time_text(state.choice.maintenance_until)

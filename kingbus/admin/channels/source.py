@@ -350,6 +350,7 @@ class SourceOperations:
     )
     async def fail_over(self, request: schema.Failover) -> dict[str, Any]:
         async with self.stored.lock:
+            self.guards.refuse_outdated_switch(request)
             address, notes = await self._failover.fail_over(
                 self.stored.config(), self.stored.password(), request, loss=self.status.commit_loss_reason()
             )

@@ -12,7 +12,7 @@ import trio
 
 from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
-from kingbus.admin.api.errors import ConflictError
+from kingbus.admin.api.errors import ConflictError, SourceRefusedError
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderRoute
 from kingbus.admin.failover.departures import ListenerDepartures
@@ -39,6 +39,7 @@ from kingbus.state.instances import (
     list_former_sources_to_rejoin,
 )
 from kingbus.state.promotion import (
+    PROMOTION_BEGUN,
     get_last_failover_time,
     get_unfinished_promotion,
 )
@@ -81,6 +82,8 @@ class GuardOperations:
         self._records = records
         self._reach = reach
         self._reports: dict[str, tuple[float, schema.GuardReport]] = {}
+        self._answered: set[str] = set()
+        """The guards whose latest report followed closely on another, so that it rests on a recent answer."""
         self._heard_since = -math.inf
         """The start of the last leadership during which a guard reported to this node."""
 
@@ -97,6 +100,7 @@ class GuardOperations:
     )
     async def report(self, request: schema.GuardReport) -> dict[str, Any]:
         self._reports = dict(list(self._recent_guard_reports().items())[:TRACKED_GUARDS_MAX])
+        self._answered = {*self._answered, request.name} & self._reports.keys()
         self._reports[request.name] = trio.current_time(), request
         self._instances.watch.store_guard_observations(request.facts)
         if request.facts.get(request.source, {}) is None:
@@ -204,11 +208,27 @@ class GuardOperations:
         """Return why it is unknown whether the source's commits have waited for the relay, or ""."""
         if not is_stored:
             return "the relay has not seen semi-sync protect them"
-        # A guard names a candidate only if it has watched the source through the outage.
-        is_witnessed = any(report.candidate for _, report in self._recent_guard_reports().values())
+        # A guard that has been told of the outage names a candidate only if it has watched the source through it.
+        reports = [report for name, (_, report) in self._recent_guard_reports().items() if name in self._answered]
+        is_witnessed = any(report.candidate for report in reports)
         if is_witnessed or self._reach.is_checked_since_outage():
             return ""
         return "the relay was down and has not caught up with the source since, so semi-sync may have been off"
+
+    def has_guard_lost_sight(self) -> bool:
+        """Tell whether a guard that ran before the relay's last outage could not watch the source through it."""
+        reports = [report for _, report in self._recent_guard_reports().values()]
+        return any(
+            each.obstacle_kind == FailoverObstacleKind.SAFETY_UNKNOWN and each.obstacle_seconds for each in reports
+        )
+
+    def refuse_outdated_switch(self, request: schema.Failover) -> None:
+        """Raise SourceRefusedError if a guard may have sent this request before an outage of the relay."""
+        record = (self._relay.state.choice or SourceChoice()).promotion
+        if not (record.by_guard and record.id == request.promotion and record.state == PROMOTION_BEGUN):
+            return
+        if self._outages.demands_repetition(self._clock() - record.time):
+            raise SourceRefusedError("the relay was down since this promotion began, so the guard must look again")
 
     def are_awaited(self) -> bool:
         """Return whether guards are believed to run, although none reports to this leader."""

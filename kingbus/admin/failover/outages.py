@@ -35,7 +35,7 @@ class LeaderlessPeriodTracker:
         # was a Raft leader then.
         self._led_at = -math.inf
         self._ended_at = math.inf
-        self._checked_at = -math.inf
+        self._checked_at = self._repeated_for = -math.inf
 
     async def run(self) -> None:
         """Poll whether the cluster has a Raft leader, in order to detect long periods without one.
@@ -72,6 +72,18 @@ class LeaderlessPeriodTracker:
         self._update_outage_times()
         is_out = trio.current_time() - self._led_at > LEADERLESS_OUTAGE_SECONDS
         return not is_out and self._checked_at >= self._ended_at
+
+    def demands_repetition(self, seconds_since_decision: float) -> bool:
+        """Tell whether a guard must look again before it acts on a decision of that age.
+
+        A request may have lain in a stalled process throughout an outage. So the first one after each unchecked outage
+        is sent back. Only a guard that has watched the source meanwhile repeats it.
+        """
+        is_from_before = seconds_since_decision > self.seconds_since_last_outage() + LEADERLESS_OUTAGE_SECONDS / 2
+        if not is_from_before or self.is_checked() or self._repeated_for == self._ended_at:
+            return False
+        self._repeated_for = self._ended_at
+        return True
 
     def _update_outage_times(self) -> None:
         now = trio.current_time()

@@ -101,11 +101,17 @@ def combine_reports(
     if not current:
         return "", FailoverObstacle(FailoverObstacleKind.CANDIDATES_UNCHECKED, "the candidates are being checked")
     obstacles = [read_obstacle(dict(each), otherwise=FailoverObstacleKind.NO_CANDIDATE) for each in current]
-    # A guard that has watched the source through an outage knows better than one that has not.
-    reported = min(obstacles, key=lambda each: each is not None and each.kind is FailoverObstacleKind.SAFETY_UNKNOWN)
+    reported = min(obstacles, key=_rank_ignorance)
     if reported is not None:
         return "", replace(reported, is_from_guard=True)
     return "", not_reopened_obstacle(f"the guard cannot log in at {source}")
+
+
+def _rank_ignorance(obstacle: FailoverObstacle | None) -> int:
+    """Put a guard that has watched through an outage first, then one with a gap, and then one without a record."""
+    if obstacle is None or obstacle.kind is not FailoverObstacleKind.SAFETY_UNKNOWN:
+        return 0
+    return 1 if obstacle.seconds else 2
 
 
 def _no_guard_obstacle(further: FailoverObstacle | None) -> FailoverObstacle:

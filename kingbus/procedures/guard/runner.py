@@ -376,8 +376,12 @@ class Guard:
             return reason
         text = f"{reason}. Bring the source back if you can"
         if command := self._format_promotion_command():
+            command += " --accept-loss" if self._count_unwatched_seconds(view) else ""
             text += f". Otherwise promote by hand, which gives up any commits since an emergency exit: `{command}`"
         return text
+
+    def _count_unwatched_seconds(self, view: GuardViewData) -> int:
+        return self._testimony.evidence_for_source(view["source"]).count_unwatched_seconds(time.time())
 
     def _format_promotion_command(self) -> str:
         """Return the command that promotes the best candidate by hand, or "" if none is fit."""
@@ -563,6 +567,8 @@ class Guard:
         obstacle = None
         if self._view is not None:
             candidate, obstacle = self._find_failover_target_or_obstacle(self._view)
+            if obstacle and obstacle.kind is FailoverObstacleKind.SAFETY_UNKNOWN:
+                obstacle = replace(obstacle, seconds=self._count_unwatched_seconds(self._view))
             body |= {"source": self._view["source"], "candidate": candidate}
             body["obstacle"] = escape_and_truncate(obstacle.text, 3000) if obstacle else ""
             # Include the polled state of the database servers only if the cluster's leader accepts it. A leader that

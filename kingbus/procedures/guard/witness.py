@@ -14,6 +14,7 @@ All times are Unix times. A guard can stall between a question and its use of th
 the time before `asked_at`, and is assumed to have come as late as `now`.
 """
 
+import math
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Final
@@ -106,6 +107,10 @@ class SemiSyncEvidence:
     def is_current(self, now: float) -> bool:
         """Tell whether the record alone rules the emergency exit out, up to `now`."""
         return not self.seen and self._was_source_watched_continuously(now)
+
+    def count_unwatched_seconds(self, now: float) -> int:
+        """Return the age of the record, or 0 if there is none."""
+        return math.ceil(now - self.safe_until) if 0 < self.safe_until < now else 0
 
     def is_about_to_lapse(self, now: float) -> bool:
         """Tell whether the record gets a gap unless the source or the leader answers soon."""

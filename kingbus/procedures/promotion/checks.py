@@ -31,6 +31,10 @@ from kingbus.state.instances import DatabaseInstance
 from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_SOURCE_SWITCHED
 from kingbus.texts import quote_shell_word
 
+_LOST_COMMITS_HINT: Final = (
+    "bring the old source or its disk back, so that the relay can fetch the missing commits; or add --accept-loss to "
+    "promote without them"
+)
 _UNREACHABLE_SOURCE_HINT: Final = (
     "make the login work there, or kill it (kill -9, or power off; an orderly shutdown would "
     "confirm commits that wait for semi-sync); --accept-loss leaves it as it is"
@@ -78,19 +82,23 @@ def check(observed: PromotionObservations) -> None:
         raise PromotionError(
             f"the old source {relay.old_source_address} is lost, and may have confirmed commits that the relay "
             "lacks: " + relay.known_loss,
-            hint="bring the old source or its disk back, so that the relay can fetch the "
-            "missing commits; or add --accept-loss to promote without them",
+            hint=_LOST_COMMITS_HINT,
         )
     _reject_unfenceable_upstreams(observed)
 
 
 def require_known_safety(observed: PromotionObservations) -> None:
-    """Raise UnknownSafetyError if the old source is lost, and its commits may or may not have been safe."""
+    """Raise an error if the old source is lost, and its commits may or may not have been safe.
+
+    That is UnknownSafetyError, which the operator only confirms, if the guards merely started too late to know.
+    """
     relay = observed.relay
-    if relay.safety_doubt and observed.old.state is None and not (relay.is_changed or observed.accepts_data_loss):
-        raise UnknownSafetyError(
-            f"it is unknown whether the relay has all commits that {relay.source} has confirmed: {relay.safety_doubt}"
-        )
+    if not relay.safety_doubt or observed.old.state is not None or relay.is_changed or observed.accepts_data_loss:
+        return
+    text = f"it is unknown whether the relay has all commits that {relay.source} has confirmed: {relay.safety_doubt}"
+    if relay.has_guard_lost_sight:
+        raise PromotionError(text, hint=_LOST_COMMITS_HINT)
+    raise UnknownSafetyError(text)
 
 
 def _must_old_source_stay_read_only(observed: PromotionObservations) -> bool:

@@ -159,6 +159,8 @@ class RelayState:
     """
     safety_doubt: str = ""
     """Why it is unknown whether the source has confirmed such commits, or ""."""
+    has_guard_lost_sight: bool = False
+    """With `safety_doubt`: whether a running guard could not watch the source while the relay was down."""
     has_source_lost_transactions: bool = False
     """Whether the former source has lost transactions that the relay has, or has different transactions under the same
     GTIDs.

@@ -369,6 +369,7 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
         hung_source=status.get("hung_source", ""),
         known_loss=status.get("known_loss", ""),
         safety_doubt=status.get("safety_doubt", ""),
+        has_guard_lost_sight=status.get("has_guard_lost_sight", False),
         has_source_lost_transactions=former.get("server_uuid") in status.get("differing", ()),
         keeps_instances=status.get("keeps_instances", False),
         keeps_promotions=status.get("keeps_promotions", False),

@@ -50,6 +50,24 @@ def test_the_status_names_the_obstacle_of_the_guard_that_has_watched():
     assert "it was stalled" in combine_reports("a:1", [blind], lost, obstacle=None)[1].text
 
 
+def test_the_status_gives_the_advice_of_a_guard_that_lost_sight_before_that_of_a_new_one():
+    new = GuardReport(name="a", source="a:1", **describe_obstacle(unknown_safety_obstacle("it is new")))
+    stalled = new.model_copy(update={"obstacle": "it was stalled", "obstacle_seconds": 20})
+    lost = SourceContact(is_pulling=False, is_lost=True)
+    assert combine_reports("a:1", [new, stalled], lost, obstacle=None)[1].text == "it was stalled"
+
+
+async def test_a_switch_that_was_decided_before_an_unchecked_outage_is_sent_back_once(autojump_clock):
+    tracker, old = LeaderlessPeriodTracker(lambda: True), LEADERLESS_OUTAGE_SECONDS + 1
+    assert not tracker.demands_repetition(1)
+    assert [tracker.demands_repetition(old) for _ in range(2)] == [True, False]
+    await trio.sleep(LEADERLESS_OUTAGE_SECONDS + 1)
+    assert tracker.demands_repetition(old)
+    await trio.sleep(LEADERLESS_OUTAGE_SECONDS + 1)
+    tracker.note_checked()
+    assert not tracker.demands_repetition(old)
+
+
 async def test_a_check_of_the_source_does_not_cover_a_later_outage(autojump_clock):
     tracker, before = LeaderlessPeriodTracker(lambda: True), trio.current_time()
     assert not tracker.is_checked()
