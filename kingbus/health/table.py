@@ -347,7 +347,7 @@ _MACHINE_PROBLEM_KINDS: Final = {
         "warning",
         PrometheusAlertRule("KingbusCpuLimited", "10m"),
         "a member's control group may use less than one core, or uses up its limit while the member is starved",
-        "remove that CPU limit: CPUQuota= of systemd, --cpus of Docker, or limits.cpu of Kubernetes",
+        "remove that CPU limit: CPUQuota= of systemd, cpus of Docker, or limits.cpu of Kubernetes",
         cause="a control group that has used up its quota stops until the period ends, and commits wait meanwhile",
     ),
     "reserve-full": ProblemKind(
