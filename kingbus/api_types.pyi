@@ -744,6 +744,7 @@ class ProblemData(TypedDict):
     effect: NotRequired[str]
     advice_erases: NotRequired[bool]
     step_if_unsafe: NotRequired[str]
+    is_cause_unknown: NotRequired[bool]
     awaits_guard: NotRequired[bool]
     shown_text: NotRequired[str]
 

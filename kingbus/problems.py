@@ -16,10 +16,6 @@ NEXT_LOGIN_FAILS_WARNING_PREFIX: Final = "the next connection to the source will
 """The beginning of the warning that the source server now rejects kingbus's login, although the existing replication
 connection still works.
 """
-SLOW_RELAY_ACTION: Final = (
-    "check the members' disks in the relay cluster, and the network from the source to the leader"
-)
-"""The action for commits that wait for the relay, if the cause is not known."""
 SOURCE_LOGIN_REFUSED_PROBLEM_CODES: Final = frozenset({"source-password", "source-privilege", "source-error"})
 """The problem codes which mean that the MySQL source refused kingbus's login. No other failure of the connection to the
 source uses these codes.
@@ -99,6 +95,8 @@ class Problem:
     """Whether `advice` offers to erase a server, at least as an alternative."""
     action_if_unsafe: str = ""
     """What replaces `action` and `advice` unless commits are safe, because those offer a promotion."""
+    is_cause_unknown: bool = False
+    """Whether the action only guesses at the cause, so that another problem may explain this one."""
     awaits_guard: bool = False
     """Whether a guard would make the read-only source writable, if a restart is the cause."""
     shown_text: str = ""

@@ -212,6 +212,8 @@ class ProblemData(Data):
     """Whether `action` offers to erase a server as an alternative."""
     step_if_unsafe: str = ""
     """What to advise instead unless commits are safe, if `step` offers a promotion."""
+    is_cause_unknown: bool = False
+    """Whether the action only guesses at the cause, so that another problem may explain this one."""
     awaits_guard: bool = False
     """Whether a guard would make the read-only source writable, if a restart is the cause."""
     shown_text: str = ""

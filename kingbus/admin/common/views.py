@@ -142,6 +142,7 @@ def describe_problems(raised: Iterable[Problem], member: str = "") -> list[repli
             effect=(each.effect or PROBLEM_KINDS_BY_CODE[each.code].effect).value,
             advice_erases=each.advice_erases,
             step_if_unsafe=each.action_if_unsafe,
+            is_cause_unknown=each.is_cause_unknown,
             awaits_guard=each.awaits_guard,
             shown_text=each.shown_text,
         )

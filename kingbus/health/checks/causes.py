@@ -28,7 +28,6 @@ from kingbus.problems import (
     LOGS_DIFFER_PROBLEM_CODE,
     MEMBER_STARVED_PROBLEM_CODE,
     MEMBER_STUCK_PROBLEM_CODE,
-    SLOW_RELAY_ACTION,
 )
 from kingbus.state.failover_obstacles import FailoverObstacleKind
 
@@ -96,7 +95,7 @@ def _find_effects_of_starvation(findings: Sequence[Finding]) -> Iterator[_CauseA
         for each in findings:
             if each.subject == starved.subject and each.code in _STARVATION_EFFECT_BY_CODE:
                 yield each, cause, _STARVATION_EFFECT_BY_CODE[each.code]
-            elif (each.code, each.action) == ("commits-wait", SLOW_RELAY_ACTION) and starved.severity != "warning":
+            elif each.code == "commits-wait" and each.is_cause_unknown and starved.severity != "warning":
                 yield each, cause, f"commits wait at the {each.subject}"
 
 

@@ -88,6 +88,8 @@ class Finding:
     if_unsafe: Wording | None = None
     """What replaces `action` and `advice` unless commits are safe, because those offer a promotion."""
     advice_parts: AdviceParts | None = None
+    is_cause_unknown: bool = False
+    """Whether the action only guesses at the cause, so that another problem may explain this one."""
     awaits_guard: bool = False
     """Whether a guard would make the read-only source writable, if a restart is the cause."""
     shown_text: str = ""
@@ -235,6 +237,7 @@ def finding_from_member_problem(
         effect=_EFFECTS.get(problem["effect"] or found.effect, Effect.CHANGES_ROLE),
         advice_erases=found.advice_erases or problem["advice_erases"],
         if_unsafe=Wording(if_unsafe, if_unsafe) if if_unsafe else found.if_unsafe,
+        is_cause_unknown=problem.get("is_cause_unknown", False),
         awaits_guard=problem["awaits_guard"],
         shown_text=problem["shown_text"],
         is_reported=True,

@@ -3,10 +3,11 @@ This module does no I/O.
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.problems import SLOW_RELAY_ACTION, Effect, Problem
+from kingbus.problems import Effect, Problem
 from kingbus.servers.semi_sync import CONNECT_DIRECTLY_ADVICE, ENABLE_RELAY_ACKS_COMMAND, ENABLE_SEMI_SYNC_COMMAND
 from kingbus.servers.server_info import SourcePollResult
 
@@ -95,8 +96,9 @@ def diagnose_waiting_commits(
             "free space on the disk of the source's binary log; the source's error log has the cause",
         )
     if are_commits_stuck_on_semi_sync(polls) and states[-1].makes_commits_wait_for_ack:
-        return problem(
+        found = problem(
             "no commit has been acknowledged by the relay for several seconds",
-            SLOW_RELAY_ACTION,
+            "check the members' disks in the relay cluster, and the network from the source to the leader",
         )
+        return replace(found, is_cause_unknown=True)
     return None

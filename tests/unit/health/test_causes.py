@@ -9,7 +9,6 @@ from kingbus.health.checks.examination import find_problems
 from kingbus.health.checks.finding import Finding, condense_findings_for_display
 from kingbus.health.table import LIST_INSTANCES_COMMAND, PROBLEM_KINDS_BY_CODE
 from kingbus.health.verdict import derive_cluster_verdict
-from kingbus.problems import SLOW_RELAY_ACTION
 from tests.support.health.reports import NOW, Facts, Fault, away, dead, member, refused, source
 
 SOURCE, REPLICA, OTHER = "10.0.0.9:3306", "db7:3306", "db8:3306"
@@ -193,7 +192,7 @@ def test_starvation_is_only_a_warning_unless_commits_wait_for_the_member(
     [
         [starved("n2", problem="no answer in time")],
         [starved("n2", behind_seconds=20)],
-        [starved("n1"), site(problem("commits-wait", SOURCE, SLOW_RELAY_ACTION))],
+        [starved("n1"), site(problem("commits-wait", SOURCE, "check the disks") | {"is_cause_unknown": True})],
     ],
 )
 def test_starvation_is_named_instead_of_the_disk_or_the_network(healthy: Facts, faults: list[Fault]) -> None:
