@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import closing, suppress
+from functools import partial
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
@@ -35,6 +36,7 @@ STUCK_COMMIT_SECONDS: Final = 1.0
 seconds.
 """
 RESPONSE_TIMEOUT_SECONDS: Final = 10.0
+_ASK_AGAIN_SECONDS: Final = 1.0
 _NO_FREE_CONNECTION_HINT: Final = (
     "the server keeps one connection for a user with CONNECTION_ADMIN or SUPER: close the session "
     "that has it, or name the server's admin_port (MariaDB: extra_port). Logins that hang "
@@ -55,14 +57,20 @@ class _RelayNotUpdatedError(KingbusError):
 
 
 def disable_semi_sync_replication(
-    member: ClusterConnection, channel: str, account: OperatorAccount, address: str, report: Callable[[str], None]
+    member: ClusterConnection,
+    channel: str,
+    account: OperatorAccount,
+    address: str,
+    report: Callable[[str], None],
+    warn: Callable[[str], None] = lambda _: None,
 ) -> list[str]:
     """Switch semi-sync off at the server at `address`, or at the relay's source if `address` is empty.
 
     With an address, this needs only one database connection and works while the relay is down. Returns notes for the
     operator, and raises KingbusError on failure.
     """
-    asked = run_in_daemon_thread(lambda: member.api.get_binlog_syncer_status(channel=channel))
+    ask = partial(run_in_daemon_thread, lambda: member.api.get_binlog_syncer_status(channel=channel))
+    asked = ask()
     try:
         address = address or get_source_address(_wait_for_syncer_status(asked))
     except KingbusError as error:
@@ -74,15 +82,20 @@ def disable_semi_sync_replication(
         state = _log_in_and_read_server_state(server)
         server.execute_ignoring_errors(f"DO GET_LOCK('{exit_notice.SEMI_SYNC_OFF_LOCK_NAME}', 0)")
         notice_until = time.monotonic() + exit_notice.GUARD_WARNING_SECONDS
+        silent_until = time.monotonic() + exit_notice.RELAY_SILENCE_SECONDS
         is_stuck = _are_commits_stuck(server)
         # No commit is blocked, so there is time to wait briefly for the relay's status, which shows whether a failover
         # has replaced this server.
         if not is_stuck:
             wait([asked], timeout=STUCK_COMMIT_SECONDS)
             is_stuck = _are_commits_stuck(server)
-        known = asked.result() if asked.done() and not asked.exception() else None
-        if known is None and not is_stuck:
-            _check_server_is_not_replica(server, state)
+        if _get_answer(asked) is None:
+            if not is_stuck:
+                _check_server_is_not_replica(server, state)
+            asked = _keep_asking(asked, ask, silent_until, warn)
+            if _get_answer(asked) is not None:
+                is_stuck = _are_commits_stuck(server)
+        known = _get_answer(asked)
         if known is not None and _is_former_source(known, state):
             raise _make_replaced_source_error(address, rejoin)
         try:
@@ -125,6 +138,30 @@ def disable_semi_sync_replication(
             return [*notes, _relay_not_updated_note(error)]
         report("the relay no longer acknowledges commits as a semi-sync replica")
     return notes
+
+
+def _get_answer(asked: Future[SyncerStatusData]) -> SyncerStatusData | None:
+    return asked.result() if asked.done() and not asked.exception() else None
+
+
+def _keep_asking(
+    asked: Future[SyncerStatusData],
+    ask: Callable[[], Future[SyncerStatusData]],
+    until: float,
+    warn: Callable[[str], None],
+) -> Future[SyncerStatusData]:
+    """Repeat the question until the relay answers or the time is up, and return the last attempt."""
+    wait([asked], timeout=_ASK_AGAIN_SECONDS)
+    if _get_answer(asked) is None and (left := until - time.monotonic()) >= 1:
+        warn(f"waiting up to {left:.0f} s for the relay, so that no guard can overlook this change")
+    while _get_answer(asked) is None and (left := until - time.monotonic()) > 0:
+        if asked.done():
+            time.sleep(min(left, _ASK_AGAIN_SECONDS))
+            if left <= _ASK_AGAIN_SECONDS:
+                break
+            asked = ask()
+        wait([asked], timeout=max(0.0, until - time.monotonic()))
+    return asked
 
 
 def _make_replaced_source_error(address: str, rejoin: str) -> KingbusError:

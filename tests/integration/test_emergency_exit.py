@@ -1,5 +1,6 @@
 """`source semi-sync off` without the relay: no guard fails over afterwards, and writes go on."""
 
+import os
 import re
 import shlex
 import signal
@@ -117,6 +118,25 @@ def test_an_exit_that_no_guard_saw_lets_only_the_printed_command_promote(world: 
         done = run_kingbus(*words, acceptance, environment=site.pair.environment())
         assert done.returncode == 0, done
         assert site.pair.write(site.candidate)
+
+
+def test_an_exit_during_a_stall_of_node_and_guard_is_not_taken_for_an_election(world: World) -> None:
+    with ExitStack() as stack:
+        site = Guarded(world, MARIADB, stack)
+        stalled = site.guard.pid, site.node.pid
+        for pid in stalled:
+            os.kill(pid, signal.SIGSTOP)
+        words = ["source", "semi-sync", "off", address(site.source), "--as", ADMIN_USER]
+        log = world.directory / "exit.log"
+        stack.callback(processes.kill, processes.start_kingbus(words, log=log, environment=site.pair.environment()))
+        wait_for(lambda: not site.source.value("SELECT @@rpl_semi_sync_master_enabled"), what="the exit")
+        assert site.pair.write(site.source)
+        site.source.kill9()
+        for pid in stalled:
+            os.kill(pid, signal.SIGCONT)
+        wait_for(lambda: re.search("is not replaced|; promoting", site.said()), what="the guard's decision")
+        assert "; promoting" not in site.said()
+        assert not site.pair.write(site.candidate)
 
 
 def test_emergency_semi_sync_off_refuses_to_run_on_a_replica_and_prints_a_hint(world: World) -> None:

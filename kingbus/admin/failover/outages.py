@@ -15,7 +15,7 @@ from kingbus.beat import next_aligned_wakeup_time
 
 LEADERLESS_OUTAGE_SECONDS: Final = 10.0
 """A period without a Raft leader that lasts longer than this counts as a cluster outage. A shorter one is an ordinary
-election, too brief for an operator to have switched semi-sync off.
+election, too brief for `kingbus source semi-sync off`, which waits longer for the relay.
 """
 _LEADER_POLL_INTERVAL_SECONDS: Final = 0.5
 

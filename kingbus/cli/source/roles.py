@@ -164,9 +164,8 @@ def semi_sync(
             notes = enable_semi_sync_replication(member, channel, account, print_stdout)
             notes += promotion_warnings_of_all_candidates(member, channel, account)
         else:
-            notes = disable_semi_sync_replication(
-                LazyClusterConnection(stack, admin, token_file), channel, account, address, print_stdout
-            )
+            lazy = LazyClusterConnection(stack, admin, token_file)
+            notes = disable_semi_sync_replication(lazy, channel, account, address, print_stdout, print_stderr)
     show_notes(notes, channel)
 
 

@@ -33,6 +33,7 @@ from kingbus.procedures.promotion.call_off import call_off
 from kingbus.procedures.promotion.runner import GuardFindings, Promotion, PromotionOptions
 from kingbus.procedures.rejoin.runner import RejoinOptions
 from kingbus.procedures.shared.observations import ConcurrentPromotionError
+from kingbus.procedures.shared.setup_site import GUARD_USER
 from kingbus.servers.login_policy import UnapprovedServerAddressError
 from kingbus.source.choice.fitness import PromotionAssessment, rank_for_failover
 from kingbus.source.choice.reasons import explain_candidate_choice
@@ -390,7 +391,9 @@ class Guard:
         if not fit:
             return ""
         tls = self._account.login_policy.tls_command_line_options()
-        return " ".join([format_promotion_command(fit[0], self._account.user), *map(quote_shell_word, tls)])
+        # No person knows the password of the account that `setup` makes for the guards.
+        user = "USER" if self._account.user == GUARD_USER else self._account.user
+        return " ".join([format_promotion_command(fit[0], user), *map(quote_shell_word, tls)])
 
     def _report_possibly_lost_commits(self, view: GuardViewData, doubt: str) -> None:
         """Tell the cluster why the source may have confirmed commits that the relay lacks (`doubt`). Once the cluster

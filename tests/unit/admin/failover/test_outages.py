@@ -6,6 +6,7 @@ import trio
 
 from kingbus.admin.failover.outages import LEADERLESS_OUTAGE_SECONDS, LeaderlessPeriodTracker
 from kingbus.admin.failover.reach import SourceProbeRpc
+from kingbus.procedures.shared.exit_notice import RELAY_SILENCE_SECONDS
 
 
 async def test_a_question_from_before_an_outage_proves_nothing(mock_clock):
@@ -30,3 +31,7 @@ async def test_a_question_from_before_an_outage_proves_nothing(mock_clock):
 
     older = b'{"channel": "", "address": "db1:3306", "knows_frozen": true}'
     assert await rpc.handle_probe_request(1, older) == b"unresolved"
+
+
+def test_the_emergency_exit_waits_longer_than_a_time_without_a_leader_that_counts_as_an_election():
+    assert RELAY_SILENCE_SECONDS > LEADERLESS_OUTAGE_SECONDS
