@@ -163,7 +163,6 @@ class Pair(Estate):
         """Run the command of a refusal as it is, with a copying command in place of COMMAND."""
         words = shlex.split(printed.rpartition("kingbus instance seed ")[2])
         assert words[0] == address(server), printed
-        words = [word for word in words[1:] if word not in {"--with", "COMMAND"}]
-        done = seeds.seed(server, *words, environment=self.environment())
+        done = seeds.seed(server, *words[1:], environment=self.environment())
         assert done.returncode == 0, done
         return done.stdout

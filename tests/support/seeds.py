@@ -17,10 +17,10 @@ _T = TypeVar("_T")
 
 
 def seed(server: MySQLServer, *words: str, environment: Mapping[str, str]) -> "subprocess.CompletedProcess[str]":
-    """`words` follow the address. A server without CLONE gets a `--with` unless they have one."""
-    copying = {MARIADB: backing_up, MYSQL_57: _dumping}.get(server.installation.name)
-    if copying and "--with" not in words:
-        words = (*words, "--with", copying(server))
+    """`words` follow the address. A server without CLONE gets a real copy command for COMMAND, or for no `--with`."""
+    if copying := {MARIADB: backing_up, MYSQL_57: _dumping}.get(server.installation.name):
+        words = words if "--with" in words else (*words, "--with", "COMMAND")
+        words = tuple(copying(server) if word == "COMMAND" else word for word in words)
     command = ("instance", "seed", f"{server.host}:{server.port}", *words)
     return supervised(server, lambda: run_kingbus(*command, environment=environment, seconds=300))
 
