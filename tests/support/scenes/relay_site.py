@@ -188,8 +188,6 @@ class RelaySite:
             self._install(line)
         for host in self.services:
             self._await_node(host)
-        if f"Before `apply`, give {PROXY_FILE} to " in said:
-            self.proxy.load()
         for line in kills:
             self._kill(f"{apply} --yes", after=line)
         applied = self.run(f"{apply} --yes")
