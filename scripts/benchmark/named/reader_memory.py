@@ -32,6 +32,7 @@ from scripts.benchmark.runs import say
 from scripts.benchmark.tables import aligned
 from scripts.benchmark.workloads import make_source
 from scripts.runner import environment
+from scripts.runner.summary import conclude
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.raw_reader import open_dump
 from tests.support.servers import MySQLServer
@@ -176,7 +177,7 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     given = parser.parse_args(words)
     environment.fetch("modern")
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    lines, is_met = [["", "readers", "idle MB", "peak MB", "target"]], True
+    lines, misses = [["", "readers", "idle MB", "peak MB", "target"]], 0
     with tempfile.TemporaryDirectory(prefix="kingbus-reader-memory-") as directory, site(Path(directory)) as servers:
         for scene in (each for each in SCENES if each.name in (given.only or [each.name])):
             limit: float = PEAK_MB_MAX
@@ -185,7 +186,7 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
                 verdict = f"≤ {limit:.0f}: {'met' if peak <= limit else 'MISSED'}"
                 lines.append([scene.name, str(readers), f"{idle:.0f}", f"{peak:.0f}", verdict])
                 say(" ".join(lines[-1]))
-                is_met &= peak <= limit
+                misses += peak > limit
                 limit = peak + 9 * readers * GROWTH_MB_MAX
     sys.stdout.write("\n".join(aligned(lines)) + "\n")
-    return 0 if is_met else 1
+    return conclude(len(lines) - 1, "row", misses)
