@@ -74,6 +74,11 @@ class Shop:
             self.command(*(word for word in words if word != "--apply"), refused=refused)
         return self.command(*words, refused=refused)
 
+    def _has_undo_session_ended(self) -> bool:
+        """The process list hides a session before it has dropped its temporary tables, but the count does not."""
+        users = [user for (user,) in self.run("SELECT user FROM information_schema.processlist")]
+        return "dba" not in users and int(self.run("SHOW GLOBAL STATUS LIKE 'Threads_connected'")[0][1]) <= len(users)
+
     def command(self, *words: str, refused: str = "") -> dict[str, Any]:
         wait_for_end(self.cluster, self.source)
         before = self.rows()
@@ -86,8 +91,7 @@ class Shop:
             catch_exceptions=False,
         )
         assert done.exit_code == bool(refused) and refused in done.stderr, done.stderr
-        sessions = "SELECT 1 FROM information_schema.processlist WHERE user = 'dba'"
-        wait_for(lambda: not self.run(sessions), what="the session's end, which 5.7 logs")
+        wait_for(self._has_undo_session_ended, what="the session's end, which 5.6 and 5.7 log")
         if refused or "--apply" not in words:
             assert self.rows() == before
         report = json.loads(done.stdout)
