@@ -84,7 +84,16 @@ def _apply_with_kills(scene: SetupScene) -> None:
 
 def _check_accounts(scene: SetupScene) -> None:
     guard = Site.load(scene.folder).guard
-    said = scene.run("doctor", "--as", guard.name, password=guard.password.reveal())
+
+    def ask_doctor() -> str:
+        try:
+            return scene.run("doctor", "--as", guard.name, password=guard.password.reveal())
+        except AssertionError as error:
+            if "it is starved of CPU time" not in str(error):
+                raise
+            return ""
+
+    said = wait_for(ask_doctor, what="other tests to stop starving the leader")
     assert "a guard would promote" in said
     assert not [word for word in ("BLOCKS", "NOT READY", "lacks privileges") if word in said]
     for server in scene.servers:
