@@ -41,6 +41,8 @@ def test_a_copy_gets_its_own_user_but_a_replica_keeps_the_operators(world: World
         replica.stop_replica()
         replica.change_source(host="127.0.0.1", port=scene.node.listen_port, user=user, password="known")
         replica.start_replica()
+        scene.deposit()
+        scene.await_balance(replica)
         scene.moves(replica)
     scene.deposit()
     for replica, user in ((donor, "replica_2"), (copy, "replica_3"), (other, "replica_1")):

@@ -93,7 +93,7 @@ class Scene:
         before = self.state(replica)
         dry = self.add(replica, *words, "--dry-run")
         assert (dry.returncode, "would record it" in dry.stdout) == (0, True), dry
-        assert self.state(replica) == before
+        assert (after := self.state(replica)) == before, (before, after)
         done = self.add(replica, *words)
         assert done.returncode == 0, done
         ports = [row["Source_Port"] for row in channels(replica)]
