@@ -75,7 +75,10 @@ class Shop:
         return self.command(*words, refused=refused)
 
     def _has_undo_session_ended(self) -> bool:
-        """The process list hides a session before it has dropped its temporary tables, but the count does not."""
+        """Return whether the undo's session is gone, and has dropped its temporary tables.
+
+        The process list can hide a session before that, so the count of connections must agree with it.
+        """
         users = [user for (user,) in self.run("SELECT user FROM information_schema.processlist")]
         return "dba" not in users and int(self.run("SHOW GLOBAL STATUS LIKE 'Threads_connected'")[0][1]) <= len(users)
 
