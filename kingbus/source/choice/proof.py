@@ -228,6 +228,9 @@ class TransactionHistoryComparer:
         """Compare the last transaction that both the server and the relay have, and look for errant transactions before
         it.
         """
+        if self._sets.has_purged_all(self._known.required_gtids):
+            # The search would read the relay's log backwards in vain, while a failover waits.
+            return HistoryComparison()
         passed: set[tuple[bytes, str, int]] = set()
         suspects = find_possibly_errant_gtids(self._known, self._info)
         while len(passed) <= SKIPPED_EMPTY_TRANSACTIONS_MAX:

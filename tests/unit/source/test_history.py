@@ -177,6 +177,12 @@ def test_divergence_check_samples_only_transactions_still_in_the_sources_binlogs
     ] == [*range(3, 11)]
 
 
+@pytest.mark.parametrize(("relayed", "is_purged"), [("1", True), ("1-2", True), ("1-3", False), ("3-5", False)])
+def test_divergence_check_is_spared_only_if_the_server_has_purged_all(relayed: str, is_purged: bool) -> None:
+    sets = create_server_gtid_comparer(source_info())
+    assert sets.has_purged_all(gtids(f"{SOURCE}:{relayed}")) is is_purged
+
+
 def test_divergence_check_requests_one_transaction_by_omitting_its_gtid_from_the_set() -> None:
     """By a set that lacks only it; the dump ends with the log."""
     told, command, body = build_transaction_fetch_request(

@@ -148,6 +148,10 @@ class ServerGtidSets(ABC):
     def has_gtid_in_binlog(self, gtid: Gtid) -> bool:
         """Whether the server has a transaction with this GTID and has not purged it."""
 
+    def has_purged_all(self, gtids: GtidSet) -> bool:
+        """Return whether the server has purged all of these transactions, so that none can be compared."""
+        return self.info.gtid_purged.contains(gtids)
+
     def list_last_locally_written_gtids(self, executed: GtidSet) -> list[Gtid]:
         """Return the last transaction in `executed` that the server wrote itself, for each tag or domain."""
         ends = {(uuid, tag): last for uuid, tag, _, last in self._select_own_gtids(executed).runs()}
