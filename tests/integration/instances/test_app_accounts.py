@@ -2,6 +2,7 @@
 
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -17,6 +18,7 @@ from tests.support.advice import find_copy_command
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80, MYSQL_84
 from tests.support.scenes.setups import SetupScene, address_of
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
+from tests.support.waiting import wait_for
 from tests.support.world import World
 
 thorough = pytest.mark.thorough
@@ -142,12 +144,17 @@ def test_every_command_warns_of_a_missing_account_and_succeeds(world: World) -> 
     scene.install()
     scene.start(*scene.nodes)
     assert warning in scene.apply("--yes")
+    # The guards compare about once a minute. Their finding gives `doctor` the exit status 1, but no other command.
+    wait = partial(wait_for, seconds=150, every=3, tolerate=(AssertionError,))
+    wait(lambda: warning in scene.run("doctor", status=1), what="the guards' finding")
+    said = scene.run("doctor", *login, status=1)
+    assert f"advice for failover: {address_of(lacking)} lacks accounts" in said
     assert warning in scene.update()
     assert warning in scene.run("instance", "add", address_of(lacking), *login)
-    said = scene.run("doctor", *login)
-    assert "see the advice" in said.splitlines()[0]
     scene.run(*find_copy_command(said))
-    assert "copy-accounts" not in scene.run("doctor", *login) + scene.apply("--yes")
+    said = wait(lambda: scene.run("doctor", *login), what="the finding to end")
+    assert "see the advice" in said.splitlines()[0]
+    assert "copy-accounts" not in said + scene.apply("--yes")
     unlogged(lacking, "GRANT FILE ON *.* TO kingbus_guard")
     assert "kingbus_" not in scene.run("instance", "verify", address_of(lacking), *login)
 
