@@ -177,10 +177,10 @@ class Site:
         server = self.servers[name]
         drawn = server.configuration or catalogue.Configuration()
         # A forgotten channel stays stopped only if the server starts no replication by itself.
-        usual = {f"skip_{word}_start": int(bool(drawn.leftover)), f"{word}_net_timeout": 60}
-        for setting, value in usual.items():
-            if not drawn.decides(setting, server.installation):
-                lines.append(f"{setting}={value}")
+        if drawn.leftover or not drawn.decides(f"skip_{word}_start", server.installation):
+            lines.append(f"skip_{word}_start={int(bool(drawn.leftover))}")
+        if not drawn.decides(f"{word}_net_timeout", server.installation):
+            lines.append(f"{word}_net_timeout=60")
         if has_semi_sync and self.flavor == "mariadb":
             wanted = "enabled=ON", "wait_point=AFTER_SYNC", "timeout=4294967295"
             lines += [f"rpl_semi_sync_master_{each}" for each in wanted]
