@@ -12,7 +12,7 @@ from tests.drills.estate.estates import ViolationError, linger
 from tests.drills.guard import relay_faults as faults
 from tests.drills.guard.pauses import Felt
 from tests.drills.guard.relay_faults import RelayFault
-from tests.drills.guard.rounds import judge_data
+from tests.drills.guard.rounds import expected_problems, judge_data
 from tests.drills.guard.sites import NODES, PASSING, PROXY, CrowdedSite
 from tests.support.cluster import KingbusNode
 from tests.support.machines import slow_disk
@@ -185,7 +185,7 @@ class RelayRound:
     def _wait_healthy(self) -> None:
         """Until the status gives an operator no reason to fear the next fault."""
         site, said = self._site, set[str]()
-        ignored = _LINGERING if self._fault.is_guarded else _LINGERING | {"failover-unready"}
+        ignored = _LINGERING | expected_problems(is_guarded=self._fault.is_guarded)
 
         def is_healthy() -> bool:
             problems = site.problems()

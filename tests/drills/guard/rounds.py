@@ -156,9 +156,14 @@ def wait_ready(site: Site) -> None:
     )
 
 
+def expected_problems(*, is_guarded: bool) -> set[str]:
+    """Return the codes that a healthy site has too. Its servers differ, because each draws its own settings."""
+    return {"instance-differs"} if is_guarded else {"instance-differs", "failover-unready"}
+
+
 def unreadiness(site: Site) -> str:
     status, source = site.status(), site.source()
-    ignored = {"instance-differs"} if site.is_guarded else {"instance-differs", "failover-unready"}  # Layouts differ.
+    ignored = expected_problems(is_guarded=site.is_guarded)
     problems = [each["text"] for each in status["problems"] if each["code"] not in ignored]
     if problems or not status["commits_are_safe"]:
         return f"problems: {problems}, commits are safe: {status['commits_are_safe']}"
