@@ -84,7 +84,7 @@ class Teller(ThreadingHTTPServer):
         sent = b""
         while True:
             with self._changed:
-                is_new = self._told is not sent or self._changed.wait(live.PAGE_REFRESH_SECONDS)
+                is_new = self._changed.wait_for(lambda last=sent: self._told is not last, live.PAGE_REFRESH_SECONDS)
                 sent = self._told
             yield b"data: " + sent if is_new else b": asking"
 
