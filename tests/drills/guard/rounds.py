@@ -78,10 +78,16 @@ def perform(site: Site, fault: Fault) -> Outcome:
 
 def _crash_lax_replica(site: Site, source: str) -> None:
     """Kill and start the first replica without durable flushing, if there is one."""
-    for name in [each for each in site.servers if each != source and site.is_lax(each)][:1]:
-        site.kill(name)
-        site.configure(name, is_writable=False, has_semi_sync=False)
-        site.servers[name].start()
+    name = next((each for each in site.servers if each != source and site.is_lax(each)), None)
+    if name is None:
+        return
+    # Without a recorded start, guards cannot tell a restart from an operator's STOP REPLICA.
+    wait_for(
+        lambda: site.instances(compare=False)[name]["started"], what=f"a record of {name}'s start", tolerate=PASSING
+    )
+    site.kill(name)
+    site.configure(name, is_writable=False, has_semi_sync=False)
+    site.servers[name].start()
 
 
 def _strike(site: Site, fault: Fault, source: str) -> float:
