@@ -50,7 +50,8 @@ class Scene:
         self.node = self.cluster.leader()
 
     def start_relay(self) -> None:
-        self.cluster.start_receiver(self.source)
+        # A relay that has to detect MariaDB reconnects soon after, and `instance add` refuses in that moment.
+        self.cluster.start_receiver(self.source, flavor="mariadb" if self.is_mariadb else "mysql")
         self.cluster.start_listeners()
         wait_for(lambda: self.node.receiver_status()["keeps_instances"], what="the relay to pull")
 
