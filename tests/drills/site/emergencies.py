@@ -107,6 +107,8 @@ def lose_majority(site: Site) -> None:
     _log_in(site, *section.commands(2))
     expect(section.quoted("db3:3306 is writable"), site.answer(section.block("sh", 3)))
     _expect_primary(site, "db3")
+    expect("promotion-commits", site.run("kingbus status --json"))
+    site.answer(section.quoted("kingbus source review"))
     site.answer(section.block("sh", 4))
 
 
