@@ -47,7 +47,7 @@ class SourceDoor:
         seconds: float,
         is_bare: bool = False,
     ) -> "SourceLink":
-        assert address == "source:3306"
+        assert address == SourceLink.address
         link = SourceLink(self._member)
         await link.wait()
         return link
@@ -55,6 +55,8 @@ class SourceDoor:
 
 class SourceLink:
     """One connection; see `source_connection.SourceConnection`."""
+
+    address = "source:3306"
 
     def __init__(self, member: "Member") -> None:
         self._member = member
