@@ -125,8 +125,10 @@ class FileUpgrade:
     def _make_relay_log_in(self) -> None:
         """End the relay's sessions, and wait until it pulls again, which it can only with the newest password."""
         self._alter_account("DISCARD OLD PASSWORD")
-        query = "SELECT id FROM performance_schema.processlist WHERE user = %s"
-        for (session,) in self._source.execute(query, REPLICATION_USER):
+        query = "SELECT id FROM information_schema.processlist WHERE user = %s"
+        sessions = self._source.execute(query, REPLICATION_USER)
+        assert sessions, "the relay has no session at the source"
+        for (session,) in sessions:
             with contextlib.suppress(pymysql.OperationalError):  # It may have ended meanwhile.
                 self._source.execute(f"KILL {session}")
         self._wait_relayed()
