@@ -51,7 +51,8 @@ class Preview:
         thread = threading.Thread(target=self._examine_servers, args=(status, source, stored), daemon=True)
         thread.start()
         thread.join(_OUTAGE_SECONDS_MAX if _may_answer(status) else _CANDIDATE_SECONDS_MAX)
-        if self.former is not None and not any(e["code"] == ProblemCode.COMMITS_WAIT for e in status["problems"]):
+        do_commits_wait = any(each["code"] == ProblemCode.COMMITS_WAIT for each in status.get("problems", ()))
+        if self.former is not None and not do_commits_wait:
             thread.join(_SWITCHOVER_SECONDS_MAX)
         late = [f"the comparison of {self._candidate} with {source} has not ended in time"] if thread.is_alive() else []
         return [*self._warnings, *late]
