@@ -67,23 +67,25 @@ def test_member_failures_and_leader_changes_appear_in_the_event_log(world: World
     log = world.directory / "follow.log"
     following = processes.start_kingbus(["events", "--follow", "--json", "--admin", witness.admin_url], log=log)
 
-    def is_told(kind: str, text: str) -> Callable[[], bool]:
-        return lambda: any(each["kind"] == kind and text in each["text"] for each in witness.get("/events"))
+    def is_told(kind: str, text: str, after: int) -> Callable[[], bool]:
+        return lambda: any(each["kind"] == kind and text in each["text"] for each in witness.get("/events")[after:])
 
-    wait_for(is_told("source", f"pulling from 127.0.0.1:{source.port}"), what="the source")
+    wait_for(is_told("source", f"pulling from 127.0.0.1:{source.port}", 0), what="the source")
+    # A member that started after the first election was down until then.
+    at_start = len(witness.get("/events"))
     victim.kill9()
-    wait_for(is_told("member", f"{victim.name} is down"), what="the dead member")
+    wait_for(is_told("member", f"{victim.name} is down", at_start), what="the dead member")
     victim.start()
-    wait_for(is_told("member", f"{victim.name} is up"), what="the member that is back")
+    wait_for(is_told("member", f"{victim.name} is up", at_start), what="the member that is back")
     first.kill9()
-    wait_for(is_told("member", f"{first.name} is down"), what="the dead leader")
+    wait_for(is_told("member", f"{first.name} is down", at_start), what="the dead leader")
     leader = cluster.leader()
-    wait_for(is_told("leader", f"{leader.name} leads"), what="the new leader")
+    wait_for(is_told("leader", f"{leader.name} leads", at_start), what="the new leader")
 
     lines = leader.get("/events")
     ids = [each["id"] for each in lines]
     assert ids == sorted(set(ids))
-    assert sum(each["text"] == f"{victim.name} is down" for each in lines) == 1
+    assert sum(each["text"] == f"{victim.name} is down" for each in lines[at_start:]) == 1
     for follower in cluster.followers():
         wait_for(lambda: follower.get("/events")[: len(ids)] == lines, what=follower.name)  # noqa: B023
     wait_for(lambda: set(ids) <= set(taker.ids), what="the events outside")
