@@ -92,6 +92,7 @@ class PlaceSwitch:
             is_fed = info.replication == "running" and not (examined.report.replicates_from_relay or info.unlogged)
             if address != before and not (is_fed or request.accept_loss):
                 await self._check_old_source(old_login, info, wanted)
+            examined = await self._examine_again_if_outdated(login, examined, info)
             if self._relay.state.source_config is not mark:
                 raise UnavailableError("the source's settings were changed meanwhile", hint="repeating is safe")
             await self._store(examined, found, is_gap=False)
@@ -121,7 +122,7 @@ class PlaceSwitch:
             )
         found = await self._search(login, info, PlaceRequest(at=at, is_gap=True))
         _raise_unless_found(found)
-        await self._store(examined, found, is_gap=True)
+        await self._store(await self._examine_again_if_outdated(login, examined, info), found, is_gap=True)
         if stored.started:
             # This makes the receiver try again at once.
             await self._propose(Command(source_config=stored))
@@ -142,6 +143,20 @@ class PlaceSwitch:
         if info is None or decision.code != SourceDecisionCode.OTHER_SERVER:
             raise SourceRefusedError(decision.text, hint=decision.hint)
         return examined, info
+
+    async def _examine_again_if_outdated(
+        self, login: SourceLoginParameters, examined: ServerExamination, info: SourceInfo
+    ) -> ServerExamination:
+        """Repeat the checks if the source's record was revised during the search, as the source's polls do.
+
+        After another choice of source or place, the examination stays outdated, so that it is not stored.
+        """
+        then, now = examined.relay_source_state.choice, self._receiver.records.choice(login.config)
+        is_same_choice = (then.address, then.server_uuid, then.place) == (now.address, now.server_uuid, now.place)
+        if then.number == now.number or not is_same_choice:
+            return examined
+        again, answered = await self._examine(login)
+        return again if answered.server_instance_key == info.server_instance_key else examined
 
     def _is_pulling_from(self, info: SourceInfo) -> bool:
         status = self._receiver.status()

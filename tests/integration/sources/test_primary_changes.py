@@ -2,6 +2,7 @@
 
 import re
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -149,6 +150,25 @@ def test_a_failover_to_another_address_leaves_nothing_behind(world):
     scene.wait_equal(scene.replica, green)
 
 
+@pytest.mark.thorough
+def test_a_failover_keeps_what_was_added_to_the_sources_record_during_its_search(world):
+    scene = Scene(world, "mysql-8.0")
+    green = scene.start_green("mysql-8.0", ["read_only=ON"])
+    green.stop_replica()
+    scene.write(scene.blue)
+    scene.wait_equal(scene.replica, scene.blue)
+    with ThreadPoolExecutor() as pool:
+        failover = pool.submit(scene.run, "failover", "--to", f"{green.host}:{green.port}", "--wait", "60s")
+        wait_for(lambda: scene.node.receiver_status()["status"] == "stopped", what="the pause")
+        until = scene.node.ask("PUT", "/binlog/syncer/maintenance", {"seconds": 3600})
+        green.start_replica()
+        failover.result()
+    assert scene.node.receiver_status()["failover"]["maintenance_until"] == until
+    scene.detach(green)
+    scene.write(green)
+    scene.wait_equal(scene.replica, green)
+
+
 @pytest.mark.parametrize("release", ["mysql-8.0", nightly("mysql-5.7"), nightly("mariadb")])
 def test_after_a_purge_a_replica_gets_all_before_the_gap_and_then_an_error(world, release):
     scene = Scene(world, release)
@@ -236,7 +256,8 @@ def test_gtid_mode_on_stops_the_relay_only_if_it_lacks_a_transaction_without_a_g
     scene.write(scene.blue)
     scene.node.start()
     if missed:
-        scene.blue.execute(re.search(r"SET GLOBAL gtid_mode = \w+", scene.wait_stopped("is intact")["error"])[0])
+        setting = re.search(r"Set (gtid_mode = \w+) there", scene.wait_stopped("is intact")["error"])[1]
+        scene.blue.execute(f"SET GLOBAL {setting}")
         scene.run("start")
     scene.wait_equal(scene.replica, scene.blue)
 
