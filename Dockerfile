@@ -2,7 +2,7 @@
 # `data-dir: /var/lib/kingbus`, and a volume there. Only `recover undo` and `source rejoin` write
 # elsewhere, to /tmp, so the root file system can be read-only.
 # docs/operating/compose.md and kubernetes.md show how to run it.
-FROM python:3.12-slim AS build
+FROM python:3.14-slim AS build
 WORKDIR /src
 COPY pyproject.toml setup.py conf/constraints.txt README.md LICENSE ./
 COPY kingbus ./kingbus
@@ -11,7 +11,7 @@ RUN python -m venv /opt/kingbus \
     && /opt/kingbus/bin/pip install --no-cache-dir --constraint constraints.txt setuptools \
     && /opt/kingbus/bin/pip install --no-cache-dir --constraint constraints.txt --no-build-isolation '.[azure,gcs]'
 
-FROM python:3.12-slim
+FROM python:3.14-slim
 RUN groupadd --system --gid 999 kingbus \
     && useradd --system --uid 999 --gid kingbus --home-dir /var/lib/kingbus --no-create-home kingbus \
     && install --directory --owner=kingbus --group=kingbus --mode=0700 /var/lib/kingbus \

@@ -1,8 +1,6 @@
 """Write conf/constraints.txt: the newest versions that pyproject.toml allows.
 
     scripts/gen constraints
-
-Run it with the oldest Python that kingbus supports, so that the versions fit that one too.
 """
 
 import argparse

@@ -16,7 +16,7 @@ from scripts.nightly.parts import Part
 
 # The root is not taken whole, because people redirect the output there.
 _FOLDERS = (".ci", "conf", "docs", "kingbus", "scripts", "tests")
-_FILES = ("Dockerfile", "LICENSE", "README.md", "pyproject.toml", "setup.py")
+_FILES = (".python-version", "Dockerfile", "LICENSE", "README.md", "pyproject.toml", "setup.py")
 _VARIABLES = (
     "KINGBUS_AZURITE",
     "KINGBUS_CATALOGUE",

@@ -1,6 +1,5 @@
 """The virtual environment that the scripts run in, and the servers that they need."""
 
-import importlib.util
 import os
 import subprocess
 import sys
@@ -25,7 +24,7 @@ def enter() -> None:
 
 def leave_old_python() -> None:
     """Start the script again with a supported Python, if `python3` is an older one."""
-    if importlib.util.find_spec("tomllib") is None:
+    if sys.version_info < (3, 14):
         command = [str(ROOT / "scripts/install"), "--print-python"]
         found = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
         if found.returncode != 0:

@@ -51,6 +51,7 @@ def run(
 
     `add_options` gives the module's parser the options that all modules of the command share.
     """
+    environment.leave_old_python()  # The list of names is parsed from the modules.
     chooser = _parser(f"scripts/{command}", description)
     chooser.usage, chooser.epilog = "%(prog)s NAME [OPTION ...]", listing(command)
     chooser.add_argument("name", metavar="NAME", choices=modules(command), help="see below")
